@@ -11,7 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { MEMBERS = 64, POUR = 32, FLOW_POUR = 256, ACKED = 100 };
+enum { MEMBERS = 200, POUR = 32, FLOW_POUR = 256, ACKED = 100 };
 
 /* A link as loopback is here: bytes per second, one way, bytes that a receiver's buffer holds. */
 static const struct neap_sim_setting loopback[] = {

@@ -358,6 +358,7 @@ static void ack_traffic(bool json)
   struct bench_figure figures[] = {
     {"acks_8", bench_sim_acks(&load, 8), 0},
     {"acks_64", bench_sim_acks(&load, 64), 0},
+    {"acks_200", bench_sim_acks(&load, 200), 0},
   };
   bench_line(json, "ack mode, reports a message", figures, sizeof figures / sizeof *figures);
 }

@@ -1,4 +1,5 @@
--- neap bench [--json]: measures, and prints the table; most of it does build/neap-bench.
+-- neap bench [--json]: measures, and prints the table; most of it does build/neap-bench.  Then come
+-- the gates in virtual time (neap/gates.lua; neap bench gates: these alone).
 --
 -- The last row is of layers in Lua: instructions that callgrind counts from the call of the layer
 -- to its return, for a message that passes it in a batch of 64, in both forms.  Two runs, one twice
@@ -66,19 +67,22 @@ local function counted(form, rounds)
   return nil, text:match "neap: ([^\n]*)" or "valgrind is not installed"
 end
 
--- As neap-bench prints a row.
-local function print_row(json, figures)
+-- As neap-bench prints a row.  A figure: name, value, nil or what it may be at most.
+local function print_row(json, row, figures)
   local parts = {}
   for index, figure in ipairs(figures) do
-    local name, value = figure[1], figure[2]
-    parts[index] = json and (',"%s":%.6g,"%s_goal":%d'):format(name, value, name, GOAL) or
-      ("  %s %.4g (at most %d%s)"):format(name, value, GOAL, value <= GOAL and "" or ": missed")
+    local name, value, goal = unpack(figure)
+    if json then
+      parts[index] = (',"%s":%.6g'):format(name, value)
+        .. (goal and (',"%s_goal":%.6g'):format(name, goal) or "")
+    else
+      parts[index] = ("  %s %.4g"):format(name, value)
+        .. (goal and (" (at most %.4g%s)"):format(goal, value <= goal and "" or ": missed") or "")
+    end
   end
-  if json then
-    io.write(('{"row":"%s"%s}\n'):format(ROW, table.concat(parts)))
-  else
-    io.write(("%-34s%s\n"):format(ROW, table.concat(parts)))
-  end
+  local form = json and '{"row":"%s"%s}\n' or "%-34s%s\n"
+  io.write(form:format(row, table.concat(parts)))
+  io.flush()
 end
 
 -- A message passes two layers: one going down, one coming up.
@@ -91,15 +95,49 @@ function bench.layers(json)
       return io.write((json and '{"row":"%s","skipped":"%s"}\n' or "%-34s  skipped: %s\n")
         :format(ROW, why or "it does not end"))
     end
-    figures[index] = { row[1], (long - short) / ((LONG - SHORT) * BATCH * 2) }
+    figures[index] = { row[1], (long - short) / ((LONG - SHORT) * BATCH * 2), GOAL }
   end
-  print_row(json, figures)
+  print_row(json, ROW, figures)
+end
+
+-- ---- in virtual time ----------------------------------------------------------------------------
+
+-- 1 ms one way; times in ms.
+function bench.gates(json)
+  local gates = require "neap.gates"
+  for _, first in ipairs { "nak", "ack" } do
+    local pause = gates.toggle { first = first }
+    print_row(json, ("toggle from %s, longest pause"):format(first),
+      { { "live", pause.live, 3 }, { "drain_and_switch", pause.drained } })
+  end
+  local late = {}
+  for index, mode in ipairs { "nak", "ack" } do
+    late[index] = { mode, gates.last_lost { mode = mode }, 7.4 }
+  end
+  print_row(json, "last message lost, late", late)
+  for _, mode in ipairs { "nak", "ack" } do
+    local said = gates.idle { mode = mode }
+    print_row(json, ("3 idle members, 10 min, %s"):format(mode),
+      { { "packets", said.packets, said.known }, { "repairs", said.repairs, 0 } })
+  end
+  print_row(json, "synchronous, 5 members", { { "round_trips", gates.synchronous {}, 1 } })
+  for _, sync in ipairs { "timestamp", "handshake" } do
+    local lost = gates.table_lost { sync = sync }
+    print_row(json, ("table lost, %s"):format(sync),
+      { { "late", lost.late, 4.25 }, { "asked", lost.asked, 1 }, { "sent_again", lost.again, 1 } })
+  end
+  for _, latency in ipairs { "50us", "1ms", "5ms" } do
+    local lost = gates.crowd { latency = latency }
+    print_row(json, ("64 members lost one, %s away"):format(latency),
+      { { "requests", lost.requests, 2 }, { "answers", lost.answers, 2 } })
+  end
 end
 
 -- ---- the command --------------------------------------------------------------------------------
 
 function bench.main(args)
   if args[1] == "layer" then return bench.layer(args[2], tonumber(args[3])) end
+  if args[1] == "gates" then return bench.gates(args[2] == "--json") end
   local path = program()
   if not path then
     io.stderr:write "neap bench: its programs are not built: make bench, in the source tree\n"
@@ -108,7 +146,10 @@ function bench.main(args)
   local words = { path }
   for index, word in ipairs(args) do words[index + 1] = "'" .. word:gsub("'", "'\\''") .. "'" end
   local code = os.execute(table.concat(words, " "))
-  if not args[1] or args[1] == "--json" then bench.layers(args[1] ~= nil) end
+  if not args[1] or args[1] == "--json" then
+    bench.gates(args[1] ~= nil)
+    bench.layers(args[1] ~= nil)
+  end
   return (code == true or code == 0) and 0 or 1
 end
 
