@@ -17,7 +17,8 @@
  * (TABLE) whoever knows less: a joiner, or one that missed the last words of a coordinator that
  * died.  The highest (epoch, coordinator) counts.  So within one round trip after a view all have
  * the same settings.  (protocols 4, rule 14, but tables go by unicast to those who lack them: few
- * do, and a multicast may be missed for long where it is the last one.)
+ * do, and a multicast may be missed for long where it is the last one.)  Both are said again when
+ * their connection is reset.
  *
  * A set of one member alone stays possible; it holds until the group's settings change next.
  *
@@ -302,6 +303,14 @@ static void pass_view(struct neap_layer *layer, const struct neap_event *event)
   neap_event_up(layer, &on);
 }
 
+/* Unicasts to `peer` are lost.  Rounds have their time limits; HERE and TABLE have none. */
+static void say_again(struct settings *s, struct neap_peer *peer)
+{
+  int rank = neap_rank(s->layer.view, peer);
+  if (s->leads && rank > 0) settings_tell_again(s, peer);
+  if (!s->leads && rank == 0) settings_say_here(s);
+}
+
 static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct settings *s = (struct settings *)layer;
@@ -310,6 +319,7 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
     settings_clock(s);
     return NEAP_STOP;
   }
+  if (event->kind == NEAP_EVENT_RESET) say_again(s, event->peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
   pass_view(layer, event);
   settings_lead_view(s);

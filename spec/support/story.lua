@@ -374,11 +374,9 @@ function Story:check_empty(name)
   end
 end
 
--- Who is in one view has set the same of what the group sets.  What a newcomer says of itself may
--- have been lost with a table of unicasts; then it hears of them with the next view.
+-- Who is in one view has set the same of what the group sets.
 function Story:check_settings()
   local told = {}
-  if self.tables_lost > 0 then return end
   for _, name in ipairs(self:alive()) do
     local channel = self.channels[name]
     -- Without who made it: one that came back is not known by its old address.

@@ -326,6 +326,13 @@ static void tell_one(struct settings *s, uint32_t rank)
   if (!s->layer.view->members[rank]->self) tell(s, s->layer.view->members[rank], false);
 }
 
+/* A COMMIT that is on its way has the table too, and is answered only by who lacked it. */
+void settings_tell_again(struct settings *s, struct neap_peer *to)
+{
+  const struct peer *p = neap_peer_state(&s->layer, to);
+  if (p->told && s->epoch && !s->committed) tell(s, to, false);
+}
+
 static void all_told(struct settings *s)
 {
   settings_resolve(s);

@@ -180,24 +180,28 @@ void settings_checked(struct settings *s, struct neap_peer *from,
 
 /* ---- views ---- */
 
-void settings_member_view(struct settings *s)
+void settings_say_here(struct settings *s)
 {
   struct neap_peer *coordinator = s->layer.view->members[0];
   struct neap_settings_own_head head = settings_head(NEAP_SETTINGS_HERE, &s->now);
-  bool waits = false;
-  settings_unpromise(s);
-  s->over = 0;
-  for (unsigned i = 0; i < SETTINGS_MINE; i++) {
-    struct mine *mine = &s->mine[i];
-    if (!mine->ticket) continue;
-    mine->orphan |= !neap_addr_equal(&mine->asked, &coordinator->addr);
-    waits |= mine->orphan;
-  }
-  if (waits) head.bits |= NEAP_SETTINGS_WAITS;
+  for (unsigned i = 0; i < SETTINGS_MINE; i++)
+    if (s->mine[i].ticket && s->mine[i].orphan) head.bits |= NEAP_SETTINGS_WAITS;
   if (coordinator->self)
     settings_here(s, coordinator, &head, &s->now);
   else if (coordinator->generation)
     settings_send(s, settings_message(s, coordinator, &head, settings_body(&s->now)));
   else
     settings_resolve(s); /* Nobody there could say more. */
+}
+
+void settings_member_view(struct settings *s)
+{
+  const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;
+  settings_unpromise(s);
+  s->over = 0;
+  for (unsigned i = 0; i < SETTINGS_MINE; i++) {
+    struct mine *mine = &s->mine[i];
+    if (mine->ticket) mine->orphan |= !neap_addr_equal(&mine->asked, coordinator);
+  }
+  settings_say_here(s);
 }

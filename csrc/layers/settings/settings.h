@@ -157,6 +157,8 @@ void settings_checked(struct settings *s, struct neap_peer *from,
 void settings_unpromise(struct settings *s);
 /* Own changes whose coordinator is gone: did the last change of the group include them? */
 void settings_resolve(struct settings *s);
+/* Tells the coordinator what is known here; only the first time in a view counts. */
+void settings_say_here(struct settings *s);
 void settings_member_view(struct settings *s);
 void settings_mine_due(struct settings *s, uint64_t now);
 
@@ -170,6 +172,8 @@ struct request *settings_request(struct settings *s, struct neap_peer *asker,
 void settings_ask(struct settings *s, struct request *request);
 void settings_here(struct settings *s, struct neap_peer *from,
   const struct neap_settings_own_head *head, const struct table *table);
+/* A table that went to this member may be lost. */
+void settings_tell_again(struct settings *s, struct neap_peer *to);
 void settings_vote(struct settings *s, struct neap_peer *from,
   const struct neap_settings_own_head *head, struct neap_slice reason);
 void settings_done(
