@@ -15,6 +15,8 @@ local json = require "support.json"
 local written = require "neap.report.json"
 
 local LIMIT = 60
+local ALONE = "--headless --disable-gpu --no-first-run --disable-background-networking "
+  .. "--disable-component-update --disable-sync --disable-quic"
 
 local chromium = {}
 local Page = {}
@@ -126,9 +128,10 @@ local function run(page)
   local folder = build.run "mktemp -d":match "%S+"
   page.folder = folder
   assert(os.execute(("mkfifo %s/to %s/from"):format(folder, folder)))
-  os.execute(("timeout %d chromium --headless --no-sandbox --disable-gpu --no-first-run "
-    .. "--remote-debugging-pipe --user-data-dir=%s/user about:blank "
-    .. "3<%s/to 4>%s/from >/dev/null 2>&1 &"):format(LIMIT, folder, folder, folder))
+  local root = build.run "id -u":match "^%d+" == "0" -- For root it does not start with its sandbox.
+  os.execute(("timeout %d chromium %s %s --remote-debugging-pipe --user-data-dir=%s/user "
+    .. "about:blank 3<%s/to 4>%s/from >/dev/null 2>&1 &"):format(LIMIT, ALONE,
+    root and "--no-sandbox" or "", folder, folder, folder))
   page.to = assert(io.open(folder .. "/to", "wb"))
   page.from = assert(io.open(folder .. "/from", "rb"))
 end
