@@ -11,8 +11,7 @@ local LOST = {
 local function story(seed, mode, lost)
   local group = membership.group {
     seed = seed, latency = "1ms", jitter = "1ms",
-    with = { nakack = { retransmission = mode }, fd_all = { timeout = "1s", interval = "250ms" },
-      verify_suspect = { timeout = "300ms" } },
+    with = { nakack = { retransmission = mode }, fd_all = { timeout = "40s", interval = "8s" } },
   }
   group:form { "ann", "bob", "cho" }
   local rule = { layer = "gms" }
@@ -40,4 +39,14 @@ describe("H10", function()
       end)
     end
   end
+
+  it("does not wait for the ack of one whose leave it hears of through another", function()
+    membership.each_seed(20, function(seed)
+      local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
+      group:form { "ann", "bob", "cho" }
+      group.sim:cut { from = "cho", to = "ann" }
+      group:leave("cho"):join("dee"):wait({ "ann", "bob", "dee" }, 600e6)
+      group:close()
+    end)
+  end)
 end)

@@ -126,13 +126,14 @@ void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head
   }
   struct gms_peer *p = gms_peer_of(g, leaver);
   bool news = !p->leaving;
-  struct neap_peer *acting = gms_acting(g);
   p->leaving = true;
+  struct neap_peer *acting = gms_acting(g); /* After a coordinator that leaves: its heir. */
+  gms_acks_check(g);                        /* Its ack is not waited for any more. */
   if (g->state == GMS_LEAVING) { /* With a new heir, it hears of all of them. */
     gms_leave_ask(g);
   } else if (gms_is_acting(g)) {
     gms_kick(g);
-  } else if (news && acting && acting != m->from && acting != leaver && !NEAP_IS_MUTANT(505)) {
+  } else if (news && acting && acting != m->from && !NEAP_IS_MUTANT(505)) {
     send_req(g, acting, leaver);
   }
   gms_watch_update(g);
