@@ -9,7 +9,8 @@
  * at the end of the next, all together, so that members that died at the same time
  * leave in one view.  A judgement takes between one and two timeouts.  Questions and
  * answers are not reliable: `num_msgs` are sent.  A window that ends late by half of
- * itself says that this member was stopped, and asks again.
+ * itself says that this member was stopped, and asks again.  When a suspect is heard, it may
+ * be this member's own network that is back: the others on trial are asked once more.
  *
  * Invariant: somebody is on trial exactly when the window's timer is armed. */
 
@@ -30,7 +31,7 @@ enum { ARE_YOU_DEAD = 1, NOT_DEAD = 2 };
 struct trial {
   struct neap_peer *peer;
   uint64_t since; /* when it was asked first */
-  bool on;
+  bool on, repeated;
   char why[NEAP_EVENT_TEXT];
 };
 
@@ -70,11 +71,16 @@ static void send(struct verify_suspect *v, struct neap_peer *to, int16_t type)
   neap_pass_down_msg(&v->layer, m);
 }
 
+static void question(struct verify_suspect *v, const struct trial *t)
+{
+  for (uint64_t i = 0; i < v->num_msgs; i++) send(v, t->peer, ARE_YOU_DEAD);
+  v->asked += v->num_msgs;
+}
+
 static void ask(struct verify_suspect *v, struct trial *t)
 {
   t->since = neap_now(&v->layer);
-  for (uint64_t i = 0; i < v->num_msgs; i++) send(v, t->peer, ARE_YOU_DEAD);
-  v->asked += v->num_msgs;
+  question(v, t);
 }
 
 static void window_start(struct verify_suspect *v)
@@ -91,6 +97,20 @@ static bool dismiss(struct verify_suspect *v, struct trial *t)
   v->trials--;
   neap_peer_release(&v->layer, t->peer);
   if (!v->trials) neap_timer_stop(&v->window);
+  return true;
+}
+
+/* It lives; false if nobody doubted that. */
+static bool clear(struct verify_suspect *v, const struct neap_peer *peer)
+{
+  struct trial *t;
+  if (!dismiss(v, neap_peer_state_have(&v->layer, peer))) return false;
+  v->cleared++;
+  neap_each_peer (&v->layer, t) {
+    if (!t->on || t->repeated) continue;
+    t->repeated = true;
+    question(v, t);
+  }
   return true;
 }
 
@@ -136,8 +156,7 @@ static int verify_suspect_open(struct neap_layer *layer, struct neap_trail *trai
 
 static void unsuspect(struct verify_suspect *v, struct neap_peer *peer)
 {
-  if (!dismiss(v, neap_peer_state_have(&v->layer, peer))) return;
-  v->cleared++;
+  if (!clear(v, peer)) return;
   struct neap_event up = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
   struct neap_event down = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
   snprintf(up.text, sizeof up.text, "it answered");
@@ -179,6 +198,7 @@ static void suspect(struct verify_suspect *v, struct neap_event *event)
   struct trial *t = neap_peer_state(&v->layer, peer);
   if (t->on) return;
   t->on = true;
+  t->repeated = false;
   t->peer = peer;
   neap_peer_hold(&v->layer, peer);
   snprintf(t->why, sizeof t->why, "%s", event->text);
@@ -210,8 +230,7 @@ static enum neap_verdict verify_suspect_event(
     suspect(v, event);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_UNSUSPECT)
-    v->cleared += dismiss(v, neap_peer_state_have(layer, event->peer));
+  if (event->kind == NEAP_EVENT_UNSUSPECT) clear(v, event->peer);
   if (event->kind == NEAP_EVENT_VIEW && !up) {
     struct trial *t;
     neap_each_peer (layer, t)

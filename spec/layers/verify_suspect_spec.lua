@@ -110,7 +110,7 @@ describe("verify_suspect", function()
 
   it("gives each its time, and judges together who came in one window", function()
     local group = membership.group { latency = "1ms", with = { fd_all = { interval = "100ms" } } }
-    group:form { "ann", "bob", "cho", "dee", "eve" }
+    group:form { "ann", "bob", "cho", "dee", "eve", "fay" }
     -- bob opens a window; cho and dee come within it and are judged at the end of the next.
     group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
     local asked, since = verify(group, "ann").asked, nil
@@ -119,7 +119,7 @@ describe("verify_suspect", function()
       if verify(group, "ann").asked == asked + 2 then since = since or group.sim:now() end
     until group:gms("ann").exclusions == 3
     assert.is_true(group.sim:now() - since >= 1e9)
-    assert.equal(7, group:gms("ann").views)
+    assert.equal(8, group:gms("ann").views)
     group:close()
   end)
 
@@ -167,6 +167,23 @@ describe("verify_suspect", function()
       for _, name in ipairs { "ann", "bob", "cho" } do
         assert.equal(0, group:gms(name).exclusions)
       end
+      group:close()
+    end)
+  end)
+
+  it("asks the others once more when one is heard: its own network may be back", function()
+    membership.each_seed(20, function(seed)
+      local group = membership.group { seed = seed, latency = "1ms" }
+      group:form { "ann", "bob", "cho" }
+      local deaf = group.sim:drop { to = "bob" }
+      repeat group:run "10ms" until verify(group, "bob").trials == 2
+      group:run "900ms"
+      group.sim:clear(deaf)
+      group.sim:drop { from = "ann", to = "bob", layer = "fd_all", times = 1 }
+      assert(group.channels.cho:send "hello")
+      group:run "3s"
+      assert.equal(0, verify(group, "bob").confirmed)
+      assert.equal("ann|2 {ann bob cho}", group:view "bob")
       group:close()
     end)
   end)
