@@ -12,6 +12,11 @@
  * raise the suspicion; who acts on it is the business of membership.  A suspect that is
  * heard is taken back.
  *
+ * Who misses most of the view is more likely cut off than bereaved, and a view that it made
+ * of its first suspicions would lead those that it still reaches away from the rest.  So it
+ * suspects the silent together, half a timeout late at most; and while it hears somebody, a
+ * timeout later still: if the others live, their view without it has come first by then.
+ *
  * A member that was stopped (its tick comes late by a whole interval) has heard nobody
  * and nobody is to blame: all of them have a full timeout from now.  A multicast of
  * somebody outside the view is reported as a sign of life too, once per interval: it
@@ -60,7 +65,8 @@ struct fd_all {
 static const struct neap_attr fd_all_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(40), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Silence after which a member is suspected, looked at every interval."},
+    .doc = "Silence after which a member is suspected, looked at every interval. Up to 2.5 times "
+           "that while most of the view is silent: it may be this member that is cut off."},
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
     .doc = "Between two heartbeats, and two looks at the silent ones; the next is that far from "
@@ -140,11 +146,29 @@ static void next_tick(struct fd_all *f)
   neap_timer_start(&f->layer, &f->tick, pace(f));
 }
 
+/* The silence that makes a suspect now.  Who lives is heard every other tick at least, which is
+ * within half a timeout. */
+static uint64_t patience(const struct fd_all *f)
+{
+  const struct neap_view *view = f->layer.view;
+  const struct life *l;
+  uint64_t now = neap_now(&f->layer), shortest = UINT64_MAX;
+  uint32_t silent = 0;
+  neap_each_peer (&f->layer, l) {
+    if (!l->peer || !neap_in_view(view, l->peer) || now - l->heard < f->timeout / 2) continue;
+    silent++;
+    if (now - l->heard < shortest) shortest = now - l->heard;
+  }
+  if (2 * silent <= view->count) return f->timeout;
+  uint64_t limit = silent + 1 < view->count ? 2 * f->timeout : f->timeout;
+  return shortest < limit ? limit + f->timeout / 2 : limit;
+}
+
 static void tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_all *f = (struct fd_all *)layer;
   struct life *l;
-  uint64_t now = neap_now(layer);
+  uint64_t now = neap_now(layer), limit = patience(f);
   bool paused = now - f->due >= pace(f) && !NEAP_IS_MUTANT(522);
   (void)timer;
   f->pauses += paused;
@@ -152,7 +176,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, l) {
     if (!l->peer || !neap_in_view(layer->view, l->peer) || l->suspected) continue;
     if (paused) l->heard = now;
-    if (now - l->heard >= f->timeout) suspect(f, l);
+    if (now - l->heard >= limit) suspect(f, l);
   }
   next_tick(f);
 }

@@ -47,7 +47,9 @@ static const struct neap_attr gms_attrs[] = {
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Pause before the next search when nobody that was found can be asked."},
   {NEAP_PARAM, "leave_timeout", AT(leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
-    .live = NEAP_NOW, .doc = "How long a leave waits to be heard; then it is done all the same."},
+    .live = NEAP_NOW,
+    .doc = "How long a leave waits to be heard; then it is done all the same. Before that it "
+           "waits as long, at most, until everybody has what was sent."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "How long the next view change waits for acks of this one. Also how long a view is "

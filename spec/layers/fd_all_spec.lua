@@ -147,4 +147,24 @@ describe("fd_all", function()
     assert.truthy(fd(group, "ann"):history():find "bob suspected")
     group:close()
   end)
+
+  it("suspects most of the view together, and a timeout later while it hears somebody", function()
+    for dead, limit in pairs { [3] = 8e9, [4] = 4e9 } do
+      membership.each_seed(20, function(seed)
+        local names = { "ann", "bob", "cho", "dee", "eve" }
+        local group = membership.group { seed = seed, latency = "1ms" }
+        group:form(names):run(seed * 97 .. "ms")
+        for n = 1, dead do
+          assert(group.channels[names[n]]:send "last")
+          group:run("2ms"):kill(names[n]):run "300ms"
+        end
+        local since = group.sim:now() - 301e6 -- When the last of them was heard.
+        repeat group:run "50ms" until fd(group, "eve").suspected > 0
+        local time = group.sim:now() - since
+        assert.equal(dead, fd(group, "eve").suspected)
+        assert(time >= limit and time <= limit + 1.05e9, time)
+        group:close()
+      end)
+    end
+  end)
 end)

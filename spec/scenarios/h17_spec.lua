@@ -7,8 +7,10 @@ for i = 1, 12 do NAMES[i] = ("m%02d"):format(i) end
 local VICTIM = NAMES[7]
 
 -- Cut both ways from nine of the eleven others; it still reaches two, which the seed chooses.
+-- In half of the seeds both are younger than it: then it is the oldest that it hears, and acts.
 local function cut_off(group, seed)
   local kept = { [(seed - 1) % 11 + 1] = true, [(seed + 3) % 11 + 1] = true }
+  if seed % 2 == 0 then kept = { [7 + seed % 5] = true, [7 + (seed + 2) % 5] = true } end
   local place = 0
   for _, name in ipairs(NAMES) do
     if name ~= VICTIM then
@@ -33,13 +35,14 @@ local function story(seed, mode)
     seed = seed, latency = "1ms", jitter = "1ms",
     with = { fd_all = { timeout = "4s", interval = "1s" }, nakack = { retransmission = mode } },
   }
-  group:form(NAMES):agree(NAMES)
+  for _, name in ipairs(NAMES) do group:form { name }:run(seed * 37 .. "ms") end -- Ticks differ.
+  group:agree(NAMES)
   local shown = #group.story
   cut_off(group, seed)
   group:run "40s"
   local before = views_of(group)
   group.sim:heal()
-  group:wait(NAMES, 20e9)
+  group:wait(NAMES, 12e9)
   group:run("20s"):agree(NAMES)
   for n = shown + 1, #group.story do -- Nobody but the victim was ever missed.
     local who, members = group.story[n]:match "^(%S+) at .*{(.*)}"

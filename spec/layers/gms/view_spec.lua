@@ -82,7 +82,8 @@ describe("gms, a member that went apart with somebody who never heard of it", fu
       group:form { "ann", "bob", "cho" }
       group:run((300 + 50 * seed) .. "ms")
       for _, other in ipairs { "ann", "cho" } do group.sim:cut { from = "bob", to = other } end
-      group:run "700ms"
+      group.sim:cut { from = "ann", to = "bob" }
+      group:run "3s" -- Or it would suspect the two together.
       group.channels.cho:send "the last that bob hears"
       group:run "3ms"
       group.sim:partition({ "bob" }, { "ann", "cho" })
@@ -221,7 +222,7 @@ describe("gms, two coordinators", function()
       group:kill "ann":run "10ms"
       group.sim:clear(1)
       -- bob makes bob|5 without ann; cho shows him ann|6: above his, but ann's.
-      group:wait({ "bob", "cho" }, 8e9)
+      group:wait({ "bob", "cho" }, 12e9) -- He misses three of five, which takes a timeout more.
       assert.equal("bob|7 {bob cho}", group:view "bob")
       assert.equal(1, group:gms("bob").conflicts)
       for _, line in ipairs(group.story) do
