@@ -106,7 +106,7 @@ function Sending:entry(body, options)
   if options.reliable == false then entry.flags = entry.flags + NO_RELIABILITY end
   entry.no_loopback = options.loopback == false
   if options.rsvp then
-    local rsvp = self.channel.rsvp
+    local rsvp = not self.inside.closed and self.channel.rsvp or nil -- No layers to read then.
     local timeout = options.timeout or rsvp and rsvp.timeout
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, rsvp)
     entry.timeout = timeout and quantity.ns(timeout)

@@ -287,6 +287,16 @@ describe("a synchronous send", function()
     sim:run "1ms"
     assert.equal("closed", result[2])
   end)
+
+  it("says closed as any send does, when the channel was closed before", function()
+    assert(in_sim(sim, function() return m.ann:send("x", { rsvp = true }) end))
+    m.ann:close()
+    for _, options in ipairs { { rsvp = true }, { rsvp = "delivery", wait = false },
+      { rsvp = true, timeout = "1s" }, { rsvp = true, to = "bob" }, { to = "bob" } } do
+      assert.equal("closed", in_sim(sim, function() return select(2, m.ann:send("x", options)) end))
+    end
+    assert.equal("closed", in_sim(sim, function() return select(2, m.ann:flush_sent()) end))
+  end)
 end)
 
 describe("flush_sent", function()
