@@ -1,6 +1,7 @@
 -- H30: groups that share a port (JGRP-836, JGRP-877).
 
 local membership = require "support.membership"
+local namespace = require "support.namespace"
 local neap = require "neap"
 
 local PORT = 20000 + 2 * (require("neap.core").pid() % 10000)
@@ -39,6 +40,9 @@ local function assert_own(members, text, count)
 end
 
 describe("H30", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+
   it("keeps groups of two names on one address and port apart, and counts the other's", function()
     membership.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }

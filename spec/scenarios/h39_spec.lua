@@ -1,6 +1,7 @@
 -- H39, over UDP: a process runs out of file descriptors.  Members that are there stay, one that
 -- cannot open says why, and once there are descriptors again it can.
 
+local namespace = require "support.namespace"
 local neap = require "neap"
 
 local PORT = 20000 + require("neap.core").pid() % 20000
@@ -36,6 +37,9 @@ local function release(files)
 end
 
 describe("out of file descriptors (H39) #real", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+
   it("a member opens with what is left, or says why not, and leaves nothing open then", function()
     local refused, files = 0, nil
     neap.run(function()

@@ -2,6 +2,7 @@
 -- at once; every tenth time somebody else holds the port.
 
 local build = require "support.build"
+local namespace = require "support.namespace"
 
 local ROUNDS = 200
 
@@ -10,9 +11,14 @@ local neap = require "neap"
 local ROUNDS, PORT = tonumber(arg[1]), tonumber(arg[2])
 local group = "h48-" .. PORT
 
+local ffi, F_GETFD = require "ffi", 1
+ffi.cdef "int fcntl(int fd, int command, ...);"
+
 local function descriptors()
   local count = 0
-  for _ in io.popen("ls /proc/self/fd"):lines() do count = count + 1 end
+  for fd = 0, 1023 do
+    if ffi.C.fcntl(fd, F_GETFD) >= 0 then count = count + 1 end
+  end
   return count
 end
 
@@ -59,6 +65,9 @@ end)
 ]]
 
 describe("H48", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+
   it("succeeds 200 times, names the port that is held, and leaves nothing behind #real", function()
     local text = build.run(("timeout 120 %s run %s %d %d"):format(build.neap,
       build.write("h48.lua", STORY), ROUNDS, 20000 + os.time() % 10000))
