@@ -24,6 +24,45 @@ local function say(channel, count)
   for i = 1, count do channel:send(tostring(i)) end
 end
 
+-- The digest is taken when 5 are applied, the state when 8 are.
+local function five_and_eight(seed, mode)
+  local state, got, again = 0, {}, {}
+  local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
+  local with = { state_transfer = { mode = mode } }
+  sim:join("state", { stack = "state", name = "dee", with = with, on = {
+    message = function() state = state + 1 end,
+    state_request = function()
+      neap.sleep "50ms" -- D is taken; what comes now is in S.
+      return tostring(state)
+    end,
+  } })
+  sim:run "2s"
+  local bob = sim:join("state", { stack = "state", name = "bob", with = with })
+  sim:run "2s"
+  local cho = sim:join("state", { stack = "state", name = "cho", with = with, on = {
+    message = function(msg)
+      table.insert(msg.replayed and again or got, msg.seqno)
+    end,
+    state = function(text)
+      state, got, again = text, {}, {}
+    end,
+  } })
+  sim:run "2s"
+  say(bob, 5)
+  sim:run "100ms"
+  sim:spawn(function() assert(cho:get_state { from = "dee", timeout = "5s" }) end)
+  sim:run "20ms"
+  say(bob, 3)
+  sim:run "1s"
+  assert.equal("8", state)
+  assert.same({ 6, 7, 8 }, again)
+  assert.same({}, got)
+  say(bob, 1)
+  sim:run "1s"
+  assert.same({ 9 }, got)
+  sim:close()
+end
+
 describe("JGRP-1742", function()
   it("counts a batch when it is done, and {A:10, B:2, C:16} becomes {A:10, B:2, C:17}", function()
     local took
@@ -84,44 +123,12 @@ describe("JGRP-1742", function()
 
   for _, mode in ipairs { "barrier", "applied" } do
     it("has 6, 7 and 8 applied a second time where D is 5 and S is 8, mode " .. mode, function()
-      local state, got, again = 0, {}, {}
-      local sim = neap.sim { seed = 1, latency = "1ms" }
-      local with = { state_transfer = { mode = mode } }
-      sim:join("state", { stack = "state", name = "dee", with = with, on = {
-        message = function() state = state + 1 end,
-        state_request = function()
-          neap.sleep "50ms" -- D is taken; what comes now is in S.
-          return tostring(state)
-        end,
-      } })
-      sim:run "2s"
-      local bob = sim:join("state", { stack = "state", name = "bob", with = with })
-      sim:run "2s"
-      local cho = sim:join("state", { stack = "state", name = "cho", with = with, on = {
-        message = function(msg)
-          table.insert(msg.replayed and again or got, msg.seqno)
-        end,
-        state = function(text)
-          state, got, again = text, {}, {}
-        end,
-      } })
-      sim:run "2s"
-      say(bob, 5)
-      sim:run "100ms"
-      sim:spawn(function() assert(cho:get_state { from = "dee", timeout = "5s" }) end)
-      sim:run "20ms"
-      say(bob, 3)
-      sim:run "1s"
-      assert.equal("8", state)
-      assert.same({ 6, 7, 8 }, again)
-      assert.same({}, got)
-      say(bob, 1)
-      sim:run "1s"
-      assert.same({ 9 }, got)
+      group.each_seed(20, function(seed) five_and_eight(seed, mode) end)
     end)
   end
 
-  it("lets views and stability pass a closed barrier, the coordinator's own view too", function()
+  it("lets views and stability pass a closed barrier, the coordinator's own view too",
+    group.modes(function()
     local options = { stack = "state", with = { stable = { interval = "100ms" } } }
     local g = group.new(options)
     local rounds = g.ann.stable.rounds
@@ -139,5 +146,5 @@ describe("JGRP-1742", function()
     g.sim:run "3s"
     assert.equal("held", g:got "ann")
     assert(g.bob.nakack.current_low > low, "what was held was not reported, now it is")
-  end)
+  end))
 end)

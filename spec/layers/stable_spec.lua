@@ -214,7 +214,7 @@ describe("stable", function()
     end)
   end)
 
-  it("counts no vote of a stranger, and none that cannot be read", function()
+  it("counts no vote of a stranger, and none that cannot be read", group.seeds(function()
     local g = group.new { with = quiet() }
     core.sim_log_start(g.sim.handle, 1000)
     other(g).stack.stable:gossip_now()
@@ -248,7 +248,7 @@ describe("stable", function()
     assert.same({ 0, 1 }, { inject(function(m)
       m.payload, m.payload_kind, m.body, m.type = nil, nil, "no digest", "bytes"
     end) })
-  end)
+  end))
 
   it("counts no vote of another view", function()
     group.each_seed(20, function(seed)

@@ -71,7 +71,7 @@ for _, mode in ipairs { "nak", "ack" } do
           return g.ann:send("now", { rsvp = ack_on, timeout = "2s" })
         end)
         assert.is_true(ok)
-        assert.is_table(result)
+        assert.same({ "bob", "fay" }, result.by_own_setting) -- bob could not be told either.
         local to_it = g:call(function()
           return g.bob:send("now", { rsvp = ack_on, timeout = "2s", to = "fay" })
         end)
@@ -134,7 +134,7 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end)
 
-    it("asks for what it lost, and for what is gone, in its own way", function()
+    it("asks for what it lost, and for what is gone, in its own way", group.seeds(function()
       local g, fay = mixed(mode, { with = { stable = { interval = "1s" } } })
       local have = fay.streams[g.ann.address]
       g:call(function()
@@ -148,7 +148,7 @@ for _, mode in ipairs { "nak", "ack" } do
       assert.equal(1, count(fay.got, "lost 5"))
       understood(fay)
       fay:stop()
-    end)
+    end))
 
     it("stays while others come and go", function()
       local g, fay = mixed(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })

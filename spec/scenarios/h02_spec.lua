@@ -38,8 +38,27 @@ local function story(g, kind, mode, report, question)
   talk.say(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
   for seqno, rule in ipairs(resent) do assert(g.sim:hits(rule) <= 6, seqno) end
-  assert.is_true(ann.firsts_answered + ann.syncs_received <= 150)
+  assert.is_true(ann.firsts_answered + ann.syncs_received <= 2)
   assert.equal(0, ann.unacked)
+  talk.nothing_left(g)
+  g.sim:close()
+end
+
+-- The same by a view alone: bob stays without ann, and remembers how far it was.
+local function by_view(g, mode, report)
+  g.sim:drop { layer = "ping" } -- Or one of them would learn of it, and begin anew.
+  g.sim:drop { layer = "gms" }
+  local held = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = REPORT[mode],
+    by = report }
+  talk.say(g, "ann", "bob", 1, 10)
+  g.sim:run "30ms"
+  g.sim:clear(held)
+  g.sim:inject_view("bob", { "bob" })
+  g.sim:delay { from = "bob", to = "ann", layer = "unicast", by = "60ms", times = 1 }
+  talk.say(g, "ann", "bob", 11, 15)
+  g.sim:run "30s"
+  assert.equal(group.counted(15), g:got "bob")
+  assert(g.ann.stack.unicast.xmits + g.ann.stack.unicast.tail_xmits <= 15)
   talk.nothing_left(g)
   g.sim:close()
 end
@@ -55,6 +74,14 @@ describe("H02", function()
           story(g, kind, mode, "60ms", "1us")
           -- 1 to 10 again: bob lost what said that it had them, and ann believed no late report.
           assert.equal(group.counted(15), g:got "bob")
+        end)
+      end)
+
+      it("brings nothing twice when only a view came between" .. how, function()
+        group.each_seed(20, function(seed)
+          for _, report in ipairs { "35ms", "200ms" } do
+            by_view(new(seed, kind, mode), mode, report)
+          end
         end)
       end)
 

@@ -30,7 +30,9 @@ describe("H03", function()
           end
         end
         assert(old > 1)
-        g.sim:run "10s"
+        g.sim:run "1s" -- join_timeout
+        assert.matches("cho", table.concat(g.ann:view().members, " "))
+        g.sim:run "9s"
         assert.equal(2, #g.cho:view().members)
         assert.equal(2, #g.ann:view().members)
         talk.say(g, "ann", "cho", 1, 20)

@@ -70,7 +70,7 @@ local function whole(seed, mode, bytes, window, most)
       and g.count.cho.bob == count then break end
     watch(g, 1, most)
   end
-  g.sim:run "6s" -- Three rounds, each within twice the interval.
+  g.sim:run "3s" -- Three intervals.
   for _, name in ipairs { "ann", "bob", "cho" } do
     assert.equal(count, g.count[name].ann, name)
     assert.equal(count, g.count[name].bob, name)

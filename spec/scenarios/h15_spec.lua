@@ -21,6 +21,8 @@ local function story(seed, mode)
   end
   group:wait(NAMES, 5e9)
   local old, formed = group.channels.ann.address, #group.story
+  local told = {}
+  group.channels.ann:on("decision", function(decision) told[#told + 1] = decision.text end)
   group.sim:pause "ann"
   group:wait(REST, 10e9)
   group.sim:spawn(function()
@@ -42,6 +44,7 @@ local function story(seed, mode)
   end
   for _, name in ipairs(REST) do assert.equal(100, #got[name]) end
   assert.are_not.equal(old, group.channels.ann.address) -- it is told to begin anew: a new life
+  assert.matches("begins anew", table.concat(told, "\n"))
   assert.equal(0, bad)
   group:run("30s"):agree(NAMES)
   group:close()

@@ -22,6 +22,7 @@ local function story(seed, mode, options)
     names = { "ann", "bob" }, seed = seed, loss = options.loss,
     with = {
       frag = { frag_size = "1000B" }, nakack = { retransmission = mode },
+      unicast = { retransmission = mode },
       -- Spread: a packet takes one piece, so that batches end inside a message.
       udp = options.spread and { max_packet = "1200B" } or nil,
     },

@@ -10,6 +10,7 @@ local function story(seed, mode, waits)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
     waits = waits,
     with = { state_transfer = { mode = mode, window = "10kB" }, stable = { interval = "200ms" },
+      nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
       fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "100kB" }
   local closed, since, purged = 0, nil, nil
@@ -67,12 +68,9 @@ describe("H22", function()
     counters.each_seed(20, function(seed) assert.equal(0, check(seed, "applied").replayed) end)
   end)
 
-  it("a callback that waits: what may be in the state comes again, marked", function()
-    local replayed = 0
-    counters.each_seed(20, function(seed)
-      local c = check(seed, seed % 2 == 0 and "applied" or "barrier", "20ms")
-      replayed = replayed + c.replayed
+  for _, mode in ipairs { "applied", "barrier" } do
+    it("a callback that waits: what may be in the state comes again, marked: " .. mode, function()
+      counters.each_seed(20, function(seed) assert(check(seed, mode, "20ms").replayed > 0) end)
     end)
-    assert(replayed > 0)
-  end)
+  end
 end)

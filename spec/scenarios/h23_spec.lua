@@ -5,7 +5,9 @@ local counters = require "support.counters"
 -- dee asks ann, who dies when so many bytes have come; `back`: and comes again 300 ms later.
 local function story(seed, part, back, from)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 400000,
-    with = { state_transfer = { chunk_size = "1kB", window = "3kB" },
+    with = { state_transfer = { chunk_size = "1kB", window = "3kB",
+      mode = seed % 4 < 2 and "applied" or "barrier" },
+      nakack = { retransmission = seed <= 10 and "nak" or "ack" },
       stable = { interval = "300ms" }, fd_all = { timeout = "600ms", interval = "100ms" },
       verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "200kB" }

@@ -2,7 +2,7 @@
 -- by all or refused, each stream at a seqno of its own, while messages flow and are lost.  (G29.)
 
 local agreed = require "support.agreed"
-local each_seed = require("support.group").each_seed
+local group = require "support.group"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
@@ -96,7 +96,7 @@ local function toggle(g, count, set)
 end
 
 local function under_load(set)
-  each_seed(20, function(seed)
+  group.each_seed(20, function(seed)
     local g = agreed.group { seed = seed, loss = seed % 3 * 0.05, reorder = 0.05,
       with = {
         nakack = { window_bytes = "100KB" }, unicast = { window_bytes = "50KB" },
@@ -120,10 +120,10 @@ end
 
 describe("H44", function()
   it("all streams follow though the coordinator dies and a member stands still", function()
-    each_seed(20, story)
+    group.each_seed(20, story)
   end)
 
-  it("is refused as a whole when one cannot follow, and nothing changes", function()
+  it("is refused as a whole when one cannot follow, and nothing changes", group.seeds(function()
     local g = agreed.group { names = NAMES, with = { stable = { interval = "20s" } } }
     for _, name in ipairs(g.names) do
       assert(g[name].stack:set { nakack = { retransmission = "ack" } })
@@ -137,7 +137,7 @@ describe("H44", function()
       assert.equal("ack", g[name].nakack.retransmission)
       assert.equal("ack", g[name].unicast.retransmission)
     end
-  end)
+  end))
 end)
 
 describe("a toggle under full load", function()

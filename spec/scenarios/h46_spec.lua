@@ -53,6 +53,7 @@ describe("H46", function()
           four(g, packets)
           g.sim:run "1s"
           assert.equal("1 3 4", without(g.bodies.bob, "2"))
+          assert.matches("2.* 3", g:got "bob") -- 3 waits for the place that 2 keeps.
           assert.equal(4, #g.bodies.bob)
           g.sim:close()
         end)

@@ -261,7 +261,7 @@ describe("a member that begins in ack mode", function()
     assert.equal(0, nakack(g, "ann").toggles)
   end)
 
-  it("is silent once all have reported", function()
+  it("is silent once all have reported", group.seeds(function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
     for i = 1, 50 do g.bob:send(tostring(i)) end
     g.sim:settle()
@@ -274,5 +274,5 @@ describe("a member that begins in ack mode", function()
       local now = nakack(g, name).acks_sent + nakack(g, name).announcements_sent
       assert.equal(before[name], now)
     end
-  end)
+  end))
 end)

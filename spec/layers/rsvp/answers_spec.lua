@@ -73,11 +73,7 @@ describe("rsvp, answers", function()
     local handles = {}
     for n = 1, 5 do handles[n] = g.ann:send(tostring(n), { rsvp = "delivery", wait = false }) end
     g.sim:run "200ms"
-    local last = 0
-    for n = 1, 5 do
-      assert(handles[n].acked.cho.ns >= last and handles[n].acked.cho.ns / 1e6 >= 12)
-      last = handles[n].acked.cho.ns
-    end
+    for n = 1, 5 do assert.equal(52, handles[n].acked.cho.ns / 1e6) end
   end))
 
   -- G22
