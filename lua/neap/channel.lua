@@ -316,7 +316,11 @@ notes[NOTE.DONE] = function(channel, note)
   local tickets = channel[own].tickets
   local handle = tickets[note.ticket]
   tickets[note.ticket] = nil
-  if handle then handle:on_done(note.code, Handle.found(note.found)) end
+  if not handle then return end
+  handle:on_done(note.code, Handle.found(note.found))
+  if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
+    channel[own].sending:tell_deaf "a synchronous send timed out"
+  end
 end
 
 notes[NOTE.SETTLED] = function(channel, note)

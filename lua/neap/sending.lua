@@ -245,13 +245,13 @@ local function listens(self)
 end
 
 -- A member that takes nothing holds everybody back, itself too.  Said once: it looks like a hang.
-local function tell_deaf(self)
+function Sending:tell_deaf(what)
   local inside = self.inside
   local handlers = inside.handlers
   if listens(self) or inside.told_deaf or inside.pointer.rx_bytes == 0 then return end
   inside.told_deaf = true
-  local text = ("sends wait for room, and what arrived at %s waits for a handler: set one with "
-    .. "%s:on(\"message\", f)"):format(self.channel.name, self.channel.name)
+  local text = ("%s, and what arrived at %s waits for a handler: set one with "
+    .. "%s:on(\"message\", f)"):format(what, self.channel.name, self.channel.name)
   if handlers.trouble then
     self.world:start(function() handlers.trouble { text = text } end)
   elseif not self.world.is_sim then
@@ -277,7 +277,7 @@ end
 -- No room: queue it, wait for it, or say so.
 function Sending:blocked(entry, may_wait)
   local queue = self:queue(entry.class)
-  tell_deaf(self)
+  self:tell_deaf "sends wait for room"
   if not may_wait or not self.world:may_wait() then return would_block(queue, entry) end
   if self.inside.receiving:current() and not entry.rsvp then
     if queue.left >= QUEUE_MAX then return would_block(queue, entry) end
@@ -294,7 +294,7 @@ function Sending:blocked(entry, may_wait)
   if not listens(self) and not self.inside.told_deaf then
     self.world:spawn(function()
       self.world:wait(self.world:waiter(), DEAF_TIME)
-      if not entry.waiter.done then tell_deaf(self) end
+      if not entry.waiter.done then self:tell_deaf "sends wait for room" end
     end)
   end
   local result, code, detail = self.world:wait(entry.waiter, limit)

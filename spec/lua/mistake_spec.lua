@@ -1,0 +1,41 @@
+-- Mistakes of the first hour: none is passed over in silence, and what is said leads on.
+
+local build = require "support.build"
+local neap = require "neap"
+
+local function has(text, expected)
+  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
+end
+
+local function alone(on)
+  local sim = neap.sim { latency = "1ms" }
+  local ann = sim:join("g", { stack = "lan", name = "ann", on = on })
+  sim:run "3s"
+  return sim, ann
+end
+
+local function fails(expected, f, ...)
+  local ok, problem = pcall(f, ...)
+  assert.is_false(ok)
+  has(problem, expected)
+end
+
+-- What the command says of a file with this text.
+local function said(arguments, text)
+  local path = text and build.write("mistake.lua", text) or ""
+  return (build.run(("timeout 60 %s %s %s"):format(build.neap, arguments, path)))
+end
+
+describe("who is new", function()
+  it("is told that a synchronous send waited for a handler of its own sender", function()
+    local told = {}
+    local sim, ann = alone { trouble = function(trouble) told[#told + 1] = trouble.text end }
+    ann:send("x", { rsvp = "reception", wait = false })
+    sim:run "1s"
+    assert.same({}, told)
+    for _ = 1, 2 do ann:send("x", { rsvp = true, timeout = "1s", wait = false }) end
+    sim:run "2s"
+    assert.equal(1, #told)
+    has(told[1], 'set one with ann:on("message", f)')
+  end)
+end)
