@@ -434,6 +434,17 @@ end
 
 -- ---- for C --------------------------------------------------------------------------------------
 
+-- The wire passes nothing down: a layer below it would run, and never see a message.
+local function check_bottom(layers, problems)
+  for index = 2, #layers do
+    local above, layer = layers[index - 1], layers[index]
+    if above.class.name == "udp" then
+      told(problems, layer.at, "%s stands below %s, where no message comes: before(%q, ...) "
+        .. "is above it", layer.name, above.name, above.name)
+    end
+  end
+end
+
 -- Asks C; when something could not be read, what is there is checked as far as it goes.
 local function checked(description, problems)
   local partial = #problems > 0
@@ -446,6 +457,7 @@ local function checked(description, problems)
     problem = problem:gsub(PLACES .. ":(%d+)", function(n) return places[tonumber(n)] end)
     problems[#problems + 1] = problem:gsub(PLACES, description.at)
   end
+  if #problems == 0 then check_bottom(description.layers, problems) end
   return spec, keep
 end
 
