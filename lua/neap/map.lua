@@ -257,6 +257,27 @@ function Map.__tostring(map)
   return ("map of %d entries, %s"):format(map[own].size, tostring(map[own].channel))
 end
 
+-- The map's own handlers, and the user's for all else.
+local function handlers_of(map, given)
+  if type(given) ~= "table" then mistake.raise("on is a table of handlers") end
+  local on = {
+    message = function(msg) on_message(map, msg) end,
+    state = function(text) set_state(map, text) end,
+    state_request = function() return state_text(map) end,
+  }
+  for _, event in ipairs(keys.sorted(given)) do
+    if on[event] or event == "batch" then
+      mistake.raise("a map handles '%s' itself: watch = f hears of each change", event)
+    end
+    on[event] = given[event]
+  end
+  function on.view(view)
+    if map[own].channel then on_view(map, view) end
+    if given.view then given.view(view) end
+  end
+  return on
+end
+
 -- Joins the group and takes the map; `join` is neap.join.  nil, code, detail.
 return function(join, group, options)
   local map = setmetatable({}, Map)
@@ -270,14 +291,7 @@ return function(join, group, options)
   if given.watch then map:watch(given.watch) end
   local progress = given.progress
   given.watch, given.progress = nil, nil
-  given.on = {
-    message = function(msg) on_message(map, msg) end,
-    view = function(view) if inside.channel then on_view(map, view) end end,
-    state = function(text) set_state(map, text) end,
-    state_request = function() return state_text(map) end,
-    trouble = options.on and options.on.trouble,
-    error = options.on and options.on.error,
-  }
+  given.on = handlers_of(map, options.on or {})
   local channel, code, detail = join(group, given)
   if not channel then return nil, code, detail end
   inside.channel, inside.address = channel, channel.address

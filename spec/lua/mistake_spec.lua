@@ -46,4 +46,19 @@ describe("who is new", function()
     assert.equal(1, #problems)
     has(problems[1], 'discard stands below udp, where no message comes: before("udp", ...)')
   end)
+
+  it("has the handlers that it gave to a map called, or refused", function()
+    local sim, called = neap.sim {}, {}
+    sim:spawn(function()
+      fails("a map handles 'message' itself", neap.map, "m",
+        { stack = "state", on = { message = print } })
+      fails("did you mean 'view'", neap.map, "m", { stack = "state", on = { veiw = print } })
+      assert(neap.map("m", { stack = "state", on = {
+        view = function() called.view = true end,
+        decision = function() called.decision = true end,
+      } }))
+    end)
+    sim:run "3s"
+    assert.same({ view = true, decision = true }, called)
+  end)
 end)
