@@ -20,7 +20,7 @@ local reading, why = ffi.new "struct neap_reading", ffi.new "char[512]"
 function attribute.layer(channel, name)
   local inside = channel[require("neap.channel").own]
   if not inside.pointer or inside.pointer.stack == nil then
-    local between = inside.pointer and not inside.closed -- See neap_channel: reopen.
+    local between = inside.pointer and channel:is_open() -- See neap_channel: reopen.
     mistake.raise(between and "%s has no stack now: it tries to begin anew" or "%s is closed",
       channel.name)
   end

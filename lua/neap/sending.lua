@@ -318,7 +318,7 @@ end
 function Sending:send(body, options)
   options = options or NONE
   if not self.inside.closed and self.inside.pointer.stack == nil then -- Between two lives.
-    return nil, "not joined"
+    return nil, self.channel:is_open() and "not joined" or "closed"
   end
   local entry, code, detail = self:entry(body, options)
   if not entry then return nil, code, detail end

@@ -61,4 +61,11 @@ describe("who is new", function()
     sim:run "3s"
     assert.same({ view = true, decision = true }, called)
   end)
+
+  it("is told that who was killed is closed", function()
+    local sim, ann = alone()
+    sim:kill "ann"
+    assert.equal("closed", (select(2, ann:send "x")))
+    fails("ann is closed", function() return ann.nakack.sent end)
+  end)
 end)
