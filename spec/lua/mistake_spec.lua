@@ -68,4 +68,12 @@ describe("who is new", function()
     assert.equal("closed", (select(2, ann:send "x")))
     fails("ann is closed", function() return ann.nakack.sent end)
   end)
+
+  it("is told once where time stopped, also in a line of several statements", function()
+    local stop = 'stop.when { layer = "app", body = "x" }; ann:send "x"'
+    for _, between in ipairs { "; ", "\n" } do
+      local text = said("repl <", stop .. between .. 'run "1s"\nnow()\n')
+      assert.equal(1, select(2, text:gsub("stopped at", "")), text)
+    end
+  end)
 end)

@@ -181,6 +181,8 @@ local function told(self, text, outcome)
     while values.n > 1 and outcome[values.n + 1] == nil do values.n = values.n - 1 end
     for index = 1, values.n do values[index] = outcome[index + 1] end
     self.print(show.whole(values))
+  elseif self.stopped_at then -- A statement has no value that would tell.
+    self.print(tostring(self.stopped_at))
   end
 end
 
@@ -290,7 +292,7 @@ end
 local function tidy_up(self)
   collectgarbage "restart"
   if self.world then self.world.told = nil end
-  self.request, self.failure, self.driving = nil, nil, nil
+  self.request, self.failure, self.driving, self.stopped_at = nil, nil, nil, nil
 end
 
 -- "done", or "more" if the text is not finished.

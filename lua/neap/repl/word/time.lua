@@ -40,7 +40,8 @@ time.rows = {
 local function moved(session, f)
   local results
   session.ask(function() results = { n = 0, f() } end)
-  if results[2] == "stopped" then return results[3] or nil end
+  session.stopped_at = results[2] == "stopped" and results[3] or nil
+  if results[2] == "stopped" then return session.stopped_at end
   return unpack(results, 1, 3)
 end
 
