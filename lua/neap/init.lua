@@ -122,7 +122,10 @@ function neap.run(f, options)
   world:spawn(function()
     f()
     ended = true
-  end, function(value) ended, raised, problem = true, true, value end)
+  end, function(value, way)
+    ended, raised, problem = true, true, value
+    mistake.passed_on = { value = value, way = way } -- Raised again, it has lost its traceback.
+  end)
   local result = world:drive(math.huge, false, function()
     input.poll(world)
     return raised or (ended and world.open == 0)

@@ -199,7 +199,7 @@ function World:complain(text)
   if self.say then
     self.say("neap: " .. text)
   elseif not self.is_sim then
-    io.stderr:write("neap: ", text, "\n")
+    io.stderr:write("neap: ", mistake.trimmed(text), "\n")
   end
 end
 

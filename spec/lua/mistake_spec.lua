@@ -76,4 +76,13 @@ describe("who is new", function()
       assert.equal(1, select(2, text:gsub("stopped at", "")), text)
     end
   end)
+
+  it("sees the way to an error inside neap.run, after what was printed", function()
+    local text = said("run", [[
+      local function inner() error "here" end
+      local function outer() inner() end
+      require("neap").run(function() print "first" outer() end)]])
+    has(text, "first\nneap: ")
+    has(text, "mistake.lua:2: in function 'outer'")
+  end)
 end)

@@ -29,12 +29,15 @@ local function run_file(path, args)
   rawset(_G, "arg", args)
   local ok, why = xpcall(function() return chunk(unpack(args)) end, function(value)
     if value == nil then return nil end -- It only ends: whoever raised it has told why.
+    local before = mistake.passed_on
+    if before and rawequal(before.value, value) then return before.way end
     return type(value) == "string" and value:find "\nstack traceback:" and value
       or debug.traceback(tostring(value), 2)
   end)
   if ok then return 0 end
   if why == nil then return 1 end
   require("neap.record").ended_by(tostring(why))
+  io.stdout:flush()
   io.stderr:write("neap: ", mistake.trimmed(tostring(why)), "\n")
   return 1
 end
