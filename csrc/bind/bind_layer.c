@@ -43,7 +43,7 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   const char *text = lua_tostring(L, -1);
   l->failed = true;
   snprintf(l->why, sizeof l->why, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
-  snprintf(trouble.text, sizeof trouble.text, "%s: %.120s", l->layer.name, text ? text : "error");
+  snprintf(trouble.text, sizeof trouble.text, "%s: %.120s", l->layer.name, text ? l->why : "error");
   lua_rawgeti(L, l->bind->env, 2);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(stack->channel ? stack->channel->id : 0));

@@ -51,11 +51,18 @@ function fields.body(m)
   return ffi.string(m.body, m.len)
 end
 
+local function no_field(key)
+  if type(key) == "table" then -- The private key of a layer: the message was taken for self.
+    mistake.raise("a layer calls with a colon: self:pass_up(m)")
+  end
+  mistake.raise("a message has no field '%s'", tostring(key))
+end
+
 local Box = {}
 
 function Box.__index(box, key)
   local field = fields[key]
-  if not field then mistake.raise("a message has no field '%s'", tostring(key)) end
+  if not field then no_field(key) end
   if box.m == nil then
     mistake.raise("this message is no longer valid: its callback has returned, or it was passed on")
   end

@@ -43,7 +43,10 @@ local Object = {}
 Object.__index = Object
 
 local function live(box)
-  if box.m == nil then mistake.raise("this message was passed on, freed or not held") end
+  if box.m == nil then
+    mistake.raise(type(box) == "cdata" and "this message was passed on, freed or not held"
+      or "this is no message; of a batch: for m in batch:each() do")
+  end
   return box.m
 end
 

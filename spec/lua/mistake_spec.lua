@@ -85,4 +85,18 @@ describe("who is new", function()
     has(text, "first\nneap: ")
     has(text, "mistake.lua:2: in function 'outer'")
   end)
+
+  it("is told what its layer did wrong, in one line", function()
+    local function trouble_of(field, f)
+      local layer = neap.layer "slip" { doc = "Slips.", [field] = f }
+      local sim, told = neap.sim {}, nil
+      sim:join("g", { on = { error = function() end, trouble = function(t) told = t.text end },
+        stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", layer {}) }) end) })
+      sim:run "1s"
+      assert.is_nil(told:find "\n", told)
+      return told
+    end
+    has(trouble_of("each_down", function(self, m) self.pass_down(m) end), "with a colon")
+    has(trouble_of("down", function(self, m) self:pass_down(m) end), "in batch:each()")
+  end)
 end)
