@@ -160,7 +160,10 @@ local methods = {}
 
 -- Several at once, all or nothing: { stable = { interval = "5s" } }.  With { all = true } at every
 -- member of the group, or at none.
-function methods:set(shape, options) return changes.set(self[who], shape, options) end
+function methods:set(shape, options)
+  if not (self and self[who]) then mistake.raise("set is called with a colon: stack:set {...}") end
+  return changes.set(self[who], shape, options)
+end
 
 -- Takes back the last set of this member that was not taken back.
 function methods:undo() return changes.undo(self[who]) end

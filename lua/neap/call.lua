@@ -17,6 +17,7 @@
 -- Invariant: every question has an answer, or the end of who was asked, or the end of its time.
 
 local C = require "neap.cdef"
+local choices = require "neap.choices"
 local ffi = require "ffi"
 local keys = require "neap.keys"
 local message = require "neap.message"
@@ -113,7 +114,7 @@ local function check(name, options)
   end
   local unknown = keys.unknown(options, KNOWN)
   if unknown ~= nil then
-    mistake.raise("call has no option '%s'%s", tostring(unknown), nearest(unknown, OPTIONS))
+    mistake.raise("call has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
   end
 end
 

@@ -10,6 +10,7 @@
 
 local C = require "neap.cdef"
 local attribute = require "neap.attribute"
+local choices = require "neap.choices"
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.keys"
@@ -77,7 +78,8 @@ local function plans_of(channel, shape)
     local settings = shape[layer]
     if not channel.stack[attribute.LAYER](layer) then
       problems[#problems + 1] = ("the stack has no layer called '%s'%s"):format(tostring(layer),
-        nearest(layer, channel.stack:layers()))
+        layer == "all" and ": options come second, set({ ... }, { all = true })"
+        or nearest(layer, channel.stack:layers()))
     elseif type(settings) ~= "table" then
       problems[#problems + 1] = ("%s is followed by its settings: { %s = { name = value } }")
         :format(layer, layer)
@@ -381,7 +383,7 @@ function changes.set(channel, shape, options)
   if type(options) ~= "table" then mistake.raise("set's options are a table: { all = true }") end
   for _, key in ipairs(keys.sorted(options)) do
     if not keys.set(OPTIONS)[key] then
-      mistake.raise("set has no option '%s'%s", tostring(key), nearest(key, OPTIONS))
+      mistake.raise("set has no option '%s'%s", tostring(key), choices(key, OPTIONS))
     end
   end
   for _, key in ipairs { "timeout", "wait" } do

@@ -13,12 +13,12 @@ local Sending = require "neap.sending"
 local Stack = require "neap.attrs"
 local changes = require "neap.changes"
 local State = require "neap.state"
+local choices = require "neap.choices"
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.keys"
 local message = require "neap.message"
 local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local policy = require "neap.policy"
 local view_of = require "neap.view"
 
@@ -47,7 +47,7 @@ local function known(list, key, what)
   for _, name in ipairs(list) do
     if name == key then return end
   end
-  mistake.raise("%s '%s' is not known%s", what, tostring(key), nearest(key, list))
+  mistake.raise("%s '%s' is not known%s", what, tostring(key), choices(key, list))
 end
 
 local function check_handler(event, handler)

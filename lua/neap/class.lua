@@ -2,11 +2,11 @@
 -- functions.  Everything that C points to is kept in the class for as long as anybody uses it.
 
 local C = require "neap.cdef"
+local choices = require "neap.choices"
 local ffi = require "ffi"
 local header = require "neap.header"
 local keys = require "neap.keys"
 local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local quantity = require "neap.quantity"
 
 local KINDS = { param = 1, gauge = 2, counter = 3 }
@@ -125,7 +125,7 @@ local function check_fields(layer, definition)
     if WORDS[key] then wanted = "string" elseif TABLES[key] then wanted = "table" end
     if not known then
       mistake.raise("%s: a layer has no field '%s'%s", layer, tostring(key),
-        nearest(tostring(key), FIELDS))
+        choices(tostring(key), FIELDS))
     end
     if type(definition[key]) ~= wanted then
       mistake.raise("%s: %s is a %s, not a %s", layer, key, wanted, type(definition[key]))

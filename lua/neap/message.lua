@@ -4,7 +4,9 @@
 -- The metatable keeps nothing of this file's state: a C type has one for the life of the process.
 
 local C = require "neap.cdef"
+local choices = require "neap.choices"
 local ffi = require "ffi"
+local keys = require "neap.keys"
 local mistake = require "neap.mistake"
 local quantity = require "neap.quantity"
 
@@ -55,7 +57,7 @@ local function no_field(key)
   if type(key) == "table" then -- The private key of a layer: the message was taken for self.
     mistake.raise("a layer calls with a colon: self:pass_up(m)")
   end
-  mistake.raise("a message has no field '%s'", tostring(key))
+  mistake.raise("a message has no field '%s'%s", tostring(key), choices(key, keys.sorted(fields)))
 end
 
 local Box = {}

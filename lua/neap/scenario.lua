@@ -21,10 +21,10 @@
 -- the files of a report and of the kept run.  In a spec of busted or anywhere else.
 
 local Sim = require "neap.sim"
+local choices = require "neap.choices"
 local keys = require "neap.keys"
 local ladder = require "neap.ladder"
 local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local promises = require "neap.promises"
 local quantity = require "neap.quantity"
 local schedule = require "neap.schedule"
@@ -71,7 +71,7 @@ local function check(spec)
   end
   for _, key in ipairs(keys.sorted(spec)) do
     if key ~= 1 and not KNOWN[key] then
-      mistake.raise("a scenario has no '%s'%s", tostring(key), nearest(tostring(key), OPTIONS))
+      mistake.raise("a scenario has no '%s'%s", tostring(key), choices(tostring(key), OPTIONS))
     end
   end
   for _, key in ipairs { "always", "never", "eventually" } do

@@ -8,9 +8,9 @@
 -- Each step runs in a coroutine of its own, so one that waits holds nobody up.
 
 local Record = require "neap.record"
+local choices = require "neap.choices"
 local keys = require "neap.keys"
 local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local quantity = require "neap.quantity"
 
 local schedule = {}
@@ -71,7 +71,7 @@ local function check(step, index)
   local what = step[1]
   if type(what) ~= "function" and not IS[what] then
     mistake.raise("step %d: nobody can '%s'%s", index, tostring(what),
-      nearest(tostring(what), KNOWN))
+      choices(tostring(what), KNOWN))
   end
   if OF_MEMBER[what] and type(step[2]) ~= "string" then
     mistake.raise("step %d: %s is followed by the name of a member", index, what)

@@ -9,6 +9,7 @@
 
 local C = require "neap.cdef"
 local Handle = require "neap.handle"
+local choices = require "neap.choices"
 local ffi = require "ffi"
 local keys = require "neap.keys"
 local message = require "neap.message"
@@ -53,7 +54,7 @@ local function check_options(options)
   end
   local unknown = keys.unknown(options, KNOWN)
   if unknown ~= nil then
-    mistake.raise("send has no option '%s'%s", tostring(unknown), nearest(unknown, OPTIONS))
+    mistake.raise("send has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
   end
   for index = 1, #FLAGS do
     local value = options[FLAGS[index]]
@@ -473,7 +474,7 @@ function Sending:flush(options)
   local unknown = keys.unknown(options, FLUSH)
   if unknown ~= nil then
     mistake.raise("flush_sent has no option '%s'%s", tostring(unknown),
-      nearest(unknown, "to timeout"))
+      choices(unknown, "to timeout"))
   end
   if options.to == nil then return flush_all(self, options.timeout) end
   local handle, code, detail = flush_one(self, options.to, options.timeout)

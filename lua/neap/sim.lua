@@ -22,6 +22,11 @@ local REPORT_LOG = 20000 -- of a run that is reported, unless log says another n
 -- The seed of a sim that was made without one: `neap sim FILE --seeds A..B` sets it.
 Sim.default_seed = 1
 
+local function world_of(sim, what)
+  if type(sim) == "table" and sim.world then return sim.world end
+  mistake.raise("%s is called with a colon: sim:%s(...)", what, what)
+end
+
 -- ---- settings -----------------------------------------------------------------------------------
 
 local function as_text(name, value)
@@ -115,7 +120,7 @@ end
 
 -- The channel, at once; it joins as time runs.
 function Sim:join(cluster, options)
-  local channel, code, detail = Channel.open(self.world, cluster, options)
+  local channel, code, detail = Channel.open(world_of(self, "join"), cluster, options)
   if channel then meet(self, channel.name) end
   return channel, code, detail
 end
@@ -280,7 +285,7 @@ end
 -- ---- time ---------------------------------------------------------------------------------------
 
 local function outside(sim, what)
-  if World.current() == sim.world then
+  if World.current() == world_of(sim, what) then
     mistake.raise("%s moves the time of this sim, and is called outside of it", what)
   end
 end
@@ -313,8 +318,9 @@ end
 
 -- A coroutine in virtual time; an error in it comes out of run and settle.
 function Sim:spawn(f, ...)
+  local world = world_of(self, "spawn")
   if type(f) ~= "function" then mistake.raise("spawn takes a function") end
-  self.world:spawn(f, nil, ...)
+  world:spawn(f, nil, ...)
 end
 
 function Sim:now() return self.world:now() end
@@ -378,7 +384,7 @@ Sim.WATCHED = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay"
 for _, name in ipairs(Sim.WATCHED) do
   local f = Sim[name]
   Sim[name] = function(sim, ...)
-    local world = sim.world
+    local world = world_of(sim, name)
     if world.watched then world:input(Record.call(name, ...)) end
     if not world.witness then return f(sim, ...) end
     return world.witness:did(name, { n = select("#", ...), ... }, f(sim, ...))

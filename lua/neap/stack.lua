@@ -312,7 +312,8 @@ local function environment(file, problems, at, beside)
       if bad then return unknown_layer() end
       told(problems, at(), "no layer called '%s'%s", name, package.searchpath(name, package.path)
         and (", but a file: local %s = require \"%s\" comes first"):format(name, name)
-        or nearest(name, classes.names()))
+        or nearest(name, classes.names()):match ".+"
+        or (", and no %s.lua or %s.so beside this file"):format(name, name))
       return unknown_layer()
     end,
     __newindex = function(_, name)

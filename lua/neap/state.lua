@@ -9,12 +9,12 @@
 -- A handler for "state" is a table of these four, or a function that gets the whole text at commit.
 
 local C = require "neap.cdef"
+local choices = require "neap.choices"
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.keys"
 local message = require "neap.message"
 local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local quantity = require "neap.quantity"
 
 local State = {}
@@ -44,7 +44,7 @@ function State.check_handler(handler)
   local unknown = keys.unknown(handler, KNOWN_PARTS)
   if unknown ~= nil then
     mistake.raise("the handler for \"state\" has no '%s'%s", tostring(unknown),
-      nearest(unknown, PARTS))
+      choices(unknown, PARTS))
   end
   for _, name in ipairs(PARTS) do
     if handler[name] ~= nil and type(handler[name]) ~= "function" then
@@ -294,7 +294,7 @@ local function check_options(options)
   end
   local unknown = keys.unknown(options, KNOWN)
   if unknown ~= nil then
-    mistake.raise("get_state has no option '%s'%s", tostring(unknown), nearest(unknown, OPTIONS))
+    mistake.raise("get_state has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
   end
   if options.progress ~= nil and type(options.progress) ~= "function" then
     mistake.raise("progress is a function, not a %s", type(options.progress))
