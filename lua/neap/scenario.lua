@@ -254,7 +254,8 @@ local KINDS = {
 
 local function again(seed)
   local _, file = mistake.where()
-  local busted = package.loaded.busted and "busted" or "neap run"
+  local by_command = require("neap.commands.run").file -- Then busted alone may not find Neap.
+  local busted = package.loaded.busted and not by_command and "busted" or "neap run"
   return ("NEAP_SEED=%d %s %s"):format(seed, busted, file)
 end
 

@@ -114,4 +114,22 @@ describe("who is new", function()
     fails(" body from ", sim.run, sim, "1s")
     has(said("check", 'return extend("lan", { before("udp", unbuilt {}) })'), "unbuilt.so")
   end)
+
+  it("is given a line that repeats its scenario, where busted alone does not find Neap", function()
+    local path = build.write("own.lua", [[
+      require "busted.runner" ()
+      it("slips", function()
+        require "neap.scenario" { "x", members = { "ann" }, seeds = 1, report = false,
+          never = function() return true end }
+      end)]])
+    local function run_in(folder)
+      local text = build.run(("n=$(readlink -f %s) l=$(readlink -f %s) f=$(readlink -f %s); cd %s"
+        .. " && NEAP_LIB=$l timeout 60 $n run $f --filter=^slips"):format(build.neap, build.lib,
+        path, folder))
+      os.remove((assert(text:match "neap replay (%S+)", text)))
+      return text
+    end
+    has(run_in(build.scratch), "NEAP_SEED=1 neap run ")
+    has(run_in ".", "0 successes / 0 failures / 1 error") -- This one, not those in spec/.
+  end)
 end)

@@ -25,7 +25,7 @@ local function run_file(path, args)
   if not chunk then return 1 end
   require "neap" -- Before a neap.lua beside the file, such as Wireshark's, could be taken for it.
   beside(path)
-  args[0] = path
+  args[0], run.file = path, path
   rawset(_G, "arg", args)
   local ok, why = xpcall(function() return chunk(unpack(args)) end, function(value)
     if value == nil then return nil end -- It only ends: whoever raised it has told why.
