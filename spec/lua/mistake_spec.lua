@@ -132,4 +132,15 @@ describe("who is new", function()
     has(run_in(build.scratch), "NEAP_SEED=1 neap run ")
     has(run_in ".", "0 successes / 0 failures / 1 error") -- This one, not those in spec/.
   end)
+
+  it("is written a layer that counts no loss where there is none", function()
+    local command = build.run("readlink -f " .. build.neap):match "^[^\n]+"
+    local lib = build.run("readlink -f " .. build.lib):match "^[^\n]+"
+    local folder = build.scratch .. "/first"
+    build.run(("rm -rf %s && mkdir %s && cd %s && NEAP_LIB=%s %s new layer first")
+      :format(folder, folder, folder, lib, command))
+    has(said(("repl %s/first_stack.lua <"):format(folder), [[
+      ann:send("x", { to = "cho" }); ann:send "y"; run "1s"; print("lost: " .. bob.first.lost)
+    ]]), "lost: 0\n")
+  end)
 end)

@@ -6,7 +6,7 @@ local new = {}
 local LAYER = [=[
 -- NAME: what it promises, in a sentence.
 --
--- How it does that.  Going down each message gets a number; coming up they are counted.  Change it:
+-- How it does that.  Going down each multicast gets a number, coming up it is counted.  Change it:
 -- `each_up` and `each_down` get a message, `self:put` and `self:get` reach its header, and what is
 -- neither passed on nor held (`self:hold`) is freed.  lua/README.md lists all that a layer can do,
 -- `neap help hold` tells of one.
@@ -18,8 +18,8 @@ local neap = require "neap"
 local param, counter = neap.param, neap.counter
 
 return neap.layer "NAME" {
-  doc = "Numbers messages and counts those that were lost on the way.",
-  needs = "unicast",
+  doc = "Numbers multicasts and counts those that were lost on the way.",
+  needs = "multicast",
 
   headers = {
     id = ID, -- users' headers are 2048 and above, each id once in a stack
@@ -29,7 +29,7 @@ return neap.layer "NAME" {
   attrs = {
     param { "start", default = 1, min = 0, max = 1000000, live = "no",
       doc = "The first number." },
-    counter { "seen", unit = "messages", doc = "Messages that came up." },
+    counter { "seen", unit = "messages", doc = "Multicasts that came up." },
     counter { "lost", unit = "messages", doc = "Numbers that were skipped." },
   },
 
@@ -37,8 +37,10 @@ return neap.layer "NAME" {
   peer = function(self) return { next = self.start } end,
 
   each_down = function(self, m)
-    self:put(m, { seq = self.next_down })
-    self.next_down = self.next_down + 1
+    if not m.to then -- What goes to one member the others would take for lost.
+      self:put(m, { seq = self.next_down })
+      self.next_down = self.next_down + 1
+    end
     self:pass_down(m)
   end,
 
