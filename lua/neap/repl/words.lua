@@ -176,7 +176,7 @@ function words.add(session)
     for _, row in ipairs(room.rows) do
       if not session.sim and (room.simulated or row.simulated) then
         session.words[row[1]] = function()
-          mistake.raise("%s is for simulated members: neap repl without --live", row[1])
+          mistake.raise("%s is for simulated members: neap repl without --live or --attach", row[1])
         end
       end
     end
