@@ -49,7 +49,8 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Multicasts that are held while a state is on its way, before their senders are made to "
            "wait by silence: their windows fill."},
   {NEAP_PARAM, "window", AT(window), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
-    .doc = "Bytes of a state that are sent ahead of what the taker's application has taken."},
+    .doc = "Bytes of a state that are sent ahead of what the taker's application has taken. What "
+           "runs keeps its window."},
   {NEAP_PARAM, "chunk_size", AT(chunk_size), "bytes", 16000, 100, 1000000, .live = NEAP_NOW,
     .doc = "Bytes of one part of a state."},
   {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL, .doc = "A state is on its way."},
@@ -256,7 +257,7 @@ static void state_transfer_check(const struct neap_layer *layer)
   NEAP_ASSERT(!s->sure == (s->step <= FETCH_ASKED));
   NEAP_ASSERT(!s->hold == !s->patience.armed && !s->now.peer == !s->give);
   NEAP_ASSERT(!s->hold || s->give >= GIVE_TOLD);
-  NEAP_ASSERT(s->queued <= STATE_QUEUE && (s->give || !s->queued));
+  NEAP_ASSERT(s->queued <= STATE_QUEUE && (s->give || state_first_due(s) == s->queued));
 }
 
 const struct neap_class neap_state_transfer = {

@@ -139,7 +139,7 @@ local function asked(self, note)
   end
   local window = self.channel.state_transfer.window.bytes
   local session = { ticket = note.ticket, written = 0, taken = 0, total = 0,
-    room = tonumber(window), window = tonumber(window) }
+    room = tonumber(window) }
   self.session = session
   self.world:start(serve, self, session, handler)
 end
@@ -148,6 +148,7 @@ local function room(self, note)
   local session = self.session
   if not session or session.ticket ~= note.ticket then return end
   session.room = tonumber(note.time)
+  session.window = session.window or session.room -- The first is told before anything is taken.
   session.taken = session.room - session.window
   if session.waiter then session.waiter.wake(true) end
 end
@@ -193,7 +194,7 @@ steps[PIECE] = function(self, fetch, row)
     call(self, "chunk", row.body, fetch.bytes, row.total)
   end
   if fetch.progress then fetch.progress(fetch.bytes, row.total) end
-  self:tell(TOOK, fetch.ticket, nil, fetch.bytes)
+  if row.round == fetch.round then self:tell(TOOK, fetch.ticket, nil, fetch.bytes) end
 end
 
 steps[WHOLE] = function(self, fetch)

@@ -280,7 +280,7 @@ void state_ready(struct state_transfer *s, uint32_t ticket)
 
 void state_took(struct state_transfer *s, const struct neap_event *event)
 {
-  if (!state_taking(s) || event->ticket != s->ticket || event->time <= s->taken) return;
+  if (!s->begun || event->ticket != s->ticket || event->time <= s->taken) return;
   s->taken = event->time;
   neap_pass_down_msg(
     &s->layer, state_message(s, s->provider,

@@ -107,7 +107,10 @@ static void told(struct state_transfer *s)
 
 static void start(struct state_transfer *s)
 {
-  if (s->layer.view->number < s->now.view) {
+  if (state_taking(s)) { /* It has begun to while the request waited for its view. */
+    refuse(s, s->now.peer, s->now.number, NEAP_REFUSED, "it waits for a state itself");
+    over(s);
+  } else if (s->layer.view->number < s->now.view) {
     s->give = GIVE_VIEW;
   } else if (s->now.mode == STATE_BARRIER) {
     s->give = GIVE_CLOSING;
@@ -122,23 +125,37 @@ static void start(struct state_transfer *s)
   }
 }
 
+uint64_t state_first_due(const struct state_transfer *s)
+{
+  uint64_t at = 0;
+  while (at < s->queued && !neap_in_view(s->layer.view, s->queue[at].peer)) at++;
+  return at;
+}
+
 static void next(struct state_transfer *s)
 {
-  if (s->give || !s->queued) return;
-  s->now = s->queue[0];
+  uint64_t at = state_first_due(s);
+  if (s->give || at == s->queued) return;
+  s->now = s->queue[at];
   s->queued--;
-  for (uint64_t i = 0; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
+  for (uint64_t i = at; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
   if (!++s->give_ticket) s->give_ticket = 1;
   start(s);
 }
 
-/* Takes out what is asked for by `peer`, or by members that are not in the view. */
+/* A member, or a newcomer whose request has overtaken the view that it came with. */
+static bool may_ask(const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
+{
+  return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
+}
+
+/* Takes out what is asked for by `peer`, or by who is out. */
 static void unqueue(struct state_transfer *s, const struct neap_peer *peer)
 {
   uint64_t kept = 0;
   for (uint64_t i = 0; i < s->queued; i++) {
     struct neap_peer *who = s->queue[i].peer;
-    if (who == peer || !neap_in_view(s->layer.view, who))
+    if (who == peer || !may_ask(s, who, s->queue[i].view))
       neap_peer_unref(who);
     else
       s->queue[kept++] = s->queue[i];
@@ -150,7 +167,9 @@ void state_request(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head)
 {
   struct neap_peer *peer = m->from;
-  if (!neap_in_view(s->layer.view, peer)) {
+  /* Whoever is not known yet may be a stranger: half of the queue is for members alone. */
+  uint64_t most = neap_in_view(s->layer.view, peer) ? STATE_QUEUE : STATE_QUEUE / 2;
+  if (!may_ask(s, peer, head->view)) {
     s->unfit++;
     return;
   }
@@ -158,7 +177,7 @@ void state_request(
   if (s->give && s->now.peer == peer) state_give_stop(s);
   if (state_taking(s)) {
     refuse(s, peer, head->number, NEAP_REFUSED, "it waits for a state itself");
-  } else if (s->queued == STATE_QUEUE) {
+  } else if (s->queued >= most) {
     refuse(s, peer, head->number, NEAP_REFUSED, "too many ask at once");
   } else {
     s->queue[s->queued++] =
@@ -174,6 +193,7 @@ void state_give_view(struct state_transfer *s)
     state_give_stop(s);
   else if (s->give == GIVE_VIEW)
     start(s);
+  next(s);
 }
 
 void state_give_closed(struct state_transfer *s, int code)
@@ -210,7 +230,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
   s->given_digest = neap_digest_ref(digest);
   s->give = GIVE_READING;
   barrier_open(s);
-  s->allowed = s->window;
+  s->allowed = s->ahead = s->window;
   state_tell(s,
     (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
 }
@@ -290,8 +310,8 @@ void state_give_msg(
     release(s);
     if (s->give == GIVE_ENDED) over(s);
   } else if (head->type == NEAP_STATE_TAKEN && s->give == GIVE_READING) {
-    if (head->bytes > s->sent || head->bytes + s->window <= s->allowed) return;
-    s->allowed = head->bytes + s->window;
+    if (head->bytes > s->sent || head->bytes + s->ahead <= s->allowed) return;
+    s->allowed = head->bytes + s->ahead;
     state_tell(s,
       (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
   }

@@ -97,6 +97,7 @@ struct state_transfer {
   uint64_t hold; /* number of the hold that stands; 0: none */
   uint64_t last_hold;
   uint64_t sent, allowed; /* bytes of parts: passed down; may be written, in all */
+  uint64_t ahead;         /* `window` as it was when reading began */
   struct neap_digest *given_digest;
   struct neap_timer patience;
 };
@@ -150,6 +151,8 @@ void state_give_view(struct state_transfer *s);
 void state_give_closed(struct state_transfer *s, int code);
 void state_give_do(struct state_transfer *s, struct neap_event *event);
 void state_give_stop(struct state_transfer *s);
+/* Where the first request of a member stands in the queue; `queued`: nowhere. */
+uint64_t state_first_due(const struct state_transfer *s);
 neap_fire state_patience_fire;
 
 #endif
