@@ -82,6 +82,7 @@ local function write_piece(self, session, piece)
 end
 
 local function write(self, session, text)
+  if session.stopped or not self.channel:is_open() then return nil, "closed" end
   local size = tonumber(self.channel.state_transfer.chunk_size.bytes)
   for at = 1, #text, size do
     local ok, code = write_piece(self, session, text:sub(at, at + size - 1))
@@ -99,7 +100,12 @@ local function out_of(self, session)
     return write(self, session, chunk)
   end
   -- How many bytes it is going to be, for who shows progress.
-  function out.size(_, bytes) session.total = bytes end
+  function out.size(_, bytes)
+    if type(bytes) == "string" or not tonumber(bytes) or bytes < 0 then
+      mistake.raise("out:size takes a number of bytes, not %s", tostring(bytes))
+    end
+    session.total = bytes
+  end
   return out
 end
 
@@ -162,50 +168,60 @@ end
 
 -- ---- taking -------------------------------------------------------------------------------------
 
-local function call(self, name, ...)
-  local handler = self.inside.handlers.state
-  local f = type(handler) == "table" and handler[name]
+-- Calls a function of the user's, if there is one; false: it raised.
+local function try(self, f, ...)
   if not f then return true end
   local ok, text = xpcall(f, mistake.traceback, ...)
   if not ok then self.inside.receiving:report(text) end
   return ok
 end
 
+local function call(self, name, ...)
+  local handler = self.inside.handlers.state
+  return try(self, type(handler) == "table" and handler[name], ...)
+end
+
+-- The application cannot take it: whoever waits for it undoes the rest.
+local function give_up(fetch, why)
+  fetch.over, fetch.broken = true, why or "the handler for the state failed"
+  fetch.waiter.wake(nil)
+end
+
 local steps = {}
 
 steps[BEGIN] = function(self, fetch, row)
   fetch.from, fetch.bytes, fetch.list = row.from, 0, {}
-  if not self.inside.receiving:drained() then
-    fetch.broken = "messages wait for a handler: set one before the state"
-    self:tell(DROP, fetch.ticket)
-    return
-  end
+  local drained = self.inside.receiving:drained()
   -- Given up while callbacks were waited for, or begun anew.
   if fetch.over or row.round ~= fetch.round then return end
+  if not drained then
+    return give_up(fetch, "messages wait for a handler: set one before the state")
+  end
   self:tell(READY, fetch.ticket)
-  fetch.begun = call(self, "begin", row.from)
+  fetch.begun = true
+  if not call(self, "begin", row.from) then give_up(fetch) end
 end
 
 steps[PIECE] = function(self, fetch, row)
   fetch.bytes = fetch.bytes + #row.body
   if type(self.inside.handlers.state) == "function" then
     fetch.list[#fetch.list + 1] = row.body
-  else
-    call(self, "chunk", row.body, fetch.bytes, row.total)
+  elseif not call(self, "chunk", row.body, fetch.bytes, row.total) then
+    return give_up(fetch)
   end
-  if fetch.progress then fetch.progress(fetch.bytes, row.total) end
+  if not try(self, fetch.progress, fetch.bytes, row.total) then fetch.progress = nil end
   if row.round == fetch.round then self:tell(TOOK, fetch.ticket, nil, fetch.bytes) end
 end
 
-steps[WHOLE] = function(self, fetch)
+local function commit(self, fetch)
   local handler = self.inside.handlers.state
-  if type(handler) == "function" then
-    local text = table.concat(fetch.list)
-    local ok, problem = xpcall(handler, mistake.traceback, text)
-    if not ok then self.inside.receiving:report(problem) end
-  else
-    call(self, "commit")
-  end
+  if type(handler) == "function" then return try(self, handler, table.concat(fetch.list)) end
+  return call(self, "commit")
+end
+
+steps[WHOLE] = function(self, fetch)
+  if not commit(self, fetch) then return give_up(fetch) end
+  if fetch.over then return end -- The stack went meanwhile; another state may be on its way.
   self:tell(SET, fetch.ticket)
   self.fetch = nil
   fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
@@ -321,6 +337,7 @@ end
 function State:get(options)
   options = options or {}
   check_options(options)
+  local limit = tonumber(quantity.ns(options.timeout or 0))
   local code, detail = hopeless(self)
   if code then return nil, code, detail end
   self.world:must_wait "get_state"
@@ -337,21 +354,21 @@ function State:get(options)
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
   self:tell(GET, fetch.ticket, nil, 0, peer)
-  local limit = options.timeout ~= nil and tonumber(quantity.ns(options.timeout)) or nil
-  return self:finish(fetch, limit)
+  return self:finish(fetch, limit > 0 and limit or nil)
 end
 
 -- Waits for the end; what is late is given up, unless the state is being set already.
 function State:finish(fetch, limit)
   local result = { self.world:wait(fetch.waiter, limit) }
-  if result[2] == "timeout" and fetch.whole and self.fetch == fetch then
+  if result[2] == "timeout" and fetch.whole and self.fetch == fetch and not fetch.over then
     fetch.waiter = self.world:waiter()
     result = { self.world:wait(fetch.waiter) }
   end
   if self.fetch == fetch then
     self:tell(DROP, fetch.ticket)
     self.fetch, fetch.over = nil, true
-    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = "it took too long" }) end
+    local why = fetch.broken or "it took too long"
+    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = why }) end
   end
   if fetch.broken then return nil, "refused", fetch.broken end
   return result[1], result[2], result[3]

@@ -9,7 +9,8 @@
  * had risen beyond D (STORED): from there nothing can break it.  Before, the end of the provider, a
  * digest that is void or of an older view, or a member that leaves whose multicasts have to come
  * again, break it: what was done is undone, and it starts over.  Who said no is not asked again
- * while there is another; when all have, and the last for good, so does this.
+ * while there is another; when all have, and the last for good, so does this.  The application
+ * alone may give up at any step (DROP), in SETTING too: its handler may fail, or its time be over.
  *
  * Invariant: somebody is asked exactly from ASKED on; `rewound` exactly from READING on. */
 
@@ -154,7 +155,7 @@ void state_get(struct state_transfer *s, const struct neap_event *event)
 
 void state_drop(struct state_transfer *s, uint32_t ticket)
 {
-  if (state_taking(s) && s->step < FETCH_SETTING && ticket == s->ticket) break_off(s, "given up");
+  if (state_taking(s) && ticket == s->ticket) break_off(s, "given up");
 }
 
 /* ---- the digest ---- */

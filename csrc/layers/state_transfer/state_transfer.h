@@ -25,7 +25,7 @@ enum fetch_step {
   FETCH_CLOSING, /* the barrier is about to close */
   FETCH_REWIND,  /* streams hear of the digest */
   FETCH_READING, /* parts go up, multicasts are held */
-  FETCH_SETTING, /* all is there and was told; nothing can go wrong any more */
+  FETCH_SETTING, /* all is there and was told; the rest is up to the application */
 };
 
 /* The giver's side. */
