@@ -18,6 +18,9 @@
  * sides close the barrier below while D is taken and while the state is set.  The taker's mode
  * holds.  Parts: see state_transfer/state_transfer.h.
  *
+ * A state comes within one life of a unicast connection.  Where that ends, reset or by age while
+ * the giver is silent, the transfer starts over.
+ *
  * Deviations from the reference: messages are held, not dropped; the digest is what is applied; a
  * hold in place of the suspension of `stable`; the state comes in parts, few at a time.
  *
@@ -195,6 +198,16 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_VIEW:
     if (up) state_fetch_view(s);
     if (up) state_give_view(s);
+    verdict = NEAP_PASS;
+    break;
+  case NEAP_EVENT_RESET:
+    if (!neap_in_view(layer->view, event->peer)) return NEAP_PASS;
+    state_fetch_reset(s, event->peer);
+    state_give_reset(s, event->peer);
+    verdict = NEAP_PASS;
+    break;
+  case NEAP_EVENT_BEGUN:
+    state_fetch_begun(s, event->peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_REWOUND:

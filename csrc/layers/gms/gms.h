@@ -276,6 +276,7 @@ void gms_names_step(struct neap_layer *layer, struct neap_timer *timer);
 void gms_attend(struct gms *g);
 /* What waits for names rises without them. */
 void gms_names_flush(struct gms *g);
+void gms_names_begun(struct gms *g, const struct neap_peer *peer);
 /* Passes up what may rise, behind the view that waits. */
 void gms_rise(struct gms *g, struct neap_batch *batch);
 /* Takes over what is said of messages that wait. */

@@ -117,6 +117,14 @@ void gms_names_flush(struct gms *g)
   if (g->naming) over(g);
 }
 
+/* What waits of a connection must rise before the word that the next one begins. */
+void gms_names_begun(struct gms *g, const struct neap_peer *peer)
+{
+  const struct neap_msg *m = g->early.first;
+  while (m && !(m->to && m->from == peer)) m = m->next;
+  if (m) gms_names_flush(g);
+}
+
 void gms_names_start(struct gms *g, struct neap_view *view)
 {
   gms_names_flush(g); /* Views do not queue: this one is newer. */

@@ -18,6 +18,10 @@
 
 #include <stdio.h>
 
+/* Connections that may break under one get_state; a guess.  It ends where each try takes so long
+ * that its connection ages. */
+enum { BREAKS_MAX = 8 };
+
 static void ask(struct state_transfer *s);
 
 /* ---- the end, good or bad ---- */
@@ -42,13 +46,16 @@ static void clear(struct state_transfer *s)
   s->provider = NULL;
 }
 
+static void say_over(struct state_transfer *s, struct neap_peer *to, uint32_t number)
+{
+  struct neap_state_own_head head = {.type = NEAP_STATE_OVER, .number = number};
+  neap_pass_down_msg(&s->layer, state_message(s, to, head));
+}
+
 /* Undoes what was done. */
 static void break_off(struct state_transfer *s, const char *why)
 {
-  if (s->provider && neap_in_view(s->layer.view, s->provider))
-    neap_pass_down_msg(
-      &s->layer, state_message(s, s->provider,
-                   (struct neap_state_own_head){.type = NEAP_STATE_OVER, .number = s->number}));
+  if (s->provider && neap_in_view(s->layer.view, s->provider)) say_over(s, s->provider, s->number);
   if (s->begun) {
     struct neap_event told = {.number = NEAP_STATE_BROKEN, .ticket = s->ticket};
     snprintf(told.text, sizeof told.text, "%s", why);
@@ -119,8 +126,9 @@ static void ask(struct state_transfer *s)
     fail(s, NEAP_NO_ANSWER, "nobody is there to ask");
     return;
   }
+  struct place *p = neap_peer_state(&s->layer, s->provider);
   s->step = FETCH_ASKED;
-  s->number++;
+  p->ours = ++s->number;
   s->asked++;
   neap_pass_down_msg(&s->layer, state_message(s, s->provider,
                                   (struct neap_state_own_head){.type = NEAP_STATE_ASK,
@@ -145,6 +153,7 @@ void state_get(struct state_transfer *s, const struct neap_event *event)
   }
   s->ticket = event->ticket;
   s->chosen = event->peer != NULL;
+  s->breaks = 0;
   forgive(s);
   s->provider = neap_peer_ref(event->peer);
   if (s->provider && !neap_in_view(s->layer.view, s->provider))
@@ -359,4 +368,30 @@ void state_fetch_view(struct state_transfer *s)
     go_on(s);
   else if (early && view->number > s->provider_view)
     start_over(s, "the view changed", NEAP_RESET);
+}
+
+/* ---- connections ---- */
+
+static void broke(struct state_transfer *s)
+{
+  if (++s->breaks < BREAKS_MAX)
+    start_over(s, "its connection broke", NEAP_RESET);
+  else
+    fail(s, NEAP_RESET, "its connection broke again and again");
+}
+
+/* Words to a member are lost: of the transfer that runs, or the last ones of one before. */
+void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer)
+{
+  const struct place *p = neap_peer_state_have(&s->layer, peer);
+  if (peer == s->provider && s->step < FETCH_SETTING)
+    broke(s);
+  else if (p && p->ours)
+    say_over(s, peer, p->ours);
+}
+
+/* Parts have no numbers: only within one connection is none missing, and none there twice. */
+void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer)
+{
+  if (peer == s->provider && s->step > FETCH_ASKED && !s->ended) broke(s);
 }

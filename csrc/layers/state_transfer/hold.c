@@ -44,7 +44,7 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
 void state_forget(struct state_transfer *s, struct place *p)
 {
   s->places -= p->known;
-  *p = (struct place){.declined = p->declined};
+  *p = (struct place){.declined = p->declined, .ours = p->ours, .theirs = p->theirs};
 }
 
 /* Passes what counts. */

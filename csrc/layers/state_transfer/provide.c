@@ -132,11 +132,22 @@ uint64_t state_first_due(const struct state_transfer *s)
   return at;
 }
 
+/* Notes the number of a member's request; false: it came before, by a table that is lost. */
+static bool note(struct state_transfer *s, struct neap_peer *peer, uint32_t number)
+{
+  if (!neap_in_view(s->layer.view, peer)) return true;
+  struct place *p = neap_peer_state(&s->layer, peer);
+  if (p->theirs && (int32_t)(number - p->theirs) <= 0) return false;
+  p->theirs = number;
+  return true;
+}
+
 static void next(struct state_transfer *s)
 {
   uint64_t at = state_first_due(s);
   if (s->give || at == s->queued) return;
   s->now = s->queue[at];
+  note(s, s->now.peer, s->now.number); /* It may have been no member when it asked. */
   s->queued--;
   for (uint64_t i = at; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
   if (!++s->give_ticket) s->give_ticket = 1;
@@ -169,7 +180,7 @@ void state_request(
   struct neap_peer *peer = m->from;
   /* Whoever is not known yet may be a stranger: half of the queue is for members alone. */
   uint64_t most = neap_in_view(s->layer.view, peer) ? STATE_QUEUE : STATE_QUEUE / 2;
-  if (!may_ask(s, peer, head->view)) {
+  if (!may_ask(s, peer, head->view) || !note(s, peer, head->number)) {
     s->unfit++;
     return;
   }
@@ -194,6 +205,15 @@ void state_give_view(struct state_transfer *s)
   else if (s->give == GIVE_VIEW)
     start(s);
   next(s);
+}
+
+/* Words to a member are lost, perhaps the last ones of a transfer that is over here. */
+void state_give_reset(struct state_transfer *s, struct neap_peer *peer)
+{
+  const struct place *p = neap_peer_state_have(&s->layer, peer);
+  if (!p || !p->theirs) return;
+  refuse(s, peer, p->theirs, NEAP_RESET, "its connection broke");
+  if (s->now.peer == peer) state_give_stop(s);
 }
 
 void state_give_closed(struct state_transfer *s, int code)

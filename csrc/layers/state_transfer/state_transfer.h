@@ -46,9 +46,10 @@ struct request {
   uint8_t mode;
 };
 
-/* What counts of a member's multicasts after a state was set; and whether it said no. */
+/* What counts of a member's multicasts after a state was set; and who asked whom. */
 struct place {
   bool declined; /* it was asked for the state that is wanted now, and gave none */
+  uint32_t ours, theirs; /* the last transfer that it was asked for, that it asked for; 0: none */
   bool known;
   uint64_t skip;   /* up to here they are in the state */
   uint64_t replay; /* up to here they may be */
@@ -74,6 +75,7 @@ struct state_transfer {
   bool stored;  /* what this member ever reported has risen */
   bool ended;   /* the last part is here */
   uint8_t fetch_mode;
+  uint8_t breaks; /* times that a connection broke under what is wanted now */
   uint32_t ticket;
   uint32_t number; /* of the last transfer that was asked for */
   uint64_t provider_view, taken;
@@ -139,6 +141,8 @@ void state_fetch_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head);
 void state_fetch_view(struct state_transfer *s);
 void state_fetch_closed(struct state_transfer *s, int code);
+void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer);
+void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer);
 void state_fetch_rewound(struct state_transfer *s);
 void state_fetch_stored(struct state_transfer *s, int code);
 
@@ -148,6 +152,7 @@ void state_request(
 void state_give_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head);
 void state_give_view(struct state_transfer *s);
+void state_give_reset(struct state_transfer *s, struct neap_peer *peer);
 void state_give_closed(struct state_transfer *s, int code);
 void state_give_do(struct state_transfer *s, struct neap_event *event);
 void state_give_stop(struct state_transfer *s);
