@@ -362,6 +362,9 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_NAMED:
     gms_named(g, event->peer);
     return NEAP_PASS;
+  case NEAP_EVENT_RESET:
+    gms_say_again(g, event->peer);
+    return NEAP_PASS;
   case NEAP_EVENT_BEGUN:
     gms_names_begun(g, event->peer);
     return NEAP_PASS;

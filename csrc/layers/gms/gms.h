@@ -249,6 +249,7 @@ void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *dige
 /* The view and its coordinator, as texts, once names are known or have changed. */
 void gms_show(struct gms *g);
 void gms_send_view(struct gms *g, struct neap_peer *to);
+void gms_say_again(struct gms *g, struct neap_peer *to);
 void gms_send_ack(struct gms *g, struct neap_peer *to);
 /* Is `view` the one before without those who left, then those who joined? */
 bool gms_is_delta(const struct neap_view *before, const struct neap_view *view);

@@ -75,6 +75,17 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+/* Unicasts to it are lost.  Requests have their timers; a view and its ack have none. */
+void gms_say_again(struct gms *g, struct neap_peer *to)
+{
+  const struct neap_view *view = gms_view(g);
+  if (g->state != GMS_MEMBER || !neap_in_view(view, to)) return;
+  bool mine = made_by(view, gms_self(g));
+  bool owed = !mine || neap_addr_equal(&to->addr, &g->before_creator);
+  if (owed && to->generation) gms_send_ack(g, to); /* JGroups would count it for a later view. */
+  if (mine && gms_peer_of(g, to)->acked < view->number) gms_send_view(g, to);
+}
+
 void gms_ask_view(struct gms *g, struct neap_peer *to)
 {
   if (!gms_view(g) || to->self) return;
