@@ -10,7 +10,8 @@ NEAP_ADOPT(neap_fc_head, 0);
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
     .doc = "Bytes that may be sent and not be done with at a receiver. All members should have "
-           "the same. Lowered, what is on its way stays on its way."},
+           "the same: who has far fewer waits once for max_block_time. Lowered, what is on its way "
+           "stays on its way."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc =
@@ -121,6 +122,7 @@ static void replenish(struct neap_flow *f, struct neap_credit *c)
   int64_t due = (int64_t)(c->tally->bytes + behind - c->replenished);
   if (NEAP_IS_MUTANT(441)) due = (int64_t)(c->arrived - c->replenished);
   if (enough > half) enough = half;
+  if (c->stuck_at && enough > c->stuck_at / 2) enough = c->stuck_at / 2;
   if (c->behind) enough /= 4; /* There is more on its way: it may not stop for the last bit. */
   if (due <= 0 || due < (int64_t)enough) return;
   c->replenished += (uint64_t)due;
@@ -132,6 +134,7 @@ static void requested(struct neap_flow *f, struct neap_credit *c, uint64_t lacks
 {
   uint64_t waits = c->tally ? c->arrived - c->tally->bytes : 0;
   f->requests_received++;
+  if (lacks < f->credits / 2) c->stuck_at = lacks;
   if (NEAP_IS_MUTANT(442)) waits = 0;
   if (lacks <= waits) return;
   if (c->tally) c->replenished = c->tally->bytes;

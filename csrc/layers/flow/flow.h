@@ -15,7 +15,8 @@
  *     max_credits at once.
  *     REQUEST(lacks)  from a sender that has waited for max_block_time: all that it lacks and that
  *                     does not wait here is given; so what got lost heals, and a slow application
- *                     is not flooded
+ *                     is not flooded.  Who has to ask for less than half has fewer credits than
+ *                     this member: from then on half of what it lacked is worth a message
  *
  * Nobody is blocked here: the gate at the top is.  Only bodies count.  Free are empty messages,
  * those with NO_FC, and a member's own.
@@ -48,6 +49,7 @@ struct neap_credit {
   struct neap_tally *tally;            /* bytes that are done with; NULL until something came */
   uint64_t arrived, done, replenished; /* done: of the tally, as last heard */
   uint64_t behind, behind_most;        /* mfc: bytes that wait for a lost one; ever did, at once */
+  uint64_t stuck_at;                   /* it had to ask though it lacked only so much; 0: never */
 };
 
 struct neap_flow {

@@ -1,0 +1,17 @@
+-- flow: members whose `max_credits` differ, as after a set at one of them.
+
+local group = require "support.group"
+
+describe("a sender with fewer credits than its receivers think", function()
+  for _, layer in ipairs { "mfc", "ufc" } do
+    it("waits for max_block_time once, not each time: " .. layer, group.seeds(function()
+      local g = group.new {}
+      g.ann[layer].max_credits = "10kB"
+      g.sim:spawn(function()
+        for _ = 1, 100 do g.ann:send(("x"):rep(1000), { to = layer == "ufc" and "bob" or nil }) end
+      end)
+      g.sim:run "6s"
+      assert.equal(100, #g.bodies.bob)
+    end))
+  end
+end)
