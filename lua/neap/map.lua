@@ -8,12 +8,12 @@
 --
 -- Each entry carries the stamp of its writing, larger than any its writer had seen, and the address
 -- of the writer.  The larger (stamp, writer) wins wherever two meet, so it does not matter in which
--- order members hear of them, or whether twice.  A removal is an entry without a value; the last
--- ones are remembered.
+-- order members hear of them, or whether twice.  A removal is an entry without a value; it is
+-- remembered for as long as an older put may be on its way.
 --
 -- A member that dies may have been heard by some only.  Therefore, when members left, the
 -- coordinator tells what the map has from writers that are gone, each entry once, and who has more
--- of theirs tells that.
+-- of theirs tells that.  The next coordinator begins anew: this one, too, may have reached some.
 
 local Channel = require "neap.channel"
 local keys = require "neap.keys"
@@ -24,7 +24,8 @@ Map.__index = Map
 
 local own = setmetatable({}, { __tostring = function() return "(inside)" end })
 
-local REMEMBERED = 1024   -- removals
+local REMEMBERED = 1024   -- removals, however old
+local KEPT = 600e9        -- ns for which all are: far longer than a member can go unheard
 local FILL_BYTES = 8000   -- of one message about the entries of writers that are gone
 local TRIES, PAUSE = 100, "100ms" -- for the state, where nobody can give it right now
 local LIMIT = "30s"       -- for each of them
@@ -60,15 +61,29 @@ end
 local function tell(map, key, value, before, by)
   local inside = map[own]
   if value == before then return end
-  for _, f in ipairs(inside.watchers) do f(key, value, before, by) end
+  for _, f in ipairs(inside.watchers) do
+    local ok, problem = xpcall(f, mistake.traceback, key, value, before, by)
+    if not ok then table.insert(inside.problems, problem) end
+  end
 end
 
--- The oldest removals are forgotten.
-local function forget(inside)
-  while #inside.removed > REMEMBERED do
-    local key = table.remove(inside.removed, 1)
-    local entry = inside.entries[key]
-    if entry and not entry.value then inside.entries[key] = nil end
+-- What watchers raised has not kept the map from changing.
+local function report(inside)
+  while inside.channel and #inside.problems > 0 do
+    inside.channel[Channel.own].receiving:report(table.remove(inside.problems, 1))
+  end
+end
+
+-- One more removal; the oldest are forgotten.  Those before the join are replaced by the state.
+local function remember(inside, key, entry)
+  if not inside.channel then return end
+  local removed, now = inside.removed, inside.channel[Channel.own].world:now()
+  removed.last = removed.last + 1
+  removed[removed.last] = { key = key, entry = entry, at = now }
+  while removed.last - removed.first >= REMEMBERED and now - removed[removed.first].at > KEPT do
+    local oldest = removed[removed.first]
+    if inside.entries[oldest.key] == oldest.entry then inside.entries[oldest.key] = nil end
+    removed[removed.first], removed.first = nil, removed.first + 1
   end
 end
 
@@ -79,10 +94,7 @@ local function apply(map, key, entry)
   if not newer(entry, before) then return end
   inside.entries[key] = entry
   inside.size = inside.size + (entry.value and 1 or 0) - (before and before.value and 1 or 0)
-  if not entry.value then
-    table.insert(inside.removed, key)
-    forget(inside)
-  end
+  if not entry.value then remember(inside, key, entry) end
   tell(map, key, entry.value, before and before.value, entry.by)
 end
 
@@ -125,11 +137,11 @@ local words = {}
 function words.put(map, text) each_row(text, function(key, entry) apply(map, key, entry) end) end
 
 -- Entries of writers that are gone; who has more of them says so.
-function words.orphans(map, text)
+function words.orphans(map, text, from)
   local inside = map[own]
   each_row(text, function(key, entry)
     apply(map, key, entry)
-    inside.has[key] = entry
+    if from == inside.coordinator then inside.has[key] = entry end
   end)
 end
 
@@ -143,7 +155,8 @@ end
 
 local function on_message(map, msg)
   local word, text = (msg.body or ""):match "^(%l+) (.*)$"
-  if words[word] then words[word](map, text) end
+  if words[word] then words[word](map, text, msg.from_address) end
+  report(map[own])
 end
 
 -- Ours to tell, if we are the coordinator.
@@ -155,6 +168,10 @@ local function on_view(map, view)
     channel[Channel.own].world:spawn(function() map:refresh() end)
   end
   inside.address = channel.address
+  if view.addresses[1] ~= inside.coordinator then
+    inside.coordinator, inside.has = view.addresses[1], {}
+    for _, key in ipairs(keys.sorted(inside.entries)) do inside.entries[key].told = nil end
+  end
   if #view.left == 0 or view.addresses[1] ~= channel.address then return end
   send_rows(map, "orphans ", orphans(map, {}))
   channel:send "differences "
@@ -173,20 +190,21 @@ end
 local function set_state(map, text)
   local inside = map[own]
   local before = inside.entries
-  inside.entries, inside.size, inside.removed, inside.has = {}, 0, {}, {}
+  inside.entries, inside.size, inside.removed, inside.has = {}, 0, { first = 1, last = 0 }, {}
   each_row(text, function(key, entry)
     inside.clock = math.max(inside.clock, entry.stamp)
     inside.entries[key] = entry
     if entry.value then
       inside.size = inside.size + 1
     else
-      table.insert(inside.removed, key)
+      remember(inside, key, entry)
     end
     tell(map, key, entry.value, before[key] and before[key].value, entry.by)
   end)
   for _, key in ipairs(keys.sorted(before)) do
     if not inside.entries[key] then tell(map, key, nil, before[key].value, before[key].by) end
   end
+  report(inside)
 end
 
 -- ---- what users call ----------------------------------------------------------------------------
@@ -199,6 +217,10 @@ end
 local function write(map, key, value, options)
   local inside = map[own]
   check_key(key)
+  if type(options) == "table"
+    and (options.to ~= nil or options.loopback == false or options.reliable == false) then
+    mistake.raise("a change of a map is for every member: no to, loopback or reliable")
+  end
   inside.clock = inside.clock + 1
   local entry = { stamp = inside.clock, by = inside.channel.address, value = value }
   return inside.channel:send("put " .. row_text(key, entry), options)
@@ -263,10 +285,9 @@ local function handlers_of(map, given)
   local on = {
     message = function(msg) on_message(map, msg) end,
     state = function(text) set_state(map, text) end,
-    state_request = function() return state_text(map) end,
   }
   for _, event in ipairs(keys.sorted(given)) do
-    if on[event] or event == "batch" then
+    if on[event] or event == "batch" or event == "state_request" then
       mistake.raise("a map handles '%s' itself: watch = f hears of each change", event)
     end
     on[event] = given[event]
@@ -281,7 +302,8 @@ end
 -- Joins the group and takes the map; `join` is neap.join.  nil, code, detail.
 return function(join, group, options)
   local map = setmetatable({}, Map)
-  local inside = { entries = {}, size = 0, clock = 0, removed = {}, has = {}, watchers = {} }
+  local inside = { entries = {}, size = 0, clock = 0, removed = { first = 1, last = 0 }, has = {},
+    watchers = {}, problems = {} }
   map[own] = inside
   if type(options) ~= "table" then
     mistake.raise("map is called as map(\"group\", { stack = \"state\", name = \"ann\" })")
@@ -298,7 +320,10 @@ return function(join, group, options)
   map.channel = channel
   local ok
   ok, code, detail = map:refresh(progress)
-  if ok then return map end
+  if ok then -- Not before: another newcomer would take an empty map for the group's.
+    channel:on("state_request", function() return state_text(map) end)
+    return map
+  end
   channel:close()
   return nil, code, detail
 end
