@@ -51,7 +51,7 @@ end
 -- The layer made from this class, by the name it has in the stack; or nil.
 local function layer_of(channel, class)
   local pointer, index = own_of(channel).pointer, 0
-  local layer = C.neap_bind_layer_at(pointer, index)
+  local layer = pointer and C.neap_bind_layer_at(pointer, index)
   while layer ~= nil do
     if ffi.string(layer.class.name) == class then return layer, ffi.string(layer.name) end
     index = index + 1
@@ -67,7 +67,7 @@ end
 -- Layers of a channel that are written in Lua: { name, instance }.
 function Scene.instances(channel)
   local pointer, list, index = own_of(channel).pointer, {}, 0
-  local layer = C.neap_bind_layer_at(pointer, index)
+  local layer = pointer and C.neap_bind_layer_at(pointer, index)
   while layer ~= nil do
     local instance = require("neap.layer").instance(layer)
     if instance then list[#list + 1] = { name = ffi.string(layer.name), instance = instance } end
