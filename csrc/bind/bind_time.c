@@ -155,7 +155,6 @@ static int run(lua_State *L)
     .items = items};
   int result = neap_sim_run(bind->world, &how);
   neap_bind_leave(bind);
-  if (bind->world->halt) return luaL_error(L, "interrupted");
   lua_pushstring(L, results[result]);
   return 1;
 }

@@ -112,7 +112,7 @@ struct neap_world {
   bool background;          /* what runs now was started by background work */
   bool checking;            /* run each layer's `check` after each turn */
   bool direct;              /* batches pass layers unseen though moves are traced (layer.h) */
-  volatile bool halt;       /* whoever drives is wanted back: a step ends as if there were work */
+  volatile bool halt;       /* whoever drives is wanted back: a step ends as soon as it can */
   struct neap_slab *slabs;  /* pool of NEAP_SLAB_BYTES */
   uint32_t slab_count, slab_out, slab_kept_max;
   uint64_t allocations;     /* tries so far; see fail_at */

@@ -96,12 +96,12 @@ enum { RUNS_TURNS, RUNS_LOOK, RUNS_PACKETS, RUNS_TIMERS };
 /* Not yet over; a step's outcome otherwise. */
 enum { GOES_ON = -1 };
 
-/* Something was done: is that where to end? */
+/* Something was done: is that where to end?  ^C ends here too, at a place that can be kept. */
 static int after(struct sim *sim, const struct neap_sim_run *how)
 {
   sim->world.steps++;
   if (sim->world.stops && neap_stops_after(&sim->world)) return NEAP_STEP_STOP;
-  return how->once ? NEAP_STEP_STOP : GOES_ON;
+  return how->once || sim->world.halt ? NEAP_STEP_STOP : GOES_ON;
 }
 
 static int turns(struct sim *sim, const struct neap_sim_run *how)
@@ -122,7 +122,6 @@ static int look(struct sim *sim, const struct neap_sim_run *how)
 {
   struct neap_world *world = &sim->world;
   sim->phase = RUNS_TURNS;
-  if (world->halt) return NEAP_STEP_WORK;
   if (!neap_link_alone(&world->busy)) {
     world->steps++;
     return NEAP_STEP_WORK;

@@ -31,4 +31,13 @@ function keys.set(list)
   return set
 end
 
+local RESERVED = keys.set { "and", "break", "do", "else", "elseif", "end", "false", "for",
+  "function", "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true",
+  "until", "while" }
+
+-- Can it be written without brackets?
+function keys.is_name(key)
+  return type(key) == "string" and key:find "^[%a_][%w_]*$" ~= nil and not RESERVED[key]
+end
+
 return keys

@@ -37,6 +37,8 @@ end
 
 -- As short as it can be read back.
 local function number_text(number)
+  if number ~= number then return "0/0" end
+  if math.abs(number) == math.huge then return number > 0 and "1/0" or "-1/0" end
   local whole = number == math.floor(number) and math.abs(number) < 2 ^ 53
   local text = (whole and "%d" or "%.15g"):format(number)
   return tonumber(text) == number and text or ("%.17g"):format(number)
@@ -47,11 +49,13 @@ local function literal(value)
   local kind = type(value)
   if kind == "string" then return quoted(value) end
   if kind == "number" then return number_text(value) end
-  if kind ~= "table" then return tostring(value) end
+  if kind == "boolean" or kind == "nil" then return tostring(value) end
+  -- What is no data was refused by whoever got it, as a table will be.
+  if kind ~= "table" then return tostring(value):match "^%-?%d+U?LL$" or "{}" end
   local parts, count = {}, #value
   for index = 1, count do parts[index] = literal(value[index]) end
   for _, key in ipairs(keys.sorted(value)) do
-    if type(key) == "string" and key:match "^[%a_][%w_]*$" then
+    if keys.is_name(key) then
       parts[#parts + 1] = key .. " = " .. literal(value[key])
     elseif type(key) ~= "number" or key < 1 or key > count then
       parts[#parts + 1] = "[" .. literal(key) .. "] = " .. literal(value[key])
@@ -154,10 +158,20 @@ local function join_entry(self, name, cluster, description)
   return { "join", label, name = name, cluster = cluster, stack = number }
 end
 
+-- Between two things of a drive, where run_until asks: as if it had halted there, and gone on.
+local function add_between(self, entry)
+  local steps, items = core.place(self.world.handle)
+  table.insert(self.entries, { "halt", steps = steps, items = items })
+  table.insert(self.entries, entry)
+  table.insert(self.entries, self.driven)
+  return entry
+end
+
 -- Adds an entry with its place, and returns it.
 function Record:add(entry)
   local world, taking = self.world, self.taking
   if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
+  if world.between then return add_between(self, entry) end
   if world.driving then
     entry.after = world.rows
     if world.quiet then entry.at = world:now() end
@@ -189,7 +203,7 @@ end
 function Record:drive(goal, settle)
   self.taking = nil
   if not self.world.is_sim then return end
-  self:add { settle and "settle" or "run", to = goal < math.huge and goal or nil }
+  self.driven = self:add { settle and "settle" or "run", to = goal < math.huge and goal or nil }
 end
 
 -- It halted at this place (stopping.lua).

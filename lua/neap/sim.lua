@@ -29,8 +29,8 @@ end
 
 -- ---- settings -----------------------------------------------------------------------------------
 
+-- Of what Record.plain gave: a call has to mean the same now and when it is played again.
 local function as_text(name, value)
-  if quantity.is(value) then return tostring(value) end
   if type(value) == "number" or type(value) == "string" then return value end
   mistake.raise("%s: a %s is no value", name, type(value))
 end
@@ -39,6 +39,7 @@ end
 function Sim:set(settings)
   if type(settings) ~= "table" then mistake.raise("set takes a table: { loss = 0.1 }") end
   local names = core.sim_names()
+  settings = Record.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
     mistake.raise("a link has both ends: { from = \"ann\", to = \"bob\", ... }")
   end
@@ -188,6 +189,7 @@ local function rule(sim, act, what, options)
   if type(options) ~= "table" then
     mistake.raise("%s takes a table: { from = \"ann\", to = \"bob\" }", what)
   end
+  options = Record.plain(options)
   local rows = {}
   for _, name in ipairs(keys.sorted(options)) do
     rows[#rows + 1] = tostring(name)

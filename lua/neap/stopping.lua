@@ -103,6 +103,18 @@ local function described(options)
   return table.concat(parts, ", ")
 end
 
+-- A condition is asked in the middle of a turn, where nothing may come from outside.
+local function looking(world, where)
+  return function(move)
+    local watched = world.watched
+    world.watched, world.in_turn = true, true
+    local ok, result = pcall(where, move)
+    world.watched, world.in_turn = watched, false
+    if not ok then error(result, 0) end
+    return result
+  end
+end
+
 local Sim = {}
 
 -- Time stops when this is about to happen, or has happened: its number, for stop_clear.
@@ -119,7 +131,8 @@ function Sim:stop_when(options)
   end
   local stop, rows = stop_of(self, options)
   local note = stop.kind == MOVE and trace.place(self.world, options) or nil
-  local id, problem = core.stop_add(self.handle, rows, stop, options.where)
+  local id, problem = core.stop_add(self.handle, rows, stop,
+    options.where and looking(self.world, options.where))
   if not id then mistake.raise("stop.when: %s", problem) end
   self.stop_list = self.stop_list or {}
   table.insert(self.stop_list, { id = id, when = described(options) })

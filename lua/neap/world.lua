@@ -279,7 +279,11 @@ local function go_on(world, goal, settle, finished, how)
       local due = world.standing and next_due(world) or wake_sleepers(world)
       if world.first > world.last then result = world:step(goal, due, settle, how) end
     end
-    if result == "halt" and how.again and how.again() then result = nil end
+    if result == "halt" and how.again and not core.line_stopped() then
+      world.between = true
+      if how.again() then result = nil end
+      world.between = false
+    end
   until result
   return result
 end
@@ -295,10 +299,11 @@ function World:drive(goal, settle, finished, how)
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
   local ok, result = pcall(go_on, self, goal, settle, finished, how or {})
-  self.driving = false
-  self.halted = result == "halt"
+  self.halted = result == "halt" or self.between == true -- Where `again` raised it stands, too.
+  self.driving, self.between = false, false
   if self.halted and recorder then recorder:halt(core.place(self.handle)) end
   if not ok then error(result, 0) end
+  if core.line_stopped() then error("interrupted", 0) end
   return result
 end
 
@@ -367,9 +372,16 @@ function World:stop()
   self.stopping = true
 end
 
+-- The condition of a stop is asked in the middle of a turn (stopping.lua).
+function World:not_in_turn()
+  if not self.in_turn then return end
+  mistake.raise "a condition only reads attributes: do this when time has stopped"
+end
+
 -- Something comes from outside, in a world that is watched: whoever keeps the run writes it down,
 -- and what was kept is left when this is none of it.
 function World:input(entry)
+  self:not_in_turn()
   local player = self.player
   if player and player.acting > 0 then return end -- It keeps its entry itself.
   if player then player:leave() end

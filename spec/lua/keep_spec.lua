@@ -55,6 +55,8 @@ local function printed(f)
   return table.concat(lines, "\n"), result
 end
 
+local function interrupt() require("ffi").C.kill(require("neap.core").pid(), 2) end
+
 local BY_HAND = {
   'stop.when { member = "bob", layer = "nakack", type = "msg", body = "change me" }',
   'ann:send "change me"',
@@ -95,6 +97,28 @@ describe("a session at the prompt", function()
     assert.equal(self.sim:hash(), player.hash)
     player.sim:close()
   end)
+
+  for what, text in pairs {
+    ["^C while time runs"] = 'ann:send "x" trace { count = 1, print = interrupt } run "1h"',
+    ["^C between two runs"] = 'ann:send "x" interrupt() run "1h"',
+    ["a predicate that raises"] = "n = 0 run_until(function() n = n + 1 assert(n < 4) end)",
+    ["a predicate that sends"] = 'n = 0 run_until(function() n = n + 1 ann:send(n) '
+      .. "return n > 5 end)",
+    ["a trace that raises"] = 'trace { print = error } ann:send "x" run "1h"',
+    ["a condition that sends"] = 'stop.when { layer = "nakack", member = "bob", times = 1, '
+      .. 'where = function() return bob:send "y" end } ann:send "x" run "1s"',
+    ["members in place of names"] = "drop { from = ann, to = bob, times = 1 }",
+    ["what is no data"] = 'drop { to = print, ["end"] = 0/0 }',
+  } do
+    it("replays to the same hash after " .. what, function()
+      self.env.interrupt = interrupt
+      say(text)
+      say 'ann:send "later" run "1s"'
+      local player = replay.play(self.world.recorder:all())
+      assert.is_true(player.same)
+      player.sim:close()
+    end)
+  end
 
   it("is saved as a spec of what was typed", function()
     for _, text in ipairs(BY_HAND) do say(text) end

@@ -442,7 +442,7 @@ return neap.layer "kept_third" { doc = "Drops a third.", peer = function() retur
       ["{ \"x\", (function() while true do end end)() }\n"] = ":1 is no entry of a kept run",
       ["{ 'x', '\"' .. f() .. '\"' }\n"] = ":1 is no entry of a kept run",
       ["{ \"neap run\", 1 }\n{ \"run\", to = {} }\n"] = ":2: to is {}, not a number from 0 on",
-      ["{ \"neap run\", 1 }\n{ \"run\", to = 0/0 }\n"] = ":2: to is nan, not a number",
+      ["{ \"neap run\", 1 }\n{ \"run\", to = 0/0 }\n"] = ":2: to is 0/0, not a number",
       ["{ \"neap run\", 1 }\n{ \"send\", \"ann\", at = 5 }\n"] = ":2: it has no place: after",
     } do
       local out = io.open(path, "w")
