@@ -22,12 +22,16 @@
 #define ROOM ((ptrdiff_t)256 << 20)     /* A prompt shows, it does not compute. */
 enum { PATIENCE = 1000, LOOK = 10000 }; /* instructions of Lua */
 
+/* An error stops a layer's stack for good, so it gets as many as no honest turn needs (a guess). */
+enum { LAYER_PATIENCE = 500000 };
+
 static struct guard {
   lua_State *L; /* who called; NULL: nobody */
   struct neap_world *world;
   volatile sig_atomic_t stopped;
   bool late; /* it was time, not ^C */
   uint64_t deadline;
+  uint32_t spared; /* instructions of layers since it was stopped */
   lua_Alloc alloc; /* the machine's own */
   void *memory;
   ptrdiff_t taken;
@@ -50,6 +54,10 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     return;
   }
   lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
+  if (neap_bind_in_layer && guard.spared < LAYER_PATIENCE) {
+    guard.spared++;
+    return;
+  }
   if ((L != guard.L || neap_bind_in_layer) && neap_bind_is_users(L, ar))
     luaL_error(L, "interrupted");
 }

@@ -1,5 +1,6 @@
 -- Words of the prompt off the beaten track: members that are gone, values that are odd.
 
+local neap = require "neap"
 local typed = require "support.typed"
 
 local function has(text, expected)
@@ -18,5 +19,23 @@ describe("why", function()
   it("answers about a send whose sender is gone", function()
     has(answer { "pause(bob) h = ann:send('x', { rsvp = true, wait = false })", "run '9ms'",
       "kill(ann) run '9ms'", "why(h)" }, "it has ended: closed")
+  end)
+end)
+
+describe("^C", function()
+  it("lets a layer in Lua that is at work end its turn", function()
+    require "support.pty" -- It declares kill.
+    local busy = neap.layer "busy_at_the_time" {
+      doc = "Works for a while at each message.",
+      each_down = function(self, m)
+        require("ffi").C.kill(require("neap.core").pid(), 2)
+        for n = 1, 5000 do self.sum = n end
+        self:pass_down(m)
+      end,
+    }
+    finally(function() require("neap.classes").remove "busy_at_the_time" end)
+    local stack = neap.stack(function(s) return s.extend("lan", { s.before("rsvp", busy {}) }) end)
+    assert.equal("1", answer({ "n = ann.nakack.sent ann:send 'x' run '1h'", "run '9ms'",
+      "ann.nakack.sent - n" }, { stack = stack }))
   end)
 end)
