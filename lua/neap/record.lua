@@ -278,12 +278,20 @@ function Record:all()
   return table.concat(lines)
 end
 
+-- All of the text into a file: true; or nil and why.
+function Record.write(path, text)
+  local file, problem = io.open(path, "wb")
+  if not file then return nil, problem end
+  local _, unwritten = file:write(text)
+  local _, unclosed = file:close()
+  if unwritten or unclosed then return nil, ("%s: %s"):format(path, unwritten or unclosed) end
+  return true
+end
+
 -- Into a file, as it is now.
 function Record:save(path)
-  local file, problem = io.open(path, "wb")
-  if not file then mistake.raise("the run cannot be kept: %s", problem) end
-  file:write(self:all())
-  file:close()
+  local ok, problem = Record.write(path, self:all())
+  if not ok then mistake.raise("the run cannot be kept: %s", problem) end
 end
 
 -- Into a file from now on, to the end of the run.

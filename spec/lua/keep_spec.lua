@@ -173,6 +173,8 @@ describe("a session at the prompt", function()
   end)
 
   it("is not saved where nobody can write", function()
+    assert.truthy(say 'save "/dev/full"':find("cannot be saved: /dev/full", 1, true))
+    assert.truthy(say 'keep "/dev/full"':find("cannot be kept: /dev/full", 1, true))
     assert.truthy(say 'save "/nowhere/x.lua"':find("cannot be saved: /nowhere", 1, true))
     assert.truthy(say 'keep "/nowhere/x.run"':find("the run cannot be kept: /nowhere", 1, true))
     assert.truthy(say 'save(7)':find("save takes the name of a file", 1, true))

@@ -182,10 +182,8 @@ function script.save(self, path)
   else
     text = LUA:format(when, told "local session =", hash)
   end
-  local file, problem = io.open(path, "w")
-  if not file then mistake.raise("the session cannot be saved: %s", problem) end
-  file:write(text)
-  file:close()
+  local ok, problem = Record.write(path, text)
+  if not ok then mistake.raise("the session cannot be saved: %s", problem) end
   return way
 end
 
