@@ -151,13 +151,14 @@ end
 -- Time goes on to `goal`, or until something is wrong.
 local function go(run, goal)
   local world, failed = run.sim.world, nil
-  local how = #run.always + #run.never > 0 and { once = true, again = function()
+  local function holds()
     failed = broken(run.always, "always", true, run.m, run.sim)
       or broken(run.never, "never", false, run.m, run.sim)
     return not failed
-  end } or nil
-  world:drive(goal, false, nil, how)
+  end
+  world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
   world:raise_complaints()
+  if not failed then holds() end -- Nothing may have happened, or only in the application.
   return failed
 end
 

@@ -201,3 +201,12 @@ describe("a scenario", function()
     end
   end)
 end)
+
+describe("a scenario in which no packet moves", function()
+  it("asks always and never all the same", function()
+    local failed = scenario.try { "quiet", seeds = 1, report = false, lasts = "1ms",
+      never = function() return true end }
+    assert.equal("never", failed and failed.kind)
+    os.remove(failed.text:match "neap replay (%S+)")
+  end)
+end)
