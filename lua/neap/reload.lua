@@ -102,6 +102,9 @@ local function run_file(class)
   local chunk, problem = loadfile(path)
   if not chunk then mistake.raise("%s: %s", class.name, problem) end
   local result = chunk()
+  if classes.find(class.name) == class then
+    mistake.raise("%s makes no layer %s any more", path, class.name)
+  end
   for module, value in next, package.loaded do -- any order: each for itself
     if type(value) == "table" and rawget(value, "class") == class then
       package.loaded[module] = result

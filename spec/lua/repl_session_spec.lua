@@ -294,6 +294,8 @@ describe("reload", function()
     has(t:ask "reload 'reloaded'", "reloaded has other attributes now: that needs a new stack")
     build.write("layers/reloaded.lua", "return {")
     has(t:ask "reload 'reloaded'", "unexpected symbol")
+    build.write("layers/reloaded.lua", "")
+    has(t:ask "reload 'reloaded'", "makes no layer reloaded any more")
     has(t:ask "reload 'nakack'", "nakack is written in C")
     has(t:ask "reload 'relaoded'", "did you mean 'reloaded'")
     t:ask "run '50ms'"
