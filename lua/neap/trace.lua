@@ -123,7 +123,7 @@ function trace.new(world, options)
     quantity.ns(time), not options.own and LOOKS or nil)
   if not id then mistake.raise("trace: %s", problem) end
   local t = setmetatable({ id = id, where = options.where, count = count,
-    limit = time, show = options.print or to_output, shown = 0, suppressed = 0 }, Trace)
+    limit = tostring(time), show = options.print or to_output, shown = 0, suppressed = 0 }, Trace)
   if not world.is_sim then t.began = world:now() end
   worlds[t] = world
   table.insert(world.traces, t)
@@ -149,10 +149,11 @@ end
 local function show_rows(self, rows)
   for _, row in ipairs(rows) do
     if self.began then since(row, self.began) end
+    local text = row.text -- ORDER: before a predicate has had the row.
     if wanted(self, row) then
       if self.shown < self.count then
         self.shown = self.shown + 1
-        self.show(row.text, row)
+        self.show(text, row)
       else
         self.suppressed = self.suppressed + 1
       end
@@ -182,7 +183,7 @@ function Trace:take_rows()
   if self.failed then
     self.show(("trace %d ended: %s"):format(self.id, self.failed))
   elseif ended then
-    self.show(("trace %d ended after %s%s"):format(self.id, tostring(self.limit),
+    self.show(("trace %d ended after %s%s"):format(self.id, self.limit,
       self.more > 0 and (", %d more suppressed"):format(self.more) or ""))
   end
   if self.failed or ended then self:stop() end

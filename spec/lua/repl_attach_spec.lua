@@ -110,6 +110,8 @@ describe("an attached prompt #real", function()
       "neap.spawn(function() neap.sleep '1ms' while true do end end)",
       "trace { layer = 'app', where = function() while true do end end }; bob:send 'traced'",
       "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'",
+      "trace(function() error(setmetatable({}, { __tostring = function() while true do end end }))"
+        .. " end); bob:send 'raised'",
       "load('while true do end', require('neap.mistake').ours .. 'x.lua')()" } do
       text = attach("bob --write", line .. "\n", "1 + 1")
       has(text, "stopped: it held the member up for ")
@@ -136,6 +138,11 @@ describe("an attached prompt #real", function()
     t:close()
     member:type ""
     has(attach("bob", "1\n"), "1\n") -- The member does not mind.
+  end)
+
+  it("takes its traces along when it leaves", function()
+    attach("bob", "trace { layer = 'app', time = '1h' }\n")
+    has(attach("bob", "trace.list()\n"), "nothing is traced")
   end)
 
   it("is possible only where somebody asked for it", function()

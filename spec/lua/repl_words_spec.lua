@@ -39,3 +39,27 @@ describe("^C", function()
       "ann.nakack.sent - n" }, { stack = stack }))
   end)
 end)
+
+describe("a prompt that only reads", function()
+  it("gets at no member and no class through what words give", function()
+    for _, line in ipairs { "(next(full(ann)))", "why().__index", "trace {}.__index",
+      "trace {}.show" } do
+      assert.equal("nil", answer({ line }, { reading = true }), line)
+    end
+  end)
+
+  it("ends its own traces, not those of others", function()
+    local t = typed.new(nil, { reading = true })
+    local other = t.sim:trace {}
+    assert.equal("true", t:ask "mine = trace(bob) trace.stop() return mine.ended")
+    assert.is_nil(other.ended)
+    t:close()
+  end)
+
+  it("is stopped in time while it shows what has no end", function()
+    local t = typed.new({ "ann" }, { reading = true })
+    t.session.limit = 0.01
+    has(t:ask "x = {} for _ = 1, 16 do x = { x, x } end return full(x)":sub(1, 40), "stopped")
+    t:close()
+  end)
+end)

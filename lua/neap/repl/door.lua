@@ -52,6 +52,8 @@ end
 local function drop(door, client)
   if client.gone then return end
   client.gone = true
+  -- Later: a trace whose line could not be said is at work now.
+  if client.session then door.world:defer(client.session.end_traces) end
   core.local_unwatch(client.watch)
   core.local_close(client.fd)
   for index, other in ipairs(door.clients) do

@@ -237,11 +237,18 @@ local function watch(self, co)
 end
 session.watch = watch
 
+-- An error becomes text while the guard still stands: its __tostring is the user's code, too.
+local function as_text(ok, ...)
+  if ok then return ... end
+  local _, text = pcall(tostring, (...))
+  error(type(text) == "string" and text or "(an error that cannot be shown)", 0)
+end
+
 -- f as others may call it later, from anywhere: it can be stopped, and may hold nobody up longer
 -- than a chunk may.
 local function bounded(self, f)
   return function(...)
-    local co = coroutine.create(f)
+    local co = coroutine.create(function(...) return as_text(pcall(f, ...)) end)
     local result
     if self.limit > 0 and self.world and not core.line_guarded() then
       result = pack(uncompiled(core.line_guard, self.world.handle, self.limit, mistake.ours,

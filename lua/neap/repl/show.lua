@@ -7,6 +7,7 @@
 -- Nothing of a value is called but its __tostring; its errors inside of another value are shown in
 -- its place.
 
+local core = require "neap.core"
 local quantity = require "neap.quantity"
 
 local show = {}
@@ -179,6 +180,8 @@ local function entries(value, depth, state)
 end
 
 function render(value, depth, state)
+  -- No hook raises in code of Neap's, and what is cut nowhere may take for ever.
+  if state.limits == NONE and core.line_stopped() then error("interrupted", 0) end
   state.left = state.left - 1
   if plain(value) then return scalar(value, state.limits) end
   if state.seen[value] then return "(seen above)" end
@@ -224,19 +227,23 @@ end
 function show.values(list) return values_text(list, LIMITS) end
 
 local Full = {}
-function Full.__tostring(full) return values_text(full.list, NONE) end
+
+-- What each stands for; a prompt that only reads must not get at members through it.
+local lists = setmetatable({}, { __mode = "k" })
+
+function Full.__tostring(full) return values_text(lists[full], NONE) end
 
 -- A value that shows all of these.
 function show.full(...)
-  return setmetatable({ list = { n = select("#", ...), ... } }, Full)
+  local full = setmetatable({}, Full)
+  lists[full] = { n = select("#", ...), ... }
+  return full
 end
 
 -- What show.value gives for it, cut nowhere if it is a full one.
 function show.whole(list)
   local one = list.n == 1 and list[1]
-  if type(one) == "table" and debug.getmetatable(one) == Full then
-    return values_text(one.list, NONE)
-  end
+  if lists[one] then return values_text(lists[one], NONE) end
   return values_text(list, LIMITS)
 end
 

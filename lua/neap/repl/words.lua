@@ -185,7 +185,7 @@ function words.add(session)
   if session.reading then take_raw(session) end
   add("help", function(about) return help_for(session, about) end)
   add("examples", function(about) return examples_for(session, about) end)
-  add("full", function(...) return show.full(...) end)
+  add("full", show.full)
   add("mute", function(on) session.muted = on ~= false end)
   add("quit", function() session.over = true end)
   session.words.exit = session.words.quit

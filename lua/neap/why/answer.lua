@@ -8,13 +8,13 @@
 -- .stuck, false when nothing is.
 
 local Answer = {}
-Answer.__index = Answer
+local meta = { __index = Answer } -- Apart: who has an answer cannot change all others.
 
 local SHOWN = 24 -- lines of evidence that are printed
 
 function Answer.new(sentence, stuck)
   return setmetatable({ sentence = sentence, stuck = stuck ~= false, evidence = {}, who = {},
-    try = {} }, Answer)
+    try = {} }, meta)
 end
 
 local function add_once(list, text)
@@ -48,7 +48,7 @@ function Answer:found(findings)
   return self
 end
 
-function Answer:__tostring()
+function meta:__tostring()
   local lines = { self.sentence }
   for index = 1, math.min(#self.evidence, SHOWN) do
     lines[#lines + 1] = "  " .. self.evidence[index]

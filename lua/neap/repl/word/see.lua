@@ -23,6 +23,7 @@ see.rows = {
     .. "message in its callback", simulated = true },
 }
 
+local TOLD = keys.set { "id", "count", "shown", "more", "ended" } -- of a trace
 local LADDER = { "background", "last", "layer", "member" }
 local LADDER_SET = keys.set(LADDER)
 
@@ -70,13 +71,24 @@ local function stoppable(session, options)
   return own
 end
 
+-- A trace as a chunk gets it: the world calls what is in the trace itself, with no limit in time.
+local function lent(t)
+  return setmetatable({ stop = function() t:stop() end }, {
+    __index = function(_, key) return TOLD[key] and t[key] or nil end,
+    __tostring = function() return tostring(t) end,
+  })
+end
+
 -- Lines go above the one that is being typed.
 local function add_trace(session, word)
-  local world = session.world
+  local world, mine = session.world, setmetatable({}, { __mode = "k" })
   word("trace", function(options)
     if type(options) == "function" then options = { where = options } end
     if options ~= nil and type(options) ~= "table" then return trace.new(world, options) end
-    return trace.new(world, stoppable(session, options or {}))
+    if options and options.stack then options = { member = options.name } end
+    local t, note = trace.new(world, stoppable(session, options or {}))
+    mine[t] = true
+    return lent(t), note
   end)
   local words = session.words.trace
   words.list = function()
@@ -85,9 +97,12 @@ local function add_trace(session, word)
     for index, t in ipairs(world.traces) do lines[index] = tostring(t) end
     return table.concat(lines, "\n")
   end
-  words.stop = function()
-    for index = #world.traces, 1, -1 do world.traces[index]:stop() end
+  function session.end_traces(all)
+    for index = #world.traces, 1, -1 do
+      if all or mine[world.traces[index]] then world.traces[index]:stop() end
+    end
   end
+  words.stop = function() session.end_traces(not session.reading) end
 end
 
 function see.add(session, word)
