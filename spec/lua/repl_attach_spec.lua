@@ -133,6 +133,16 @@ describe("an attached prompt #real", function()
     t:expect "a line that "
     t:type "\3"
     t:expect "neap> "
+    t:type "print('lo' .. 'ops') while true do end\r"
+    t:expect "loops"
+    t:type "\3"
+    t:expect "not waited for"
+    t:expect "neap> "
+    t:type "for i = 6, 6 do\r" -- It is not told what the loop came to.
+    t:expect "it held the member up"
+    t:type "print(i * 7) end\r"
+    t:expect "42\n"
+    t:expect "neap> "
     t:type "\4"
     assert.equal(0, t:wait())
     t:close()

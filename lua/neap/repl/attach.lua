@@ -26,7 +26,8 @@ local function await(link, wanted, ms)
     if kind == false then return nil end
     if kind then
       link.bytes = rest
-      if kind == wanted then return text end
+      if link.owed[kind] then link.owed[kind] = link.owed[kind] - 1 end
+      if kind == wanted and link.owed[kind] == 0 then return text end
       if kind == "print" then core.line_above(text) end
     elseif core.line_stopped() then
       return nil
@@ -44,8 +45,14 @@ local function await(link, wanted, ms)
   end
 end
 
--- A link to the process of this number: { fd, bytes, names, process }; nil if nobody is there,
--- false if it does not answer.
+-- Answers are counted: one that was not waited for is not that of the next question.
+local function ask(link, kind, text, answer)
+  link.owed[answer] = (link.owed[answer] or 0) + 1
+  frames.write(link.fd, kind, text)
+end
+
+-- A link to the process of this number: { fd, bytes, names, process, owed }; nil if nobody is
+-- there, false if it does not answer.
 local function connect(folder, process, mode)
   local path = folder .. "/" .. process
   local fd, why = core.local_connect(path)
@@ -53,8 +60,8 @@ local function connect(folder, process, mode)
     if why == "Connection refused" then os.remove(path) end -- Its process has died.
     return nil
   end
-  local link = { fd = fd, bytes = "", process = process }
-  frames.write(fd, "hello", mode)
+  local link = { fd = fd, bytes = "", process = process, owed = {} }
+  ask(link, "hello", mode, "hello")
   link.names = await(link, "hello", ANSWER_MS)
   if link.names then return link end
   core.local_close(fd)
@@ -110,7 +117,7 @@ end
 -- ---- prompting ----------------------------------------------------------------------------------
 
 local function run(link, text)
-  frames.write(link.fd, "run", text)
+  ask(link, "run", text, "done")
   local _, stopped, result = core.line_guard(nil, 0, mistake.ours, await, link, "done")
   if stopped then
     core.line_above "(not waited for; the member ends it by itself)\n"
@@ -120,7 +127,7 @@ local function run(link, text)
 end
 
 local function complete(link, text)
-  frames.write(link.fd, "complete", text)
+  ask(link, "complete", text, "found")
   local answer = await(link, "found", COMPLETE_MS)
   if not answer or answer == "" then return nil end
   local found = { words = {}, shown = {}, notes = {} }
