@@ -2,6 +2,8 @@
 -- neither hold the member up nor be left hanging.
 
 local build = require "support.build"
+local core = require "neap.core"
+local frames = require "neap.repl.frames"
 local lfs = require "lfs"
 local pty = require "support.pty"
 
@@ -153,6 +155,18 @@ describe("an attached prompt #real", function()
   it("takes its traces along when it leaves", function()
     attach("bob", "trace { layer = 'app', time = '1h' }\n")
     has(attach("bob", "trace.list()\n"), "nothing is traced")
+  end)
+
+  it("is sent away when there are too many", function()
+    local fds = {}
+    finally(function() for _, fd in ipairs(fds) do core.local_close(fd) end end)
+    for n = 1, 9 do
+      fds[n] = assert(core.local_connect(("%s/neap/%d"):format(home, member.pid)))
+      frames.write(fds[n], "hello", "read")
+      assert(core.local_wait(fds[n], 10000))
+    end
+    has(frames.read(fds[8], ""), "bob")
+    assert.is_nil(frames.read(fds[9], ""))
   end)
 
   it("is possible only where somebody asked for it", function()

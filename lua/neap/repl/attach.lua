@@ -105,8 +105,8 @@ local function find(name, mode)
   elseif found[1] then
     return found[1]
   elseif silent[1] then
-    return nil, ("process %s has not answered for %d s: something holds it up"):format(
-      table.concat(silent, ", "), ANSWER_MS / 1000)
+    return nil, ("process %s does not answer: something holds it up, or too many are attached")
+      :format(table.concat(silent, ", "))
   elseif not all[1] then
     return nil, "no process here can be attached to; neap run --prompt FILE starts one"
   end

@@ -135,19 +135,24 @@ function Door:trouble(channel, text)
   tell(self, ("%s   trouble: %s"):format(channel.name, text))
 end
 
+-- One too many is sent away: left waiting, it would wake the world without end.
+local function let_in(door)
+  local fd = core.local_wait(door.fd, 0) and core.local_accept(door.fd)
+  if not fd then return end
+  if #door.clients < CLIENTS_MAX then
+    return table.insert(door.clients, { fd = fd, bytes = "",
+      watch = core.local_watch(door.world.handle, fd) })
+  end
+  core.local_close(fd)
+end
+
 -- For who drives the world: lets in who waits, and answers what was asked.
 function Door:serve()
   if not core.local_input() then return end
-  while #self.clients < CLIENTS_MAX and core.local_wait(self.fd, 0) do
-    local fd = core.local_accept(self.fd)
-    if fd then
-      table.insert(self.clients, { fd = fd, bytes = "",
-        watch = core.local_watch(self.world.handle, fd) })
-    end
-  end
   for index = #self.clients, 1, -1 do
     if self.clients[index] then listen(self, self.clients[index]) end
   end
+  let_in(self)
 end
 
 function Door:close()
