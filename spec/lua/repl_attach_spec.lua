@@ -169,6 +169,17 @@ describe("an attached prompt #real", function()
     assert.is_nil(frames.read(fds[9], ""))
   end)
 
+  it("runs lines from a pipe one after the other, as a live one and one in a script do", function()
+    local lines = "neap.sleep '9ms' x = 42\nx\nneap.sleep '9ms' error 'late'\n"
+    assert.same({ "42\nlate\n", 1 }, { attach("bob --write", lines) })
+    local script = build.write("attach/here.lua",
+      "local neap = require 'neap' neap.run(function() neap.repl() end)")
+    for _, words in ipairs { "run " .. script, "repl --live --group piped-" .. member.pid } do
+      has(build.run(("cat %s | timeout 20 %s %s"):format(build.write("attach/typed.txt", lines),
+        build.neap, words)), "42\nlate\n")
+    end
+  end)
+
   it("is possible only where somebody asked for it", function()
     local path = build.write("attach/door.lua", "require('neap').run(function() "
       .. "print('doors', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")

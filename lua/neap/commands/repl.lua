@@ -107,6 +107,10 @@ local function live(options)
     else
       world:drive(world:now())
     end
+  end, function(finished)
+    if watch then core.line_unwatch(watch) end -- Lines that wait would wake the world without end.
+    world:drive(math.huge, false, finished)
+    watch = watch and core.line_watch(world.handle)
   end)
   if watch then core.line_unwatch(watch) end
   if breaks then core.line_unwatch(breaks) end

@@ -121,7 +121,7 @@ local function run(link, text)
   local _, stopped, result = core.line_guard(nil, 0, mistake.ours, await, link, "done")
   if stopped then
     core.line_above "(not waited for; the member ends it by itself)\n"
-    return "done"
+    return core.line_terminal(0) and "done" or "over"
   end
   return result
 end
@@ -193,6 +193,7 @@ end
 -- The exit code.
 function attach.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
+    .. (core.line_terminal(0) and "" or " piped")
   local link, why = find(name, mode)
   if not link then
     io.stderr:write("neap repl: ", why, "\n")

@@ -74,16 +74,18 @@ end
 local answers = {}
 
 function answers.hello(door, client, text)
-  local mode, colour = text:match "^(%l+) ?(%l*)$"
+  local mode = text:match "^%l+"
   client.session = session.new { world = door.world, limit = door.limit, reading = mode ~= "write",
     print = function(line) say_all(door, client, line .. "\n") end,
-    colour = colour == "colour" }
+    colour = text:find " colour" ~= nil }
+  client.session.patient = text:find " piped" ~= nil
   words.add(client.session)
   say(door, client, "hello", names_of(door.world))
 end
 
-function answers.run(door, client, text)
-  local result = session.run(client.session, text)
+local function done(door, client, result)
+  client.waits = client.session.patient and session.waits(client.session)
+  if client.waits then return end
   if result == "done" and client.session.over then
     result = "over"
   elseif result == "done" and client.session.failed then
@@ -91,6 +93,8 @@ function answers.run(door, client, text)
   end
   say(door, client, "done", result)
 end
+
+function answers.run(door, client, text) done(door, client, session.run(client.session, text)) end
 
 function answers.complete(door, client, text)
   local ok, found = pcall(complete.at, client.session, text)
@@ -148,6 +152,9 @@ end
 
 -- For who drives the world: lets in who waits, and answers what was asked.
 function Door:serve()
+  for index = #self.clients, 1, -1 do
+    if self.clients[index].waits then done(self, self.clients[index], "done") end
+  end
   if not core.local_input() then return end
   for index = #self.clients, 1, -1 do
     if self.clients[index] then listen(self, self.clients[index]) end

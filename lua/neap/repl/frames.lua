@@ -6,6 +6,7 @@
 --     member -> prompt   hello names                 done "done" | "failed" | "more" | "over"
 --                        print text                  found words
 --
+-- Behind the mode may stand " colour", and " piped": done comes when a chunk waits no more.
 -- Each side drops the other at the first frame that is none of these, or too long.
 
 local core = require "neap.core"

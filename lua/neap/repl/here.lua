@@ -33,15 +33,17 @@ end
 local function read_in_run(self, world)
   local watch = core.line_watch(world.handle)
   local breaks = core.line_terminal(0) and core.line_watch(world.handle, true)
-  local waiter
-  world.prompt = function()
-    if core.line_input() and waiter then waiter.wake() end
+  local function sleep_until(f)
+    local waiter = world:waiter()
+    world.prompt = function() if f() then waiter.wake() end end
+    world:wait(waiter)
   end
   reader.read(self, function()
-    if not watch then return end -- A file can always be read.
-    waiter = world:waiter()
-    world:wait(waiter)
-    waiter = nil
+    if watch then sleep_until(core.line_input) end -- A file can always be read.
+  end, function(finished)
+    if watch then core.line_unwatch(watch) end -- Lines that wait would wake the world without end.
+    sleep_until(finished)
+    watch = watch and core.line_watch(world.handle)
   end)
   world.prompt = nil
   if watch then core.line_unwatch(watch) end

@@ -1,6 +1,7 @@
 -- reader: gives a session what is typed, from a terminal or from a pipe.
 --
 -- wait() returns when there is something to read; what the group does meanwhile is its business.
+-- go_on(finished), where time passes by itself, lets the group go on until finished() is true.
 
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
@@ -46,8 +47,10 @@ local function terminal(self, wait)
 end
 
 -- Lines, put together to chunks: no prompt, no echo; 1 if one of them failed.
-local function piped(self, wait)
+local function piped(self, wait, go_on)
+  self.patient = go_on ~= nil
   local text, bytes, failed = nil, "", 0
+  local function finished() return not session.waits(self) end
   while not self.over do
     local line, rest = bytes:match "^([^\n]*)\n(.*)$"
     if line then
@@ -57,6 +60,7 @@ local function piped(self, wait)
         text = nil
       elseif session.run(self, text) == "done" then
         text = nil
+        if go_on and not finished() then go_on(finished) end
         if self.failed then failed = 1 end
       end
     else
@@ -74,10 +78,10 @@ local function piped(self, wait)
 end
 
 -- Until its end; 1 if something in a pipe failed.
-function reader.read(self, wait)
+function reader.read(self, wait, go_on)
   local restore = reader.above(self)
   local read = core.line_terminal(0) and terminal or piped
-  local ok, result = xpcall(read, debug.traceback, self, wait)
+  local ok, result = xpcall(read, debug.traceback, self, wait, go_on)
   restore()
   core.line_end()
   if ok then return result end

@@ -274,6 +274,7 @@ local function execute(self, text, chunk)
     over = true
   end)
   if self.limit > 0 and self.world then watch(self, co) end
+  self.last = co
   resume(self, co)
   while not outcome and self.request do
     local request = self.request
@@ -328,13 +329,18 @@ function session.run(self, text)
     self.print(self.paint("bad", tostring(over)))
   elseif not over and self.sim then
     self.print "(it waits, and goes on when time does)"
-  elseif not over then
+  elseif not over and not self.patient then
     self.print "(it waits; what comes of it is printed when it comes)"
   end
   if self.ran then
     self.ran(text, stopped and "stopped" or self.failed and "failed" or over and "done" or "waits")
   end
   return "done"
+end
+
+-- Does the last chunk still wait?  Where the session is `patient` the next one is not run so long.
+function session.waits(self)
+  return self.last ~= nil and coroutine.status(self.last) == "suspended"
 end
 
 -- For words that keep a function of the user's: session.bounded(f).
