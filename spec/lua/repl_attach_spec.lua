@@ -180,6 +180,12 @@ describe("an attached prompt #real", function()
     end
   end)
 
+  it("finds the rules that the one before has left, none of which replaces another", function()
+    has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "one rule at a time")
+    has(attach("bob", "rules()\n"), 'from="bob"')
+    assert.equal("true\n0\n", (attach("bob --write", "clear()\n#bob.delay.when\n")))
+  end)
+
   it("is possible only where somebody asked for it", function()
     local path = build.write("attach/door.lua", "require('neap').run(function() "
       .. "print('doors', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")

@@ -4,6 +4,8 @@
 -- Every rule made here has a number, which hits, clear and rules know; on real members one number
 -- stands for the rule in each stack that has the layer.
 
+local Record = require "neap.record"
+local keys = require "neap.keys"
 local mistake = require "neap.mistake"
 local rows = require "neap.rows"
 
@@ -33,32 +35,36 @@ disturb.rows = {
 
 -- ---- rules --------------------------------------------------------------------------------------
 
--- Number, word, what was given, and two functions: its hits, its end.
-local function keep(session, id, word, options, hits, clear)
-  session.rules = session.rules or {}
-  id = id or #session.rules + 1
-  session.rules[id] = { id = id, word = word, text = rows.text(options), hits = hits,
-    clear = clear }
-  session.last_rule = math.max(session.last_rule or 0, id)
-  return id
+-- Rules are the world's, not a prompt's: whoever is attached next finds them.  By their number:
+-- what, given, cleared; of real members also two functions, hits and clear.
+local function ruled(session)
+  local owner = session.sim or session.world or session
+  owner.ruled = owner.ruled or {}
+  return owner.ruled
 end
 
 local function each_rule(session, f)
-  for id = 1, session.last_rule or 0 do
-    local rule = session.rules[id]
-    if rule then f(rule, id) end
+  local all = ruled(session)
+  for _, id in ipairs(keys.sorted(all)) do
+    if not all[id].cleared then f(all[id], id) end
   end
 end
 
 local function rule_of(session, id)
-  return session.rules and session.rules[id]
-    or mistake.raise("there is no rule %s; rules() lists them", tostring(id))
+  local rule = ruled(session)[id]
+  if rule and not rule.cleared then return rule end
+  mistake.raise("there is no rule %s; rules() lists them", tostring(id))
+end
+
+local function hits_of(session, id)
+  return session.sim and session.sim:hits(id) or rule_of(session, id).hits()
 end
 
 local function list(session)
   local lines = {}
   each_rule(session, function(rule, id)
-    lines[#lines + 1] = { id = id, what = rule.word, rule = rule.text, hits = rule.hits() }
+    lines[#lines + 1] = { id = id, what = rule.what == "duplicate" and "dupl" or rule.what,
+      rule = rows.text(rule.given), hits = hits_of(session, id) }
   end)
   for _, one in ipairs(session.sim and session.sim.divided or {}) do
     lines[#lines + 1] = { id = "-", what = one.what, rule = one.text .. "; heal() ends it",
@@ -69,15 +75,14 @@ end
 
 local function clear(session, id)
   if id == nil then
-    each_rule(session, function(rule, n)
-      rule.clear()
-      session.rules[n] = nil
-    end)
+    each_rule(session, function(_, n) clear(session, n) end)
     return true
   end
-  local result = rule_of(session, id).clear()
-  session.rules[id] = nil
-  return result ~= false
+  local rule = rule_of(session, id)
+  if session.sim then return session.sim:clear(id) end
+  rule.cleared = true
+  rule.clear()
+  return true
 end
 
 -- ---- simulated ----------------------------------------------------------------------------------
@@ -86,12 +91,7 @@ local SIM = { drop = "drop", delay = "delay", dupl = "duplicate" }
 
 local function simulated_rule(session, word)
   local sim = session.sim
-  return function(options)
-    local id, note = sim[SIM[word]](sim, options)
-    keep(session, id, word, options, function() return sim:hits(id) end,
-      function() return sim:clear(id) end)
-    return id, note
-  end
+  return function(options) return sim[SIM[word]](sim, options) end
 end
 
 local function name_of(member)
@@ -159,7 +159,7 @@ end
 
 function LAYERS.delay(member, options)
   local by, rest, before = options.by or "10ms", {}, member.delay.delayed
-  for _, key in ipairs(require("neap.keys").sorted(options)) do
+  for _, key in ipairs(keys.sorted(options)) do
     if key ~= "by" then rest[key] = options[key] end
   end
   member.stack:set { delay = { when = rows.text(rest), up = by, down = by } }
@@ -178,6 +178,11 @@ local function layered_rule(session, word)
     if type(options) ~= "table" then
       mistake.raise("%s takes a table: %s { layer = \"nakack\", times = 1 }", word, word)
     end
+    options = Record.plain(options)
+    each_rule(session, function(rule, id)
+      if rule.what ~= word or word == "drop" then return end
+      mistake.raise("the layer %s has one rule at a time: clear(%d) first", word, id)
+    end)
     local hits, ends = {}, {}
     for _, name in ipairs(session.names()) do
       local member = session.members[name]
@@ -189,13 +194,14 @@ local function layered_rule(session, word)
       mistake.raise("no stack here has the layer %s: extend(\"lan\", { \"...\", before(\"udp\", "
         .. "%s {}) }) in a stack file makes one", word, word)
     end
-    return keep(session, nil, word, options, function()
+    table.insert(ruled(session), { what = word, given = options, hits = function()
       local all = 0
       for _, count in ipairs(hits) do all = all + count() end
       return all
-    end, function()
+    end, clear = function()
       for _, finish in ipairs(ends) do finish() end
-    end)
+    end })
+    return #ruled(session)
   end
 end
 
@@ -210,9 +216,7 @@ function disturb.add(session, word)
     if type(id) ~= "number" then
       mistake.raise("hits takes a rule's number: hits(1)")
     end
-    local made = session.rules and session.rules[id]
-    if session.sim and not made then return session.sim:hits(id) end
-    return rule_of(session, id).hits()
+    return hits_of(session, id)
   end)
   word("clear", function(id) return clear(session, id) end)
   if not session.sim then return end
