@@ -21,6 +21,7 @@ local function session_of(g, names, reads)
     session.watched = session.watched + 1
   end
   if #names == #g.names then session.sim = g.sim end
+  function session.member() return session.members[session.names()[1]] end
   remote.add(session, function(word, f) session.words[word] = f end)
   return session.words, session
 end

@@ -70,3 +70,13 @@ describe("rules", function()
     assert.equal("true", answer { "clear(sim:drop { to = 'bob' })" })
   end)
 end)
+
+describe("a word that names no member", function()
+  it("means one that lives", function()
+    assert.equal("3s", answer { "kill(cho) run '60s' kill(ann) run '60s'",
+      "set { stable = { interval = '3s' } }", "run '1s'", "bob.stable.interval" })
+    has(answer { "kill(ann) run '1s'", "stack()" }, "nakack")
+    has(answer { "kill(ann) run '1s'", "why.blocked()" }, "nothing blocks bob")
+    has(answer { "diff(nil, bob)" }, "that is no member")
+  end)
+end)

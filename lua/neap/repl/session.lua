@@ -29,6 +29,37 @@ local function gone(self, name)
     and (": a local is gone with the entry that has it; %s = ... stays"):format(name)
 end
 
+-- The member that is meant where none is named: the first that is open, if any is.
+local function first(self)
+  local names = self.names()
+  for _, name in ipairs(names) do
+    if self.members[name]:is_open() then return self.members[name] end
+  end
+  return self.members[names[1]]
+end
+
+-- The name of a member in another process is not nil, which words would take for the one here.
+local function elsewhere(self, name)
+  local member = not self.sim and first(self)
+  local view = member and member:view()
+  for _, other in ipairs(view and view.members or {}) do
+    if other == name then
+      mistake.raise("%s runs elsewhere: on(%q, \"why\"), on(%q, \"nakack\"), diff(%q, %q)", name,
+        name, name, name, member.name)
+    end
+  end
+end
+
+-- What a word was given for a member: one, its name, or nothing.
+local function member_of(self, given)
+  if given == nil then return first(self) or mistake.raise "there are no members here" end
+  if type(given) == "table" and given.stack then return given end
+  if type(given) ~= "string" then mistake.raise "that is no member; members() lists them" end
+  local names = self.names()
+  return self.members[given] or elsewhere(self, given)
+    or mistake.raise("nobody is called '%s'%s", given, nearest(given, names))
+end
+
 -- Globals of the prompt: locals of a caller, its own words, members, then Lua's; what is unknown is
 -- answered when it is near to something.
 local function environment(self)
@@ -44,6 +75,7 @@ local function environment(self)
     if value == nil then value = rawget(self.base, key) end
     if value == nil and not self.reading then value = rawget(_G, key) end
     if value ~= nil then return value end
+    elsewhere(self, key)
     local close = nearest(tostring(key), complete.globals(self))
     if close ~= "" then
       mistake.raise("nothing is called '%s'%s", tostring(key), gone(self, key) or close)
@@ -79,6 +111,7 @@ function session.new(options)
     limit = options.limit or 0, reading = options.reading, scope = options.scope,
     printed = 0, paint = session.painter(options.colour) }
   self.follow = follow
+  self.member = function(given) return member_of(self, given) end
   self.names = function()
     follow(self)
     return { unpack(self.order) }

@@ -19,12 +19,6 @@ change.rows = {
     example = "reload \"fifo_lua\"" },
 }
 
-local function given(session, member)
-  if type(member) == "string" then member = session.members[member] end
-  if type(member) == "table" and member.stack then return member end
-  mistake.raise("that is no member; members() lists them")
-end
-
 -- Whose last change, not taken back so far, is the youngest of all; nil: nobody's.
 local function last_changed(session)
   local found, latest
@@ -41,7 +35,7 @@ local function last_changed(session)
 end
 
 local function undo(session, member)
-  member = member and given(session, member) or last_changed(session)
+  member = member and session.member(member) or last_changed(session)
   if not member then return nil, "refused", "nothing was set that is not taken back" end
   local ok, code, detail = member.stack:undo()
   if not ok then return nil, code, detail end
@@ -64,19 +58,15 @@ end
 
 function change.add(session, word)
   word("set", function(shape, options)
-    local first = session.members[session.names()[1]]
-    if not first then mistake.raise("there are no members here") end
     options = options or {}
     if type(options) ~= "table" then
       mistake.raise("set's options are a table: { timeout = \"2s\" }")
     end
     options.all = options.all ~= false
-    return first.stack:set(shape, options)
+    return session.member().stack:set(shape, options)
   end)
   word("undo", function(member) return undo(session, member) end)
-  word("journal", function(member)
-    return given(session, member or session.names()[1]).stack:journal()
-  end)
+  word("journal", function(member) return session.member(member).stack:journal() end)
   word("reload", function(name)
     local count = require("neap.reload")(name)
     return reloaded(session, name, count)

@@ -1,7 +1,5 @@
 -- look: who is here, what they believe, what they are made of.
 
-local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local reading = require "neap.repl.reading"
 
 local look = { title = "Look" }
@@ -30,15 +28,7 @@ local function members(session)
 end
 
 function look.add(session, word)
-  local function given(member)
-    if member == nil then
-      return session.members[session.names()[1]] or mistake.raise("there are no members here")
-    end
-    if type(member) == "table" and member.stack then return member end
-    if type(member) ~= "string" then mistake.raise("that is no member; members() lists them") end
-    return session.members[member] or mistake.raise("nobody is called '%s'%s", member,
-      nearest(member, session.names()))
-  end
+  local given = session.member
   word("members", function() return members(session) end)
   word("view", function(member) return reading.copied(given(member):view()) end)
   word("stack", function(member) return given(member).stack:layers() end)

@@ -30,8 +30,8 @@ local function local_one(session, who)
   if type(who) == "table" and who.stack then return who end
   if type(who) ~= "string" then mistake.raise("that is no member; members() lists them") end
   if session.members[who] then return session.members[who] end
-  local first = session.members[session.names()[1]]
-  local view = first and first:view()
+  local first = session.member()
+  local view = first:view()
   for _, name in ipairs(view and view.members or {}) do
     if name == who then return nil, first end
   end
@@ -131,8 +131,7 @@ local function everybody(session)
   end
   for _, name in ipairs(session.names()) do learn(name) end
   if session.sim then return list end
-  local first = session.members[list[1]]
-  local view = first and first:view()
+  local view = list[1] and session.member():view()
   for _, name in ipairs(view and view.members or {}) do learn(name) end
   return list
 end
@@ -195,6 +194,7 @@ local function diff(session, ...)
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
     local who = select(index, ...)
+    if who == nil then mistake.raise("that is no member; members() lists them") end
     names[index] = type(who) == "table" and who.name or who
   end
   if #names == 0 then names = alive(session) end

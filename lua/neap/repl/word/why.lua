@@ -1,8 +1,6 @@
 -- why: what holds the group up.  The questions are those of lua/neap/why; names may stand for
 -- members here.
 
-local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
 local puzzle = require "neap.why.puzzle"
 local why = require "neap.why"
 
@@ -27,11 +25,10 @@ words.rows = {
 local QUESTIONS = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
 
 function words.add(session, word)
-  local function first() return session.members[session.names()[1]] end
+  local first = session.member
   local function given(value)
     if type(value) ~= "string" then return (session.raw(value)) end
-    return session.members[value] or mistake.raise("nobody is called '%s'%s", value,
-      nearest(value, session.names()))
+    return session.member(value)
   end
   word("why", function(value) return why(given(value), first()) end)
   if session.sim then word("puzzle", function(number) return puzzle.begin(session, number) end) end
@@ -42,11 +39,11 @@ function words.add(session, word)
       if value ~= nil then return why[question](given(value)) end
       local quiet
       for _, name in ipairs(session.names()) do
-        local answer = why[question](session.members[name])
-        if answer.stuck then return answer end
+        local answer = session.members[name]:is_open() and why[question](session.members[name])
+        if answer and answer.stuck then return answer end
         quiet = quiet or answer
       end
-      return quiet
+      return quiet or why[question](first())
     end
   end
   questions.message = function(value, seqno) return why.message(given(value), seqno) end

@@ -1,0 +1,61 @@
+-- More needs at a terminal, those that take a group of their own: other processes, 200 members.
+
+local build = require "support.build"
+local pty = require "support.pty"
+
+local function has(text, expected)
+  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
+end
+
+describe("at a terminal #real", function()
+  local home, started
+
+  local function start(words, ready)
+    local t = pty.start(build.neap .. " " .. words, { HOME = home, XDG_STATE_HOME = "",
+      XDG_RUNTIME_DIR = home })
+    table.insert(started, t)
+    t:expect(ready or "neap> ")
+    return t
+  end
+
+  before_each(function() home, started = build.run("mktemp -d"):match "%S+", {} end)
+  after_each(function()
+    for _, t in ipairs(started) do t:close() end
+    build.run("rm -rf " .. home)
+  end)
+
+  it("others are looked at, nothing is changed by that, and who is dead is a row", function()
+    local run = "run --prompt " .. build.write("needs.lua", ([[
+      local neap = require "neap"
+      neap.run(function()
+        neap.join(%q, { stack = "lan", name = arg[1] })
+        print "ready"
+      end)]]):format(home:match "%w+$"))
+    start(run .. " ann", "ready")
+    local bob = start(run .. " bob", "ready")
+    local t = start "repl --attach ann"
+    for _, line in ipairs { "view(bob)", "why 'bob'", "diff(bob, ann)" } do
+      has(t:ask(line), "bob runs elsewhere: on(")
+    end
+    for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
+      has(t:ask(line), "this prompt only reads")
+    end
+    t:type "all 'stable.interval'\r"
+    t:expect "ann   20s\n  bob   20s\n"
+    bob:close()
+    t:type "all 'stable.interval'\r"
+    t:expect "bob   no answer in 2s"
+  end)
+
+  it("Tab knows 200 members, and asks no table that raises", function()
+    local t = start("run " .. build.write("needs.lua", [[
+      local neap = require "neap"
+      local sim = neap.sim {}
+      for n = 1, 200 do sim:join("many", { stack = "bare", name = ("m%03dx"):format(n) }) end
+      neap.repl()]]))
+    t:ask "sprung = false"
+    t:ask "trap = setmetatable({ real = 42 }, { __index = function() sprung = true error() end })"
+    t:type "trap.none.\t\21trap.re\t, m199\t.name, sprung\r"
+    t:expect '42\t"m199x"\tfalse\n'
+  end)
+end)
