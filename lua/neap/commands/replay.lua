@@ -6,6 +6,7 @@
 local mistake = require "neap.mistake"
 local quantity = require "neap.quantity"
 local replay = require "neap.replay"
+local show = require "neap.repl.show"
 
 local command = {}
 
@@ -44,7 +45,7 @@ end
 local function handlers_for(state)
   return setmetatable({}, { __index = function(_, name)
     return { message = function(msg)
-      if state.talks then print(("%s < %s: %s"):format(name, msg.from, tostring(msg.body))) end
+      if state.talks then print(("%s < %s: %s"):format(name, msg.from, show.body(msg.body))) end
     end }
   end })
 end

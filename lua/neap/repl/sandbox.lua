@@ -120,12 +120,16 @@ end
 
 -- print, and io.write, which collects until a line is whole.
 local function printing(words, session)
+  local rest = ""
   function words.print(...)
     local parts = {}
     for index = 1, select("#", ...) do parts[index] = tostring((select(index, ...))) end
-    session.print(table.concat(parts, "\t"))
+    session.print(rest .. table.concat(parts, "\t"))
+    rest = ""
   end
-  local rest = ""
+  function session.flush()
+    if rest ~= "" then session.write "\n" end
+  end
   function session.write(...)
     rest = rest .. table.concat { ... }
     local lines, last = rest:match "^(.*)\n([^\n]*)$"

@@ -199,6 +199,10 @@ end
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
 local function told(self, text, outcome)
+  self.flush()
+  -- Where time was stopped is said, also by a chunk that does not give it.
+  if self.stood and not rawequal(outcome[2], self.stood) then self.print(tostring(self.stood)) end
+  self.stood = nil
   if not outcome[1] and core.line_stopped() then
     return -- Its end is told by who called it.
   elseif not outcome[1] then
@@ -211,11 +215,12 @@ local function told(self, text, outcome)
     self.print("nil" .. near(self, text:match "([%w_]+)$"))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
-    while values.n > 1 and outcome[values.n + 1] == nil do values.n = values.n - 1 end
+    local is_call = load(text) ~= nil and not text:find "%f[%w]return%f[%W]"
+    while is_call and values.n > 1 and outcome[values.n + 1] == nil do -- ok, and no detail
+      values.n = values.n - 1
+    end
     for index = 1, values.n do values[index] = outcome[index + 1] end
     self.print(show.whole(values))
-  elseif self.stopped_at then -- A statement has no value that would tell.
-    self.print(tostring(self.stopped_at))
   end
 end
 
@@ -297,12 +302,18 @@ local function bounded(self, f)
   end
 end
 
+-- A table that is raised is shown by what is in it.
+local function traceback(problem)
+  local bare = type(problem) == "table" and not getmetatable(problem) and not problem.message
+  return mistake.traceback(bare and show.value(problem) or problem)
+end
+
 -- Runs a chunk to its end, or until it waits for something that needs time; what comes out of it
 -- then is printed when it comes.
 local function execute(self, text, chunk)
   local outcome, over
   local co = coroutine.create(function()
-    outcome = pack(xpcall(chunk, mistake.traceback))
+    outcome = pack(xpcall(chunk, traceback))
     report(self, text, outcome)
     over = true
   end)
@@ -333,7 +344,7 @@ end
 local function tidy_up(self)
   collectgarbage "restart"
   if self.world then self.world.told = nil end
-  self.request, self.failure, self.driving, self.stopped_at = nil, nil, nil, nil
+  self.request, self.failure, self.driving = nil, nil, nil
 end
 
 -- "done", or "more" if the text is not finished.

@@ -8,6 +8,7 @@
 -- its place.
 
 local core = require "neap.core"
+local keys = require "neap.keys"
 local quantity = require "neap.quantity"
 
 local show = {}
@@ -80,7 +81,7 @@ local function scalar(value, limits)
 end
 
 local function key_text(key)
-  if type(key) == "string" and key:match "^[%a_][%w_]*$" then return key end
+  if keys.is_name(key) then return key end
   return "[" .. scalar(key) .. "]"
 end
 
@@ -96,14 +97,17 @@ end
 
 -- ---- columns ------------------------------------------------------------------------------------
 
--- Scalars in each entry, and the same keys: a table with columns.
+-- Scalars in each entry, and no key that the first has not: a table with columns.
 local function is_records(list)
   local first = rawget(list, 1)
   if type(first) ~= "table" or plain(first) or next(first) == nil then return false end
   for key, row in next, list do -- any order: only looked at
     if type(key) ~= "number" or type(row) ~= "table" or plain(row) then return false end
-    for _, value in next, row do -- any order: only looked at
-      if not plain(value) then return false end
+    if key < 1 or key > #list or key % 1 ~= 0 or rawget(list, math.max(key - 1, 1)) == nil then
+      return false
+    end
+    for name, value in next, row do -- any order: only looked at
+      if not plain(value) or rawget(first, name) == nil then return false end
     end
   end
   return true
@@ -212,6 +216,11 @@ end
 
 -- One value as text.  Strings at the top stand as they are: they are meant to be read.
 function show.value(value) return value_text(value, LIMITS) end
+
+-- What another member sent: it gets no say over the terminal, and no line of its own.
+function show.body(body)
+  return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
+end
 
 local function values_text(list, limits)
   local parts = {}

@@ -22,7 +22,7 @@ end
 local function handlers(self, name)
   return {
     message = function(msg)
-      self.tell(("%s < %s: %s"):format(name, sender(self, msg.from), show.value(msg.body)))
+      self.tell(("%s < %s: %s"):format(name, sender(self, msg.from), show.body(msg.body)))
     end,
     view = function(view)
       self.tell(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))

@@ -40,8 +40,10 @@ time.rows = {
 local function moved(session, f)
   local results
   session.ask(function() results = { n = 0, f() } end)
-  session.stopped_at = results[2] == "stopped" and results[3] or nil
-  if results[2] == "stopped" then return session.stopped_at end
+  if results[2] == "stopped" then
+    session.stood = results[3] or nil
+    return session.stood
+  end
   return unpack(results, 1, 3)
 end
 
