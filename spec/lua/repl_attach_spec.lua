@@ -99,6 +99,7 @@ describe("an attached prompt #real", function()
     has(text, "no rules")
     assert(not member:expect("bob got\tkept"):find "lost")
     has(attach("bob --write", "loss(0.1)\n"), "loss is for simulated members")
+    has(attach("bob", "stop.when {}\n"), "stop is for simulated members")
   end)
 
   it("is ended when it loops, and the member goes on", function()

@@ -148,6 +148,12 @@ describe("the prompt at a terminal #real", function()
     has(t:ask "help 'stable.interval'", "for instance: ann.stable.interval = \"20s\"")
     has(t:ask "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
     has(t:ask "?stable.interval", "default 20s, 0 or 1ms .. 24h")
+    for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",
+      "?bob.stack.stable.interval" } do
+      has(t:ask(line), "default 20s")
+    end
+    has(t:ask "?stop.when", "stops time before this happens")
+    has(t:ask "help(why.blocked)", "why there is no room for a send")
   end)
 
   it("shows what members hear, unless it is muted", function()

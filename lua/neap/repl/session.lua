@@ -334,8 +334,15 @@ end
 -- Words that everybody tries without parentheses; and ?nakack.
 local BARE = { help = "help()", quit = "quit()", exit = "quit()" }
 
-local function meant(text)
-  local about = text:match "^%s*%?%s*([%w_.:]*)%s*$"
+-- In help(bob.nakack.sent) the name is asked about, not its value; unless it is a user's table.
+local function path_in_help(self, text)
+  local path, head = text:match "^%s*help%s*%(%s*(([%w_]+)[.:][%w_.:]+)%s*%)%s*$"
+  local own = path and self.words[head]
+  return (own == nil or debug.getmetatable(own)) and path or nil
+end
+
+local function meant(self, text)
+  local about = text:match "^%s*%?%s*([%w_.:]*)%s*$" or path_in_help(self, text)
   if about then return about == "" and "help()" or ("help %q"):format(about) end
   return BARE[text:match "^%s*(%a+)%s*$"] or text
 end
@@ -351,7 +358,7 @@ end
 function session.run(self, text)
   self.printed = 0
   follow(self)
-  local chunk, problem = compile(meant(text), self.env)
+  local chunk, problem = compile(meant(self, text), self.env)
   if not chunk then
     if problem == "more" then return "more" end
     self.print(self.paint("bad", problem_text(self, text, problem)))

@@ -99,7 +99,7 @@ end
 local function rows_called(rows, word)
   local found = {}
   for _, row in ipairs(rows) do
-    if row[1] == word then found[#found + 1] = row end
+    if row[1] == word or row[2]:match "^[%w_.]+" == word then found[#found + 1] = row end
   end
   return found
 end
@@ -115,7 +115,10 @@ end
 local function help_for(session, about)
   if about == nil then return words.overview(session) end
   about = topic_of(about)
+  local member, part = about:match "^([%w_]+)[.:](.+)$"
+  if session.members[member] then about = part:gsub("^stack%.", "") end
   local rows = rows_called(rows_of(session), about)
+  if rows[1] and rows[1][1] ~= about then return shown(rows) end -- stop.when is no attribute.
   local text, problem = guide.text(about)
   if #rows > 0 then return shown(rows) .. (text and "\n\n" .. text or "") end
   if text then return text end
@@ -175,9 +178,11 @@ function words.add(session)
   for _, room in ipairs(words.rooms) do
     for _, row in ipairs(room.rows) do
       if not session.sim and (room.simulated or row.simulated) then
-        session.words[row[1]] = function()
+        local function refuse()
           mistake.raise("%s is for simulated members: neap repl without --live or --attach", row[1])
         end
+        session.words[row[1]] = setmetatable({}, { __call = refuse, __index = refuse,
+          __tostring = refuse })
       end
     end
     if session.sim or not room.simulated then room.add(session, add) end
