@@ -194,6 +194,9 @@ describe("a session at a terminal #real", function()
     end)
     t:expect "neap> "
     for _, text in ipairs(BY_HAND) do t:ask((text:gsub("\n", " "))) end
+    assert.truthy(t.seen:find("bob < ann: changed", 1, true))
+    assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
+    assert.equal("false\n", t:ask "cho:is_open()")
     local run, spec = file ".run", file "_spec.lua"
     assert.truthy(t:ask(("keep %q"):format(run)):find("kept: neap replay ", 1, true))
     assert.truthy(t:ask(("save %q"):format(spec)):find("saved: what was typed", 1, true))

@@ -205,7 +205,7 @@ describe("a story at the prompt #real", function()
     t:ask "pause 'bob'"
     t:ask "sent = ann:send('now', { rsvp = true, wait = false })"
     t:ask "run '1s'"
-    has(t:ask "why(sent)", "bob")
+    has(t:ask "why(sent)", "waits for bob: has not acknowledged ann#6")
     t:ask "resume 'bob'"
     t:ask "run '2s'"
     t:ask "set { nakack = { retransmission = 'ack' } }"
