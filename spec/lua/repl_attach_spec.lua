@@ -136,6 +136,10 @@ describe("an attached prompt #real", function()
     t:expect "a line that "
     t:type "\3"
     t:expect "neap> "
+    for n = 1, 5 do
+      t:type(("neap.spawn(print, 'right', %d)\r"):format(n))
+      t:expect("right\t" .. n)
+    end
     t:type "print('lo' .. 'ops') while true do end\r"
     t:expect "loops"
     t:type "\3"

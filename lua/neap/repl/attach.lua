@@ -162,7 +162,8 @@ local function terminal(link)
   }
   while not editor.over do
     editor:start()
-    local bytes = core.line_bytes(link.fd)
+    local bytes -- What came in one piece with an answer is read already, and wakes nobody.
+    if not frames.first(link.bytes) then bytes = core.line_bytes(link.fd) end
     if bytes ~= nil then
       editor:take(bytes)
     else
