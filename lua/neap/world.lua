@@ -192,6 +192,7 @@ end
 -- An error that nobody handles: said at once in the real world (by `say`, where a prompt has a line
 -- below), raised when driving ends.
 function World:complain(text)
+  if self.is_sim and core.line_stopped() then return end -- ^C is told now, not by the next run.
   self.complained = self.complained + 1
   if self.complained == 1 then self.complained_at = self:now() end
   if #self.complaints >= COMPLAINTS_MAX then return end
@@ -324,7 +325,8 @@ local function step_of_c(world, limit, settle, how)
   local witness = world.witness
   if not witness or limit == FOREVER then return run_c(world, limit, settle, how) end
   while true do
-    local piece = math.min(limit, witness.at)
+    -- After ^C on to the next thing, where C halts: there may be none for years.
+    local piece = core.line_stopped() and limit or math.min(limit, witness.at)
     local outcome = run_c(world, piece, settle, how)
     if world:now() >= witness.at then witness:sample(world:now()) end
     if outcome ~= "time" or piece >= limit then return outcome end

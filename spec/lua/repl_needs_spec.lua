@@ -47,6 +47,14 @@ describe("at a terminal #real", function()
     t:expect "bob   no answer in 2s"
   end)
 
+  it("^C ends a time in which nothing happens", function()
+    local t = start "repl --nodes ann"
+    t:type "kill(ann) run '1s' print('go' .. 'ne') run '100000h'\r"
+    t:expect "gone"
+    t:type "\3"
+    t:expect "interrupted"
+  end)
+
   it("Tab knows 200 members, and asks no table that raises", function()
     local t = start("run " .. build.write("needs.lua", [[
       local neap = require "neap"

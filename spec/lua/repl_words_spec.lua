@@ -23,6 +23,16 @@ describe("why", function()
 end)
 
 describe("^C", function()
+  it("in a callback is told once, also behind a flood of lines", function()
+    local t = typed.new { "ann" }
+    t.session.limit = 0.3 -- It ends a chunk as ^C does.
+    t:ask "ann:on('message', function() print(('\\n'):rep(1e4)) while true do end end)"
+    has(t:ask "ann:send 'x' run '1s'":sub(-200), "stopped: ")
+    t.session.limit = 0
+    assert.equal("", t:ask "run '1ms'")
+    t:close()
+  end)
+
   it("lets a layer in Lua that is at work end its turn", function()
     require "support.pty" -- It declares kill.
     local busy = neap.layer "busy_at_the_time" {

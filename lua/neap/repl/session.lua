@@ -206,6 +206,7 @@ local function told(self, text, outcome)
   if not outcome[1] and core.line_stopped() then
     return -- Its end is told by who called it.
   elseif not outcome[1] then
+    self.printed = 0
     self.print(self.paint("bad", problem_text(self, text, outcome[2])))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
@@ -372,6 +373,7 @@ function session.run(self, text)
     self.limit, mistake.ours, execute, self, text, chunk)
   tidy_up(self)
   note_locals(self, text)
+  self.printed = 0 -- How it ended is said, however much it has printed.
   if stopped then
     self.failed = true
     self.print(self.paint("bad", stopped_text(self, stopped)))
