@@ -9,6 +9,7 @@
 --
 -- All of it runs under a guard (csrc/bind/bind_guard.c): ^C, or a limit in time, ends what loops.
 
+local Channel = require "neap.channel"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local mistake = require "neap.mistake"
@@ -53,7 +54,7 @@ end
 -- What a word was given for a member: one, its name, or nothing.
 local function member_of(self, given)
   if given == nil then return first(self) or mistake.raise "there are no members here" end
-  if type(given) == "table" and given.stack then return given end
+  if type(given) == "table" and rawget(given, Channel.own) then return given end
   if type(given) ~= "string" then mistake.raise "that is no member; members() lists them" end
   local names = self.names()
   return self.members[given] or elsewhere(self, given)
