@@ -97,6 +97,7 @@ struct neap_bind_layer {
   struct neap_msg *at;               /* in it, the next one that the layer has not seen */
   uint32_t up_run, down_run;         /* first in it: passed on in their order, not moved yet */
   struct neap_batch rising, falling; /* what the layer passes on, in order */
+  struct neap_batch unwanted;        /* what it neither passes on nor holds */
   struct neap_event *event;
   bool event_up;
   struct neap_peer *peer;

@@ -134,9 +134,22 @@ void neap_bind_layer_close(struct neap_layer *layer)
   neap_batch_free(&l->in);
   neap_batch_free(&l->rising);
   neap_batch_free(&l->falling);
+  neap_batch_free(&l->unwanted);
   luaL_unref(l->bind->L, l->bind->env, l->up);
   luaL_unref(l->bind->L, l->bind->env, l->down);
   luaL_unref(l->bind->L, l->bind->env, l->call);
+}
+
+/* What has the layer's own header has come to its end here; all else is lost here. */
+static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
+{
+  struct neap_msg *m;
+  while ((m = neap_take(batch))) {
+    if (m->present & l->layer.heads)
+      neap_msg_free(m);
+    else
+      neap_lose(&l->layer, m);
+  }
 }
 
 static void batch(struct neap_layer *layer, struct neap_batch *in, int function, unsigned what)
@@ -147,7 +160,8 @@ static void batch(struct neap_layer *layer, struct neap_batch *in, int function,
   if (call(l, function, what)) lua_pop(l->bind->L, 1);
   if (l->failed) return;
   neap_bind_runs(l);
-  neap_batch_free(&l->in); /* What the layer did not look at, as a rule nothing. */
+  let_go(l, &l->unwanted);
+  let_go(l, &l->in); /* What the layer did not look at, as a rule nothing. */
   flush(l);
 }
 

@@ -351,6 +351,7 @@ static const struct shape shapes[] = {
   FIELD(neap_bind_layer, down_run, "uint32_t down_run")
   FIELD(neap_bind_layer, rising, "struct neap_batch rising")
   FIELD(neap_bind_layer, falling, "struct neap_batch falling")
+  FIELD(neap_bind_layer, unwanted, "struct neap_batch unwanted")
   FIELD(neap_bind_layer, event, "struct neap_event *event")
   FIELD(neap_bind_layer, event_up, "bool event_up")
   FIELD(neap_bind_layer, peer, "struct neap_peer *peer")

@@ -317,13 +317,14 @@ static int trace_ring(lua_State *L)
 static bool sought(const struct neap_trace_row *row, const char *from, const char *header,
   uint64_t first, uint64_t last)
 {
-  return row->move == NEAP_MOVE_UP && row->header && !strcmp(row->header->name, header) &&
+  bool told = row->move == NEAP_MOVE_UP || row->move == NEAP_MOVE_DROPPED;
+  return told && row->header && !strcmp(row->header->name, header) &&
          !strncmp(row->from, from, sizeof row->member - 1) && row->first <= last &&
          row->last >= first;
 }
 
 /* core.trace_find(world, from, header, first, last): rows of the ring in which messages of this
- * sender with seqnos from first to last rise, oldest first. */
+ * sender with seqnos from first to last rise or are dropped, oldest first. */
 static int trace_find(lua_State *L)
 {
   const struct neap_trace *trace = world_of(L)->trace;

@@ -15,6 +15,7 @@ enum {
   EVENTS = 1 << NEAP_MOVE_EVENT_UP | 1 << NEAP_MOVE_EVENT_DOWN,
   TIMERS = 1 << NEAP_MOVE_TIMER,
   PACKETS = 1 << NEAP_MOVE_SENT | 1 << NEAP_MOVE_ARRIVED | 1 << NEAP_MOVE_LOST,
+  DROPS = 1 << NEAP_MOVE_DROPPED,
   UP = 1 << NEAP_MOVE_UP | 1 << NEAP_MOVE_EVENT_UP,
   DOWN = 1 << NEAP_MOVE_DOWN | 1 << NEAP_MOVE_EVENT_DOWN,
   ALL = (1 << NEAP_MOVES) - 1,
@@ -154,6 +155,10 @@ static int where(struct making *making, const struct neap_rule_row *row, char *w
     making->kinds |= TIMERS;
     return 1;
   }
+  if (!strcmp(row->name, "dropped")) {
+    making->kinds |= DROPS;
+    return 1;
+  }
   if (!strcmp(row->name, "view")) {
     if (row->text || row->number < 0) return refuse(why, size, "view: a number, or true for any");
     making->kinds |= EVENTS;
@@ -199,11 +204,12 @@ int neap_filter_make(struct neap_filter *filter, const struct neap_registry *reg
   struct making making = {.filter = filter};
   *filter = (struct neap_filter){0};
   int code = fill(&making, rows, count, why, size);
-  if (!code && making.count && making.kinds & ~(uint32_t)(MESSAGES | PACKETS))
+  if (!code && making.count && making.kinds & ~(uint32_t)(MESSAGES | PACKETS | DROPS))
     code = refuse(why, size, "what it says of messages does not go with events and timers");
   filter->picky = making.count != 0;
   filter->moves = (making.kinds ? making.kinds : ALL) & (making.ways ? making.ways : ALL);
-  if (!code && !filter->moves) code = refuse(why, size, "timers and packets have no direction");
+  if (!code && !filter->moves)
+    code = refuse(why, size, "drops, timers and packets have no direction");
   if (!code) code = neap_rule_make(&filter->rule, registry, making.rows, making.count, why, size);
   if (code < 0) neap_filter_free(filter);
   return code < 0 ? code : 0;

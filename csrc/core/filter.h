@@ -7,6 +7,7 @@
  *     direction=up   or down
  *     event=view     events, of this name if one is given; timer, packet ("sent", "arrived",
  *                    "lost"): the same
+ *     dropped        messages that a layer loses (neap_lose)
  *     view=5         events that bring a view, of this number if one is given
  *
  * and all others which message, as rules do: from, to, body, header (whose), type, seqno and every
@@ -30,6 +31,7 @@ enum neap_move {
   NEAP_MOVE_SENT,
   NEAP_MOVE_ARRIVED,
   NEAP_MOVE_LOST,
+  NEAP_MOVE_DROPPED, /* a layer loses a message */
   NEAP_MOVE_NOTE,
   NEAP_MOVES
 };

@@ -221,6 +221,12 @@ void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m)
   neap_pass_down(layer, &batch);
 }
 
+void neap_lose(struct neap_layer *layer, struct neap_msg *m)
+{
+  if (NEAP_TRACED(layer->stack->world)) neap_trace_dropped(layer, m);
+  neap_msg_free(m);
+}
+
 void neap_event_up(struct neap_layer *layer, struct neap_event *event)
 {
   event->origin = layer;

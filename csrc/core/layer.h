@@ -18,7 +18,7 @@
 #include "core/timer.h"
 #include "core/world.h"
 
-enum { NEAP_ABI = 1, NEAP_LAYER_HEADERS = 6 };
+enum { NEAP_ABI = 2, NEAP_LAYER_HEADERS = 6 };
 
 /* A named operation for the prompt and scripts.  `out` has room for NEAP_OP_TEXT bytes of
  * answer. */
@@ -97,6 +97,8 @@ void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch);
 void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
 void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
+/* Frees a message that was meant to go on: traces, stops and reports say who dropped it. */
+void neap_lose(struct neap_layer *layer, struct neap_msg *m);
 
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);

@@ -21,7 +21,7 @@ struct neap_taps {
 const char *neap_move_text(unsigned move)
 {
   static const char *const words[] = {
-    "up", "down", "event up", "event down", "timer", "sent", "arrived", "lost", "note"};
+    "up", "down", "event up", "event down", "timer", "sent", "arrived", "lost", "dropped", "note"};
   return move < NEAP_MOVES ? words[move] : "?";
 }
 
@@ -258,6 +258,22 @@ void neap_trace_item(
   row->first = item->batch.first->seqno;
 }
 
+void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m)
+{
+  struct neap_world *world = layer->stack->world;
+  struct neap_item item = {.batch = {.first = m, .last = m, .count = 1, .bytes = m->len}};
+  struct neap_trace_row row;
+  neap_trace_row(layer->stack, layer, &item, true, &row);
+  row.move = NEAP_MOVE_DROPPED;
+  *next_row(world->trace) = row;
+  struct neap_moving moving = {.move = NEAP_MOVE_DROPPED,
+    .member = layer->stack->self->name,
+    .layer = layer->name,
+    .batch = &item.batch};
+  if (world->taps) tell(world, &moving, &row);
+  if (world->stops) neap_stops_hear(world, &moving, &row);
+}
+
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet)
 {
   struct neap_trace_row row;
@@ -335,7 +351,7 @@ void neap_taps_free(struct neap_world *world)
 const char *neap_trace_what(const struct neap_trace_row *row, char *out, size_t size)
 {
   struct neap_text text = neap_text_of(out, size);
-  if (row->move > NEAP_MOVE_DOWN) {
+  if (row->move > NEAP_MOVE_DOWN && row->move != NEAP_MOVE_DROPPED) {
     neap_text_add(&text, "%s", row->what);
     return out;
   }

@@ -54,6 +54,9 @@ struct neap_item;
 void neap_trace_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up);
 
+/* `layer` loses this message, which is in no batch. */
+void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m);
+
 /* A packet was sent, arrived or was lost: for taps and stops only. */
 struct neap_trace_packet {
   enum neap_move move;

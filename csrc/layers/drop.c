@@ -140,7 +140,7 @@ static void sieve(struct drop *d, struct neap_batch *batch, bool up, struct neap
   struct neap_msg *m;
   while ((m = neap_take(batch))) {
     if (lost(d, m, up))
-      neap_msg_free(m);
+      neap_lose(&d->layer, m);
     else
       neap_put(out, m);
   }

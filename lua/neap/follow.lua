@@ -239,7 +239,11 @@ local function moves(self)
     if row.layer == "frag" and not self.pieces then word = nil end
     if row.layer ~= self.stream.header and word == "arrived" then word = nil end
     local here = not self.wanted.to or row.member == self.wanted.to
-    if word and here and (word ~= "arrived" or CARRIES[row.type]) then
+    if row.move == "dropped" then
+      local its = CARRIES[row.type] and (not self.wanted.to or row.to == self.wanted.to)
+      local text = ("%sdropped by layer %s"):format(called(self, row.seqno), row.layer)
+      if its then add(self, row.time, row.member, text, 6) end
+    elseif word and here and (word ~= "arrived" or CARRIES[row.type]) then
       once(self, word .. " " .. row.member, row.time, row.member, word,
         word == "delivered" and 7 or 6)
     end

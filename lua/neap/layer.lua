@@ -83,8 +83,9 @@ local function mirror(instance)
   end
 end
 
--- End of a call: what was neither passed nor held nor freed is freed.
-local function settle(instance)
+-- End of a call: what was neither passed nor held nor freed is freed; after a call with a batch
+-- by way of `unwanted`, so that C can say who dropped it.
+local function settle(instance, unwanted)
   local hand = instance.hand
   if hand.place == IN_HAND then hand.m, hand.place = nil, 0 end -- C has it still.
   if instance.open > 0 or instance.lent then
@@ -94,7 +95,7 @@ local function settle(instance)
       if box.place > 0 then
         boxes[index] = new_box() -- That one is the layer's now.
       elseif box.m ~= nil then
-        free(box.m)
+        if unwanted then C.neap_bind_put(unwanted, box.m) else free(box.m) end
         box.m = nil
       end
     end
@@ -116,7 +117,7 @@ local function batch_call(instance, way)
   local object, batch = instance.object, instance.batch
   return function()
     instance[way](object, batch)
-    settle(instance)
+    settle(instance, instance.unwanted)
   end
 end
 
@@ -270,7 +271,7 @@ local function maker(class)
     local c = ffi.cast(layer_pointer, userdata)
     local object = setmetatable({}, self_of.Object)
     local instance = {
-      c = c, rising = c.rising, falling = c.falling, hand = new_box(),
+      c = c, rising = c.rising, falling = c.falling, unwanted = c.unwanted, hand = new_box(),
       class = class, object = object, header = class.header,
       boxes = self_of.boxes_for(c.layer.stack.world.checking), count = 0, open = 0, lent = false,
       held = {}, states = {}, names = {}, peers = {}, top = -1, timers = {}, runs = {},

@@ -113,7 +113,10 @@ function Object:pass_down(box)
 end
 
 function Object:free(box)
-  free(part(self[inside], box))
+  local instance = self[inside]
+  local passing = live(box) and box.place == IN_HAND
+  local m = part(instance, box)
+  if passing then put(instance.unwanted, m) else free(m) end
 end
 
 -- Keeps a message beyond this call; it stays valid until it is passed or freed.

@@ -11,9 +11,9 @@
 -- with own = true only.
 --
 -- A row has time (ns), turn, member, layer, move ("up", "down", "event up", "event down", "timer",
--- "sent", "arrived", "lost"), what, and where there is one: header, type, from, to, seqno and last
--- (of a batch), count, bytes, view, coordinator; text is its line, whose time is counted from the
--- trace's beginning in a living group.
+-- "sent", "arrived", "lost", "dropped"), what, and where there is one: header, type, from, to,
+-- seqno and last (of a batch), count, bytes, view, coordinator; text is its line, whose time is
+-- counted from the trace's beginning in a living group.
 
 local core = require "neap.core"
 local keys = require "neap.keys"
@@ -119,10 +119,11 @@ function trace.new(world, options)
   local count, time = options.count or COUNT, options.time or TIME
   -- With a predicate rows are counted when it has said yes.
   local most = options.where and COUNT_MAX or count
-  local id, problem = core.tap_open(world.handle, trace.rows(options, OWN), most,
+  local tap, problem = core.tap_open(world.handle, trace.rows(options, OWN), most,
     quantity.ns(time), not options.own and LOOKS or nil)
-  if not id then mistake.raise("trace: %s", problem) end
-  local t = setmetatable({ id = id, where = options.where, count = count,
+  if not tap then mistake.raise("trace: %s", problem) end
+  world.last_trace = (world.last_trace or 0) + 1
+  local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,
     limit = tostring(time), show = options.print or to_output, shown = 0, suppressed = 0 }, Trace)
   if not world.is_sim then t.began = world:now() end
   worlds[t] = world
@@ -171,7 +172,7 @@ function Trace:take()
 end
 
 function Trace:take_rows()
-  local rows, ended, more = core.tap_take(worlds[self].handle, self.id)
+  local rows, ended, more = core.tap_take(worlds[self].handle, self.tap)
   if not rows then return end
   show_rows(self, rows)
   self.more = more + self.suppressed
@@ -193,7 +194,7 @@ end
 function Trace:stop()
   local world = worlds[self]
   self.ended = true
-  if not world.finished then core.tap_close(world.handle, self.id) end
+  if not world.finished then core.tap_close(world.handle, self.tap) end
   for index, other in ipairs(world.traces) do
     if other == self then table.remove(world.traces, index) break end
   end

@@ -147,6 +147,7 @@ local function told(sim, options)
   local lane_of = {}
   for index, name in ipairs(read.lanes) do lane_of[name] = index - 1 end
   if witness then witness:sample(sim:now()) end
+  local marks = witness and mark_rows(witness, lane_of) or {}
   return {
     title = options.title or "", seed = sim.seed, now = sim:now(), hash = sim:hash(),
     watched = witness ~= nil, logged = sim.world.log_size > 0,
@@ -155,7 +156,7 @@ local function told(sim, options)
     strings = read.strings, templates = read.templates, packets = read.list,
     events = read.events, left_off = before + read.left_off, log_full = full,
     deliveries = witness and delays.read(witness, read, lane_of) or {},
-    marks = witness and mark_rows(witness, lane_of) or {},
+    marks = marks, dropped = witness and witness.dropped or 0,
     marks_left_off = witness and witness.marks_left_off or 0,
     samples = witness and series_of(witness) or { times = {}, metrics = {}, members = {} },
   }

@@ -31,6 +31,12 @@ function lostText() {
   return rest ? `${first}, ${countText(rest)} otherwise` : first;
 }
 
+// "by third", once for each layer that dropped something.
+function droppers() {
+  const drops = marks.filter((mark) => mark.kind === "dropped");
+  return [...new Set(drops.map((mark) => mark.text.split(":")[0]))];
+}
+
 function showTiles() {
   const sent = lastOf("sent"), again = lastOf("again");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
@@ -49,6 +55,7 @@ function showTiles() {
   tile("Packets", countText(run.counts.sent),
     `sent; ${countText(run.counts.arrived)} arrived, of multicasts each copy`);
   tile("Lost", countText(lost), lostText());
+  if (run.dropped) tile("Dropped", countText(run.dropped), `messages, ${droppers().join(", ")}`);
   if (run.watched) {
     tile("Sent again", countText(again),
       sent ? `${(100 * again / sent).toFixed(1)} for 100 sent` : "");
@@ -88,10 +95,11 @@ function showVerdicts() {
   }
 }
 
-// Members who came to the same view one after the other stand in one line.
+// Members who came to the same view one after the other stand in one line.  Drops would drown all
+// else: they are in the diagram.
 function markLines() {
   const lines = [];
-  for (const mark of marks) {
+  for (const mark of marks.filter((one) => one.kind !== "dropped")) {
     const before = lines.findLast((line) => line.kind === "view");
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";
     if (mark.kind === "view" && before && before.text === mark.text) before.names.push(name);

@@ -90,7 +90,7 @@ function drawMap() {
     }
   }
   for (const mark of marks) {
-    if (mark.kind === "setting" || !markIsShown(mark)) continue;
+    if (["setting", "dropped"].includes(mark.kind) || !markIsShown(mark)) continue;
     mapPen.fillStyle = mark.kind === "kill" ? tones.bad : mark.kind === "toggle" ? tones.again
       : tones.accent;
     const y = view.scaleOf.toHeight(mark.time) / view.scaleOf.height * height;

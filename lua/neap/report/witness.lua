@@ -1,6 +1,6 @@
 -- witness: sees a simulated run, for its report (neap.sim { report = true }).
 --
---     marks        what happened, and when: views, changes, kills, cuts, trouble, ...
+--     marks        what happened, and when: views, changes, kills, cuts, what layers dropped, ...
 --     deliveries   who handed which message to its application, and when
 --     samples      counters and gauges of every member, over virtual time
 --
@@ -13,6 +13,7 @@
 local C = require "neap.cdef"
 local attribute = require "neap.attribute"
 local changes = require "neap.changes"
+local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.keys"
 local message = require "neap.message"
@@ -285,14 +286,29 @@ function Witness:read_journal(channel)
   end
 end
 
--- Marks in the order of time, those of the journals among them.
+-- ---- all marks ----------------------------------------------------------------------------------
+
+-- What layers dropped: the first MARKS_MAX as marks, and how many in all.
+local function read_drops(witness)
+  local rows, _, more = core.tap_take(witness.world.handle, witness.tap)
+  for _, row in ipairs(rows) do
+    table.insert(witness.drops, { time = row.time, kind = "dropped", member = row.member,
+      text = ("by %s: %s%s from %s"):format(row.layer, row.what,
+        row.seqno and " " .. row.seqno or "", row.from or "a stranger") })
+  end
+  witness.dropped = #witness.drops + more
+end
+
+-- Marks in the order of time, those of the journals and drops among them.
 function Witness:all_marks()
   for _, row in ipairs(self.rows) do
     if can_be_read(row.channel) then self:read_journal(row.channel) end
   end
+  read_drops(self)
   local all = {}
-  for index, mark in ipairs(self.marks) do all[index] = { mark = mark, place = index } end
-  for _, mark in ipairs(self.set) do all[#all + 1] = { mark = mark, place = 0 } end
+  for _, marks in ipairs { self.marks, self.set, self.drops } do
+    for _, mark in ipairs(marks) do table.insert(all, { mark = mark }) end
+  end
   for index, entry in ipairs(all) do entry.index = index end
   table.sort(all, function(a, b)
     if a.mark.time ~= b.mark.time then return a.mark.time < b.mark.time end
@@ -374,6 +390,8 @@ function Witness.new(sim, names)
     rows = {}, by_name = {},
     marks = {}, marks_left_off = 0,
     set = {}, journaled = {},
+    tap = assert(core.tap_open(sim.world.handle, { "dropped", 1 }, MARKS_MAX, -1)),
+    drops = {}, dropped = 0,
     ring = ffi.new("struct neap_witness_row[?]", DELIVERIES_MAX), written = 0,
     addresses = {}, address_list = {},
   }, Witness)

@@ -15,6 +15,7 @@ see.rows = {
     .. "the others, ends after time = \"10s\"; own = true shows the prompt's questions, too" },
   { "trace", "trace(function(row) return row.bytes > 1000 end)", "rows that a function says yes to",
     example = "trace { where = function(row) return row.bytes and row.bytes > 10 end }" },
+  { "trace", "trace { dropped = true }", "messages that a layer loses, and which layer" },
   { "trace", "trace.stop()", "ends them all; trace.list() shows them" },
   { "ladder", "ladder()", "the last packets as a picture; ladder(50), ladder(bob), "
     .. "ladder { layer = \"nakack\", background = true }", simulated = true },
