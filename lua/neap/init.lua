@@ -58,6 +58,18 @@ function neap.serve(channel, name, f)
   return calls_of(channel, "serve"):serve(name, f)
 end
 
+-- As assert, for results: what is raised has the detail too, "timeout: missing cho".
+function neap.assert(ok, ...)
+  if ok then return ok, ... end
+  local code, detail = ...
+  if type(detail) == "table" and detail.missing and detail.missing[1] then
+    detail = "missing " .. table.concat(detail.missing, ", ")
+  elseif type(detail) == "table" and not getmetatable(detail) then
+    detail = nil
+  end
+  mistake.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")
+end
+
 function neap.spawn(f, ...)
   if type(f) ~= "function" then mistake.raise("spawn takes a function") end
   world_for("spawn"):spawn(f, nil, ...)

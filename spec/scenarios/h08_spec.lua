@@ -40,13 +40,13 @@ describe("H08", function()
       local raised, took, result
       g:call(function()
         local began = neap.now()
-        raised = { pcall(function() assert(g.ann:send("first", { rsvp = true })) end) }
+        raised = { pcall(function() neap.assert(g.ann:send("first", { rsvp = true })) end) }
         took = (neap.now() - began) / 1e6
         local ok, code, detail = g.ann:send("second", { rsvp = true })
         result = { ok = ok, code = code, missing = detail.missing, left = detail.left }
       end)
       assert.is_false(raised[1])
-      assert.matches("timeout", raised[2].message or raised[2]) -- busted has an assert of its own
+      assert.matches("h08_spec.lua:%d+: timeout: missing cho$", raised[2])
       assert.equal(3000, took)
       assert.same({ code = "timeout", missing = { "cho" }, left = {} }, result)
       g.sim:run "4s"
