@@ -3,6 +3,7 @@
 local group = require "support.group"
 local members = require "support.members"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local MS = 1e6
 
@@ -61,7 +62,7 @@ describe("delay", function()
   it("draws times, in order or not", function()
     for _, ordered in ipairs { true, false } do
       local passed = 0
-      group.each_seed(20, function(seed)
+      seeds.all(20, function(seed)
         local sim, m = world(seed, { up = "100ms", drawn = true, ordered = ordered })
         pour(sim, m, 20)
         assert.equal(20, #m.bob.got)

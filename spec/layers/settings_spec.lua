@@ -3,6 +3,7 @@
 local agreed = require "support.agreed"
 local each_seed = require("support.group").each_seed
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local ACK = { nakack = { retransmission = "ack" }, stable = { interval = "5s" } }
 
@@ -252,7 +253,7 @@ describe("settings, when somebody dies", function()
 
   local function at_each_step(asker, victim)
     local made, not_made = 0, 0
-    each_seed(24, function(seed)
+    seeds.all(24, function(seed)
       if story(seed, asker, victim) then made = made + 1 else not_made = not_made + 1 end
     end)
     assert(made > 0 and not_made > 0, ("made %d, not made %d"):format(made, not_made))

@@ -121,6 +121,8 @@ describe("members in namespaces of their own #real", function()
     for n, name in ipairs(names) do
       local ns = space(name)
       sh("ip netns add " .. ns)
+      -- Else an address of IPv6 is of no use until the kernel is sure that nobody else has it.
+      sh(("ip netns exec %s sh -c 'echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad'"):format(ns))
       assert(sh(("ip link add p%d netns %s type veth peer name eth0 netns %s")
         :format(n, bridge, ns)))
       assert(sh(("ip -n %s link set p%d master sw0"):format(bridge, n)))
@@ -159,7 +161,6 @@ describe("members in namespaces of their own #real", function()
     if reason then pending(reason) return end
     local six = members { multicasts = 500, unicasts = 50,  }
     for _, member in ipairs(six) do member["udp.group"] = "[ff02::7:7]:" .. PORT end
-    processes.shell "sleep 2" -- The kernel makes sure that nobody else has their addresses.
     assert_complete(processes.run(six), names, 500, 50)
   end)
 

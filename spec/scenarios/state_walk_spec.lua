@@ -3,6 +3,7 @@
 
 local counters = require "support.counters"
 local random = require "support.random"
+local seeds = require "support.seeds"
 
 local function draw(seed)
   local c = random.new(seed)
@@ -91,7 +92,7 @@ end
 describe("a walk through transfers of state", function()
   it("ends with equal states, nothing held and nobody waiting", function()
     local got = 0
-    counters.each_seed(tonumber(os.getenv "SEEDS") or 20, function(seed)
+    seeds.all(tonumber(os.getenv "SEEDS") or 20, function(seed)
       if walk(seed + (tonumber(os.getenv "FROM") or 0)).ok then got = got + 1 end
     end)
     assert(got >= 12, ("%d got it"):format(got))

@@ -13,7 +13,7 @@ describe("a swarm of stories", function()
     end)
   end
 
-  it("is the same story in three processes", function()
+  it("is the same story in three processes #once", function()
     for _, seed in ipairs { 4, 11, 18 } do
       local told = {}
       for _, mode in ipairs { "", "-joff", "-Ohotloop=2" } do

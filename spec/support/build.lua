@@ -2,14 +2,15 @@
 --
 --     local text, code = build.run(build.neap .. " run " .. build.write("x.lua", "print(1)"))
 --
--- NEAP_LIB says where neap/core.so lies; the command stands above it, and so do the files of specs.
+-- NEAP_LIB says where neap/core.so lies; the command stands above it, and so do the files of specs:
+-- in the folder NEAP_SCRATCH, where runs go side by side.
 
 local build = {}
 
 build.lib = ((os.getenv "NEAP_LIB" or "build/lib"):gsub("^%./", ""))
 build.folder = (build.lib:gsub("/lib/?$", ""))
 build.neap = build.folder .. "/neap"
-build.scratch = build.folder .. "/spec"
+build.scratch = build.folder .. "/" .. (os.getenv "NEAP_SCRATCH" or "spec")
 
 -- Writes a file of this name for a spec, and gives its path.
 function build.write(name, text)

@@ -35,7 +35,7 @@ function namespace.enter()
     return
   end
   home = here
-  if not processes.shell "env -u LD_PRELOAD ip link set lo up" then namespace.leave() end
+  if not processes.shell "ip link set lo up" then namespace.leave() end
 end
 
 return namespace

@@ -153,9 +153,9 @@ function Crowd:close()
   os.execute("rm -r " .. self.folder)
 end
 
--- Runs a shell command; true if it succeeded.
+-- Runs a tool of the system, whose leaks are none of our sanitizers' business; true: it succeeded.
 function processes.shell(line)
-  local result = os.execute(line .. " >/dev/null 2>&1")
+  local result = os.execute("unset LD_PRELOAD; " .. line .. " >/dev/null 2>&1")
   return result == true or result == 0
 end
 

@@ -1,19 +1,22 @@
 -- test: every spec with its variants, and one closing line over all of them.
 --
---   specs       JIT on: everything
---   joff        the interpreter: everything but what opens sockets, and the specs of C layers
---   sanitizers  address, undefined behaviour, leaks: everything; sockets in a part of their own
---   valgrind    spec/base and spec/core
---   luacheck    all Lua files
+--   specs        JIT on: all that opens no socket, over all its seeds
+--   sockets      JIT on: the rest (#real)
+--   sanitizers   address, undefined behaviour, leaks; and san-sockets
+--   joff         the interpreter: all but what opens sockets, and the specs of C layers
+--   valgrind     spec/base and spec/core
+--   luacheck     all Lua files
 --
--- Variants run side by side, two lanes for two cores:
+-- The first two ask whether the rules are right.  The others ask whether the same code is sound on
+-- another footing, and are several times slower: they tell each story with its first FEW seeds
+-- (with more: NEAP_SEEDS=100 make test), and leave out what is tagged #slow or #once (pages, the
+-- house, Lua that has no C of its own).
 --
---     1   specs, joff, valgrind
---     2   sanitizers, sockets under sanitizers
---
--- Specs tagged #once (pages, the house, Lua that has no C of its own) are in the first one only.
--- One variant at a time opens sockets: the last one waits until `specs` is through.  What failed is
--- shown; the whole output of a variant stays in build/test-<variant>.txt.
+-- Three lanes run side by side: two that keep a core busy each, and the sockets, which mostly wait
+-- and have the right of way.  What failed is shown; the whole output of a variant stays in
+-- build/test-<variant>.txt.
+
+local FEW = tonumber(os.getenv "NEAP_SEEDS" or "") or 3
 
 local passed, failed, skipped = 0, 0, 0
 
@@ -62,10 +65,11 @@ local function run(...)
   for n, lane in ipairs { ... } do
     local steps = {}
     for _, variant in ipairs(lane) do
-      steps[#steps + 1] = ('%s since=$(date +%%s); ( %s ) >%s 2>&1; '
+      local name, command = unpack(variant)
+      steps[#steps + 1] = ('since=$(date +%%s); %s env NEAP_SCRATCH=%s NEAP_SEEDS=%s %s >%s 2>&1; '
         .. 'printf "\nrc %%s after %%s s\n" $? $(($(date +%%s) - since)) >>%s'):format(
-        variant.after and ("until grep -qs '^rc ' %s; do sleep 1; done;"):format(
-          output_of(variant.after)) or "", variant[2], output_of(variant[1]), output_of(variant[1]))
+        lane.busy and "nice" or "", name, variant.seeds or "", command, output_of(name),
+        output_of(name))
     end
     commands[n] = ("{ %s; } &"):format(table.concat(steps, "; "))
   end
@@ -100,19 +104,20 @@ end
 local INTERPRETED = "spec/base spec/core spec/jgrp spec/lua spec/regressions spec/scenarios "
   .. "spec/sim spec/layers/fifo_spec.lua spec/layers/check_spec.lua"
 
-local plain = { { "specs", "luajit " .. BUSTED },
+local plain = { busy = true, { "specs", ("luajit %s --exclude-tags=real"):format(BUSTED) } }
+local checked = { busy = true,
+  { "sanitizers", sanitized "--exclude-tags=slow,real,once", seeds = FEW },
   { "joff", ("NEAP_LUAJIT=-joff luajit -joff %s --exclude-tags=real,slow,once %s"):format(BUSTED,
-    INTERPRETED) } }
-local checked = { { "sanitizers", sanitized "--exclude-tags=slow,real,once" },
-  { "sockets", sanitized "--tags=real --exclude-tags=slow", after = "specs" } }
+    INTERPRETED), seeds = FEW } }
+local sockets = { { "sockets", ("luajit %s --tags=real"):format(BUSTED) },
+  { "san-sockets", sanitized "--tags=real --exclude-tags=slow", seeds = FEW } }
 if there "command -v valgrind" then
-  plain[#plain + 1] = { "valgrind", valgrind() }
+  plain[#plain + 1] = { "valgrind", valgrind(), seeds = FEW }
 else
   print "valgrind    skipped: there is no valgrind"
   skipped = skipped + 1
 end
-os.remove(output_of "specs") -- Of the last time.
-run(plain, checked)
+run(plain, checked, sockets)
 
 print(("%d passed, %d failed, %d skipped"):format(passed, failed, skipped))
 os.exit(failed == 0 and 0 or 1)

@@ -2,6 +2,7 @@
 
 local membership = require "support.membership"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local function names(count)
   local list = {}
@@ -164,7 +165,7 @@ describe("gms, joining", function()
 
   it("knows where everybody is with the view", function()
     local unplaced, looked = 0, 0
-    membership.each_seed(20, function(seed)
+    seeds.all(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "5ms", loss = 0.2 }
       local function on_view(name, view)
         local places = "\n" .. tostring(group.channels[name].stack.udp:where())

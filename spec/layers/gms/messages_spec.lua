@@ -3,6 +3,7 @@
 
 local membership = require "support.membership"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 describe("gms", function()
   it("freezes what it asks for, holds what it got, and lets go when all have the view", function()
@@ -122,7 +123,7 @@ describe("gms", function()
       peer = function() return { seen = 0 } end,
     }
     local malformed = 0
-    membership.each_seed(20, function(seed)
+    seeds.all(20, function(seed)
       local group = membership.group {
         seed = seed, latency = "1ms", stack = membership.stack_with(cut {}, "gms"),
       }
