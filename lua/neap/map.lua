@@ -14,6 +14,9 @@
 -- A member that dies may have been heard by some only.  Therefore, when members left, the
 -- coordinator tells what the map has from writers that are gone, each entry once, and who has more
 -- of theirs tells that.  The next coordinator begins anew: this one, too, may have reached some.
+--
+-- Who comes back under a new address takes the group's map, and brings the keys that it has never
+-- heard of: of two that were alone it may be the one with the data that joins the other.
 
 local Channel = require "neap.channel"
 local keys = require "neap.keys"
@@ -159,13 +162,24 @@ local function on_message(map, msg)
   report(map[own])
 end
 
+-- Back under another address: what we have may be old.
+local function catch_up(map)
+  local inside = map[own]
+  local address = inside.channel.address
+  inside.returned = true
+  local ok, code, detail = map:refresh()
+  if ok or not inside.channel:is_open() or inside.channel.address ~= address then return end
+  table.insert(inside.problems, ("the map may be old until map:refresh() succeeds: %s (%s)"):format(
+    code, tostring(detail)))
+  report(inside)
+end
+
 -- Ours to tell, if we are the coordinator.
 local function on_view(map, view)
   local inside = map[own]
   local channel = inside.channel
   if inside.address and channel.address ~= inside.address then
-    -- Excluded meanwhile, and back under another address: what we have may be old.
-    channel[Channel.own].world:spawn(function() map:refresh() end)
+    channel[Channel.own].world:spawn(function() catch_up(map) end)
   end
   inside.address = channel.address
   if view.addresses[1] ~= inside.coordinator then
@@ -186,6 +200,19 @@ local function state_text(map)
   return table.concat(rows)
 end
 
+-- Keys that the group lacks stay, and it hears of them; unless it may have forgotten their removal.
+local function bring(map, before)
+  local inside, rows = map[own], {}
+  if inside.removed.last >= REMEMBERED then return end
+  for _, key in ipairs(keys.sorted(before)) do
+    if before[key].value and not inside.entries[key] then
+      inside.entries[key], inside.size = before[key], inside.size + 1
+      table.insert(rows, row_text(key, before[key]))
+    end
+  end
+  inside.channel[Channel.own].world:spawn(function() send_rows(map, "put ", rows) end)
+end
+
 -- All at once; whoever watches hears what is different.
 local function set_state(map, text)
   local inside = map[own]
@@ -201,6 +228,8 @@ local function set_state(map, text)
     end
     tell(map, key, entry.value, before[key] and before[key].value, entry.by)
   end)
+  if inside.returned then bring(map, before) end
+  inside.returned = false
   for _, key in ipairs(keys.sorted(before)) do
     if not inside.entries[key] then tell(map, key, nil, before[key].value, before[key].by) end
   end
@@ -316,6 +345,10 @@ return function(join, group, options)
   given.on = handlers_of(map, options.on or {})
   local channel, code, detail = join(group, given)
   if not channel then return nil, code, detail end
+  if not keys.set(channel.stack:layers()).state_transfer then
+    channel:close()
+    mistake.raise("a map needs the layer state_transfer: stack = \"state\"")
+  end
   inside.channel, inside.address = channel, channel.address
   map.channel = channel
   local ok

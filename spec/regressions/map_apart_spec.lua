@@ -35,6 +35,24 @@ describe("neap.map is the same everywhere", function()
     assert.is_nil(maps.ann:get "tea")
   end)
 
+  it("when its only holder joins a newcomer that began alone, or the other way round", function()
+    seeds.each(20, function(seed)
+      local sim, maps = new(seed, { "ann" })
+      maps.ann:put("tea", "3")
+      sim:run "1s"
+      sim:pause "ann"
+      join(sim, maps, "bob")
+      sim:run "3s"
+      maps.bob:put("rum", "9")
+      sim:resume "ann"
+      sim:run "1min"
+      for _, map in ipairs { maps.ann, maps.bob } do
+        assert.same({ 2, "3", "9" }, { map:size(), map:get "tea", map:get "rum" })
+      end
+      sim:close()
+    end)
+  end)
+
   it("when a coordinator dies that has told some what a dead writer left", function()
     seeds.each(20, function(seed)
       local sim, maps = new(seed, { "ann", "bob", "cho", "dee" })
