@@ -24,15 +24,15 @@ local function list(...)
   return table.concat(names, " ")
 end
 
--- In order; and whoever heard a promise's sender from before has what was promised.
+-- In order; and whoever stayed in the view of a promise's sender has what was promised.
 local function kept(told)
   local looked = 0
   for name, row in pairs(told) do
     assert.equal(0, row.wrong, name .. "\n" .. row.text)
     local promised = row.promised
     for other, theirs in pairs(told) do
-      local got = promised and theirs.got[promised.address]
-      if got and got[1] <= promised.n and not promised.left:find(other, 1, true) then
+      local got = promised and theirs.got[row.address]
+      if got and promised.of:find(theirs.address, 1, true) then
         looked = looked + 1
         assert.is_true(got[2] >= promised.n, ("%s was promised %d at %s, which has %d..%d"):format(
           name, promised.n, other, got[1], got[2]))
@@ -104,14 +104,18 @@ describe("processes over real sockets #real", function()
       group:await(5, function() return group:view "ann" ~= list("ann", "bob") end, "no joiner")
       group:signal("ann", "KILL")
       group:agree(15, names)
-      local told, port = group:stop(names), 0
-      for _, row in pairs(told) do
-        if row.text:find("ann suspected: .*nobody listens at its port any more") then
-          port = port + 1
-        end
-      end
-      assert.is_true(port > 0, "nobody on its host saw that its port is nobody's")
-      kept(told)
+      kept(group:stop(names))
+    end)
+  end)
+
+  it("know that who is killed on their own host is dead, by its port", function()
+    in_network(4, function(group, left)
+      group:start("ann", left)
+      group:start("bob", left)
+      group:agree(5, { "ann", "bob" })
+      group:signal("ann", "KILL")
+      group:agree(5, { "bob" })
+      assert.matches("ann suspected: .*nobody listens at its port any more", group:text "bob")
     end)
   end)
 

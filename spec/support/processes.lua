@@ -123,7 +123,7 @@ function Crowd:agree(seconds, names)
 end
 
 -- Ends all; returns by name { text =, wrong = (count), got = { address = { first, last } },
--- promised = { address =, n =, left = } } of those that lived until then.
+-- address =, promised = { n =, of = } } of those that lived until then.
 function Crowd:stop(names)
   io.open(self.words.stop, "w"):close()
   self:await(5, function()
@@ -139,8 +139,8 @@ function Crowd:stop(names)
     for from, first, last in row.text:gmatch "got (%S+) (%d+) (%d+)" do
       row.got[from] = { tonumber(first), tonumber(last) }
     end
-    local from, n, left = row.text:match "promised (%S+) (%d+) ([^\n]*)"
-    if from then row.promised = { address = from, n = tonumber(n), left = left } end
+    local n, of = row.text:match "promised (%d+) ([^\n]*)"
+    row.address, row.promised = row.text:match "\nlife (%S+)", n and { n = tonumber(n), of = of }
     told[name] = row
   end
   return told

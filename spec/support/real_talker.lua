@@ -9,8 +9,11 @@
 --     wrong ADDRESS 5 after 3     not the next
 -- and at the end, of each life of each sender that it heard in this life of its own:
 --     got ADDRESS 1 480           first and last number; every one between came, in order
---     promised ADDRESS 470 bob    the last synchronous send of this life that was fine; who left
+--     promised 470 ADDRESS ...    the last synchronous send of this life that was fine, and who was
+--                                 in the view both before and after it
+--     life ADDRESS                its own
 
+local keys = require "neap.keys"
 local neap = require "neap"
 
 local asked, with = { stack = "lan" }, {}
@@ -46,6 +49,14 @@ local function view(v)
   print("view " .. table.concat(v.members, " "))
 end
 
+local function stayed(before)
+  local list, now = {}, keys.set(channel:view().addresses)
+  for _, address in ipairs(before.addresses) do
+    if now[address] then table.insert(list, address) end
+  end
+  return table.concat(list, " ")
+end
+
 local function stopped()
   local file = io.open(asked.stop)
   if file then file:close() end
@@ -67,10 +78,10 @@ neap.run(function()
   local limit = neap.now() + 60e9 -- Whoever started it may be gone.
   while not stopped() and neap.now() < limit do
     n = n + 1
-    local life = here
-    local ok, info = channel:send(tostring(n), { rsvp = n % 10 == 0 and "delivery" or nil })
-    if ok and n % 10 == 0 and life == here then
-      promised = ("%s %d %s"):format(here, n, table.concat(info and info.left or {}, " "))
+    local life, before = here, channel:view()
+    local ok = channel:send(tostring(n), { rsvp = n % 10 == 0 and "delivery" or nil })
+    if ok and n % 10 == 0 and life == here and before and channel:view() then
+      promised = n .. " " .. stayed(before)
     end
     if not ok then n = n - 1 end
     neap.sleep "5ms"
@@ -78,5 +89,6 @@ neap.run(function()
   channel:close()
   for _, from in ipairs(order) do print(("got %s %d %d"):format(from, first[from], last[from])) end
   if promised then print("promised " .. promised) end
+  print("life " .. here)
   print "over"
 end)
