@@ -292,14 +292,15 @@ end
 
 -- ---- the verdict --------------------------------------------------------------------------------
 
--- Where the run breaks: for a person.
+-- Where the run breaks: for a person.  Of bodies that are alike the next one is meant.
 local function describe_break(rows, got)
   local at, before = {}, nil
   for index, row in ipairs(rows) do at[row.body] = at[row.body] or index end
   for index, body in ipairs(got.bodies) do
-    local now = at[body]
+    local due = before and rows[before + 1]
+    local now = due and due.body == body and before + 1 or at[body]
     if not now then return ("#%d is nothing that was sent: %s"):format(index, label(body)) end
-    if before and #body > 0 and now ~= before + 1 then
+    if before and now ~= before + 1 then
       return ("#%d of the stream came behind #%d: %s"):format(now, before, label(body))
     end
     before = now

@@ -44,7 +44,18 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
 void state_forget(struct state_transfer *s, struct place *p)
 {
   s->places -= p->known;
-  *p = (struct place){.declined = p->declined, .ours = p->ours, .theirs = p->theirs};
+  p->known = false;
+}
+
+void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure)
+{
+  for (struct neap_digest_row *row = digest->rows; row < digest->rows + digest->count; row++) {
+    const struct place *p = neap_peer_state_have(&s->layer, row->peer);
+    uint64_t at = !p ? 0 : sure ? p->skip : p->replay;
+    if (!at || (int64_t)(at - row->delivered) <= 0) continue;
+    row->delivered = at;
+    if ((int64_t)(at - row->received) > 0) row->received = at;
+  }
 }
 
 /* Passes what counts. */
@@ -118,7 +129,10 @@ static struct place *place_of(struct state_transfer *s, struct neap_peer *peer)
 static void learn(struct state_transfer *s)
 {
   struct place *p;
-  neap_each_peer (&s->layer, p) state_forget(s, p);
+  neap_each_peer (&s->layer, p) {
+    state_forget(s, p);
+    p->skip = p->replay = 0;
+  }
   for (uint32_t i = 0; i < s->perhaps->count; i++)
     place_of(s, s->perhaps->rows[i].peer)->replay = s->perhaps->rows[i].delivered;
   const struct neap_digest *sure = NEAP_IS_MUTANT(542) ? s->perhaps : s->sure;

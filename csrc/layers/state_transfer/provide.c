@@ -236,6 +236,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
     give_up(s, NEAP_REFUSED, "it has told more than it has applied");
     return;
   }
+  state_raise(s, digest, true);
   if (NEAP_IS_MUTANT(544))
     release(s);
   else
@@ -267,6 +268,7 @@ static void was_read(struct state_transfer *s, const struct neap_digest *seen)
     row.delivered = row.received = INT64_MAX;
     neap_digest_add(perhaps, row);
   }
+  state_raise(s, perhaps, false);
   neap_digest_unref(sure);
   s->given_digest = perhaps;
 }

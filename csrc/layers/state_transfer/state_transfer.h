@@ -50,7 +50,7 @@ struct request {
 struct place {
   bool declined; /* it was asked for the state that is wanted now, and gave none */
   uint32_t ours, theirs; /* the last transfer that it was asked for, that it asked for; 0: none */
-  bool known;
+  bool known;      /* some of these may still rise: */
   uint64_t skip;   /* up to here they are in the state */
   uint64_t replay; /* up to here they may be */
 };
@@ -125,6 +125,9 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* hold.c */
 void state_forget(struct state_transfer *s, struct place *p);
+/* The state that was taken here may be ahead of the streams: raises a digest of theirs to what is
+ * in it for `sure`, else to what may be. */
+void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure);
 void state_rise(struct state_transfer *s, struct neap_batch *batch);
 /* The state is set: what is held rises as far as it is not in it. */
 void state_commit(struct state_transfer *s);
