@@ -30,13 +30,19 @@ local function follow(self, f, serve)
     local ok, problem = xpcall(f, mistake.traceback)
     if not ok then failed = problem end
   end)
-  self.world:resume(co)
+  local function resume()
+    local outer = self.served
+    self.served = co
+    self.world:resume(co)
+    self.served = outer
+  end
+  resume()
   while self.request do
     local request = self.request
     self.request = nil
     local ok, problem = pcall(serve, request)
     self.failure = not ok and problem or nil
-    self.world:resume(co)
+    resume()
   end
   return failed, coroutine.status(co) == "dead"
 end

@@ -320,7 +320,7 @@ local function execute(self, text, chunk)
     over = true
   end)
   if self.limit > 0 and self.world then watch(self, co) end
-  self.last = co
+  self.last, self.served = co, co
   resume(self, co)
   while not outcome and self.request do
     local request = self.request
@@ -329,6 +329,7 @@ local function execute(self, text, chunk)
     self.failure = not ok and problem or nil
     resume(self, co)
   end
+  self.served = nil -- Nobody takes its requests from here on.
   if not outcome and self.still then self.still() end
   return over or outcome ~= nil
 end
@@ -406,6 +407,9 @@ end
 function session.asker(self)
   return function(f)
     if coroutine.running() and not self.driving then
+      if coroutine.running() ~= self.served then
+        mistake.raise "time is moved by the line itself: a coroutine or a callback has neap.sleep"
+      end
       self.request = function()
         self.driving = true
         local ok, problem = pcall(f)
