@@ -217,7 +217,7 @@ local function told(self, text, outcome)
     self.print("nil" .. near(self, text:match "([%w_]+)$"))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
-    local is_call = load(text) ~= nil and not text:find "%f[%w]return%f[%W]"
+    local is_call = load(text) ~= nil and load("return " .. text) ~= nil
     while is_call and values.n > 1 and outcome[values.n + 1] == nil do -- ok, and no detail
       values.n = values.n - 1
     end

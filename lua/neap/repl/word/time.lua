@@ -39,12 +39,12 @@ time.rows = {
 -- Does f outside of the chunk; what it gives, or where it was stopped.
 local function moved(session, f)
   local results
-  session.ask(function() results = { n = 0, f() } end)
+  session.ask(function() results = { f() } end)
   if results[2] == "stopped" then
     session.stood = results[3] or nil
     return session.stood
   end
-  return unpack(results, 1, 3)
+  return unpack(results, 1, math.max(table.maxn(results), 1))
 end
 
 local function stops_of(session)
