@@ -296,7 +296,8 @@ static int world_capture(lua_State *L)
   return 2;
 }
 
-/* core.capture_stop(world): frames, bytes, dropped; nothing when there was none. */
+/* core.capture_stop(world): frames, bytes, dropped, and why if the file is not whole; nothing when
+ * there was none. */
 static int world_capture_stop(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
@@ -305,7 +306,8 @@ static int world_capture_stop(lua_State *L)
   lua_pushnumber(L, (lua_Number)counts.frames);
   lua_pushnumber(L, (lua_Number)counts.bytes);
   lua_pushnumber(L, (lua_Number)counts.dropped);
-  return 3;
+  lua_pushstring(L, counts.error ? strerror(counts.error) : NULL);
+  return 4;
 }
 
 const luaL_Reg neap_bind_world_functions[] = {

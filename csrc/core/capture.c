@@ -27,7 +27,7 @@ enum {
 struct neap_capture {
   FILE *file;
   uint64_t limit, epoch; /* epoch: what is added to the world's time */
-  bool arrivals, failed;
+  bool arrivals;
   struct neap_capture_counts counts;
 };
 
@@ -35,7 +35,7 @@ struct neap_capture {
 
 static void put(struct neap_capture *c, const void *bytes, size_t len)
 {
-  if (len && fwrite(bytes, len, 1, c->file) != 1) c->failed = true;
+  if (len && fwrite(bytes, len, 1, c->file) != 1) c->counts.error = errno;
   c->counts.bytes += len;
 }
 
@@ -137,7 +137,7 @@ static void frame(struct neap_world *world, uint32_t flags, const struct neap_ad
   if (from->kind != NEAP_ADDR_IP || to->kind != NEAP_ADDR_IP || from->size != to->size) return;
   uint32_t ip_len = to->size == 16 ? IP6_HEAD : IP4_HEAD, size = ip_len + UDP_HEAD + len;
   uint32_t block = FRAME_AROUND + (size + 3) / 4 * 4;
-  if (c->failed || size > UINT16_MAX || c->counts.bytes + block > c->limit) {
+  if (c->counts.error || size > UINT16_MAX || c->counts.bytes + block > c->limit) {
     c->counts.dropped++;
     return;
   }
@@ -191,7 +191,9 @@ int neap_capture_start(struct neap_world *world, const struct neap_capture_optio
   c->arrivals = options->arrivals;
   put_head(c);
   world->capture = c;
-  return 0;
+  int error = fflush(file) ? errno : 0;
+  if (error) neap_capture_stop(world, &unused);
+  return error;
 }
 
 bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *counts)
@@ -199,7 +201,7 @@ bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *cou
   struct neap_capture *c = world->capture;
   if (!c) return false;
   world->capture = NULL;
-  if (fclose(c->file)) c->counts.dropped++; /* The last ones may not be there. */
+  if (fclose(c->file)) c->counts.error = errno; /* The last ones may not be there. */
   *counts = c->counts;
   free(c);
   return true;

@@ -22,6 +22,7 @@ struct neap_capture_options {
 
 struct neap_capture_counts {
   uint64_t frames, bytes, dropped; /* dropped: behind the bound, or the system could not write */
+  int error;                       /* errno, if so: the file has less than `frames` */
 };
 
 /* Ends an earlier one.  0, or errno. */

@@ -2,7 +2,7 @@
 -- `neap decode`, tshark and Wireshark.
 --
 --     capture(world, "run.pcapng", { bytes = "10MB" })     true; nil and why
---     capture(world, false)                                { frames, bytes, dropped }, or nil
+--     capture(world, false)                                { frames, bytes, dropped }; nil, and why
 --
 -- In simulated time each packet is there once, as it was sent, also when it is lost on its way; in
 -- real time what came is there too.
@@ -29,7 +29,8 @@ end
 
 return function(world, path, options)
   if path == false then
-    local frames, bytes, dropped = core.capture_stop(world.handle)
+    local frames, bytes, dropped, why = core.capture_stop(world.handle)
+    if why then return nil, "the capture is not whole: " .. why end
     return frames and { frames = frames, bytes = bytes, dropped = dropped } or nil
   end
   if type(path) ~= "string" or path == "" then

@@ -258,11 +258,16 @@ local HEAD = "-- A run of Neap, kept: neap replay FILE plays it again.  A table 
 -- Writes what is new.
 function Record:flush()
   if not self.file or #self.entries == self.written then return end
+  local problem
   for index = self.written + 1, #self.entries do
-    self.file:write(literal(self.entries[index]), "\n")
+    problem = problem or select(2, self.file:write(literal(self.entries[index]), "\n"))
   end
   self.written = #self.entries
-  self.file:flush()
+  problem = problem or select(2, self.file:flush())
+  if not problem then return end
+  io.stderr:write(("neap: the run is kept no further: %s: %s\n"):format(self.path, problem))
+  self.file:close()
+  self.file = nil
 end
 
 local function finish_text(self)
@@ -307,8 +312,8 @@ end
 function Record:finish()
   recorders[self] = nil
   self:add(finish_text(self))
-  if not self.file then return end
   self:flush()
+  if not self.file then return end
   self.file:close()
   self.file = nil
 end

@@ -7,11 +7,9 @@
 --
 -- A simulated world may halt in the middle of things (stopping.lua).  Until they are done with
 -- nobody is woken whose time has come: that is for later, as if nothing had halted.
---
--- A simulated world may halt in the middle of things.  Until they are done with nobody is woken
--- whose time has come: that comes after them, as if nothing had been halted.
 
 local C = require "neap.cdef"
+local capture = require "neap.capture"
 local core = require "neap.core"
 local ffi = require "ffi"
 local heap = require "neap.heap"
@@ -71,6 +69,8 @@ function World:finish()
   for id = 1, self.last_id or 0 do
     if self.channels[id] then self.channels[id]:abandon() end
   end
+  local _, lost = capture(self, false)
+  if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
   self.pointer = nil
 end

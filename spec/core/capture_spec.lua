@@ -148,3 +148,26 @@ describe("a capture", function()
     assert(counts.frames > 10 and counts.dropped == 0)
   end)
 end)
+
+describe("a full disk", function()
+  it("is told, at once or when the capture ends; of a kept run too", function()
+    local script = build.write("full.lua", [[
+      local sim = require("neap").sim { keep = "/dev/full" }
+      local ann, path = sim:join("chat", { stack = "lan" }), os.tmpname()
+      print(sim:capture "/dev/full")
+      for _, ending in ipairs { sim.capture, sim.close } do
+        sim:capture(path)
+        sim:run "3s"
+        ann:send(("x"):rep(9000))
+        sim:run "1s"
+        print(ending(sim, false))
+      end
+      os.remove(path)]])
+    local said = build.run(("(trap '' XFSZ; ulimit -f 1; %s run %s 2>&1) | cat"):format(build.neap,
+      script))
+    assert.matches("kept no further: /dev/full", said)
+    assert.matches("nil\t/dev/full: No space", said)
+    assert.matches("nil\tthe capture is not whole", said)
+    assert.matches("neap: the capture is not whole", said)
+  end)
+end)
