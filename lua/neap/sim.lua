@@ -35,6 +35,16 @@ local function as_text(name, value)
   mistake.raise("%s: a %s is no value", name, type(value))
 end
 
+local CHANCES = keys.set { "loss", "duplicate", "reorder" }
+
+-- What strikes by chance, as it was set: sim.chances["loss ann -> bob"] = { what, value, link }.
+local function note_chance(sim, name, settings)
+  local link = settings.from and ("%s -> %s"):format(settings.from, settings.to)
+  local strikes = tostring(settings[name]):find "[1-9]"
+  sim.chances[name .. " " .. (link or "")] = strikes
+    and { what = name, value = settings[name], link = link }
+end
+
 -- Network settings from now on.  { from = "ann", to = "bob", loss = 1 }: of that link only.
 function Sim:set(settings)
   if type(settings) ~= "table" then mistake.raise("set takes a table: { loss = 0.1 }") end
@@ -51,6 +61,7 @@ function Sim:set(settings)
       local ok, problem = core.sim_set(self.handle, name, as_text(name, settings[name]),
         settings.from, settings.to)
       if not ok then mistake.raise("%s", problem) end
+      if CHANCES[name] then note_chance(self, name, settings) end
     end
   end
   return true
@@ -100,7 +111,7 @@ function Sim.new(options)
   end
   local sim = setmetatable({ handle = handle, world = world, seed = seed, hosts = {}, met = {} },
     Sim)
-  world.sim, sim.divided = sim, {}
+  world.sim, sim.divided, sim.chances = sim, {}, {}
   sim.ruled = {} -- Rules by their number: what, given, cleared.
   if options.keep then Record.new(world) end
   sim:set(settings)

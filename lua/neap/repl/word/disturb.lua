@@ -70,6 +70,11 @@ local function list(session)
     lines[#lines + 1] = { id = "-", what = one.what, rule = one.text .. "; heal() ends it",
       hits = "" }
   end
+  for _, key in ipairs(keys.sorted(session.sim and session.sim.chances or {})) do
+    local one = session.sim.chances[key]
+    lines[#lines + 1] = { id = "-", what = one.what, hits = "",
+      rule = ("%s of %s; 0 ends it"):format(one.value, one.link or "all packets") }
+  end
   return lines[1] and lines or "no rules"
 end
 
