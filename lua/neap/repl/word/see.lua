@@ -42,6 +42,14 @@ local function ladder_shape(options)
   return options
 end
 
+-- A layer that somebody has, or anything that a packet says.
+local function check_layer(session, layer)
+  for _, row in ipairs(session.sim:log()) do
+    if row.text:find(layer, 1, true) then return end
+  end
+  trace.place(session.world, { layer = layer })
+end
+
 local function ladder_options(session, options)
   options = ladder_shape(options)
   local last, member = options and options.last, options and options.member
@@ -51,6 +59,7 @@ local function ladder_options(session, options)
   if type(member) == "string" and not session.sim.met[member] then
     mistake.raise("nobody is called '%s'%s", member, nearest(member, session.sim.hosts))
   end
+  if options and type(options.layer) == "string" then check_layer(session, options.layer) end
   return options
 end
 
