@@ -8,12 +8,16 @@
 -- One line per packet, at the time when it was sent: o sends, > and < receive, x lost it.  The end
 -- of the line says what a repair's messages are for, why one was lost, and when it arrives if that
 -- is much later than packets take as a rule.
+--
+-- In a large group the last packets' ends have lanes, and all others share one: "+193".
 
+local few = require "neap.few"
 local mistake = require "neap.mistake"
 
 local ladder = {}
 
 local LANE = 8
+local LANES = 8 -- at most
 local DEFAULT = 30
 local TEXT_MAX = 4095 -- sim_log's text; longer ones are cut
 local LATE = 2 -- so many times what half of all packets take at most
@@ -44,10 +48,38 @@ local function grouped(rows, options)
   return groups
 end
 
-local function lanes_of(names)
-  local lanes = {}
+-- Who has a lane of its own: who was asked for, then the ends of packets from the last one back.
+local function foremost(groups, first, member)
+  local own, count = {}, 0
+  local function add(name)
+    if name and not own[name] and count < LANES - 1 then own[name], count = true, count + 1 end
+  end
+  add(member)
+  for index = #groups, first, -1 do
+    local row = groups[index][1]
+    add(row.from)
+    add(not row.multicast and row.to)
+  end
+  return own
+end
+
+-- What stands above the lanes, and the column of each of these and of each member.
+local function lanes_of(members, own)
+  local names, lanes = {}, {}
+  for _, name in ipairs(members) do
+    if not own or own[name] then names[#names + 1] = name end
+  end
+  local others = #members - #names
+  if own then names[#names + 1] = "+" .. others end
+  for _, name in ipairs(members) do lanes[name] = (#names - 1) * LANE + 1 end
   for index, name in ipairs(names) do lanes[name] = (index - 1) * LANE + 1 end
-  return lanes
+  return names, lanes
+end
+
+-- The ends of a packet, where the shared lane does not tell them.
+local function ends(row, own)
+  if not own or own[row.from] and (row.multicast or own[row.to]) then return "" end
+  return ("%s -> %s: "):format(row.from, row.multicast and "all" or row.to)
 end
 
 -- Draws one packet over the lanes: a list of characters.
@@ -162,16 +194,17 @@ local function remarks(group, usual, rows)
     end
   end
   for index, text in ipairs(list) do
-    list[index] = table.concat(names[text], " ") .. ": " .. text
+    list[index] = few(names[text]) .. ": " .. text
   end
+  if #list > LANES then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
   local what = role(group[1].text)
   if what then table.insert(list, 1, what) end
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
 
--- rows: sim:log(); names: the members, a lane each.  options: last (packets), member, layer,
+-- rows: sim:log(); members: their names, a lane each.  options: last (packets), member, layer,
 -- background.
-function ladder.text(rows, names, options)
+function ladder.text(rows, members, options)
   options = options or {}
   for name, wanted in pairs(KINDS) do -- any order: each for itself
     local value = options[name]
@@ -179,18 +212,20 @@ function ladder.text(rows, names, options)
       mistake.raise("ladder: %s is a %s, not a %s", name, wanted, type(value))
     end
   end
-  local groups, lanes, usual = grouped(rows, options), lanes_of(names), usual_time(rows)
+  local groups, usual, last = grouped(rows, options), usual_time(rows), options.last or DEFAULT
+  local first = math.max(1, #groups - last + 1)
+  local own = #members > LANES and foremost(groups, first, options.member)
+  local names, lanes = lanes_of(members, own)
   local head = {}
   for _, name in ipairs(names) do
     head[#head + 1] = name:sub(1, LANE - 1) .. (" "):rep(LANE - math.min(#name, LANE - 1))
   end
   local out = { ("%10s  %s"):format("ms", table.concat(head):gsub("%s+$", "")) }
-  local last = options.last or DEFAULT
   if #groups > last then out[2] = ("%10s  (%d earlier)"):format("", #groups - last) end
-  for index = math.max(1, #groups - last + 1), #groups do
+  for index = first, #groups do
     local group = groups[index]
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
-      short(group[1].text), remarks(group, usual, rows))
+      ends(group[1], own) .. short(group[1].text), remarks(group, usual, rows))
   end
   if #groups == 0 then
     out[#out + 1] = ("%10s  %s"):format("", #rows == 0 and "nothing was sent"

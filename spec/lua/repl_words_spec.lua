@@ -139,3 +139,20 @@ describe("a ladder of one layer", function()
     has(answer { "ladder { layer = 'frag' }" }, "nothing of this")
   end)
 end)
+
+describe("200 members", function()
+  it("fit on a screen in ladder and diff", function()
+    local names = {}
+    for n = 1, 200 do names[n] = "m" .. n end
+    local function stack(s) return s.extend("bare", { "Few.", s.before("udp", s.fifo {}) }) end
+    local t = typed.new(names, { stack = stack, log = 4000 })
+    t:ask "m77.fifo.window = 5 for n = 141, 150 do _G['m' .. n]:send 'x' run '20ms' end"
+    local picture, differences = t:ask "ladder()", t:ask "diff()"
+    assert.matches("m150 +%+193\n", picture)
+    has(picture, "m141 -> all: ")
+    assert.matches("fifo.window +5 +m77", differences)
+    has(differences, "m1 m2 m3 and 196 more")
+    for line in (picture .. "\n" .. differences):gmatch "[^\n]+" do assert(#line < 130, line) end
+    t:close()
+  end)
+end)

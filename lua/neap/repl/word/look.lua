@@ -1,5 +1,6 @@
 -- look: who is here, what they believe, what they are made of.
 
+local few = require "neap.few"
 local reading = require "neap.repl.reading"
 
 local look = { title = "Look" }
@@ -21,7 +22,7 @@ local function members(session)
     local view = member:view()
     list[index] = { name = name, view = (view and view.id or "none")
       .. (member:is_open() and "" or ", gone"),
-      members = view and table.concat(view.members, " ") or "",
+      members = view and few(view.members) or "",
       coordinator = view and view.coordinator or "" }
   end
   return list

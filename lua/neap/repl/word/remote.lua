@@ -4,6 +4,7 @@
 -- by lua/neap/look.lua: the function runs here, with a member that is read like a channel.  Nothing
 -- is changed, and who does not answer in time is a row that says so.
 
+local few = require "neap.few"
 local mistake = require "neap.mistake"
 local nearest = require "neap.nearest"
 local quantity = require "neap.quantity"
@@ -14,6 +15,7 @@ local show = require "neap.repl.show"
 local remote = { title = "Look at others" }
 
 local TIMEOUT = "2s"
+local COLUMNS = 6 -- members that diff puts side by side; of more, values that it lists
 
 remote.rows = {
   { "on", "on(\"bob\", function(m) return m.nakack.sent end)",
@@ -176,7 +178,7 @@ local function facts(session, member)
   for name, value in pairs(params) do rows[name] = value end -- any order: it is a table
   local view = member:view()
   rows["(layers)"] = table.concat(member.stack:layers(), " ")
-  rows["(view)"] = view and ("%s { %s }"):format(view.id, table.concat(view.members, " ")) or "none"
+  rows["(view)"] = view and ("%s { %s }"):format(view.id, few(view.members)) or "none"
   return rows
 end
 
@@ -188,6 +190,21 @@ local function alive(session)
     if not channel or channel:is_open() then names[#names + 1] = name end
   end
   return names
+end
+
+-- Of many members: a row for each value, with who has it.
+local function add_by_value(rows, key, names, lists)
+  local values, holders = {}, {}
+  for index, name in ipairs(names) do
+    local value = lists[index][key] or ""
+    if not holders[value] then values[#values + 1], holders[value] = value, {} end
+    table.insert(holders[value], name)
+  end
+  for _, value in ipairs { unpack(values, 1, COLUMNS) } do
+    rows[#rows + 1] = { name = key, value = value, who = few(holders[value]) }
+  end
+  if #values <= COLUMNS then return end
+  rows[#rows + 1] = { name = key, value = ("(%d more values)"):format(#values - COLUMNS), who = "" }
 end
 
 local function diff(session, ...)
@@ -214,7 +231,11 @@ local function diff(session, ...)
       row[name] = lists[index][key] or ""
       differs = differs or row[name] ~= row[names[1]]
     end
-    if differs then rows[#rows + 1] = row end
+    if differs and #names > COLUMNS then
+      add_by_value(rows, key, names, lists)
+    elseif differs then
+      rows[#rows + 1] = row
+    end
   end
   return rows[1] and rows or "nothing differs"
 end
