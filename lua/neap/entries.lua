@@ -48,13 +48,16 @@ local function entry_of(line, where)
   return entry
 end
 
--- The entries of a text; `path`: where it is from.
+-- The entries of a text; `path`: where it is from.  A last line that a crash has cut is left out;
+-- `cut` is its place.
 function entries.parse(text, path)
   local list, number = {}, 0
   path = path or "the kept run"
-  for line in text:gmatch "([^\n]*)\n?" do
+  for line, ending in text:gmatch "([^\n]*)(\n?)" do
     number = number + 1
-    if line ~= "" and not line:match "^%-%-" then
+    if ending == "" and line:find "^{" and not loadstring("return " .. line) then
+      list.cut = ("%s:%d"):format(path, number)
+    elseif line ~= "" and not line:match "^%-%-" then
       list[#list + 1] = entry_of(line, ("%s:%d"):format(path, number))
     end
   end

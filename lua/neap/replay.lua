@@ -318,6 +318,7 @@ function replay.open(entries, options)
     ends = last[1] == "end" and last.time or FOREVER,
     watch = options.watch, last = options.stop and #entries or FOREVER,
   }, Player)
+  self.notes[1] = entries.cut and entries.cut .. " is cut short, and was left out"
   sim.world.player, sim.world.watched = self, true
   return self
 end

@@ -156,3 +156,18 @@ describe("200 members", function()
     t:close()
   end)
 end)
+
+describe("a kept file", function()
+  it("that is cut in its last line is played up to there", function()
+    local replay, t = require "neap.replay", typed.new { "ann" }
+    local text = t.sim.world.recorder:all()
+    for less = 2, 30, 7 do
+      local player = replay.play(text:sub(1, -less - 1))
+      assert.equal(t.sim:hash(), player.sim:hash())
+      has(player.notes[1], "is cut short")
+      player.sim:close()
+    end
+    assert.error_matches(function() replay.parse(text:sub(1, -9) .. "\n") end, "is no entry")
+    t:close()
+  end)
+end)
