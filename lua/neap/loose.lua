@@ -125,7 +125,7 @@ end
 
 -- What can be played again in a loose form, and the player at the run's end (behind the last entry,
 -- where the run has no end):
--- { seed, members, stacks = { name = lines of a function }, net, steps, left,
+-- { seed, members, stacks = { name = lines of a function }, net, steps, left, reloaded (a layer),
 --   holds = { { member, body, nanoseconds } } }
 function loose.read(entries)
   local case = { seed = entries[1].seed, direct = entries[1].direct, members = {}, stacks = {},
@@ -135,6 +135,7 @@ function loose.read(entries)
     hold(holds, entry, now, given)
     if entry[1] == "stack" then stacks[entry[2]] = stack_lines(entry) end
     if entry[1] == "join" then case.stacks[entry.name] = stacks[entry.stack] end
+    if entry[1] == "reload" then case.reloaded = entry[2] end
     if HELD[entry[1]] then case.left = case.left + 1 end
     if entry[1] == "join" and now == 0 then
       table.insert(case.members, entry.name)

@@ -155,3 +155,22 @@ describe("a kept run in its loose form", function()
     assert.truthy(problem:find("no kept run: /nowhere.run", 1, true))
   end)
 end)
+
+describe("an error that reload brought into a layer", function()
+  it("is not laid to the program", function()
+    local build = require "support.build"
+    local code = 'return require("neap").layer "worse" { doc = "Gets worse.",\n'
+      .. "  each_down = function(self, m) %s self:pass_down(m) end }"
+    local layer = dofile(build.write("gets_worse.lua", code:format ""))
+    local function stack(s) return s.extend("lan", { "Worse.", s.before("rsvp", layer {}) }) end
+    local path = run_file(kept(stack, function(sim, m)
+      build.write("gets_worse.lua", code:format "error 'new'")
+      require "neap.reload" "worse"
+      m.ann:send "x"
+      assert.is_false((pcall(sim.run, sim, "1s")))
+    end))
+    local said = build.run(("%s shrink %s"):format(build.neap, path))
+    assert.matches('reload "worse" is no step', said)
+    assert.matches("the error of then is a layer's", said)
+  end)
+end)

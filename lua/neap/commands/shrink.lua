@@ -87,9 +87,15 @@ local function nothing_fails(path, case, player)
   local text = ("%s: nothing fails when its steps are made at their times alone, without the "
     .. "program%s"):format(path,
     case.left > 0 and "; what was done to held messages was left out" or "")
+  if case.reloaded then
+    text = ("%s\nreload %q is no step of a scenario: keep a run that begins with the new code")
+      :format(text, case.reloaded)
+  end
   if not player.raised then return text end
-  return ("%s\nthe error of then is the program's own, which only the program raises: %s\n"
-    .. "what led to it: neap replay %s --until %s"):format(text,
+  local whose = player.raised.text:find "layer [%w_]+ stopped its stack" and "a layer's"
+    or "the program's own, which only the program raises"
+  return ("%s\nthe error of then is %s: %s\n"
+    .. "what led to it: neap replay %s --until %s"):format(text, whose,
     player.raised.text:match "^[^\n]*", path, tostring(quantity.time(player.raised.time)))
 end
 
