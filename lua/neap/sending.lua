@@ -66,6 +66,7 @@ end
 
 -- The peer by name or address; nil, code, detail.
 function Sending:peer(to)
+  if type(to) == "table" and to.stack then to = to.address end -- a channel
   if type(to) ~= "string" then mistake.raise("to is a name or an address, not a %s", type(to)) end
   local peer = self.inside.by_address[to]
   if peer then return peer end
