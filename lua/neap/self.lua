@@ -42,7 +42,12 @@ local inside = {} -- private key of an object: its instance
 local Object = {}
 Object.__index = Object
 
+local function no_message()
+  mistake.raise "no message is given: each_up = function(self, m) self:pass_up(m) end"
+end
+
 local function live(box)
+  if not box then no_message() end
   if box.m == nil then
     mistake.raise(type(box) == "cdata" and "this message was passed on, freed or not held"
       or "this is no message; of a batch: for m in batch:each() do")
@@ -86,6 +91,7 @@ end
 
 function Object:pass_up(box)
   local instance = self[inside]
+  if not box then no_message() end
   local c = instance.c
   if box.place == IN_HAND then
     if c.down_run > 0 then C.neap_bind_runs(c) end
@@ -100,6 +106,7 @@ end
 
 function Object:pass_down(box)
   local instance = self[inside]
+  if not box then no_message() end
   local c = instance.c
   if box.place == IN_HAND then
     if c.up_run > 0 then C.neap_bind_runs(c) end

@@ -178,3 +178,15 @@ describe("a channel", function()
     has(answer { "bob:leave()", "run '5s'", "ann:send('x', { to = bob })" }, "not a member")
   end)
 end)
+
+describe("a layer that takes self for the message", function()
+  it("is told how it is written", function()
+    for _, verb in ipairs { "pass_up", "pass_down", "hold", "free" } do
+      local layer = neap.layer "selfless" { doc = "Slips.", each_up = function(m) m[verb](m) end }
+      local function stack(s) return s.extend("lan", { "Slips.", s.before("rsvp", layer {}) }) end
+      local t = typed.new({ "ann" }, { stack = stack })
+      has(t:ask "ann:send 'x' run '1s'", "function(self, m)")
+      t:close()
+    end
+  end)
+end)
