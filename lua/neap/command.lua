@@ -8,6 +8,8 @@ end
 
 local command = {}
 
+local VERSION = "0.1" -- as in neap.pc
+
 -- name, arguments, what it does, module, function; more: what help of this one adds.
 local COMMANDS = {
   { "run", "[--prompt] FILE [ARGS]", "runs a Lua file, arguments in arg", "neap.commands.run",
@@ -83,6 +85,10 @@ function command.main(args)
   if not name or name == "-h" or name == "--help" then
     io.write(command.usage(), "\n")
     return name and 0 or 2
+  end
+  if name == "--version" then
+    io.write(("neap %s (%s)\n"):format(VERSION, jit.version))
+    return 0
   end
   local names = {}
   for _, row in ipairs(COMMANDS) do

@@ -314,3 +314,10 @@ hits(2)
     assert(text:find "\n1\n$", text)
   end)
 end)
+
+describe("neap --version", function()
+  it("says what pkg-config is told", function()
+    local version = build.run("cat Makefile"):match "Version: ([%d.]+)"
+    has(build.run(build.neap .. " --version"), "neap " .. version .. " (LuaJIT")
+  end)
+end)
