@@ -321,3 +321,14 @@ describe("neap --version", function()
     has(build.run(build.neap .. " --version"), "neap " .. version .. " (LuaJIT")
   end)
 end)
+
+describe("neap check of rules", function()
+  it("tells each one that a member could not open with", function()
+    local said = build.run(build.neap .. " check " .. build.write("ruled.lua", [[
+      return extend("lan", { "Ruled.", before("udp", drop { when = "layer=nakak" }),
+        before("udp", dupl { when = "layer=nakack seqno=5" }),
+        before("udp", delay { when = "layer=nakack seqo=5" }) })]]))
+    assert.matches("ruled.lua:1: drop.when.*'nakack'.*ruled.lua:3: delay.when", said)
+    assert.not_matches("dupl", said)
+  end)
+end)

@@ -1,8 +1,9 @@
--- neap check STACK...: all problems of stack files at once; opens nothing.
+-- neap check STACK...: all problems of stack files at once; opens no socket.
 -- neap show STACK: the effective configuration, with the origin of each value.
 
 local core = require "neap.core"
 local ffi = require "ffi"
+local mistake = require "neap.mistake"
 local reference = require "neap.reference"
 local stack = require "neap.stack"
 
@@ -24,6 +25,36 @@ local function promise_lines(name, description)
   return table.concat(lines, "\n")
 end
 
+-- The value that holds for an attribute, and where it comes from.
+local function effective(layer, attr)
+  for index = #layer.settings, 1, -1 do
+    local setting = layer.settings[index]
+    if setting.name == attr.name then return tostring(setting.value), setting.at end
+  end
+  return attr.default, "default"
+end
+
+-- A rule (when = "...") speaks of the headers of its stack: each is put to a simulated member.
+local function check_rules(name, description, problems)
+  local without = {}
+  for _, layer in ipairs(description.layers) do
+    if not layer.class.maker and effective(layer, { name = "when" }) then
+      without[layer.name] = { when = "" }
+    end
+  end
+  if not next(without) then return end
+  local sim = require("neap").sim {}
+  local member = sim:join("check", { stack = name, with = without })
+  for _, layer in ipairs(member and description.layers or {}) do
+    if without[layer.name] then
+      local rule, at = effective(layer, { name = "when" })
+      local ok, problem = pcall(mistake.at, at, function() member.stack[layer.name].when = rule end)
+      if not ok then problems[#problems + 1] = problem end
+    end
+  end
+  sim:close()
+end
+
 function check.main(args)
   if #args == 0 then
     io.stderr:write "neap check STACK...: name the stacks to check\n"
@@ -32,6 +63,7 @@ function check.main(args)
   local bad = 0
   for _, name in ipairs(args) do
     local problems, description = stack.problems(name)
+    if #problems == 0 then check_rules(name, description, problems) end
     for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
     if #problems > 0 then
       bad = bad + 1
@@ -41,15 +73,6 @@ function check.main(args)
     end
   end
   return bad == 0 and 0 or 1
-end
-
--- The value that holds for an attribute, and where it comes from.
-local function effective(layer, attr)
-  for index = #layer.settings, 1, -1 do
-    local setting = layer.settings[index]
-    if setting.name == attr.name then return tostring(setting.value), setting.at end
-  end
-  return attr.default, "default"
 end
 
 function check.show(args)
