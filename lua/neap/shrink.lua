@@ -4,7 +4,7 @@
 --     members   with the steps that name them
 --     net       settings of the network
 --     times     nearer to each other and rounder
---     sizes     shorter bodies
+--     sizes     shorter bodies; a short one stays, for it tells which message this is
 --
 -- and all of it again until nothing helps, or until so many runs were made.
 
@@ -14,6 +14,7 @@ local schedule = require "neap.schedule"
 local shrink = {}
 
 local PAIRS = 16 -- steps at most, to try all pairs of them
+local SHORT = 4  -- bytes
 
 local function copy_of(t)
   local copy = {}
@@ -127,8 +128,8 @@ local function sizes(self)
   for index = 1, #self.case.steps do
     local step = self.case.steps[index]
     local body = step[1] == "send" and step[3]
-    local wanted = type(body) == "string" and { "", "x", body:sub(1, 8), body:sub(1, #body / 2) }
-      or {}
+    local wanted = type(body) == "string" and #body > SHORT
+      and { body:sub(1, 1), body:sub(1, 8), body:sub(1, #body / 2) } or {}
     for _, shorter in ipairs(wanted) do
       local new = copy_of(self.case.steps)
       new[index] = copy_of(step)

@@ -148,3 +148,10 @@ describe("a watched stack", function()
     end
   end)
 end)
+
+describe("a short body", function()
+  it("stays as it is: it tells which message this is", function()
+    local one = { members = { "ann" }, net = {}, steps = { { "send", "ann", "12", at = 0 } } }
+    assert.equal("12", shrink.case(one, function(c) return c.steps[1] end, 50).steps[1][3])
+  end)
+end)
