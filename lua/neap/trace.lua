@@ -26,6 +26,7 @@ local trace = {}
 local COUNT, TIME = 100, "10s" -- enough to read, too few to be flooded by
 local COUNT_MAX = 1000000
 local OWN = keys.set { "count", "time", "where", "print", "own" }
+local KINDS = keys.set { "dropped", "timer", "event", "packet", "view" } -- asked for by naming them
 
 -- How questions of prompts and their answers begin (call.lua).
 local LOOKS = { "\0neap call @", "\0neap call ?d-", "\0neap call !d-" }
@@ -52,7 +53,9 @@ end
 function trace.rows(options, own)
   local rows = {}
   for _, name in ipairs(keys.sorted(options)) do
-    if not own[name] then
+    if KINDS[name] and options[name] == false then
+      mistake.raise("%s = false selects nothing: leave it out, or say where = a function", name)
+    elseif not own[name] then
       rows[#rows + 1] = tostring(name)
       rows[#rows + 1] = row_value(name, options[name])
     end

@@ -190,3 +190,10 @@ describe("a layer that takes self for the message", function()
     end
   end)
 end)
+
+describe("dropped = false", function()
+  it("is not taken for true", function()
+    has(answer { "trace { dropped = false }" }, "leave it out")
+    has(answer { "stop.when { timer = false }" }, "leave it out")
+  end)
+end)
