@@ -65,5 +65,31 @@ describe("at a terminal #real", function()
     t:ask "trap = setmetatable({ real = 42 }, { __index = function() sprung = true error() end })"
     t:type "trap.none.\t\21trap.re\t, m199\t.name, sprung\r"
     t:expect '42\t"m199x"\tfalse\n'
+    -- Time of the processor, which a busy machine does not stretch; editing and echo are in it.
+    for _, row in ipairs { { "m19\t\t", "m198x" }, { "m077\t", "m077x" },
+      { "m200x.udp.bad_cl\t", "bad_cluster" } } do
+      t:ask "began = os.clock()"
+      t:type(row[1])
+      t:expect(row[2])
+      t:type "\21print('to' .. 'ok', os.clock() - began)\r"
+      t:expect "took"
+      local seconds = tonumber(t:expect "\n")
+      assert(seconds < 0.05, ("%q took %g s"):format(row[1], seconds))
+    end
+  end)
+
+  it("hostile lines leave the prompt alive and the group as it was #once", function()
+    local t = start "repl"
+    local before = t:ask "members()"
+    for number, line in ipairs(require("support.fuzz_prompt").hostile) do
+      if not line:find "rep%(1e[5-9]" then -- Floods take seconds: make fuzz-prompt has them.
+        t:type(("%s\r'alive ' .. %d\r"):format(line, number))
+        t:expect("alive " .. number)
+        t:expect "neap> "
+        t.seen, t.from = "", 1
+      end
+    end
+    has(t:ask "ann:send 'still here' run '1s'", "cho < ann: still here")
+    assert.equal(before, t:ask "members()")
   end)
 end)
