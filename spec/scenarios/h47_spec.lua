@@ -1,41 +1,64 @@
--- H47: tracing the tracer.  Everything is traced, also what carries the prompt's own questions.
+-- H47: tracing the tracer.  A prompt at ann looks at bob over the group, while all moves on all
+-- layers of all members are traced: for 60 s, with 1000 messages a second.
 
 local group = require "support.group"
-local look = require "neap.look"
+local neap = require "neap"
+local session = require "neap.repl.session"
+local words = require "neap.repl.words"
 
-local RATE, SECONDS = 1000, 3
+local RATE, SECONDS = 1000, 60
 
-describe("everything traced while a prompt looks at others (H47)", function()
+-- A prompt that has ann alone, as in a process of hers: what it says of bob it has to ask him.
+local function prompt_at_ann(g, lines)
+  local s = session.new { world = g.sim.world, print = function(text)
+    lines[#lines + 1] = text
+  end }
+  words.add(s)
+  s.patient, s.order = true, { "ann" }
+  s.members = setmetatable({ ann = g.ann }, { __newindex = function() end })
+  s.names = function() return { "ann" } end
+  return function(text) session.run(s, text) end, s.env
+end
+
+local function memory(g)
+  collectgarbage()
+  collectgarbage()
+  return collectgarbage "count" * 1024 + tonumber(g.sim.world.pointer.slab_out) * 65536
+end
+
+describe("everything traced while a prompt looks at others (H47) #once", function()
   it("shows no more than it may, nothing of its own, and disturbs nobody", function()
-    local g = group.new()
-    local lines = {}
-    local t = g.sim:trace { count = 200, time = "1h", print = function(text)
-      lines[#lines + 1] = text
-    end }
-    local answers = 0
+    local got, lines = { ann = 0, bob = 0, cho = 0 }, {}
+    local g = group.new { message = function(_, name) got[name] = got[name] + 1 end }
+    local enter, env = prompt_at_ann(g, lines)
+    g.sim.world.pointer.checking = false -- Layers would walk their windows after each turn.
+    enter "everything = trace { count = 200, time = '61s' }"
+    enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
+      own = own, count = 1000, time = '61s', print = function() end } end"
+    enter "plain, named, answers = at_bob(false), at_bob(true), 0"
+    enter(("for _ = 1, %d do if on('bob', 'view.id') == 'ann|2' then answers = answers + 1 end \z
+      neap.sleep '990ms' end"):format(SECONDS))
     g.sim:spawn(function()
       for n = 1, RATE * SECONDS do
-        g.ann:send(tostring(n), { block = false })
-        require("neap").sleep "1ms"
+        assert(g.ann:send(tostring(n), { block = false }))
+        if n % 5 == 0 then neap.sleep "5ms" end
       end
     end)
-    g.sim:spawn(function()
-      for _ = 1, SECONDS * 4 do
-        if look.member(g.ann, "bob"):view().id == "ann|2" then answers = answers + 1 end
-        require("neap").sleep "200ms"
-      end
-    end)
-    g.sim:run(SECONDS + 1 .. "s")
-    assert.equal(SECONDS * 4, answers)
-    assert.equal(201, #lines) -- And one that says so.
-    assert.truthy(lines[201]:find("200 rows; others are only counted", 1, true), lines[201])
-    t:take()
-    assert.is_true(t.more > RATE * SECONDS * 10)
-    assert.truthy(tostring(t):find(("200 rows, %d more suppressed"):format(t.more), 1, true))
-    assert.equal(RATE * SECONDS, #g.bodies.cho)
+    g.sim:run "30s"
+    local half = memory(g)
+    g.sim:run "35s"
+
+    assert.same({ SECONDS, 0, SECONDS }, { env.answers, env.plain.shown, env.named.shown })
+    assert.equal(202, #lines)
+    assert.matches("200 rows; others are only counted", lines[201])
+    assert.matches(("%d more suppressed"):format(env.everything.more), lines[202])
+    assert.is_true(env.everything.more > RATE * SECONDS * 5)
+    assert.is_true(memory(g) < half + 1e6) -- The rows of 30 s would be many times that.
     for _, name in ipairs(g.names) do
+      assert.equal(RATE * SECONDS, got[name])
       assert.equal("ann|2", g[name]:view().id)
       assert.equal(0, g[name].stack.fd_all.suspected)
     end
+    g.sim:close()
   end)
 end)
