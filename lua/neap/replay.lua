@@ -358,12 +358,21 @@ local function is_at(self, place)
   return place and place.steps == steps and place.items == items
 end
 
+-- A step that found nothing left to happen has no time to go to: a goal would move the clock.
+local function drive_dry(world, goal)
+  local result = world:drive(FOREVER, false, nil, { once = true, again = function()
+    return not core.halted(world.handle) and world:now() <= goal
+  end })
+  return world:now() > goal and "time" or result
+end
+
 local function drive(self, limit)
   local entry = self.driving
   local to = math.min(entry.to or FOREVER, self.ends)
   local goal = math.min(to, limit)
   local place = place_of_halt(self)
-  local result = self.world:drive(goal, entry[1] == "settle", nil, place)
+  local result = entry[1] == "run" and not entry.to and not place and drive_dry(self.world, goal)
+    or self.world:drive(goal, entry[1] == "settle", nil, place)
   if self.stopped or result == "halt" and not is_at(self, place) then return "stop" end
   if result == "time" and goal < to then return "time" end
   if result == "time" and to < (entry.to or FOREVER) then

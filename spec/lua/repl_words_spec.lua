@@ -197,3 +197,15 @@ describe("dropped = false", function()
     has(answer { "stop.when { timer = false }" }, "leave it out")
   end)
 end)
+
+describe("a step where nobody is left", function()
+  it("is played again without moving the clock", function()
+    local t = typed.new { "ann" }
+    has(t:ask "kill(ann) run '1s' return step()", "nothing is left")
+    t:ask "join 'bob' run '1s'"
+    local player = require("neap.replay").play(t.sim.world.recorder:all())
+    assert.is_true(player.same)
+    player.sim:close()
+    t:close()
+  end)
+end)
