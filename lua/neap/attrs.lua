@@ -147,6 +147,7 @@ end
 function Stack.operate(channel, layer, name, argument)
   local own = require("neap.channel").own
   local inside = channel[own]
+  live_layer(channel, layer) -- The function may have been taken while it was open.
   if type(argument) == "table" then argument = require("neap.rows").text(argument) end
   watch_op(inside, layer, name, argument)
   local code, text = core.op(inside.world.handle, inside.id, layer, name,
