@@ -1,14 +1,9 @@
 -- attrs: what is read and set through ann.stack.
 
 local agreed = require "support.agreed"
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 describe("an attribute", function()
   local m

@@ -1,5 +1,6 @@
 -- neap.call and neap.serve: who asks has an answer, or hears why there is none.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -15,12 +16,6 @@ local function in_sim(sim, f)
     sim:run "100ms"
   end
   error "it still waits"
-end
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
 end
 
 -- "ann=1 bob=left"

@@ -1,5 +1,6 @@
 -- channel: messages, callbacks, views, joining and the end.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
 
@@ -9,12 +10,6 @@ local function in_sim(sim, f)
   sim:run "30s"
   assert(result, "it still waits")
   return unpack(result)
-end
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
 end
 
 describe("a message", function()
@@ -257,7 +252,9 @@ describe("the end of a channel", function()
     fails("leave waits: call it inside sim:spawn", m.ann.leave, m.ann)
     for _, method in ipairs { "on", "view", "send", "flush_sent", "leave", "close", "is_open" } do
       for _, bad in ipairs { "x", 5, {} } do
-        fails(("channel_spec.lua:15: %s is called with a colon"):format(method), m.ann[method], bad)
+        local function slip() m.ann[method](bad) end
+        local line = debug.getinfo(slip, "S").linedefined
+        fails(("channel_spec.lua:%d: %s is called with a colon"):format(line, method), slip)
       end
     end
     assert.is_true(m.ann:leave { wait = false })

@@ -1,14 +1,9 @@
 -- class: what is wrong with a layer is said when it is made, or when a stack is checked.
 
+local fails = require("support.said").fails
 local neap = require "neap"
 
 local param = neap.param
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 describe("neap.layer", function()
   local function make(definition)

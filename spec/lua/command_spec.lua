@@ -1,15 +1,12 @@
 -- The command: help, check, show, run, sim, new, decode, and what it says when it is used wrongly.
 
 local build = require "support.build"
+local has = require("support.said").has
 
 local function neap(arguments, input)
   local command = ("timeout 60 %s %s"):format(build.neap, arguments)
   if input then command = command .. " <" .. build.write("command-input.txt", input) end
   return build.run(command)
-end
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
 end
 
 describe("neap help", function()

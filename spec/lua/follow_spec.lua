@@ -1,13 +1,8 @@
 -- follow: the life of one message, from the packets and the moves that are remembered.
 
+local fails = require("support.said").fails
 local follow = require "neap.follow"
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 local function has(story, ...)
   local text, at = tostring(story), 1

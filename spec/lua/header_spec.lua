@@ -1,13 +1,8 @@
 -- header: what layers in Lua put on their messages, beyond numbers.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- Members over the wire with these layers, top first.
 local function over(layers, options, names)

@@ -1,12 +1,7 @@
 -- What lies in the mailbox where time stands: shown, changed, and an input as any other.
 
+local fails = require("support.said").fails
 local group = require "support.group"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- Stops at `when` while ann sends five.
 local function stopped(when)

@@ -2,13 +2,10 @@
 -- what cannot be loaded is told at the line that asks for it.
 
 local build = require "support.build"
+local has = require("support.said").has
 local neap = require "neap"
 
 local HERE = "layer_file/"
-
-local function has(text, wanted)
-  assert(text:find(wanted, 1, true), ("no %q in:\n%s"):format(wanted, text))
-end
 
 -- What `neap check` says of a stack file here with these lines.
 local function check(name, lines, before)

@@ -1,15 +1,10 @@
 -- layer: layers written in Lua, in both forms.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
 
 local param, gauge, counter = neap.param, neap.gauge, neap.counter
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- Two members over the wire with this layer.
 local function over(layer, options)

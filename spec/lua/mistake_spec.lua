@@ -1,11 +1,8 @@
 -- Mistakes of the first hour: none is passed over in silence, and what is said leads on.
 
 local build = require "support.build"
+local has = require("support.said").has
 local neap = require "neap"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 local function alone(on)
   local sim = neap.sim { latency = "1ms" }

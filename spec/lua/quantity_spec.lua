@@ -1,16 +1,11 @@
 -- quantity: times and sizes as values.
 
+local fails = require("support.said").fails
 local neap = require "neap"
 local quantity = require "neap.quantity"
 
 local function time(text) return quantity.time(quantity.ns(text)) end
 local function size(text) return quantity.size(quantity.bytes(text)) end
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 describe("quantity", function()
   it("prints with the unit that reads back exactly", function()

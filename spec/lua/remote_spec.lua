@@ -1,5 +1,6 @@
 -- What members show of each other: neap.look; and the words of the prompt on, all and diff.
 
+local fails = require("support.said").fails
 local group = require "support.group"
 local keys = require "neap.keys"
 local look = require "neap.look"
@@ -24,12 +25,6 @@ local function session_of(g, names, reads)
   function session.member() return session.members[session.names()[1]] end
   remote.add(session, function(word, f) session.words[word] = f end)
   return session.words, session
-end
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
 end
 
 describe("another member", function()

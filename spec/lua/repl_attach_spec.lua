@@ -4,12 +4,9 @@
 local build = require "support.build"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local has = require("support.said").has
 local lfs = require "lfs"
 local pty = require "support.pty"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 -- A member of a group of its own, in a process that lets prompts in; it says "over" in the end.
 local MEMBER = [[

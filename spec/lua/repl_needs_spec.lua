@@ -1,11 +1,8 @@
 -- More needs at a terminal, those that take a group of their own: other processes, 200 members.
 
 local build = require "support.build"
+local has = require("support.said").has
 local pty = require "support.pty"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 describe("at a terminal #real", function()
   local home, started

@@ -7,13 +7,10 @@ local core = require "neap.core"
 local examples = require "neap.repl.examples"
 local fuzz = require "support.fuzz_prompt"
 local guide = require "neap.repl.guide"
+local has = require("support.said").has
 local reference = require "neap.reference"
 local typed = require "support.typed"
 local words = require "neap.repl.words"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 local function found_at(t, text)
   local found = complete.at(t.session, text)

@@ -1,11 +1,8 @@
 -- The prompt at a terminal: one row of needs after the other, as somebody who types meets it.
 
 local build = require "support.build"
+local has = require("support.said").has
 local pty = require "support.pty"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 local function lacks(text, unwanted)
   assert(not text:find(unwanted, 1, true), ("%q in:\n%s"):format(unwanted, text))

@@ -1,11 +1,8 @@
 -- Words of the prompt off the beaten track: members that are gone, values that are odd.
 
+local has = require("support.said").has
 local neap = require "neap"
 local typed = require "support.typed"
-
-local function has(text, expected)
-  assert(text:find(expected, 1, true), ("no %q in:\n%s"):format(expected, text))
-end
 
 -- Types the lines into a new session: what the last one prints.
 local function answer(lines, options)

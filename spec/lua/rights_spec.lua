@@ -1,15 +1,10 @@
 -- rights: what a layer in Lua can do beside passing messages: all that a layer in C can.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
 
 local param, counter = neap.param, neap.counter
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- Members over the wire with these layers, top first.
 local function over(layers, options, names)

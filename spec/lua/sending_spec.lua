@@ -1,5 +1,6 @@
 -- sending: to all and to one, with and without room, synchronous, and what leave waits for.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
 
@@ -9,12 +10,6 @@ local function in_sim(sim, f)
   sim:run "30s"
   assert(result, "it still waits")
   return unpack(result)
-end
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
 end
 
 describe("send", function()

@@ -1,13 +1,8 @@
 -- sim: the surface of simulated worlds, on the bare wire where that is enough.
 
+local fails = require("support.said").fails
 local members = require "support.members"
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 local function story(seed)
   local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed, loss = 0.1, jitter = "3ms" })

@@ -2,14 +2,9 @@
 
 local World = require "neap.world"
 local core = require "neap.core"
+local fails = require("support.said").fails
 local group = require "support.group"
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- Stops at `when` while ann sends five.
 local function stopped(when, options)

@@ -1,12 +1,7 @@
 -- trace: a line for each move that fits, until its limit; the run stays the same.
 
+local fails = require("support.said").fails
 local group = require "support.group"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- What is traced while ann sends five and bob one to cho.
 local function traced(options, story)

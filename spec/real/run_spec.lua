@@ -1,12 +1,7 @@
 -- neap.run on the real world: the same surface, real sockets on loopback.
 
+local fails = require("support.said").fails
 local neap = require "neap"
-
-local function fails(text, f, ...)
-  local ok, problem = pcall(f, ...)
-  assert.is_false(ok)
-  assert.truthy(tostring(problem):find(text, 1, true), tostring(problem))
-end
 
 -- What an error hook would have said goes to the end of run; keep it off the screen.
 local function quiet(f)
