@@ -212,3 +212,16 @@ describe("an operation that was put aside", function()
     has(answer { "l = bob.nakack f = l.windows bob:close() run '1s'", "f(l)" }, "closed")
   end)
 end)
+
+describe("a rule in the layers of members", function()
+  it("is listed and ended when one of them has closed", function()
+    local function stack(s) return s.extend("lan", { "Drops.", s.before("udp", s.drop {}) }) end
+    local t = typed.new(nil, { stack = stack })
+    t.session = require("neap.repl.session").new { world = t.sim.world, print = t.session.tell }
+    require("neap.repl.words").add(t.session) -- Without the sim, as in a real group.
+    t:ask "drop { body = 'x' } ann:close()"
+    has(t:ask "rules()", 'body="x"')
+    assert.equal("true", t:ask "clear()")
+    t:close()
+  end)
+end)

@@ -178,6 +178,11 @@ function LAYERS.dupl(member, options)
     ended(member, "dupl")
 end
 
+-- A member that has closed has taken its part of the rule along.
+local function while_open(member, f)
+  return function() return member:is_open() and f() or 0 end
+end
+
 local function layered_rule(session, word)
   return function(options)
     if type(options) ~= "table" then
@@ -192,7 +197,8 @@ local function layered_rule(session, word)
     for _, name in ipairs(session.names()) do
       local member = session.members[name]
       if member:is_open() and member[word] then
-        hits[#hits + 1], ends[#ends + 1] = LAYERS[word](member, options)
+        local count, finish = LAYERS[word](member, options)
+        hits[#hits + 1], ends[#ends + 1] = while_open(member, count), while_open(member, finish)
       end
     end
     if not hits[1] then
