@@ -225,3 +225,10 @@ describe("a rule in the layers of members", function()
     t:close()
   end)
 end)
+
+describe("a send that waited for its own sender", function()
+  it("can be asked about when that has closed", function()
+    has(answer { "h = ann:send('x', { rsvp = true, wait = false }) ann:close() run '1s'",
+      "why(h)" }, "ann has closed its channel")
+  end)
+end)

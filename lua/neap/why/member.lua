@@ -244,7 +244,8 @@ function member.findings(scene, from, name, last)
   local what = fate(scene, list, from, name)
   if name ~= from.name then ways(scene, list, from, name) end
   if what == "killed" then return list end
-  local channel = name == from.name and from or scene:member(name, from.cluster)
+  local channel = name == from.name and from:is_open() and from
+    or scene:member(name, from.cluster)
   if not channel and scene.sim then
     add(list, nil, "%s has closed its channel, or never opened one", name)
   elseif not channel then
