@@ -375,6 +375,16 @@ function Sending:on_room(peer)
   end
 end
 
+-- The classes of `list` that can still be sent to; the others are taken out of `set`.
+local function living(self, list, set)
+  local rest = {}
+  for _, class in ipairs(list) do
+    local lives = class == "all" or self.inside.by_address[class]
+    if lives then table.insert(rest, class) else set[class] = nil end
+  end
+  return rest
+end
+
 -- Queues of members that are gone end with "not a member"; others may go on.
 function Sending:view_changed()
   for _, class in ipairs(self.classes) do
@@ -386,6 +396,8 @@ function Sending:view_changed()
       self:serve(queue)
     end
   end
+  self.classes = living(self, self.classes, self.queues)
+  self.used = living(self, self.used, self.is_used)
 end
 
 function Sending:turn_away(queue, code, detail)
