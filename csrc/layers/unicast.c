@@ -108,7 +108,8 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_TIMER,
     .doc =
       "How long the connections of a peer that left the view, and what is remembered of closed "
-      "ones, are kept. A peer that comes back later may deliver a message twice. 0: for ever."},
+      "ones, are kept. A peer that comes back later may deliver a message twice. 0: for ever. "
+      "Of 512 peers at most, those that left last."},
   {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "How long messages to a peer that is in no view are sent again. 0: they are sent once."},

@@ -12,4 +12,17 @@ describe("of members that left", function()
     assert.same({ {}, {}, {}, {} },
       { sending.used, sending.is_used, sending.classes, sending.queues })
   end)
+
+  it("so few are remembered that joiners find room #once", function()
+    local g = group.new { names = { "ann" }, direct = true }
+    g.sim.world.pointer.checking = false -- It walks all peers in each turn.
+    for _ = 1, 1030 do
+      g:join "bob"
+      g.sim:run "20ms"
+      g.sim:spawn(function() g.bob:leave() end)
+      g.sim:run "20ms"
+    end
+    assert.equal(512, g.ann.unicast.receivers)
+    assert.equal(1025, g.ann.udp.places)
+  end)
 end)

@@ -9,7 +9,8 @@
  * one that it is in: the layer holds the peer while its place is known.  Once a
  * minute those outside the view that were not used for
  * `logical_addr_cache_expiration` are forgotten, and of the rest the longest
- * unused if they are more than `logical_addr_cache_max_size`. */
+ * unused if they are more than `logical_addr_cache_max_size`.  Before they
+ * take the slots that joiners need, one goes for each that comes. */
 
 #include "layers/transport/transport.h"
 
@@ -59,10 +60,18 @@ static bool stranger(const struct neap_transport *t, const struct neap_place *p)
   return p->known && !neap_in_view(t->layer.view, p->peer);
 }
 
+static void forget_oldest(struct neap_transport *t)
+{
+  struct neap_place *p, *oldest = NULL;
+  neap_each_peer (&t->layer, p)
+    if (stranger(t, p) && (!oldest || p->used < oldest->used)) oldest = p;
+  forget(t, oldest);
+}
+
 static void reap(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
-  struct neap_place *p, *oldest;
+  struct neap_place *p;
   uint64_t now = neap_now(layer), strangers = 0;
   neap_each_peer (layer, p) {
     if (!stranger(t, p)) continue;
@@ -71,12 +80,7 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
     else
       strangers++;
   }
-  for (; strangers > t->places_max; strangers--) {
-    oldest = NULL;
-    neap_each_peer (layer, p)
-      if (stranger(t, p) && (!oldest || p->used < oldest->used)) oldest = p;
-    forget(t, oldest);
-  }
+  for (; strangers > t->places_max; strangers--) forget_oldest(t);
   neap_timer_start(layer, timer, ROUND);
 }
 
@@ -92,6 +96,8 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_PLACE) {
     if (!event->peer->self) learn(t, event->peer, &event->place);
+    while (t->places > NEAP_STRANGERS_MAX + (layer->view ? layer->view->count : 0))
+      forget_oldest(t);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SELF_PLACE && event->query) {

@@ -103,7 +103,7 @@ extern const struct neap_header neap_transport_headers[];
     {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(places_max), "members", 2000, 1, \
       4096, .live = NEAP_TICK,                                                                     \
       .doc = "Places remembered of members outside the view; beyond it the longest unused go at "  \
-             "the next minute."},                                                                  \
+             "the next minute, and beyond 1024 at once."},                                         \
     {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(places_expiry), "ns",          \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
       .doc = "The place of a member outside the view is forgotten when unused for so long."},      \

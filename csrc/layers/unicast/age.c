@@ -4,6 +4,7 @@
  *     in no view       conn_close_timeout -> the same; RESET if something was not reported
  *     memory           conn_close_timeout after forgetting
  *     counter of ids   twice conn_close_timeout after the peer left, and everything else is gone
+ *     in a crowd       all of it at once, of who is longest in no view, beyond DEPARTED_MAX
  *
  * So an id is never used again while anybody could remember it.  A member's connection with
  * messages that are not reported does not age.
@@ -15,6 +16,9 @@
 
 /* What is closing looks so often whether the application is done. */
 #define RECHECK NEAP_S(1)
+
+/* Each takes the slot of a stranger, and joiners need those. */
+enum { DEPARTED_MAX = NEAP_STRANGERS_MAX / 2 };
 
 static uint64_t later(uint64_t a, uint64_t b)
 {
@@ -83,6 +87,27 @@ void neap_unicast_expire(struct unicast *u, struct peer *p)
   neap_unicast_forget(u, p);
 }
 
+static void let_go(struct unicast *u, struct peer *p)
+{
+  p->held = false;
+  neap_peer_release(&u->layer, p->peer);
+}
+
+void neap_unicast_make_room(struct unicast *u)
+{
+  for (;;) {
+    struct peer *p, *oldest = NULL;
+    uint32_t departed = 0;
+    neap_each_peer (&u->layer, p) {
+      if (!p->held || p->member) continue;
+      departed++;
+      if (!oldest || p->left < oldest->left) oldest = p;
+    }
+    if (departed <= DEPARTED_MAX) return;
+    let_go(u, oldest);
+  }
+}
+
 void neap_unicast_age_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
@@ -91,9 +116,6 @@ void neap_unicast_age_due(struct neap_layer *layer, struct neap_timer *timer)
   if (out_end(u, p) <= now) neap_unicast_close_out(u, p, true);
   if (in_end(u, p) <= now) neap_unicast_forget(u, p);
   if (memory_end(p) <= now) p->in.remembered = false;
-  if (end(u, p) <= now) {
-    p->held = false;
-    neap_peer_release(layer, p->peer);
-  }
+  if (end(u, p) <= now) let_go(u, p);
   neap_unicast_plan(u, p);
 }

@@ -283,6 +283,7 @@ void neap_unicast_view(struct unicast *u)
   /* Each member has its room at the gate before the application sees the view. */
   for (uint32_t i = 0; i < view->count; i++) neap_unicast_peer(u, view->members[i]);
   neap_unicast_follow(u); /* Who left is not waited for. */
+  neap_unicast_make_room(u);
 }
 
 void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

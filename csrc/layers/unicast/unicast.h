@@ -242,6 +242,7 @@ struct neap_msg *neap_unicast_own(
 
 /* Sets the timer of age by what is due next. */
 void neap_unicast_plan(struct unicast *u, struct peer *p);
+void neap_unicast_make_room(struct unicast *u);
 /* What age would do now: forgets the receiving half, closes the sending one if all is reported. */
 void neap_unicast_expire(struct unicast *u, struct peer *p);
 neap_fire neap_unicast_age_due;
