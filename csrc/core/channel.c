@@ -388,6 +388,7 @@ static const uint8_t note_of[NEAP_EVENTS] = {
   [NEAP_EVENT_ORDER] = NEAP_NOTE_ORDER,
   [NEAP_EVENT_DECISION] = NEAP_NOTE_DECISION,
   [NEAP_EVENT_TROUBLE] = NEAP_NOTE_TROUBLE,
+  [NEAP_EVENT_RESET] = NEAP_NOTE_RESET,
 };
 
 /* What layers say to each other and nobody above needs ends here. */

@@ -14,7 +14,8 @@
 -- waits, the next one goes on.  An answer passes messages that wait behind a callback, so that a
 -- callback can ask the very member whose message it has got.
 --
--- Invariant: every question has an answer, or the end of who was asked, or the end of its time.
+-- Invariant: every question has an answer, or the end of who was asked, of a connection between the
+-- two, or of its time.
 
 local C = require "neap.cdef"
 local choices = require "neap.choices"
@@ -46,6 +47,7 @@ function Calls.new(channel)
     channel = channel, inside = channel[own], world = channel[own].world,
     served = {}, names = {}, serving = 0, scanned = {},
     pending = {}, count = 0, last = 0, -- by number
+    answered = {}, -- by address: a ring of the numbers that it was answered last
     unread = 0, -- questions and answers that could not be read
   }, Calls)
 end
@@ -124,6 +126,7 @@ local function ask(self, call, to, text, loopback)
     if not self.pending[call.number] then return end
     local ok, code, detail = self.channel:send(text, { to = to, loopback = loopback,
       oob = call.looks })
+    call.sent_to = to
     if not ok then settle_all(self, call, code, detail) end
   end)
 end
@@ -175,8 +178,20 @@ function Calls:serve(name, f)
   self.served[name] = f or false
 end
 
+-- Nobody waits for more than PENDING_MAX answers.
+local function remember(self, to, number)
+  if not self.inside.by_address[to] then return end
+  local ring = self.answered[to] or { at = 0 }
+  self.answered[to] = ring
+  ring.at = ring.at % PENDING_MAX + 1
+  ring[ring.at] = number
+end
+
 local function answer(self, to, number, text)
-  return self.channel:send(("%s!%s%s"):format(MARK, value.write(number), text), { to = to })
+  local body = ("%s!%s%s"):format(MARK, value.write(number), text)
+  local ok, code = self.channel:send(body, { to = to })
+  if ok then remember(self, to, number) end
+  return ok, code
 end
 
 local function refuse(self, to, number, code, detail)
@@ -305,8 +320,30 @@ end
 
 -- ---- the end ------------------------------------------------------------------------------------
 
+-- Unicasts to this member are lost, and nobody knows which: questions to it end, and it hears the
+-- same of its own.  Where the answer has arrived, that comes too late and does no harm.
+function Calls:on_reset(address)
+  for _, number in ipairs(keys.sorted(self.pending)) do
+    local call = self.pending[number]
+    if call and call.sent_to == address then
+      settle_all(self, call, "reset", "the question may be lost")
+    end
+  end
+  local ring = self.answered[address]
+  if not ring then return end
+  self.answered[address] = nil
+  self.world:spawn(function()
+    for _, number in ipairs(ring) do
+      refuse(self, address, number, "reset", "its answer is lost")
+    end
+  end)
+end
+
 -- Who is gone does not answer.
 function Calls:view_changed()
+  for _, address in ipairs(keys.sorted(self.answered)) do
+    if not self.inside.by_address[address] then self.answered[address] = nil end
+  end
   for _, number in ipairs(keys.sorted(self.pending)) do
     local call = self.pending[number]
     for _, address in ipairs(keys.sorted(call.by_address)) do

@@ -31,7 +31,7 @@ Channel.own = own
 local NOTE = {
   VIEW = 0, FAILED = 1, LEFT = 2, CLOSED = 3, ACKED = 4, DONE = 5, SETTLED = 6, TROUBLE = 7,
   ROOM = 8, REJOIN = 9, AGREED = 10, STATE = 11, DRAIN = 12, THAW = 13,
-  ORDER = 14, DECISION = 15,
+  ORDER = 14, DECISION = 15, RESET = 16,
 }
 local CLOSED = 3 -- enum neap_channel_state
 
@@ -363,6 +363,10 @@ end
 
 notes[NOTE.ROOM] = function(channel, note)
   channel[own].sending:on_room(note.peer)
+end
+
+notes[NOTE.RESET] = function(channel, note)
+  if note.peer ~= nil then channel[own].calls:on_reset(message.address(note.peer)) end
 end
 
 notes[NOTE.STATE] = function(channel, note)
