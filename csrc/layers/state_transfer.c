@@ -47,6 +47,10 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "close_timeout", AT(close_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Mode barrier: how long callbacks may take to return before the transfer fails."},
+  {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
+    .live = NEAP_TICK,
+    .doc = "A taker that takes no part for so long while others wait is turned away. One that has "
+           "no answer for so long raises trouble, and waits on."},
   {NEAP_PARAM, "hold_bytes", AT(hold_bytes), "bytes", 8000000, 1000, (uint64_t)1 << 40,
     .live = NEAP_NOW,
     .doc = "Multicasts that are held while a state is on its way, before their senders are made to "
@@ -101,6 +105,7 @@ static void update(struct state_transfer *s)
 {
   s->fetching = state_taking(s);
   s->giving = s->give != GIVE_NOT;
+  state_watch_taker(s);
 }
 
 /* ---- life ---- */
@@ -110,6 +115,8 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_trail *trai
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)trail;
   neap_timer_init(layer, &s->patience, state_patience_fire);
+  neap_timer_init(layer, &s->stall, state_stall_fire);
+  neap_timer_init_background(layer, &s->silence, state_silence_fire);
   return 0;
 }
 
@@ -236,6 +243,8 @@ static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   neap_timer_stop(&s->patience);
+  neap_timer_stop(&s->stall);
+  neap_timer_stop(&s->silence);
   neap_batch_free(&s->parts);
   neap_batch_free(&s->waiting);
   neap_batch_free(&s->again);

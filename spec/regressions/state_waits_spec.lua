@@ -35,4 +35,30 @@ describe("a state without a time limit", function()
       neap.sleep "1s"
     end }))
   end))
+
+  for _, case in ipairs { { "stuck", "10min", "refused" }, { "slow", "5s", true } } do
+    it("comes behind a taker that is " .. case[1], function()
+      local g = giving.new {}
+      local first = giving.get(g, "bob",
+        { from = "ann", progress = function() neap.sleep(case[2]) end })
+      g.sim:run "70s"
+      assert.equal(0, g.ann.state_transfer.refused) -- It was in nobody's way.
+      local second = giving.get(g, "cho")
+      g.sim:run "3min"
+      giving.whole(g, second)
+      g.sim:run "10min"
+      assert.equal(case[3], first.ok or first.code)
+    end)
+  end
+
+  it("says once whom it waits for where the giver has no such layer", function()
+    local g, blamed = group.new {}, {}
+    g:join("dee", { stack = "state" })
+    g.sim:run "2s"
+    giving.serve(g, "dee")
+    g.dee:on("trouble", function(trouble) table.insert(blamed, trouble.peer) end)
+    giving.get(g, "dee")
+    g.sim:run "3min"
+    assert.same({ "ann" }, blamed)
+  end)
 end)

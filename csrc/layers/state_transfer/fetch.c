@@ -38,6 +38,7 @@ static void clear(struct state_transfer *s)
   s->step = FETCH_NOT;
   s->begun = s->ready = s->rewound = s->stored = s->ended = false;
   s->taken = 0;
+  neap_timer_stop(&s->silence);
   neap_batch_free(&s->parts);
   neap_digest_unref(s->sure);
   neap_digest_unref(s->perhaps);
@@ -130,11 +131,22 @@ static void ask(struct state_transfer *s)
   s->step = FETCH_ASKED;
   p->ours = ++s->number;
   s->asked++;
+  neap_timer_start(&s->layer, &s->silence, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_message(s, s->provider,
                                   (struct neap_state_own_head){.type = NEAP_STATE_ASK,
                                     .number = s->number,
                                     .mode = (uint8_t)s->mode,
                                     .view = s->layer.view->number}));
+}
+
+/* A queue is as silent as a stack that drops the request, so it cannot be given up. */
+void state_silence_fire(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  (void)timer;
+  neap_trouble(layer, s->provider,
+    "%.32s gives no state yet: it serves others, or its stack has no state_transfer",
+    s->provider->name);
 }
 
 void state_get(struct state_transfer *s, const struct neap_event *event)
@@ -203,6 +215,7 @@ static void go_on(struct state_transfer *s)
 static void digest(
   struct state_transfer *s, const struct neap_msg *m, const struct neap_state_own_head *head)
 {
+  neap_timer_stop(&s->silence);
   s->sure = state_read_digest(s, m);
   if (!s->sure) {
     fail(s, NEAP_NO_ANSWER, "its digest makes no sense");

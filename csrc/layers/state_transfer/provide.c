@@ -9,7 +9,8 @@
  * begins to read (READ) is not below a report.  In mode barrier what no callback has got yet waits
  * until then: a backlog delays nothing, and is not counted.  From READ on that digest is what is
  * held, until the taker has STORED what it has to, leaves, or `hold_timeout` is over, which voids
- * the digest and tells it.  Parts are written as far as the taker's application has taken others.
+ * the digest and tells it.  Parts are written as far as the taker's application has taken others;
+ * one that takes none for `stall_timeout` makes way for those in the queue.
  *
  * Invariant: a hold stands exactly from TOLD until STORED; while it does, `patience` is armed. */
 
@@ -59,6 +60,7 @@ static void refuse(
 static void over(struct state_transfer *s)
 {
   release(s);
+  neap_timer_stop(&s->stall);
   s->give = GIVE_NOT;
   neap_peer_unref(s->now.peer);
   s->now = (struct request){0};
@@ -90,6 +92,22 @@ void state_patience_fire(struct neap_layer *layer, struct neap_timer *timer)
   (void)timer;
   s->voids++;
   give_up(s, NEAP_RESET, "it took too long: the digest is void");
+}
+
+/* For good, not to start over: two slow takers would put each other out for ever. */
+void state_stall_fire(struct neap_layer *layer, struct neap_timer *timer)
+{
+  (void)timer;
+  give_up((struct state_transfer *)layer, NEAP_REFUSED, "nothing was taken while others waited");
+}
+
+void state_watch_taker(struct state_transfer *s)
+{
+  bool owes = s->give == GIVE_READING && s->sent + s->ahead > s->allowed;
+  if (!owes || state_first_due(s) == s->queued)
+    neap_timer_stop(&s->stall);
+  else if (!s->stall.armed)
+    neap_timer_start(&s->layer, &s->stall, s->stall_timeout);
 }
 
 /* ---- the queue ---- */
@@ -334,6 +352,7 @@ void state_give_msg(
   } else if (head->type == NEAP_STATE_TAKEN && s->give == GIVE_READING) {
     if (head->bytes > s->sent || head->bytes + s->ahead <= s->allowed) return;
     s->allowed = head->bytes + s->ahead;
+    neap_timer_stop(&s->stall);
     state_tell(s,
       (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
   }

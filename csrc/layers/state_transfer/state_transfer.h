@@ -58,7 +58,7 @@ struct place {
 struct state_transfer {
   struct neap_layer layer;
   /* params */
-  uint64_t mode, hold_timeout, close_timeout, hold_bytes, window, chunk_size;
+  uint64_t mode, hold_timeout, close_timeout, stall_timeout, hold_bytes, window, chunk_size;
   /* gauges */
   uint64_t queued, held, held_count;
   bool fetching, giving;
@@ -83,6 +83,7 @@ struct state_transfer {
   struct neap_digest *sure;    /* D: what the state contains */
   struct neap_digest *perhaps; /* E: what it may contain */
   struct neap_batch parts;     /* came before the application could be told to begin */
+  struct neap_timer silence;   /* ASKED, and nobody was told yet how long that takes */
 
   /* what is held: hold.c */
   struct neap_batch waiting;
@@ -102,6 +103,7 @@ struct state_transfer {
   uint64_t ahead;         /* `window` as it was when reading began */
   struct neap_digest *given_digest;
   struct neap_timer patience;
+  struct neap_timer stall; /* others wait, and the taker has parts that it has not taken */
 };
 
 /* Numbers of holds and barriers; the upper bits keep them apart from those of other layers. */
@@ -148,6 +150,7 @@ void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer);
 void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer);
 void state_fetch_rewound(struct state_transfer *s);
 void state_fetch_stored(struct state_transfer *s, int code);
+neap_fire state_silence_fire;
 
 /* provide.c */
 void state_request(
@@ -161,6 +164,8 @@ void state_give_do(struct state_transfer *s, struct neap_event *event);
 void state_give_stop(struct state_transfer *s);
 /* Where the first request of a member stands in the queue; `queued`: nowhere. */
 uint64_t state_first_due(const struct state_transfer *s);
-neap_fire state_patience_fire;
+/* Starts or stops `stall`, as things are now. */
+void state_watch_taker(struct state_transfer *s);
+neap_fire state_patience_fire, state_stall_fire;
 
 #endif
