@@ -10,7 +10,9 @@
  *
  * so a death is noticed between timeout and timeout + interval later.  All members
  * raise the suspicion; who acts on it is the business of membership.  A suspect that is
- * heard is taken back.
+ * heard is taken back.  One that the coordinator still hears stays in the view: after three
+ * timeouts of silence that is trouble, said once.  A copy that another member sends in its name
+ * (nakack.xmit_from_random_member) looks like its own, so silence counts from the last repair.
  *
  * Who misses most of the view is more likely cut off than bereaved, and a view that it made
  * of its first suspicions would lead those that it still reaches away from the rest.  So it
@@ -40,7 +42,7 @@ NEAP_ADOPT(neap_heartbeat_head, 0);
 struct life {
   struct neap_peer *peer;
   uint64_t heard; /* when, last */
-  bool suspected;
+  bool suspected, told;
 };
 
 struct event_line {
@@ -113,10 +115,19 @@ static void raise(struct fd_all *f, struct life *l, unsigned kind)
 static void suspect(struct fd_all *f, struct life *l)
 {
   l->suspected = true;
+  l->told = false;
   f->suspects++;
   f->raised++;
   note(f, l->peer, true);
   raise(f, l, NEAP_EVENT_SUSPECT);
+}
+
+static void tell_lasting(struct fd_all *f, struct life *l)
+{
+  if (l->told || neap_now(&f->layer) - l->heard < 3 * f->timeout) return;
+  l->told = true;
+  neap_trouble(&f->layer, l->peer,
+    "%.32s is not heard here and stays in the view: the way from it may be cut", l->peer->name);
 }
 
 static void take_back(struct fd_all *f, struct life *l)
@@ -174,6 +185,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   f->pauses += paused;
   heartbeat(f);
   neap_each_peer (layer, l) {
+    if (l->suspected) tell_lasting(f, l);
     if (!l->peer || !neap_in_view(layer->view, l->peer) || l->suspected) continue;
     if (paused) l->heard = now;
     if (now - l->heard >= limit) suspect(f, l);

@@ -6,6 +6,9 @@
 
 NEAP_ADOPT(neap_fc_head, 0);
 
+/* Longer than it takes to put out the dead, with the timeouts that are shipped. */
+#define STANDSTILL NEAP_S(60)
+
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
@@ -185,6 +188,16 @@ static void request(struct neap_flow *f, struct neap_stream *s)
   }
 }
 
+/* Whichever layer lacks the room: it looks like a hang, so it is said, once. */
+static void tell_standstill(struct neap_flow *f, struct neap_stream *s)
+{
+  if (neap_now(&f->layer) < s->tell_at) return;
+  s->tell_at = UINT64_MAX;
+  neap_trouble(&f->layer, s->peer,
+    "no room for a minute to send to %.32s: a member is slow or cut off one way; `why` says more",
+    s->peer ? s->peer->name : "all");
+}
+
 /* A send has waited for max_block_time.  The receivers know it from now on; asking again, in case
  * what they gave was lost too, is not worth keeping a simulation going. */
 static void wait_due(struct neap_layer *layer, struct neap_timer *timer)
@@ -193,6 +206,7 @@ static void wait_due(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_stream *s = NEAP_HOLDER(timer, struct neap_stream, wait);
   if (!neap_gate_wanted(layer, s->peer)) return;
   request(f, s);
+  tell_standstill(f, s);
   if (f->max_block_time) neap_timer_start(layer, &s->again, f->max_block_time);
 }
 
@@ -205,6 +219,7 @@ static void again_due(struct neap_layer *layer, struct neap_timer *timer)
 static void wanted(struct neap_flow *f, struct neap_stream *s, uint64_t limit)
 {
   f->blocked += scarce(f, s, limit);
+  s->tell_at = neap_now(&f->layer) + STANDSTILL;
   if (f->max_block_time) neap_timer_start(&f->layer, &s->wait, f->max_block_time);
 }
 

@@ -36,6 +36,7 @@ struct neap_stream {
   uint64_t spent;                /* bytes sent that take credit */
   uint64_t passed;               /* position at the gate of what has come by */
   uint64_t horizon;              /* as last published */
+  uint64_t tell_at;              /* when a send that still waits is trouble */
   struct neap_timer wait, again; /* a send was turned away; it still is */
 };
 
