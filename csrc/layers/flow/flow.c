@@ -184,6 +184,7 @@ static void request(struct neap_flow *f, struct neap_stream *s)
   struct neap_credit *c;
   neap_each_peer (&f->layer, c) {
     if (!c->member || stream_of(f, c) != s || !scarce(f, s, c->limit)) continue;
+    c->asked = c->peer->generation != 0;
     tell(f, c, NEAP_FC_REQUEST, (uint64_t)((int64_t)f->credits - left_of(s, c->limit)));
   }
 }
@@ -419,6 +420,10 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
   f->credits = f->max_credits;
   neap_each_peer (layer, c) {
     if (c->member) c->limit += more;
+    if (c->member && c->asked && (int64_t)more > 0) {
+      c->asked = false;
+      tell(f, c, NEAP_FC_REQUEST, 0);
+    }
     if (c->member && !f->multicast) publish_credit(f, c);
     if (c->tally) replenish(f, c);
   }

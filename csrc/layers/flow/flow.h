@@ -16,7 +16,8 @@
  *     REQUEST(lacks)  from a sender that has waited for max_block_time: all that it lacks and that
  *                     does not wait here is given; so what got lost heals, and a slow application
  *                     is not flooded.  Who has to ask for less than half has fewer credits than
- *                     this member: from then on half of what it lacked is worth a message
+ *                     this member: from then on half of what it lacked is worth a message, until
+ *                     it has more again and asks for 0
  *
  * Nobody is blocked here: the gate at the top is.  Only bodies count.  Free are empty messages,
  * those with NO_FC, and a member's own.
@@ -45,6 +46,7 @@ struct neap_credit {
   bool member;
   /* as a sender: `spent` of the stream may go up to here */
   uint64_t limit;
+  bool asked;                /* it may think that this member has few credits */
   struct neap_stream stream; /* ufc: to this peer */
   /* as a receiver */
   struct neap_tally *tally;            /* bytes that are done with; NULL until something came */
