@@ -236,8 +236,7 @@ static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
     t->risen = true;
     if (!t->tagged || t->complete == t->count) frag_partial_free(f, t);
   }
-  while (f->partial_bytes > f->max_partial_bytes)
-    frag_abandon(f, NEAP_HOLDER(f->ages.next, struct partial, age));
+  while (f->partial_bytes > f->max_partial_bytes) frag_evict(f, "max_partial_bytes");
   return whole;
 }
 

@@ -224,6 +224,15 @@ describe("frag", function()
     assert.equal(0, g.bob.stack.frag.partials)
   end)
 
+  it("says so when a bound costs a reliable message", function()
+    local g = group.new { with = { frag = { frag_size = "1KB", max_partial_bytes = "2KB" } } }
+    local said = {}
+    g.bob:on("trouble", function(trouble) table.insert(said, trouble.text) end)
+    g.ann:send(body_of(9000, 1), { to = "bob" })
+    g.sim:settle()
+    assert.same({ "frag: a reliable message is lost: max_partial_bytes is too low" }, said)
+  end)
+
   it("drops a piece that comes twice", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     g.sim:delay { from = "ann", to = "bob", layer = "frag", index = 4, by = "9ms" }

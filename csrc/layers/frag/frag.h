@@ -42,6 +42,7 @@ struct frag {
   uint64_t size, partials, partial_bytes;                                            /* gauges */
   uint64_t split, pieces_sent, pieces_received, joined, encoded;                     /* counters */
   uint64_t twice, abandoned, bad;
+  uint64_t quiet_until; /* a loss was told of: the next one not before */
   uint64_t next_id, below;      /* below: the largest body that the layers there take */
   struct partial *room;         /* max_partials of them */
   uint64_t begun;               /* of these, the first so many were ever used */
@@ -61,6 +62,8 @@ void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg
 void frag_pieces_free(struct frag *f, struct partial *t);
 void frag_partial_free(struct frag *f, struct partial *t);
 void frag_abandon(struct frag *f, struct partial *t);
+/* The oldest goes, because of the attribute `bound`. */
+void frag_evict(struct frag *f, const char *bound);
 /* A view went by: multicasts of those that left end, their unicasts may go on. */
 void frag_view(struct frag *f);
 /* A connection from this member begins: what is incomplete of one before will never be whole, and

@@ -50,6 +50,18 @@ void frag_abandon(struct frag *f, struct partial *t)
   frag_partial_free(f, t);
 }
 
+/* Its pieces count as delivered, so nobody sends them again: that breaks a promise. */
+void frag_evict(struct frag *f, const char *bound)
+{
+  struct partial *t = NEAP_HOLDER(f->ages.next, struct partial, age);
+  uint64_t now = neap_now(&f->layer);
+  if (!t->risen && !(t->kind & LOOSE) && now >= f->quiet_until) {
+    f->quiet_until = now + NEAP_S(1);
+    neap_trouble(&f->layer, t->peer->who, "a reliable message is lost: %s is too low", bound);
+  }
+  frag_abandon(f, t);
+}
+
 static uint8_t kind_of(const struct neap_msg *m)
 {
   unsigned kind = m->to ? 0 : TO_ALL;
@@ -79,7 +91,7 @@ static void depart(struct frag *f, struct peer *p)
 static struct partial *place(struct frag *f)
 {
   if (neap_link_alone(&f->spare) && f->begun < f->max_partials) return &f->room[f->begun++];
-  if (neap_link_alone(&f->spare)) frag_abandon(f, NEAP_HOLDER(f->ages.next, struct partial, age));
+  if (neap_link_alone(&f->spare)) frag_evict(f, "max_partials");
   struct partial *t = NEAP_HOLDER(f->spare.next, struct partial, age);
   neap_link_remove(&t->age);
   return t;
