@@ -12,7 +12,7 @@
  * raise the suspicion; who acts on it is the business of membership.  A suspect that is
  * heard is taken back.  One that the coordinator still hears stays in the view: after three
  * timeouts of silence that is trouble, said once.  A copy that another member sends in its name
- * (nakack.xmit_from_random_member) looks like its own, so silence counts from the last repair.
+ * (nakack.xmit_from_random_member) looks like its own, which may add some seconds.
  *
  * Who misses most of the view is more likely cut off than bereaved, and a view that it made
  * of its first suspicions would lead those that it still reaches away from the rest.  So it
@@ -206,7 +206,8 @@ static int fd_all_open(struct neap_layer *layer, struct neap_trail *trail)
 static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  f->talked |= !batch->first->to; /* A batch goes to everybody, or none of it does. */
+  /* A batch has one sender, and goes to everybody or none of it does. */
+  f->talked |= !batch->first->to && batch->first->from->self;
   neap_pass_down(layer, batch);
 }
 

@@ -92,7 +92,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "xmit_from_random_member", AT(xmit_from_random_member), "", 0, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Ask any member, not the sender alone. Each member then keeps what it has got until it "
-           "is stable, a window of each sender at most; set to false, that is freed at once."},
+           "is stable, a window of each sender at most; set to false, that is freed at once. "
+           "After 5 s of asking without news of a sender only that one is asked: it may be dead."},
   {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .doc = "Of each member's first multicast, the same at all members: to see large numbers."},
   {NEAP_PARAM, "become_server_queue_size", AT(early_max), "messages", 50, 0, 1024, .live = NEAP_NOW,

@@ -41,11 +41,24 @@ static bool ask_all(const struct nakack *n)
   return n->all_ours && n->layer.view->count >= NAKACK_CROWD;
 }
 
+/* A copy passes for a sign of life of its sender, so who asks others for ever keeps a dead one in
+ * the view.  They are asked for so long after a stream was last seen to grow. */
+#define COPIES_FOR NEAP_S(5)
+
+static bool grows(struct nakack *n, struct neap_peer *sender)
+{
+  struct stream *s = neap_peer_state(&n->layer, sender); /* Itself, also where a replay asks. */
+  uint64_t end = nakack_most(s->told, s->win.high), now = neap_now(&n->layer);
+  if (end != s->grown_to) s->grown_at = now;
+  s->grown_to = end;
+  return now - s->grown_at < COPIES_FOR;
+}
+
 /* The sender, or any member, which may have a copy.  Each request goes to another one. */
 static struct neap_peer *whom(struct nakack *n, const struct stream *s)
 {
   const struct neap_view *view = n->layer.view;
-  if (!n->xmit_from_random_member || !view) return s->peer;
+  if (!n->xmit_from_random_member || !view || !grows(n, s->peer)) return s->peer;
   struct neap_peer *any = view->members[neap_chance_below(&n->layer, view->count)];
   return any->self || !any->generation ? s->peer : any;
 }

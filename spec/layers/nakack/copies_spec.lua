@@ -2,6 +2,11 @@
 -- keeps until that is stable.
 
 local group = require "support.group"
+local neap = require "neap"
+
+local losing = neap.stack(function(s)
+  return s.extend("lan", { "Loses what fd_all has seen.", s.after("nakack", s.discard {}) })
+end)
 
 local FIVE = { "ann", "bob", "cho", "dee", "eve" }
 
@@ -77,6 +82,21 @@ describe("copies", function()
       for _, name in ipairs(FIVE) do assert.equal(0, nakack(g, name).copies) end
     end)
   end
+
+  it("do not keep a dead sender in the view (make sim, seeds 49 and 1124)", function()
+    group.each_seed(20, function(seed)
+      local g = new { seed = seed, stack = losing }
+      g.sim:drop { from = "eve", to = "ann", layer = "nakack", body = "1" }
+      send(g, "eve", 1, 2)
+      g.sim:run "1200us"
+      g.sim:kill "eve"
+      g.ann.stack:set { discard = { from = "eve", up = 1 } } -- As if she had no room: she asks on.
+      g.sim:run "1min"
+      assert.same({ "ann", "bob", "cho", "dee" }, g.ann:view().members)
+      assert(g.ann.discard.dropped_up > 0)
+      g.sim:close()
+    end)
+  end)
 
   it("are a window of each sender at most, where rounds are rare", function()
     local g = new({ stable = { interval = "1h", max_bytes = 0 } },
