@@ -292,7 +292,7 @@ end
 function Story:join(name)
   local channel
   channel = self.sim:join("swarm", {
-    stack = self.plan.stack, name = name, with = self.plan.with,
+    stack = self.plan.stack, name = name, with = self.plan.with_of[name],
     on = {
       message = function(message) self:on_message(name, message) end,
       state_request = self.plan.has.states and function(out) return self:give(name, out) end or nil,

@@ -73,7 +73,7 @@ local KINDS = {
 }
 
 -- Drawn by themselves, below.
-local MORE = { "states", "deaths" }
+local MORE = { "states", "deaths", "copies", "unlike" }
 
 -- What is so odd that it would hide other things if it were in every second story.
 local RARE = { table_losses = 0.15 }
@@ -160,13 +160,14 @@ local function state_settings(with, c)
 end
 
 -- In so many stories of all: members ask each other for states; whoever says or hears a certain
--- message dies of it.  From chances of their own: the others are what they would be without.
-swarm.shares = { states = 0.3, deaths = 0.3 }
+-- message dies of it; anybody is asked for what lacks; each member has settings of its own.  From
+-- chances of their own: the others are what they would be without.
+swarm.shares = { states = 0.3, deaths = 0.3, copies = 0.2, unlike = 0.2 }
 
 local function add_states(plan)
   local c = chance(plan.seed + 0.5)
   local has = plan.has
-  has.states = c:yes(swarm.shares.states) and not has.table_losses
+  has.states = c:yes(swarm.shares.states)
   if not has.states then return end
   plan.stack = swarm.state_stack
   has.lua_layers, has.quiet_loopback = false, false -- A state has what its giver got, no more.
@@ -179,7 +180,7 @@ local function add_deaths(plan)
   if plan.has.deaths then plan.count = math.max(plan.count, 4) end -- Two survive.
 end
 
--- Settings of the stack: the same for all members.
+-- Settings of a stack.
 local function settings(has, c)
   local with = { fd_all = { timeout = "12s", interval = "2s" } }
   with.nakack = { retransmission = c:pick { "nak", "nak", "ack" } }
@@ -190,6 +191,19 @@ local function settings(has, c)
   if has.small_windows then small_windows(with, c) end
   if has.odd_settings then odd_settings(with, c) end
   return with
+end
+
+-- plan.with_of[name]: what that member joins with.
+local function add_members(plan)
+  local c, has = chance(plan.seed + 0.75), plan.has
+  has.copies, has.unlike = c:yes(swarm.shares.copies), c:yes(swarm.shares.unlike)
+  plan.with_of = {}
+  for _, name in ipairs(NAMES) do
+    local with = has.unlike and settings(has, c) or plan.with
+    if has.unlike and has.states then state_settings(with, c) end
+    with.nakack.xmit_from_random_member = has.copies and (not has.unlike or c:yes(0.6))
+    plan.with_of[name] = with
+  end
 end
 
 function swarm.plan(seed)
@@ -210,6 +224,7 @@ function swarm.plan(seed)
   plan.chance = c
   add_states(plan)
   add_deaths(plan)
+  add_members(plan)
   for _, kinds in ipairs { KINDS, MORE } do
     for _, kind in ipairs(kinds) do
       if plan.has[kind] then plan.kinds[#plan.kinds + 1] = kind end

@@ -192,7 +192,7 @@ function trouble.states(story, name)
   local view = channel:view()
   if not view or story.paused[name] then return end
   channel.stack.state_transfer.mode = c:pick { "applied", "barrier" }
-  local options = { timeout = c:pick { "100ms", "3s", "30s" } }
+  local options = { timeout = c:pick { "100ms", "3s", 0 } }
   if c:yes(0.3) then options.from = c:pick(view.addresses) end
   story.sim:spawn(function() story:fetch(name, options) end)
 end
