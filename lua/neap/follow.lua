@@ -234,6 +234,7 @@ local CARRIES = { msg = true, xmit_rsp = true, data = true } -- the others only 
 local function moves(self)
   local rows = core.trace_find(self.sim.handle, self.wanted.from, self.stream.header, self.first,
     self.last)
+  local lost_in -- The turn of a drop: batches that go on have it between their ends only.
   for _, row in ipairs(rows) do
     local word = PLACES[row.layer]
     if row.layer == "frag" and not self.pieces then word = nil end
@@ -242,8 +243,11 @@ local function moves(self)
     if row.move == "dropped" then
       local its = CARRIES[row.type] and (not self.wanted.to or row.to == self.wanted.to)
       local text = ("%sdropped by layer %s"):format(called(self, row.seqno), row.layer)
-      if its then add(self, row.time, row.member, text, 6) end
-    elseif word and here and (word ~= "arrived" or CARRIES[row.type]) then
+      if its then
+        add(self, row.time, row.member, text, 6)
+        lost_in = row.turn
+      end
+    elseif word and here and row.turn ~= lost_in and (word ~= "arrived" or CARRIES[row.type]) then
       once(self, word .. " " .. row.member, row.time, row.member, word,
         word == "delivered" and 7 or 6)
     end

@@ -74,6 +74,15 @@ describe("what a layer drops", function()
     assert.not_matches("dropped", tostring(sim:follow { from = "ann", body = "kept" }))
   end)
 
+  it("has not arrived, though those before and behind it have", function()
+    sim:run "100ms"
+    m.cho.careless.left = 1
+    for _, body in ipairs { "kept", "between", "kept" } do m.ann:send(body) end
+    sim:run "100ms"
+    assert.matches("cho  dropped.*repair to cho.*cho  arrived",
+      tostring(sim:follow { from = "ann", body = "between" }))
+  end)
+
   it("is counted and marked in each report", function()
     sim:run "100ms"
     for _ = 1, 2 do

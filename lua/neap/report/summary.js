@@ -22,19 +22,20 @@ function tile(name, value, more, tone) {
   byId("tiles").append(box);
 }
 
-function lostText() {
-  const reasons = Object.entries(run.counts.lost).filter(([, count]) => count > 0)
-    .sort((a, b) => b[1] - a[1]);
-  if (!reasons.length) return "nothing";
-  const rest = reasons.slice(1).reduce((sum, [, count]) => sum + count, 0);
-  const first = `${countText(reasons[0][1])} ${reasons[0][0]}`;
-  return rest ? `${first}, ${countText(rest)} otherwise` : first;
-}
-
 // "by third", once for each layer that dropped something.
 function droppers() {
   const drops = marks.filter((mark) => mark.kind === "dropped");
   return [...new Set(drops.map((mark) => mark.text.split(":")[0]))];
+}
+
+function lostText() {
+  const reasons = Object.entries(run.counts.lost)
+    .concat([[`dropped ${droppers().join(", ")}`, run.dropped]])
+    .filter(([, count]) => count > 0).sort((a, b) => b[1] - a[1]);
+  if (!reasons.length) return "nothing";
+  const rest = reasons.slice(1).reduce((sum, [, count]) => sum + count, 0);
+  const first = `${countText(reasons[0][1])} ${reasons[0][0]}`;
+  return rest ? `${first}, ${countText(rest)} otherwise` : first;
 }
 
 function showTiles() {
@@ -54,8 +55,7 @@ function showTiles() {
   }
   tile("Packets", countText(run.counts.sent),
     `sent; ${countText(run.counts.arrived)} arrived, of multicasts each copy`);
-  tile("Lost", countText(lost), lostText());
-  if (run.dropped) tile("Dropped", countText(run.dropped), `messages, ${droppers().join(", ")}`);
+  tile("Lost", countText(lost + run.dropped), lostText());
   if (run.watched) {
     tile("Sent again", countText(again),
       sent ? `${(100 * again / sent).toFixed(1)} for 100 sent` : "");
