@@ -19,7 +19,7 @@ local first, last = (arg[1] or "1..10"):match "^(%d+)%.%.(%d+)$"
 local mode = arg[2] or "stops"
 local drive, halts = World.drive, 0
 
-swarm.shares = { states = 0.3, deaths = 0 } -- Deaths have stops of their own.
+swarm.shares.deaths = 0 -- Deaths have stops of their own.
 
 local STOPS = { { direction = "up", layer = "nakack" }, { direction = "down", layer = "unicast" },
   { timer = true }, { event = true }, { packet = "lost" }, { layer = "app" } }
