@@ -4,6 +4,7 @@
 local build = require "support.build"
 local decode = require "neap.decode"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local function text_of(path)
   local file = assert(io.open(path, "rb"))
@@ -35,13 +36,13 @@ end
 
 describe("a capture", function()
   it("changes nothing in a run", function()
-    for seed = 1, 5 do
+    seeds.each(5, function(seed)
       local path = path_of "run.pcapng"
       local hash, sim = talk(seed, function(s) assert(s:capture(path)) end)
       assert.equal(hash, (talk(seed)))
       local counts = sim:capture(false)
       assert.equal(counts.frames, #items_of(path))
-    end
+    end)
   end)
 
   it("has what was sent, once, with its time and its ends", function()

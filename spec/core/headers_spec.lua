@@ -7,6 +7,7 @@ local golden = require "support.golden"
 local object = require "neap.object"
 local payload = require "neap.payload"
 local random = require "support.random"
+local seeds = require "support.seeds"
 
 -- A header by its ids, inside a message of one header.
 local FRONT, EMPTY = "\41\70\2", "\0\2\0\0\0\0\1"
@@ -187,7 +188,7 @@ describe("headers and payloads", function()
   end)
 
   it("come back as they were put, in every table", function()
-    for seed = 1, 20 do
+    seeds.each(20, function(seed)
       local draw = random.new(seed)
       for _, row in ipairs(dissect.headers()) do
         local fields = {}
@@ -204,7 +205,7 @@ describe("headers and payloads", function()
         assert.equal(form.hex(bytes), form.hex((dissect.encode(read))))
         assert(dissect.size(message) >= #bytes - #FRONT)
       end
-    end
+    end)
   end)
 
   it("have words and docs for people", function()

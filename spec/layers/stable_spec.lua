@@ -5,6 +5,7 @@ local dissect = require "neap.dissect"
 local group = require "support.group"
 local neap = require "neap"
 local voting = require "support.voting"
+local seeds = require "support.seeds"
 
 local coordinator, kept, nothing, other, quiet, total =
   voting.coordinator, voting.kept, voting.nothing, voting.other, voting.quiet, voting.total
@@ -83,7 +84,7 @@ describe("stable", function()
   end))
 
   it("gives a sender room at once when its window is full", function()
-    for seed = 1, 20 do
+    seeds.each(20, function(seed)
       local g = group.new {
         seed = seed, loss = seed % 2 * 0.1,
         with = quiet(nil, { nakack = { retransmission = "nak", window_bytes = "50KB" } }),
@@ -99,7 +100,7 @@ describe("stable", function()
       assert.equal(100, sent, "seed " .. seed)
       assert.equal(100, #g.bodies.bob)
       assert.equal(100, #g.bodies.cho)
-    end
+    end)
   end)
 
   it("goes on after its coordinator has crashed", function()

@@ -1,6 +1,7 @@
 -- neap.map: everybody's map is the same, whatever happens to the members.
 
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local function contents(map)
   local rows = {}
@@ -75,7 +76,7 @@ describe("neap.map", function()
   end)
 
   it("agrees on a winner where two write at once", function()
-    for seed = 1, 20 do
+    seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "5ms", jitter = "4ms" }
       for i = 1, 50 do
         local key = "k" .. i % 5
@@ -85,11 +86,11 @@ describe("neap.map", function()
       end
       sim:run "2s"
       assert.equal(contents(maps.ann), contents(maps.bob))
-    end
+    end)
   end)
 
   it("heals what somebody who died had told to some only", function()
-    for seed = 1, 20 do
+    seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "1ms" }
       local with = { fd_all = { timeout = "600ms", interval = "100ms" },
         verify_suspect = { timeout = "200ms" } }
@@ -104,7 +105,7 @@ describe("neap.map", function()
       sim:run "5s"
       assert.equal("heard", maps.ann:get "half")
       assert.equal("heard", maps.bob:get "half")
-    end
+    end)
   end)
 
   it("refuses keys and values that are no strings", function()

@@ -1,6 +1,7 @@
 -- Each word of a transfer of state may be the last one of who says it: heard, or lost with it.
 
 local counters = require "support.counters"
+local seeds = require "support.seeds"
 
 local WORDS = { "ask", "digest", "part", "end", "stored", "taken" }
 local ALL = { "ann", "bob", "cho", "dee" }
@@ -41,14 +42,14 @@ end
 describe("whoever says it dies of", function()
   for number, word in ipairs(WORDS) do
     it(word .. ", before or after it was heard, in both modes", function()
-      for seed = 1, 5 do
+      seeds.each(5, function(seed)
         for variant = 0, 3 do
           local lost, mode = variant % 2 == 0, variant < 2 and "applied" or "barrier"
           local ok, problem = xpcall(story, debug.traceback, seed * 10 + number, word, lost, mode)
           if not ok then error(("seed %d %s %s: %s"):format(seed * 10 + number,
             lost and "lost" or "heard", mode, problem), 0) end
         end
-      end
+      end)
     end)
   end
 end)
