@@ -19,6 +19,7 @@ local core = require "neap.core"
 local keys = require "neap.keys"
 local mistake = require "neap.mistake"
 local quantity = require "neap.quantity"
+local write_file = require "neap.write_file"
 
 local Record = {}
 Record.__index = Record
@@ -283,19 +284,9 @@ function Record:all()
   return table.concat(lines)
 end
 
--- All of the text into a file: true; or nil and why.
-function Record.write(path, text)
-  local file, problem = io.open(path, "wb")
-  if not file then return nil, problem end
-  local _, unwritten = file:write(text)
-  local _, unclosed = file:close()
-  if unwritten or unclosed then return nil, ("%s: %s"):format(path, unwritten or unclosed) end
-  return true
-end
-
 -- Into a file, as it is now.
 function Record:save(path)
-  local ok, problem = Record.write(path, self:all())
+  local ok, problem = write_file(path, self:all())
   if not ok then mistake.raise("the run cannot be kept: %s", problem) end
 end
 

@@ -17,6 +17,7 @@ local keys = require "neap.keys"
 local mistake = require "neap.mistake"
 local quantity = require "neap.quantity"
 local simulated = require "neap.repl.simulated"
+local write_file = require "neap.write_file"
 
 local script = {}
 
@@ -188,7 +189,7 @@ function script.save(self, path)
   else
     text = LUA:format(when, told "local session =", hash)
   end
-  local ok, problem = Record.write(path, text)
+  local ok, problem = write_file(path, text)
   if not ok then mistake.raise("the session cannot be saved: %s", problem) end
   return way
 end

@@ -22,6 +22,7 @@ local kinds = require "neap.report.kinds"
 local mistake = require "neap.mistake"
 local nearest = require "neap.nearest"
 local packets = require "neap.report.packets"
+local write_file = require "neap.write_file"
 
 local report = {}
 
@@ -214,14 +215,9 @@ function report.write(sim, path, options)
   if type(path) ~= "string" or path == "" then
     mistake.raise("report takes a file to write: report \"run.html\"")
   end
-  local html = report.html(sim, options)
-  local file, why = io.open(path, "wb")
-  if not file then return nil, "system", why end
-  local ok
-  ok, why = file:write(html)
-  local closed = file:close()
-  if ok and closed then return true end
-  return nil, "system", ("%s: %s"):format(path, why or "not written")
+  local ok, why = write_file(path, report.html(sim, options))
+  if ok then return true end
+  return nil, "system", why
 end
 
 return report
