@@ -15,8 +15,8 @@
 -- coordinator tells what the map has from writers that are gone, each entry once, and who has more
 -- of theirs tells that.  The next coordinator begins anew: this one, too, may have reached some.
 --
--- Who comes back under a new address takes the group's map, and brings the keys that it has never
--- heard of: of two that were alone it may be the one with the data that joins the other.
+-- Who comes back under a new address takes the group's map, and brings the keys that the group
+-- lacks: of two that were alone it may be the one with the data that joins the other.
 
 local Channel = require "neap.channel"
 local keys = require "neap.keys"

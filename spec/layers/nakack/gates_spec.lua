@@ -42,6 +42,24 @@ describe("an idle group", function()
   end
 end)
 
+describe("a synchronous multicast", function()
+  it("takes one round trip", function()
+    seeds.each(20, function(seed) assert.equal(1, gates.synchronous { seed = seed }) end)
+  end)
+end)
+
+describe("a table that is lost", function()
+  for _, sync in ipairs { "timestamp", "handshake" } do
+    it(("costs one request and one message sent again at most, by %s"):format(sync), function()
+      seeds.each(20, function(seed)
+        local lost = gates.table_lost { seed = seed, sync = sync }
+        assert.equal(1, lost.asked)
+        assert(lost.again <= 1 and lost.late <= 4.25 * ONE_WAY, lost.late)
+      end)
+    end)
+  end
+end)
+
 describe("64 members that lost the same message", function()
   it("ask for it twice at most each time, near by and far away", function()
     local names, got = {}, 0
