@@ -35,8 +35,7 @@ endif
 
 SRC = $(wildcard csrc/base/*.c csrc/core/*.c csrc/layers/*.c csrc/layers/*/*.c csrc/sim/*.c \
   csrc/real/*.c csrc/bind/*.c)
-OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o) $(BUILD)/obj/classes.o
-LAYERS = $(filter-out template,$(notdir $(basename $(wildcard csrc/layers/*.c))))
+OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o)
 
 all: $(BUILD)/lib/neap/core.so $(BUILD)/neap $(BUILD)/lib/libneap.so
 
@@ -46,19 +45,6 @@ $(BUILD)/lib/neap/core.so: $(OBJ)
 	$(call SAY,LD $@)$(CC) -shared $(LDSAN) -o $@.new $^ -luv -ledit -ldl -lm && mv $@.new $@
 
 $(BUILD)/obj/%.o: csrc/%.c
-	@mkdir -p $(@D)
-	$(call SAY,CC $<)$(CC) $(CFLAGS) -MMD -MP -c -o $@ $<
-
-# The table of built-in layers, from the files that are there.
-$(BUILD)/classes.c: $(wildcard csrc/layers/*.c) Makefile
-	@mkdir -p $(@D)
-	@{ echo '#include "core/layer.h"'; \
-	  for l in $(LAYERS); do echo "extern const struct neap_class neap_$$l;"; done; \
-	  echo 'extern const struct neap_class *const neap_classes[];'; \
-	  echo 'const struct neap_class *const neap_classes[] = {'; \
-	  for l in $(LAYERS); do echo "  &neap_$$l,"; done; echo '  NULL};'; } > $@
-
-$(BUILD)/obj/classes.o: $(BUILD)/classes.c
 	@mkdir -p $(@D)
 	$(call SAY,CC $<)$(CC) $(CFLAGS) -MMD -MP -c -o $@ $<
 

@@ -17,9 +17,69 @@
  * Invariant: while a search runs its timer is armed; nobody is wanted without a request
  * to come. */
 
-#include "layers/ping/ping.h"
-
 #include <stdio.h>
+
+#include "core/headers.h"
+#include "core/layer.h"
+#include "core/payload.h"
+
+NEAP_ADOPT(neap_ping_head, 0);
+NEAP_ADOPT(neap_ping_own_head, 1);
+
+/* A request with the largest list of wanted members: 17 bytes each. */
+enum { PING_SCRATCH = 32768, PING_WANTED_MAX = 800 };
+
+/* What a record says of its member. */
+enum { PING_JOINED = 1, PING_COORDINATOR = 2 };
+
+struct ping_known {
+  struct neap_peer *peer;
+  struct neap_addr place; /* kind 0: unknown */
+  uint64_t search;        /* the last in which it was found */
+  uint32_t members;
+  uint8_t bits;
+  bool wanted, asked; /* to be asked for; asked for, NAMED follows */
+};
+
+struct ping {
+  struct neap_layer layer;
+  uint64_t runs, linger, wanted_max; /* params */
+  bool break_on_coord;
+  uint64_t requests_sent, requests_received, responses_sent, responses_received; /* counters */
+  uint64_t searches, early, stopped, late, foreign, malformed;
+  struct neap_addr place; /* where I am */
+  uint64_t search;        /* number of the one that runs, or ran last */
+  uint64_t since, until;  /* when it began, and ends */
+  uint64_t pause;         /* between two requests */
+  uint64_t due;           /* when its timer should fire */
+  uint64_t time;          /* how long it takes */
+  bool asked;             /* it begins when I know where I am */
+  bool led;               /* a coordinator has answered */
+  bool searching, whole, leaving;
+  struct neap_timer next, ask;
+};
+
+/* ---- ping.c ---- */
+
+void ping_send_request(struct ping *p, struct neap_slice wanted);
+struct ping_known *ping_known_of(struct ping *p, struct neap_peer *peer);
+void ping_tell_place(struct ping *p, const struct ping_known *k);
+void ping_tell_named(struct ping *p, struct ping_known *k);
+
+/* ---- search.c ---- */
+
+/* Begins one, once it is known where this member is. */
+void ping_discover(struct ping *p, const struct neap_event *event);
+void ping_ask_place(struct ping *p);
+void ping_search(struct ping *p);
+void ping_search_on(struct neap_layer *layer, struct neap_timer *timer);
+/* Somebody has answered, or asked, while one runs. */
+void ping_found(struct ping *p, struct ping_known *k, const struct neap_ping_record *record);
+/* And was a coordinator. */
+void ping_search_early(struct ping *p);
+
+void ping_locate(struct ping *p, struct neap_peer *peer);
+void ping_ask_wanted(struct neap_layer *layer, struct neap_timer *timer);
 
 static const struct neap_header ping_headers[] = {
   NEAP_HEADER_ROW("ping", NEAP_P_PING, 53, neap_ping_head, "discovery"),
@@ -218,6 +278,155 @@ static void read_message(struct ping *p, struct neap_msg *m, const struct neap_p
     first = false;
   }
   p->malformed += it.r.fault != NEAP_FAULT_NONE;
+}
+
+/* search: from the first question to what was found.
+ *
+ *   DISCOVER -> my place -> question, pause, question ... -> FOUND
+ *                               \-- a coordinator answers: soon after that
+ *
+ * Whoever is found is held until the search is over: strangers are forgotten otherwise. */
+
+/* An early end waits so many times as long as the first coordinator took, and not less than that:
+ * others may have been asleep, or have more to do. */
+enum { LINGER_TIMES = 2 };
+#define LINGER_LEAST NEAP_MS(1)
+
+void ping_found(struct ping *p, struct ping_known *k, const struct neap_ping_record *record)
+{
+  k->bits = (uint8_t)record->bits & PING_JOINED;
+  if (record->bits & PING_COORDINATOR) k->bits = PING_JOINED | PING_COORDINATOR;
+  k->search = p->search;
+  neap_peer_hold(&p->layer, k->peer); /* Strangers are forgotten after a while; not these, yet. */
+}
+
+static bool is_found(const struct ping *p, const struct ping_known *k)
+{
+  return p->searching && k->peer && k->search == p->search;
+}
+
+static void search_end(struct ping *p)
+{
+  struct ping_known *k;
+  uint32_t count = 0;
+  neap_each_peer (&p->layer, k) count += is_found(p, k);
+  struct neap_found *list = neap_found_new(count);
+  neap_each_peer (&p->layer, k) {
+    if (!is_found(p, k)) continue;
+    neap_found_add(
+      list, (struct neap_found_row){
+              .peer = k->peer, .place = k->place, .bits = k->bits, .members = k->members});
+    neap_peer_release(&p->layer, k->peer);
+  }
+  p->searching = false;
+  struct neap_event event = {.kind = NEAP_EVENT_FOUND, .found = list};
+  neap_event_up(&p->layer, &event);
+}
+
+static void search_next(struct ping *p, uint64_t pause)
+{
+  p->due = neap_now(&p->layer) + pause;
+  neap_timer_start(&p->layer, &p->next, pause);
+}
+
+void ping_search_on(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct ping *p = (struct ping *)layer;
+  uint64_t now = neap_now(layer);
+  (void)timer;
+  if (now - p->due >= p->pause &&
+      !NEAP_IS_MUTANT(521)) { /* Stopped meanwhile: the answers are still to be read. */
+    p->stopped++;
+    p->until = now + p->time;
+  }
+  if (now >= p->until) {
+    search_end(p);
+    return;
+  }
+  ping_send_request(p, (struct neap_slice){0});
+  search_next(p, p->until - now < p->pause ? p->until - now : p->pause);
+}
+
+void ping_search(struct ping *p)
+{
+  struct ping_known *k;
+  neap_each_peer (&p->layer, k) /* One that still runs is not answered any more. */
+    if (is_found(p, k)) neap_peer_release(&p->layer, k->peer);
+  p->searches++;
+  p->search++;
+  p->searching = true;
+  p->since = p->due = neap_now(&p->layer);
+  p->until = p->since + p->time;
+  p->pause = p->time / p->runs + 1;
+  p->asked = p->led = false;
+  ping_search_on(&p->layer, &p->next);
+}
+
+void ping_ask_place(struct ping *p)
+{
+  struct neap_event event = {.kind = NEAP_EVENT_SELF_PLACE};
+  neap_ask_down(&p->layer, &event);
+}
+
+/* A place can change, so it is asked for each time; the search begins with the answer. */
+void ping_discover(struct ping *p, const struct neap_event *event)
+{
+  p->time = event->time;
+  p->asked = true;
+  p->whole = event->flag; /* all of the time, whoever answers */
+  ping_ask_place(p);
+}
+
+void ping_search_early(struct ping *p)
+{
+  uint64_t now = neap_now(&p->layer), linger = LINGER_TIMES * (now - p->since);
+  if (linger < LINGER_LEAST) linger = LINGER_LEAST;
+  if (linger > p->linger) linger = p->linger;
+  p->led = true;
+  if (p->whole || !p->break_on_coord || p->until <= now + linger) return;
+  p->early++;
+  p->until = now + linger;
+  search_next(p, linger);
+}
+
+/* ---- looking for single members ---- */
+
+void ping_ask_wanted(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct ping *p = (struct ping *)layer;
+  uint8_t bytes[PING_SCRATCH / 2];
+  struct neap_writer w = {bytes + 2, bytes + sizeof bytes, false};
+  struct ping_known *k;
+  uint16_t count = 0;
+  neap_each_peer (layer, k) {
+    if (!k->wanted) continue;
+    if (count == p->wanted_max || w.end - w.at < 2 * NEAP_ADDR_TEXT) {
+      neap_timer_start(layer, timer, 0);
+      break;
+    }
+    neap_write_addr(&w, &k->peer->addr);
+    k->wanted = false;
+    k->asked = true;
+    count++;
+  }
+  if (!count) return;
+  NEAP_ASSERT(!w.full);
+  struct neap_writer head = {bytes, bytes + 2, false};
+  neap_write_u16(&head, count);
+  ping_send_request(p, (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
+}
+
+void ping_locate(struct ping *p, struct neap_peer *peer)
+{
+  if (peer->self) return;
+  struct ping_known *k = ping_known_of(p, peer);
+  if (k->place.kind) ping_tell_place(p, k);
+  if (k->place.kind && peer->name[0]) {
+    ping_tell_named(p, k);
+    return;
+  }
+  k->wanted = true;
+  if (!p->ask.armed) neap_timer_start(&p->layer, &p->ask, 0);
 }
 
 /* ---- life ---- */

@@ -21,11 +21,137 @@
  *
  * Invariant: no row of the round says more than any vote in it; a round with all votes is over. */
 
-#include "layers/stable/stable.h"
+#include <stdio.h>
+#include <stdlib.h>
 
 #include "base/text.h"
+#include "core/headers.h"
+#include "core/layer.h"
+#include "core/payload.h"
 
-#include <stdlib.h>
+NEAP_ADOPT(neap_stable_head, 0);
+NEAP_ADOPT(neap_stable_own_head, 1);
+
+/* What one digest says of one sender. */
+struct row {
+  uint64_t low, high; /* applied, received */
+};
+
+/* A digest that this member has handed out: votes stay at or below it.  Or a suspension. */
+struct hold {
+  struct hold *next;
+  const struct neap_layer *origin; /* its numbers are its own; NULL: an operation */
+  uint64_t number, since, until;
+  struct neap_digest *digest; /* NULL: not known yet, no vote at all */
+  bool suspends;
+  bool timed; /* whoever began it said how long */
+  char by[NEAP_NAME_MAX];
+};
+
+/* What a round is asked for: any, or one that makes room for this member's stream. */
+enum want { NOTHING, ROUND, ROOM };
+
+struct stable {
+  struct neap_layer layer;
+  uint64_t interval, max_bytes, spacing, hold_max, suspend_max;     /* params */
+  uint64_t bytes, missing, holds, suspensions;                      /* gauges */
+  uint64_t sent, received, dropped, repeated, rounds, heard, asked; /* counters */
+  uint64_t ignored, expired, incomplete;
+
+  struct neap_view *view;         /* the one that the arrays are for; counted */
+  struct row *sums, *read, *last; /* by rank: this round, a digest being read, last STABILITY */
+  uint64_t *voted;                /* by rank: when, in this round, plus 1; 0: not yet */
+  uint64_t *seen;                 /* by rank: last vote in this view */
+  uint64_t *least;                /* by rank: whose vote, by rank, has the least of it */
+  uint64_t *holder, *stuck;       /* by rank: the same in `last`, and since when that is so low */
+  uint8_t *scratch;               /* a message being written */
+  uint32_t votes;                 /* in this round */
+  bool concluded;                 /* `last` holds one */
+  bool collecting;                /* the coordinator asked for this round */
+  bool repeating;                 /* this member's vote awaits STABILITY */
+  bool asking, retried;           /* for the digest */
+  bool owed;                      /* a vote was due while a hold forbade it */
+  bool unheard;                   /* it was suspended: votes may have come in vain */
+  uint64_t voted_last, pause, want_pause;
+  uint64_t sent_high;  /* own stream, as of the last vote */
+  uint64_t own_stable; /* own stream, as of the last STABILITY */
+  enum want want;
+  struct hold *first;
+  struct neap_found *laggards; /* what nakack said last: whom it keeps messages for */
+  uint64_t laggards_last;      /* of so many */
+  struct neap_timer tick, vote, answer, wanted, hold; /* answer: a vote that was asked for */
+};
+
+static inline uint32_t neap_stable_members(const struct stable *s)
+{
+  return s->view ? s->view->count : 0;
+}
+
+static inline bool neap_stable_coordinator(const struct stable *s)
+{
+  return s->view && s->view->members[0] == neap_self(&s->layer);
+}
+
+/* ---- stable/votes.c ---- */
+
+/* `delay`, or more if the last vote was just now. */
+uint64_t neap_stable_spaced(const struct stable *s, uint64_t delay);
+/* Asks for the digest, which is this member's next vote. */
+void neap_stable_ask(struct stable *s);
+void neap_stable_digest(struct stable *s, const struct neap_event *event);
+/* By `vote`: in the background, repeated until STABILITY comes.  By `answer`: once. */
+void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer);
+void neap_stable_tick_start(struct stable *s);
+
+/* Forgets the votes of the round. */
+void neap_stable_reset(struct stable *s);
+/* Adds the digest in `read`; the last vote ends the round. */
+void neap_stable_count(struct stable *s, uint32_t rank);
+/* What everybody has is known: `rows` by rank. */
+void neap_stable_conclude(struct stable *s, const struct row *rows);
+void neap_stable_want(struct stable *s, enum want want);
+
+neap_fire neap_stable_vote_due, neap_stable_tick_due, neap_stable_want_due, neap_stable_hold_due;
+
+/* ---- stable/holds.c ---- */
+
+/* No votes, no rounds, no STABILITY. */
+bool neap_stable_suspended(const struct stable *s);
+/* That, or a digest was handed out that is not known yet. */
+bool neap_stable_muted(const struct stable *s);
+void neap_stable_hold(struct stable *s, const struct neap_event *event);
+void neap_stable_release(struct stable *s, const struct neap_event *event);
+/* `by` NULL: an operation.  `time` 0: suspend_max. */
+void neap_stable_suspend(
+  struct stable *s, const struct neap_layer *by, uint64_t number, uint64_t time);
+void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number);
+/* What was forbidden and no longer is happens now. */
+void neap_stable_speak_up(struct stable *s);
+void neap_stable_holds_close(struct stable *s);
+
+/* ---- stable/held.c ---- */
+
+/* The operation held_back_by: first nakack is asked, its answer is kept, then all is told. */
+void neap_stable_ask_others(struct neap_layer *layer);
+void neap_stable_laggards(struct stable *s, struct neap_event *event);
+void neap_stable_forget_laggards(struct stable *s);
+int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, char *out);
+
+/* ---- stable/wire.c ---- */
+
+/* Arrays for this view, zeroed; and without one. */
+void neap_stable_arrays(struct stable *s, struct neap_view *view);
+
+/* A vote or STABILITY (rows by rank); WANTED or COLLECT.  `to` NULL: everybody else. */
+void neap_stable_send(
+  struct stable *s, struct neap_peer *to, unsigned type, const struct row *rows);
+void neap_stable_send_own(struct stable *s, struct neap_peer *to, unsigned type);
+
+/* Is it for the view that this member has? */
+bool neap_stable_my_view(const struct stable *s, struct neap_slice id);
+
+/* Reads the digest in `m` into `read`; false unless each member of the view is there. */
+bool neap_stable_read(struct stable *s, const struct neap_msg *m);
 
 static const struct neap_header stable_headers[] = {
   NEAP_HEADER_ROW("stable", NEAP_P_STABLE, 56, neap_stable_head, "votes and stability"),
@@ -180,6 +306,656 @@ static void new_view(struct stable *s, struct neap_view *view)
   if (again) neap_stable_vote_soon(s, &s->vote);
   if (s->want != NOTHING) neap_timer_sooner(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
   neap_stable_speak_up(s); /* A member of JGroups may have left. */
+}
+
+/* stable's messages: a vote and STABILITY carry a digest with the members of the view, in order;
+ * WANTED and COLLECT only say for which view they are. */
+
+enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
+enum { CLASS_DIGEST = 9, CLASS_DIGEST_MUTABLE = 10 };
+/* Bytes that a view id, and a member with its two seqnos, take at most. */
+enum { VIEW_ID_MAX = 48, ROW_MAX = 40 };
+
+void neap_stable_arrays(struct stable *s, struct neap_view *view)
+{
+  free(s->sums);
+  free(s->voted);
+  free(s->scratch);
+  neap_view_unref(s->view);
+  s->view = neap_view_ref(view);
+  s->sums = NULL;
+  s->voted = NULL;
+  s->scratch = NULL;
+  if (!view) return;
+  s->sums = calloc(3 * (size_t)view->count, sizeof *s->sums);
+  s->voted = calloc(5 * (size_t)view->count, sizeof *s->voted);
+  s->scratch = malloc(VIEW_ID_MAX + (size_t)view->count * ROW_MAX);
+  NEAP_ASSERT(s->sums && s->voted && s->scratch);
+  s->read = s->sums + view->count;
+  s->last = s->read + view->count;
+  s->seen = s->voted + view->count;
+  s->least = s->seen + view->count;
+  s->holder = s->least + view->count;
+  s->stuck = s->holder + view->count;
+}
+
+/* A message of this layer; the view's id stands in the body's slab, before the body, so that the
+ * header's slice lives as long as the message.  Rows NULL: no digest. */
+static struct neap_msg *write_msg(struct stable *s, struct neap_peer *to, unsigned flags,
+  const struct row *rows, struct neap_slice *view)
+{
+  struct neap_msg *m = neap_msg_own(&s->layer, to, flags);
+  struct neap_writer w = {
+    s->scratch, s->scratch + VIEW_ID_MAX + neap_stable_members(s) * ROW_MAX, false};
+  neap_write_view_id(&w, &s->view->creator, s->view->number);
+  uint32_t id = (uint32_t)(w.at - s->scratch);
+  if (rows) {
+    neap_write_u8(&w, 1);
+    neap_write_u16(&w, CLASS_DIGEST_MUTABLE);
+    neap_write_peers(&w, s->view->members, neap_stable_members(s));
+    for (uint32_t i = 0; i < neap_stable_members(s); i++)
+      neap_write_seq2(&w, rows[i].low, rows[i].high);
+  }
+  NEAP_ASSERT(!w.full);
+  neap_msg_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
+  *view = (struct neap_slice){m->body, id};
+  m->body += id;
+  m->len -= id;
+  m->type = rows ? NEAP_TYPE_OBJECT : NEAP_TYPE_EMPTY;
+  m->marks |= rows ? 0 : NEAP_NULL_BODY;
+  return m;
+}
+
+void neap_stable_send(struct stable *s, struct neap_peer *to, unsigned type, const struct row *rows)
+{
+  struct neap_slice view;
+  unsigned flags = type == NEAP_STABLE_STABILITY ? VOTE_FLAGS | NEAP_NO_RELAY : VOTE_FLAGS;
+  struct neap_msg *m = write_msg(s, to, flags, rows, &view);
+  if (!to) m->marks |= NEAP_NO_LOOPBACK;
+  *neap_stable_head_put(m, &s->layer) =
+    (struct neap_stable_head){.type = (int8_t)type, .view = view};
+  neap_pass_down_msg(&s->layer, m);
+}
+
+void neap_stable_send_own(struct stable *s, struct neap_peer *to, unsigned type)
+{
+  struct neap_slice view;
+  struct neap_msg *m = write_msg(s, to, VOTE_FLAGS, NULL, &view);
+  if (!to) m->marks |= NEAP_NO_LOOPBACK;
+  *neap_stable_own_head_put(m, &s->layer) =
+    (struct neap_stable_own_head){.type = (uint8_t)type, .view = view};
+  neap_pass_down_msg(&s->layer, m);
+}
+
+bool neap_stable_my_view(const struct stable *s, struct neap_slice id)
+{
+  if (!s->view || !id.at) return false;
+  struct neap_addr creator;
+  uint64_t number;
+  neap_view_id_of(id, &creator, &number);
+  return !neap_view_compare(s->view, number, &creator);
+}
+
+bool neap_stable_read(struct stable *s, const struct neap_msg *m)
+{
+  uint16_t class;
+  struct neap_slice content;
+  if (!neap_object_of(m, &class, &content)) return false;
+  if (class != CLASS_DIGEST && class != CLASS_DIGEST_MUTABLE) return false;
+
+  struct neap_reader addrs = neap_reader_of(content.at, content.len), pairs;
+  struct neap_addr addr;
+  int16_t count = (int16_t)neap_read_u16(&addrs);
+  pairs = addrs;
+  for (int i = 0; i < count && !pairs.fault; i++) neap_read_addr(&pairs, &addr);
+
+  uint32_t found = 0;
+  for (uint32_t i = 0; i < neap_stable_members(s); i++)
+    s->read[i] = (struct row){1, 0}; /* not there yet */
+  for (int i = 0; i < count && !pairs.fault && !addrs.fault; i++) {
+    uint64_t low, high;
+    neap_read_addr(&addrs, &addr);
+    neap_read_seq2(&pairs, &low, &high);
+    const struct neap_peer *peer = neap_peer_find(s->layer.stack, &addr);
+    int rank = peer ? neap_rank(s->view, peer) : NEAP_STRANGER;
+    if (rank < 0) continue;
+    found += s->read[rank].low > s->read[rank].high;
+    s->read[rank] = (struct row){low, high};
+  }
+  return !pairs.fault && !addrs.fault && !neap_left(&pairs) && found == neap_stable_members(s);
+}
+
+/* stable's votes: when this member votes and what it says, rounds, and rounds on demand. */
+
+/* Votes by bytes are told apart by rank, so that the coordinator is not hit by all at once. */
+#define RANK_DELAY NEAP_US(50)
+/* Time between two votes for each member of the view, `spacing` at most. */
+#define MEMBER_SPACING NEAP_US(250)
+/* Pauses between repeats double from `spacing` up to these: of votes, and of requests for a round
+ * while there is no room because somebody is slow. */
+#define PAUSE_MAX NEAP_S(10)
+#define WANT_PAUSE_MAX NEAP_S(1)
+
+static bool later(uint64_t a, uint64_t b)
+{
+  return (int64_t)(a - b) > 0;
+}
+
+/* ---- rounds ---- */
+
+void neap_stable_ask(struct stable *s)
+{
+  if (s->asking || !s->view) return;
+  s->asking = true;
+  struct neap_event get = {.kind = NEAP_EVENT_DIGEST_GET};
+  neap_ask_down(&s->layer, &get);
+}
+
+void neap_stable_reset(struct stable *s)
+{
+  for (uint32_t i = 0; i < neap_stable_members(s); i++) s->voted[i] = 0;
+  s->votes = 0;
+  s->missing = 0;
+  s->collecting = false;
+}
+
+static void want_again(struct stable *s)
+{
+  neap_timer_start(&s->layer, &s->wanted, s->want_pause);
+  s->want_pause = s->want_pause * 2 < WANT_PAUSE_MAX ? s->want_pause * 2 : WANT_PAUSE_MAX;
+}
+
+/* What everybody has is known: `rows` by rank.  Tells those below, and ends what waited for it. */
+void neap_stable_conclude(struct stable *s, const struct row *rows)
+{
+  struct neap_event stable = {
+    .kind = NEAP_EVENT_STABLE, .digest = neap_digest_new(neap_stable_members(s))};
+  for (uint32_t i = 0; i < neap_stable_members(s); i++)
+    neap_digest_add(stable.digest,
+      (struct neap_digest_row){
+        .peer = s->view->members[i], .delivered = rows[i].low, .received = rows[i].high});
+  neap_event_down(&s->layer, &stable);
+
+  s->bytes = 0;
+  s->repeating = false;
+  neap_timer_stop(&s->vote);
+  neap_timer_stop(&s->answer);
+  int rank = neap_rank(s->view, neap_self(&s->layer));
+  uint64_t own = rank < 0 ? s->own_stable : rows[rank].low;
+  bool room = own != s->own_stable || !later(s->sent_high, own);
+  s->own_stable = own;
+  if (s->want == ROUND || (s->want == ROOM && room)) {
+    s->want = NOTHING;
+    neap_timer_stop(&s->wanted);
+  } else if (s->want == ROOM) {
+    want_again(s);
+  }
+}
+
+/* Adds the digest in `read`.  The coordinator's own vote is asked for when it is the last that
+ * lacks; with it the round is over. */
+void neap_stable_count(struct stable *s, uint32_t rank)
+{
+  uint32_t count = neap_stable_members(s);
+  NEAP_ASSERT(!s->voted[rank]);
+  for (uint32_t i = 0; i < count; i++) {
+    const struct row *read = &s->read[i];
+    if (!s->votes || later(s->sums[i].low, read->low)) {
+      s->sums[i].low = read->low;
+      s->least[i] = rank;
+    }
+    if (!s->votes || later(read->high, s->sums[i].high)) s->sums[i].high = read->high;
+  }
+  s->voted[rank] = s->seen[rank] = neap_now(&s->layer) + 1;
+  s->votes++;
+  s->received++;
+  if (s->votes < count) { /* Its own comes last. */
+    s->missing = count - 1 - s->votes;
+    if (!s->missing) neap_stable_ask(s);
+    return;
+  }
+
+  for (uint32_t i = 0; i < count; i++) {
+    if (!s->concluded || s->last[i].low != s->sums[i].low) s->stuck[i] = neap_now(&s->layer);
+    s->holder[i] = s->least[i];
+    s->last[i] = s->sums[i];
+  }
+  s->concluded = true;
+  s->rounds++;
+  neap_stable_reset(s);
+  if (count > 1) neap_stable_send(s, NULL, NEAP_STABLE_STABILITY, s->last);
+  neap_stable_conclude(s, s->last);
+}
+
+/* Is it time for the coordinator's own vote? */
+static bool last_to_vote(const struct stable *s)
+{
+  return !s->voted[0] && s->votes + 1 == neap_stable_members(s);
+}
+
+/* ---- this member's votes ---- */
+
+/* A coordinator can take some thousands of votes a second, so few members may vote more often: at
+ * 20 ms a sender whose window is 4 MB would be held to 200 MB/s. */
+uint64_t neap_stable_spaced(const struct stable *s, uint64_t delay)
+{
+  uint64_t few = neap_stable_members(s) * MEMBER_SPACING;
+  uint64_t ready = s->voted_last + (few < s->spacing ? few : s->spacing);
+  uint64_t now = neap_now(&s->layer);
+  return s->voted_last && ready > now + delay ? ready - now : delay;
+}
+
+void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer)
+{
+  int rank = neap_rank(s->view, neap_self(&s->layer));
+  if (rank < 0 || (neap_stable_coordinator(s) && !last_to_vote(s))) return;
+  if (timer == &s->vote) {
+    s->repeating = true;
+    s->pause = s->spacing;
+  }
+  neap_timer_sooner(&s->layer, timer, neap_stable_spaced(s, (uint64_t)rank * RANK_DELAY));
+}
+
+void neap_stable_vote_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = (struct stable *)layer;
+  neap_stable_ask(s);
+  if (timer != &s->vote || !s->repeating) return;
+  neap_timer_start(layer, timer, s->pause);
+  s->pause = s->pause * 2 < PAUSE_MAX ? s->pause * 2 : PAUSE_MAX;
+}
+
+void neap_stable_tick_start(struct stable *s)
+{
+  if (s->interval)
+    neap_timer_start(&s->layer, &s->tick, 1 + neap_chance_below(&s->layer, 2 * s->interval));
+  else
+    neap_timer_stop(&s->tick);
+}
+
+void neap_stable_tick_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = NEAP_HOLDER(timer, struct stable, tick);
+  (void)layer;
+  if (s->view && (!neap_stable_coordinator(s) || last_to_vote(s))) neap_stable_ask(s);
+  neap_stable_tick_start(s);
+}
+
+/* Fills `read` from this member's digest, within what it has promised; false: a member lacks. */
+static bool own_rows(struct stable *s, const struct neap_digest *digest)
+{
+  for (uint32_t i = 0; i < neap_stable_members(s); i++) {
+    const struct neap_peer *member = s->view->members[i];
+    const struct neap_digest_row *row = neap_digest_find(digest, member);
+    if (!row) return false;
+    s->read[i] = (struct row){row->delivered, row->received};
+    for (const struct hold *h = s->first; h; h = h->next) {
+      const struct neap_digest_row *cap = neap_digest_find(h->digest, member);
+      if (cap && later(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
+    }
+  }
+  return true;
+}
+
+void neap_stable_digest(struct stable *s, const struct neap_event *event)
+{
+  s->asking = false;
+  int rank = neap_rank(s->view, neap_self(&s->layer));
+  if (rank < 0) return;
+  s->owed = neap_stable_muted(s);
+  if (s->owed) return;
+  if (event->none || !own_rows(s, event->digest)) { /* A view is on its way: once more, then not. */
+    s->incomplete += s->retried;
+    s->retried = !s->retried;
+    if (s->retried) neap_timer_sooner(&s->layer, &s->vote, s->spacing);
+    return;
+  }
+  s->retried = false;
+  if (neap_stable_coordinator(s) && !last_to_vote(s)) return;
+  s->voted_last = neap_now(&s->layer);
+  s->sent_high = s->read[rank].high;
+  s->bytes = 0;
+  s->sent++;
+  if (neap_stable_coordinator(s))
+    neap_stable_count(s, 0);
+  else
+    neap_stable_send(s, s->view->members[0], NEAP_STABLE_VOTE, s->read);
+}
+
+/* ---- on demand ---- */
+
+/* The coordinator starts over, or asks those that have not answered. */
+static void collect(struct stable *s)
+{
+  bool again = s->collecting;
+  if (!again) neap_stable_reset(s);
+  s->collecting = true;
+  s->missing = neap_stable_members(s) - 1 - s->votes;
+  if (last_to_vote(s)) {
+    neap_stable_ask(s);
+  } else if (!again && neap_view_all_neap(s->view)) {
+    neap_stable_send_own(s, NULL, NEAP_STABLE_COLLECT);
+  } else {
+    for (uint32_t i = 1; i < neap_stable_members(s); i++)
+      if (!s->voted[i] && s->view->members[i]->generation)
+        neap_stable_send_own(s, s->view->members[i], NEAP_STABLE_COLLECT);
+  }
+}
+
+void neap_stable_want_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = NEAP_HOLDER(timer, struct stable, wanted);
+  (void)layer;
+  (void)timer;
+  if (!s->view || s->want == NOTHING || neap_stable_suspended(s)) return;
+  want_again(s);
+  if (neap_stable_coordinator(s))
+    collect(s);
+  else if (s->view->members[0]->generation)
+    neap_stable_send_own(s, s->view->members[0], NEAP_STABLE_WANTED);
+  else
+    neap_stable_vote_soon(s, &s->answer);
+}
+
+void neap_stable_want(struct stable *s, enum want want)
+{
+  if (s->want == NOTHING) {
+    s->want_pause = s->spacing;
+    s->asked++;
+    neap_timer_start(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
+  }
+  if (want > s->want) s->want = want;
+}
+
+/* stable's holds: what keeps this member from voting as it would.
+ *
+ *     hold, digest known       it votes, but not beyond what the digest says   (protocols 2)
+ *     hold, digest to follow   it does not vote at all
+ *     suspension               it does not vote, and takes neither votes nor STABILITY
+ *
+ * A hold ends by RELEASE, a suspension by RESUME or when its time is over; each ends by itself at
+ * last, with trouble.  A member of JGroups does not know about holds: while it is in the view a
+ * hold suspends as well.  A vote that was due meanwhile follows at once, one only. */
+
+/* Views, merges and states that are under way; many more than there ever are. */
+enum { HOLDS_MAX = 4096 };
+
+bool neap_stable_suspended(const struct stable *s)
+{
+  return s->suspensions || (s->first && s->view && !neap_view_all_neap(s->view));
+}
+
+bool neap_stable_muted(const struct stable *s)
+{
+  for (const struct hold *h = s->first; h; h = h->next)
+    if (!h->digest) return true;
+  return neap_stable_suspended(s);
+}
+
+static void hold_free(struct stable *s, struct hold **at)
+{
+  struct hold *h = *at;
+  *at = h->next;
+  if (h->suspends) {
+    s->suspensions--;
+    s->unheard = true;
+  } else {
+    s->holds--;
+  }
+  neap_digest_unref(h->digest);
+  free(h);
+}
+
+/* What a hold forbade may be said now, and asked for. */
+void neap_stable_speak_up(struct stable *s)
+{
+  if (neap_stable_muted(s)) return;
+  if (s->owed) neap_stable_ask(s);
+  if (s->want != NOTHING && s->view && !s->wanted.armed)
+    neap_timer_start(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
+  if (!s->unheard) return;
+  s->unheard = false;
+  if (neap_stable_coordinator(s)) neap_stable_want(s, ROUND); /* They would vote in a while. */
+}
+
+/* Ends by itself: a fault of who began it, unless a time was named. */
+static void give_up(struct stable *s, const struct hold *h)
+{
+  if (h->timed) return;
+  s->expired++;
+  if (h->suspends)
+    neap_trouble(
+      &s->layer, NULL, "%s suspended the votes and never resumed them: they go on", h->by);
+  else
+    neap_trouble(&s->layer, NULL, "hold %llu was never ended: what its digest promised may be lost",
+      (unsigned long long)h->number);
+}
+
+void neap_stable_hold_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = NEAP_HOLDER(timer, struct stable, hold);
+  uint64_t now = neap_now(layer), next = UINT64_MAX;
+  for (struct hold **at = &s->first; *at;) {
+    if ((*at)->until <= now) {
+      give_up(s, *at);
+      hold_free(s, at);
+      continue;
+    }
+    if ((*at)->until < next) next = (*at)->until;
+    at = &(*at)->next;
+  }
+  if (s->first) neap_timer_start(layer, timer, next - now);
+  neap_stable_speak_up(s);
+}
+
+/* The one of this number by this layer, or a new one. */
+static struct hold *hold_of(
+  struct stable *s, const struct neap_layer *by, uint64_t number, bool suspends)
+{
+  struct hold *h = s->first;
+  while (h && (h->number != number || h->origin != by || h->suspends != suspends)) h = h->next;
+  if (h) return h;
+  h = calloc(1, sizeof *h);
+  NEAP_ASSERT(h && s->holds + s->suspensions < HOLDS_MAX);
+  *h = (struct hold){.next = s->first,
+    .origin = by,
+    .number = number,
+    .since = neap_now(&s->layer),
+    .suspends = suspends};
+  snprintf(h->by, sizeof h->by, "%s", by ? by->name : "somebody");
+  s->first = h;
+  if (suspends)
+    s->suspensions++;
+  else
+    s->holds++;
+  return h;
+}
+
+static void ends_after(struct stable *s, struct hold *h, uint64_t time)
+{
+  h->until = neap_now(&s->layer) + time;
+  neap_timer_sooner(&s->layer, &s->hold, time);
+}
+
+static void end(struct stable *s, const struct neap_layer *by, uint64_t number, bool suspends)
+{
+  for (struct hold **at = &s->first; *at;)
+    if ((*at)->number == number && (*at)->origin == by && (*at)->suspends == suspends)
+      hold_free(s, at);
+    else
+      at = &(*at)->next;
+  if (!s->first) neap_timer_stop(&s->hold);
+  neap_stable_speak_up(s);
+}
+
+/* ---- holds ---- */
+
+void neap_stable_hold(struct stable *s, const struct neap_event *event)
+{
+  struct hold *h = hold_of(s, event->origin, event->number, false);
+  neap_digest_unref(h->digest);
+  h->digest = neap_digest_ref(event->digest);
+  ends_after(s, h, s->hold_max);
+  neap_stable_speak_up(s);
+}
+
+void neap_stable_release(struct stable *s, const struct neap_event *event)
+{
+  end(s, event->origin, event->number, false);
+}
+
+/* ---- suspensions ---- */
+
+/* Said again with the same number, it begins anew. */
+void neap_stable_suspend(
+  struct stable *s, const struct neap_layer *by, uint64_t number, uint64_t time)
+{
+  struct hold *h = hold_of(s, by, number, true);
+  h->timed = time != 0;
+  ends_after(s, h, time ? time : s->suspend_max);
+}
+
+void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number)
+{
+  end(s, by, number, true);
+}
+
+void neap_stable_holds_close(struct stable *s)
+{
+  while (s->first) hold_free(s, &s->first);
+  neap_timer_stop(&s->hold);
+}
+
+/* stable's answer to "who holds back purging?".
+ *
+ *     ann itself: gms handed out a digest 1.2s ago that not all have confirmed
+ *     cho has applied #12 of ann's #50, and no more for 58s
+ *     bob has not voted in this round, last 20s ago
+ *
+ * First what holds this member, then who lacks what of its own stream, which nakack is asked for:
+ * in ack mode all have told it, in nak mode those that were asked because room ran out.  The
+ * coordinator knows the votes besides, and so the one that has least of each sender. */
+
+/* To the millisecond. */
+static const char *age_text(uint64_t time, char *text, size_t size)
+{
+  return neap_quantity_text(time / NEAP_MS(1) * NEAP_MS(1), "ns", text, size);
+}
+
+static void new_line(struct neap_text *text)
+{
+  if (text->len) neap_text_add(text, "\n");
+}
+
+enum { AGE = 48 };
+
+static void tell_holds(const struct stable *s, struct neap_text *text)
+{
+  uint64_t now = neap_now(&s->layer);
+  char self[NEAP_ADDR_TEXT], age[AGE], left[AGE];
+  neap_peer_text(neap_self(&s->layer), self);
+  for (const struct hold *h = s->first; h; h = h->next) {
+    age_text(now - h->since, age, AGE);
+    new_line(text);
+    if (h->suspends)
+      neap_text_add(text, "%s itself: %s suspended the votes %s ago, for %s more at most", self,
+        h->by, age, age_text(h->until - now, left, AGE));
+    else
+      neap_text_add(text, "%s itself: %s handed out a digest %s ago that not all have confirmed",
+        self, h->by, age);
+  }
+}
+
+static void tell_position(struct neap_text *text, const struct neap_peer *who, uint64_t position,
+  const struct neap_peer *sender, uint64_t last, uint64_t time)
+{
+  char name[NEAP_ADDR_TEXT], of[NEAP_ADDR_TEXT], age[AGE];
+  new_line(text);
+  neap_text_add(text, "%s%s has applied #%llu of %s's #%llu, and no more for %s",
+    neap_peer_text(who, name), who->self ? " itself" : "", (unsigned long long)position,
+    neap_peer_text(sender, of), (unsigned long long)last, age_text(time, age, AGE));
+}
+
+/* Those that lack some of this member's stream; how many may or may not is returned. */
+static unsigned tell_laggards(const struct stable *s, struct neap_text *text)
+{
+  unsigned unknown = 0;
+  for (uint32_t i = 0; s->laggards && i < s->laggards->count; i++) {
+    const struct neap_found_row *row = &s->laggards->rows[i];
+    if (row->bits)
+      tell_position(
+        text, row->peer, row->number, neap_self(&s->layer), s->laggards_last, row->time);
+    else
+      unknown++;
+  }
+  return unknown;
+}
+
+/* Something was multicast, or was not applied everywhere, when the last round was over. */
+static bool something_waits(const struct stable *s)
+{
+  if (!s->concluded || s->bytes) return true;
+  for (uint32_t i = 0; i < neap_stable_members(s); i++)
+    if (s->last[i].low != s->last[i].high) return true;
+  return false;
+}
+
+/* What only the coordinator knows. */
+static void tell_votes(const struct stable *s, struct neap_text *text)
+{
+  uint64_t now = neap_now(&s->layer);
+  char name[NEAP_ADDR_TEXT], age[AGE];
+  for (uint32_t i = 1; i < neap_stable_members(s); i++) {
+    if (s->voted[i] || !something_waits(s)) continue;
+    new_line(text);
+    neap_text_add(text, "%s has not voted in this round, last %s ago",
+      neap_peer_text(s->view->members[i], name), age_text(now + 1 - s->seen[i], age, AGE));
+  }
+  for (uint32_t i = 0; s->concluded && i < neap_stable_members(s); i++)
+    if (s->last[i].low != s->last[i].high)
+      tell_position(text, s->view->members[s->holder[i]], s->last[i].low, s->view->members[i],
+        s->last[i].high, now - s->stuck[i]);
+}
+
+void neap_stable_forget_laggards(struct stable *s)
+{
+  neap_found_unref(s->laggards);
+  s->laggards = NULL;
+}
+
+/* The answer came. */
+void neap_stable_laggards(struct stable *s, struct neap_event *event)
+{
+  neap_stable_forget_laggards(s);
+  s->laggards = event->found;
+  event->found = NULL;
+  s->laggards_last = event->number;
+}
+
+void neap_stable_ask_others(struct neap_layer *layer)
+{
+  neap_ask_down(layer, &(struct neap_event){.kind = NEAP_EVENT_HELD_BACK});
+}
+
+int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct stable *s = (struct stable *)layer;
+  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
+  char name[NEAP_ADDR_TEXT];
+  (void)argument;
+  if (!s->view) return NEAP_NOT_JOINED;
+  tell_holds(s, &text);
+  unsigned unknown = tell_laggards(s, &text);
+  neap_stable_forget_laggards(s);
+  if (neap_stable_coordinator(s)) {
+    tell_votes(s, &text);
+  } else if (unknown) {
+    new_line(&text);
+    neap_text_add(&text, "who does not vote only the coordinator knows: ask %s",
+      neap_peer_text(s->view->members[0], name));
+  }
+  if (!text.len) neap_text_add(&text, "nobody");
+  return 0;
 }
 
 static int stable_open(struct neap_layer *layer, struct neap_trail *trail)

@@ -37,10 +37,10 @@ struct trial {
 
 struct verify_suspect {
   struct neap_layer layer;
-  uint64_t timeout, num_msgs;                          /* params */
-  uint64_t trials;                                     /* gauge: on trial now */
+  uint64_t timeout, num_msgs;                                  /* params */
+  uint64_t trials;                                             /* gauge: on trial now */
   uint64_t asked, answered, confirmed, cleared, again, vacant; /* counters */
-  uint64_t end;                                        /* when the window is over */
+  uint64_t end;                                                /* when the window is over */
   struct neap_timer window;
 };
 

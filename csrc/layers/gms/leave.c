@@ -129,7 +129,7 @@ void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head
   p->leaving = true;
   struct neap_peer *acting = gms_acting(g); /* After a coordinator that leaves: its heir. */
   gms_acks_check(g);                        /* Its ack is not waited for any more. */
-  if (g->state == GMS_LEAVING) { /* With a new heir, it hears of all of them. */
+  if (g->state == GMS_LEAVING) {            /* With a new heir, it hears of all of them. */
     gms_leave_ask(g);
   } else if (gms_is_acting(g)) {
     gms_kick(g);

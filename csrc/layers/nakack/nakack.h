@@ -68,7 +68,7 @@ struct stream {
   /* what is missing */
   uint64_t hearsay;                   /* what `stable` says somebody has; believed a little later */
   uint64_t told;                      /* the highest seqno somebody said there is */
-  uint64_t grown_to, grown_at; /* its end when copies were last wanted, and since when */
+  uint64_t grown_to, grown_at;        /* its end when copies were last wanted, and since when */
   uint64_t seen;                      /* what `gap` will ask for when it is due */
   uint64_t asked;                     /* holes up to here were asked for once at least */
   struct round rounds[NAKACK_ROUNDS]; /* `again` is for the one that is due first */

@@ -66,9 +66,9 @@ struct owed {
 };
 
 struct peer {
-  struct neap_peer *who;  /* held while the list is not empty; NULL: never used */
+  struct neap_peer *who; /* held while the list is not empty; NULL: never used */
   struct neap_link owed;
-  uint32_t told;          /* of these, TOLD */
+  uint32_t told; /* of these, TOLD */
 };
 
 struct rsvp {
@@ -78,7 +78,7 @@ struct rsvp {
   uint64_t pending, lingering, owed;                         /* gauges */
   uint64_t sent, done, timeouts, resets, beacons, responses; /* counters */
   uint64_t answered, reanswered, stale, refused, payloads, skipped, again;
-  uint64_t begun;       /* as the gate counts them */
+  uint64_t begun; /* as the gate counts them */
   uint64_t next_number;
   uint16_t next_id;
   bool taking; /* a state: what rises is not what this member has */

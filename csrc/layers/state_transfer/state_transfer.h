@@ -48,11 +48,11 @@ struct request {
 
 /* What counts of a member's multicasts after a state was set; and who asked whom. */
 struct place {
-  bool declined; /* it was asked for the state that is wanted now, and gave none */
+  bool declined;         /* it was asked for the state that is wanted now, and gave none */
   uint32_t ours, theirs; /* the last transfer that it was asked for, that it asked for; 0: none */
-  bool known;      /* some of these may still rise: */
-  uint64_t skip;   /* up to here they are in the state */
-  uint64_t replay; /* up to here they may be */
+  bool known;            /* some of these may still rise: */
+  uint64_t skip;         /* up to here they are in the state */
+  uint64_t replay;       /* up to here they may be */
 };
 
 struct state_transfer {

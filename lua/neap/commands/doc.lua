@@ -32,7 +32,10 @@ local function head_of(path)
 end
 
 local function source_of(name)
-  for _, path in ipairs { "csrc/layers/" .. name .. ".c", "lua/neap/layers/" .. name .. ".lua" } do
+  for _, pattern in ipairs { "csrc/layers/@.c", "csrc/layers/@/@.c", "csrc/layers/check/@.c",
+    "csrc/layers/fault/@.c", "csrc/layers/flow/@.c", "csrc/layers/transport/@.c",
+    "lua/neap/layers/@.lua" } do
+    local path = pattern:gsub("@", name)
     if text_of(path) then return path end
   end
 end

@@ -1,0 +1,717 @@
+/* nakack: multicasts arrive, once, in their sender's order, whatever the wire does.
+ *
+ *   sender      number -> keep -> send                    purge to the least that all have applied
+ *   receiver    out of order? wait, ask -> in order -> up with a receipt -> applied -> report
+ *
+ * One stream per sender, one window per stream, and two ways to care for the end of it, which can
+ * be changed while messages flow:
+ *
+ *            who finds a loss at the tail       who reports           what frees
+ *     nak    receivers, by an announcement      `stable`, in rounds   its result
+ *     ack    the sender, by missing reports     each receiver         the reports
+ *
+ * In both, receivers ask for what is missing by the same timers.  The wire is that of NAKACK2 (nak)
+ * and NAKACK4 (ack); both are understood in both modes. Parts: see nakack/nakack.h.
+ *
+ * Deviations from the reference: gaps are asked for within milliseconds, not at ticks; a request
+ * for what is purged is answered; a message is dropped when the application is far behind.
+ *
+ * Invariant: what a member has reported it has applied; what is purged all have reported. */
+
+#include <stdio.h>
+#include <string.h>
+
+#include "layers/nakack/nakack.h"
+
+static const struct neap_header nakack_headers[] = {
+  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK2, 78, neap_nak_head, "nak mode: message, request, end"),
+  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK3, 99, neap_nak_head, "the same, understood only"),
+  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK4, 99, neap_nak_head, "ack mode: the same, and reports"),
+  NEAP_HEADER_ROW("nakack", NEAP_OWN_NAKACK, NEAP_OWN_NAKACK, neap_nak_own_head, "toggle, purged"),
+  {0},
+};
+
+#define AT(member) offsetof(struct nakack, member)
+static const struct neap_attr nakack_attrs[] = {
+  {NEAP_PARAM, "retransmission", AT(retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
+    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack",
+    .doc = "Who finds a loss at the end of this member's stream, and what frees its window. A "
+           "set switches the stream where it stands and is settled when all members have "
+           "followed."},
+  {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+    .live = NEAP_NOW,
+    .doc = "How long a set of `retransmission` waits for the others; the mode changes all the "
+           "same. 0: as long as it takes."},
+  {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
+    .or_zero = true, .live = NEAP_TICK,
+    .doc = "The longest pause between two requests for the same gap, and the pause between two "
+           "announcements. 0: no gap is asked for and nothing is announced, until it is more "
+           "again; by hand both go."},
+  {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
+    .words = "tick=18446744073709551615",
+    .doc = "How long a gap may be a message that was overtaken before it is asked for; a random "
+           "part is added, larger in larger groups. tick: each xmit_interval what was missing at"
+           " the one before. 0: at once."},
+  {NEAP_PARAM, "announce_delay", AT(announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
+    .live = NEAP_NOW,
+    .doc = "From the last send to the first announcement of its seqno. 0: in the next turn."},
+  {NEAP_PARAM, "resend_last_seqno", AT(resend_last_seqno), "", 1, .type = NEAP_BOOL,
+    .live = NEAP_NOW,
+    .doc = "Announce the last seqno after sending. Off: in nak mode a loss at the end is left to "
+           "`stable`; where reports are wanted it is announced all the same."},
+  {NEAP_PARAM, "resend_last_seqno_max_times", AT(max_times), "announcements", 2, 0, 1000,
+    .live = NEAP_TICK,
+    .doc = "In nak mode the last seqno is announced so often, then there is silence. 0: until "
+           "all members have reported, as in ack mode."},
+  {NEAP_PARAM, "force", AT(force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
+    .doc = "Nak mode also where nobody finds out what all have: it is asked for when the window "
+           "is half full. Off: such a stack, or such a set, is refused."},
+  {NEAP_PARAM, "resend_last_seqno_bytes", AT(announce_bytes), "bytes", 0, 0, 1u << 30,
+    .live = NEAP_NOW, .doc = "Also announce whenever so much was sent. 0: not by bytes."},
+  {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
+    .doc = "In ack mode what was applied is reported so much later, at most; a share of the "
+           "window is reported at once. 0: in the next turn."},
+  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
+    .words = "auto=0",
+    .doc = "So much of this member's multicasts may be kept for those who lack some; a send beyond "
+           "it waits. Lowered, what is kept stays kept. auto: 12MB; where not all are Neap's, "
+           "60 % of the receive buffer that this one was granted, 4MB at most."},
+  {NEAP_PARAM, "pace_bytes", AT(pace_bytes), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
+    .words = "auto=0",
+    .doc = "So much of it may be on its way to somebody; what came out of order has come. auto: "
+           "60 % of the smallest receive buffer that a member was granted, 2MB at most."},
+  {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 16384, 8, NAKACK_BOUND_MAX,
+    .live = NEAP_NOW, .doc = "The same in messages, fragments counted one by one."},
+  {NEAP_PARAM, "max_xmit_req_size", AT(list_max), "seqnos", 1024, 64, NEAP_SEQNOS_MAX,
+    .live = NEAP_NOW, .doc = "The longest stretch that one request covers; more takes several."},
+  {NEAP_PARAM, "use_mcast_xmit", AT(use_mcast_xmit), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
+    .doc = "Multicast a message again when three or more ask for it; else each gets a copy."},
+  {NEAP_PARAM, "use_mcast_xmit_req", AT(use_mcast_xmit_req), "", NAKACK_ASK_AUTO, NAKACK_ASK_ONE,
+    NAKACK_ASK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto", .live = NEAP_NOW,
+    .doc = "Ask by multicast, so that others who lack the same need not ask. auto: in views of 32 "
+           "Neap members or more."},
+  {NEAP_PARAM, "xmit_from_random_member", AT(xmit_from_random_member), "", 0, .type = NEAP_BOOL,
+    .live = NEAP_NOW,
+    .doc = "Ask any member, not the sender alone. Each member then keeps what it has got until it "
+           "is stable, a window of each sender at most; set to false, that is freed at once. "
+           "After 5 s of asking without news of a sender only that one is asked: it may be dead."},
+  {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
+    .doc = "Of each member's first multicast, the same at all members: to see large numbers."},
+  {NEAP_PARAM, "become_server_queue_size", AT(early_max), "messages", 50, 0, 1024, .live = NEAP_NOW,
+    .doc = "Messages that may wait for the first view; the others come again. 0: none waits."},
+
+  {NEAP_GAUGE, "current_seqno", AT(current_seqno), "seqno", .doc = "The last one given."},
+  {NEAP_GAUGE, "current_low", AT(current_low), "seqno", .doc = "All have it, and it is freed."},
+  {NEAP_GAUGE, "mode_pending", AT(mode_pending), "members",
+    .doc = "Have not reported the newest toggle yet."},
+  {NEAP_GAUGE, "window_bound", AT(bound_bytes), "bytes", .doc = "What window_bytes comes to."},
+  {NEAP_GAUGE, "pace_bound", AT(pace_bound), "bytes", .doc = "Of it, what may be on its way."},
+  {NEAP_GAUGE, "window_used", AT(window_used), "bytes", .doc = "Of own multicasts that are kept."},
+  {NEAP_GAUGE, "window_stored", AT(window_stored), "messages", .doc = "Own multicasts kept."},
+  {NEAP_GAUGE, "waiting", AT(waiting), "messages", .doc = "Arrived, and wait behind a gap."},
+  {NEAP_GAUGE, "copies", AT(copies), "messages",
+    .doc = "Others' multicasts that are kept for members who ask."},
+  {NEAP_GAUGE, "repair_time", AT(repair_time), "ns",
+    .doc = "From noticing that a message is missing until it is here; smoothed."},
+  {NEAP_GAUGE, "early", AT(early_count), "messages", .doc = "Wait for the first view."},
+  {NEAP_GAUGE, "holds", AT(holds_count), "digests",
+    .doc = "Given out and not installed by all: what they cover is kept."},
+
+  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Own multicasts that got a number."},
+  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Others' multicasts, each once."},
+  {NEAP_COUNTER, "purged", AT(purged), "messages", .doc = "Own, freed because all have them."},
+  {NEAP_COUNTER, "announcements_sent", AT(announcements), "messages", .doc = "Of the last seqno."},
+  {NEAP_COUNTER, "announcements_received", AT(announced), "messages", .doc = "From members."},
+  {NEAP_COUNTER, "toggles", AT(toggles), "changes", .doc = "Of this member's mode."},
+  {NEAP_COUNTER, "toggles_followed", AT(modes), "changes", .doc = "Of others' modes."},
+  {NEAP_COUNTER, "toggles_settled", AT(settled), "changes",
+    .doc = "Sets of the mode that ended, in time or not."},
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(reqs_sent), "messages", .doc = "Requests for gaps."},
+  {NEAP_COUNTER, "xmit_reqs_received", AT(reqs_received), "messages", .doc = "Of our stream."},
+  {NEAP_COUNTER, "xmit_asked", AT(asked), "seqnos", .doc = "In requests sent."},
+  {NEAP_COUNTER, "xmit_rsps_sent", AT(rsps_sent), "messages", .doc = "Sent again when asked."},
+  {NEAP_COUNTER, "xmit_rsps_multicast", AT(rsps_mcast), "messages", .doc = "Of these, to all."},
+  {NEAP_COUNTER, "xmit_rsps_received", AT(rsps_received), "messages",
+    .doc = "Sent again to this member alone."},
+  {NEAP_COUNTER, "xmit_rsps_others", AT(rsps_others), "messages",
+    .doc = "Others' multicasts, sent again from here."},
+  {NEAP_COUNTER, "xmit_spared", AT(spared), "seqnos",
+    .doc = "Requests and answers left out because one was on its way."},
+  {NEAP_COUNTER, "xmit_not_found", AT(not_found), "messages",
+    .doc = "Requests for what was never sent."},
+  {NEAP_COUNTER, "repaired", AT(repaired), "messages", .doc = "Were missing and came when asked."},
+  {NEAP_COUNTER, "needless", AT(needless), "messages", .doc = "Came again though they were here."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages", .doc = "Dropped: here already."},
+  {NEAP_COUNTER, "purged_sent", AT(purged_sent), "messages",
+    .doc = "Told a member that what it asks for is gone."},
+  {NEAP_COUNTER, "purged_received", AT(purged_received), "messages", .doc = "Was told so."},
+  {NEAP_COUNTER, "dropped_full", AT(dropped_full), "messages",
+    .doc = "The application is behind; asked for again when it has caught up."},
+  {NEAP_COUNTER, "dropped_far", AT(dropped_far), "messages",
+    .doc = "More than twice the window ahead; asked for again."},
+  {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
+    .doc = "No room to wait for the first view; asked for again."},
+  {NEAP_COUNTER, "strangers", AT(strangers), "messages", .doc = "From outside the view, dropped."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Made no sense, dropped."},
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages", .doc = "Reports on others' streams."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "Reports on ours."},
+  {NEAP_COUNTER, "acks_foreign", AT(acks_foreign), "messages",
+    .doc = "Of these, from outside the view: without effect."},
+  {NEAP_COUNTER, "stable_wanted", AT(stable_wanted), "rounds",
+    .doc = "Asked of `stable` because the window was half full in nak mode."},
+  {NEAP_END},
+};
+
+/* ---- operations ---- */
+
+static int trigger_xmit(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct nakack *n = (struct nakack *)layer;
+  struct stream *s;
+  uint64_t before = n->asked;
+  (void)argument;
+  neap_each_peer (layer, s)
+    if (s->known && s != n->own) nakack_ask_now(n, s);
+  snprintf(out, NEAP_OP_TEXT, "asked for %llu", (unsigned long long)(n->asked - before));
+  return 0;
+}
+
+static int announce_now(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct nakack *n = (struct nakack *)layer;
+  (void)argument;
+  if (layer->view && n->current_seqno) nakack_announce(n);
+  snprintf(out, NEAP_OP_TEXT, "last seqno %llu", (unsigned long long)n->current_seqno);
+  return 0;
+}
+
+static const struct neap_op nakack_ops[] = {
+  {"trigger_xmit", "Asks for everything that is missing now, without waiting.", trigger_xmit},
+  {"announce_now", "Announces the last seqno of this member's stream.", announce_now},
+  {"windows",
+    "Each member's stream, one on a line, or that of the one named; has: of ours, as it "
+    "reported; lacks, for: how much of ours it has not, and for how long nothing more; toggled: "
+    "where a change of our mode stands that not all have followed.",
+    nakack_windows},
+  {0},
+};
+
+/* views: streams begin with a view or a digest and end with a view.
+ *
+ * A member that is new begins at the digest it came with, or at 0.  One that left takes its
+ * stream along, with what had not been delivered of it.  In each view the least that all have is
+ * another: a joiner has said nothing yet and blocks the purge until it does. */
+
+void nakack_begin(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
+{
+  NEAP_ASSERT(!s->known);
+  if (at < n->first_seqno - 1) at = n->first_seqno - 1; /* Nobody begins lower. */
+  s->peer = peer;
+  s->known = true;
+  s->hearsay = s->told = s->asked = s->seen = s->reported = s->said = at;
+  s->have = n->first_seqno - 1;
+  s->most = NAKACK_OPEN;
+  neap_window_init(&s->win, at, NAKACK_WINDOW_MAX);
+  s->run = neap_receipts_new(&n->layer, peer, at);
+  s->cap = nakack_cap(n, peer);
+  neap_timer_init(&n->layer, &s->gap, nakack_gap_fire);
+  neap_timer_init(&n->layer, &s->again, nakack_again_fire);
+  neap_timer_init(&n->layer, &s->report, nakack_report_fire);
+}
+
+struct stream *nakack_start(struct nakack *n, struct neap_peer *peer, uint64_t at)
+{
+  struct stream *s = neap_peer_state(&n->layer, peer);
+  nakack_begin(n, s, peer, at);
+  return s;
+}
+
+void nakack_forget(struct nakack *n, struct stream *s)
+{
+  if (!s->known) return;
+  nakack_replay_over(n, s, true);
+  n->waiting -= s->win.waiting;
+  if (s != n->own) nakack_drop_copies(n, s, s->win.hd);
+  neap_timer_stop(&s->gap);
+  neap_timer_stop(&s->again);
+  neap_timer_stop(&s->report);
+  neap_window_done(&s->win);
+  if (s->run) neap_receipts_close(s->run); /* Else somebody took it over. */
+  if (s->redone) neap_receipts_close(s->redone);
+  *s = (struct stream){0};
+}
+
+static void forget_departed(struct nakack *n, const struct neap_view *view)
+{
+  struct stream *s;
+  neap_each_peer (&n->layer, s)
+    if (s->known && s != n->own && !neap_in_view(view, s->peer)) nakack_forget(n, s);
+}
+
+/* True if it is new to us. */
+static bool welcome(struct nakack *n, struct neap_peer *peer)
+{
+  struct stream *s = neap_peer_state(&n->layer, peer);
+  if (s == n->own) return false;
+  if (!s->known) nakack_start(n, peer, 0);
+  s->stopped = false;
+  nakack_watch(n, s, false);
+  if (s->member) return false;
+  s->member = true;
+  s->got = n->own->win.high; /* Nothing is on its way to it. */
+  return true;
+}
+
+void nakack_view(struct nakack *n, const struct neap_view *view)
+{
+  bool joined = false;
+  n->all_ours = neap_view_all_neap(view);
+  forget_departed(n, view);
+  for (uint32_t i = 0; i < view->count; i++) joined |= welcome(n, view->members[i]);
+  nakack_size(n);
+  nakack_survey(n);
+  nakack_purge(n);
+  nakack_pace(n);
+  nakack_publish(n);
+  nakack_follow(n);
+  nakack_mode_due(n);
+  if (joined) nakack_tail_view(n);
+  nakack_tail_check(n);
+  nakack_catch(n);
+  if (n->early.first) nakack_early(n);
+}
+
+/* mode: from nak to ack and back, in the stream itself.
+ *
+ *     seqno   ... 41  42 [MODE 1 ack] 44  45 ...         nothing is drained, nobody stops
+ *                         T = 43
+ *
+ * T is an empty message with a header of our own.  It goes through the window like all others, so
+ * it is lost, repaired and put in order like them.  Sending it switches the sender, consuming it in
+ * order switches a receiver, and each receiver reports when it has applied T.  Until all have, the
+ * tail is announced.  Epochs count the toggles of a stream; a known one changes nothing.
+ *
+ * Whoever waits for a toggle waits for the newest T.
+ *
+ * Invariant: turn is set exactly while somebody in the view has not reported so far. */
+
+/* The names of those who have not followed; NULL when all have. */
+static struct neap_found *missing(const struct nakack *n)
+{
+  const struct neap_view *view = n->layer.view;
+  struct neap_found *found = neap_found_new(view ? view->count : 0);
+  for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
+    struct neap_peer *peer = view->members[i];
+    const struct stream *s = neap_peer_state_have(&n->layer, peer);
+    if (peer->self || !nakack_after(n->turn, s->have)) continue;
+    neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(peer)});
+  }
+  return found;
+}
+
+static void settle(struct nakack *n, int code)
+{
+  struct neap_event event = {
+    .kind = NEAP_EVENT_SETTLED, .code = code, .ticket = n->epoch, .found = missing(n)};
+  snprintf(event.text, sizeof event.text, "%.64s.retransmission", n->layer.name);
+  n->waited = false;
+  n->settled++;
+  neap_timer_stop(&n->mode_timer);
+  neap_event_up(&n->layer, &event);
+}
+
+void nakack_mode_fire(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  (void)timer;
+  if (n->waited) settle(n, NEAP_TIMEOUT);
+}
+
+void nakack_follow(struct nakack *n)
+{
+  const struct neap_view *view = n->layer.view;
+  uint64_t pending = 0;
+  for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
+    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    if (s != n->own && nakack_after(n->turn, s->have)) pending++;
+  }
+  n->mode_pending = pending;
+  if (!pending) n->turn = 0;
+  if (!n->turn && n->waited) settle(n, NEAP_OK);
+}
+
+/* Says the mode in the stream, if there is a view of members who understand it. */
+void nakack_mode_due(struct nakack *n)
+{
+  if (!n->mode_due || !n->layer.view || !n->all_ours) return;
+  struct neap_msg *m = neap_msg_own(&n->layer, NULL, 0);
+  *neap_nak_own_head_put(m, &n->layer) =
+    (struct neap_nak_own_head){.type = NEAP_NAK_MODE, .epoch = n->epoch, .mode = n->mode};
+  n->mode_due = false;
+  nakack_number(n, m, NULL);
+  n->turn = n->current_seqno = n->own->win.high;
+  neap_pass_down_msg(&n->layer, m);
+  nakack_tail_sent(n, 0);
+  nakack_follow(n);
+}
+
+/* The attribute was set. */
+void nakack_toggle(struct nakack *n)
+{
+  n->waited = true;
+  if (n->retransmission != n->mode) {
+    n->mode = (uint8_t)n->retransmission;
+    n->epoch++;
+    n->toggles++;
+    n->mode_due = true;
+    nakack_mode_due(n);
+    neap_event_up(&n->layer,
+      &(struct neap_event){.kind = NEAP_EVENT_MODE_CHANGED, .flag = n->mode == NAKACK_ACK});
+  }
+  if (n->waited && n->mode_timeout) neap_timer_start(&n->layer, &n->mode_timer, n->mode_timeout);
+  nakack_follow(n);
+}
+
+void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
+{
+  const struct neap_nak_own_head *own = neap_nak_own_head_get(m, &n->layer);
+  if (own->type != NEAP_NAK_MODE || own->mode > NAKACK_ACK) {
+    n->malformed++;
+  } else if ((int32_t)(own->epoch - s->epoch) > 0) {
+    s->epoch = own->epoch;
+    s->mode = own->mode;
+    n->modes++;
+  }
+  s->report_at = nakack_most(s->report_at, seqno);
+  if (NEAP_IS_MUTANT(303)) s->report_at = 0;
+  neap_receipt_done(s->run, seqno);
+  neap_msg_free(m);
+  nakack_applied(n, s); /* What nobody had to hear before is to be reported now. */
+}
+
+/* show: what the prompt sees of the windows, and what must always be true of them. */
+
+static const char MORE[] = "... and more: name one\n";
+
+/* A line of `windows` is at most so long: a name and nine large numbers. */
+enum { LINE = 448, REST = 96 };
+
+/* What else there is to say: of ours, a toggle that not all have followed; of others, how much of
+ * ours they have not reported, and for how long nothing more of it. */
+static void show_rest(const struct nakack *n, const struct stream *s, char *out, size_t size)
+{
+  char age[32];
+  if (s == n->own && n->turn) snprintf(out, size, " toggled=%llu", (unsigned long long)n->turn);
+  if (s == n->own || !s->member || !nakack_after(n->own->win.high, s->have)) return;
+  uint64_t since = neap_now(&n->layer) - nakack_most(s->have_at, n->owing_at);
+  snprintf(out, size, " lacks=%llu for=%s", (unsigned long long)(n->own->win.high - s->have),
+    neap_quantity_text(since - since % NEAP_MS(1), "ns", age, sizeof age));
+}
+
+static size_t show_stream(
+  const struct nakack *n, const struct stream *s, const char *name, char *out)
+{
+  bool own = s == n->own;
+  char rest[REST] = "";
+  show_rest(n, s, rest, sizeof rest);
+  uint64_t gaps = own ? 0 : nakack_most(s->told, s->win.high) - s->win.hd - s->win.waiting;
+  int len = snprintf(out, LINE,
+    "%s low=%llu applied=%llu received=%llu gaps=%llu bytes=%llu mode=%s epoch=%u has=%llu%s%s%s\n",
+    name, (unsigned long long)s->win.low, (unsigned long long)nakack_done(s),
+    (unsigned long long)s->win.high, (unsigned long long)gaps, (unsigned long long)s->win.bytes,
+    (own ? n->mode : s->mode) == NAKACK_ACK ? "ack" : "nak", own ? n->epoch : s->epoch,
+    (unsigned long long)(own ? nakack_position(n, s) : s->have), s->stopped ? " stopped" : "",
+    s->full ? " full" : "", rest);
+  NEAP_ASSERT(len > 0 && len < LINE);
+  return (size_t)len;
+}
+
+int nakack_windows(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct nakack *n = (struct nakack *)layer;
+  const struct stream *s;
+  size_t at = 0;
+  *out = 0;
+  neap_each_peer (layer, s) {
+    char text[NEAP_ADDR_TEXT];
+    if (!s->known) continue;
+    const char *name = neap_peer_text(s->peer, text);
+    if (argument && *argument && strcmp(argument, name)) continue;
+    if (at + LINE + sizeof MORE > NEAP_OP_TEXT) {
+      memcpy(out + at, MORE, sizeof MORE);
+      break;
+    }
+    at += show_stream(n, s, name, out + at);
+  }
+  return 0;
+}
+
+/* A member that has not all of our stream, and since when it has not moved.  Where nobody is asked
+ * for reports only what all have is known. */
+static void laggard(const struct nakack *n, struct neap_event *event, const struct stream *s)
+{
+  bool own = s == n->own;
+  uint64_t position = own ? nakack_done(s) : s->have;
+  if (!nakack_after(event->number, position)) return;
+  uint64_t since = nakack_most(s->have_at, n->owing_at);
+  neap_found_add(event->found, (struct neap_found_row){.peer = neap_peer_ref(s->peer),
+                                 .bits = own || nakack_wants_report(n),
+                                 .number = position,
+                                 .time = neap_now(&n->layer) - since});
+}
+
+void nakack_held_back(const struct nakack *n, struct neap_event *event)
+{
+  const struct neap_view *view = n->layer.view;
+  event->number = n->own->win.high;
+  event->found = neap_found_new(view ? view->count : 0);
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    if (s && s->known) laggard(n, event, s);
+  }
+}
+
+/* ---- beliefs ---- */
+
+/* Walking large windows each turn would take longer than everything else: now and then. */
+enum { SMALL = 64, OFTEN = 64 };
+
+static void check_window(const struct nakack *n, const struct neap_window *w)
+{
+  if (w->high - w->low <= SMALL || n->layer.stack->turns % OFTEN == 0) neap_window_check(w);
+}
+
+static void check_foreign(const struct nakack *n, const struct stream *s)
+{
+  bool told = !s->run->mover.queued && !(s->redone && s->redone->mover.queued);
+  NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
+  NEAP_ASSERT(n->xmit_from_random_member || s->win.low == s->win.hd);
+  NEAP_ASSERT(s->win.low == s->win.hd ? !s->kept : s->kept <= s->win.bytes);
+  NEAP_ASSERT(!nakack_after(s->run->applied, s->win.hd));
+  NEAP_ASSERT(!nakack_after(s->win.high, s->told) || !s->win.waiting);
+  /* What is missing is watched. */
+  NEAP_ASSERT(!nakack_lacks(s) || s->stopped || s->full || !n->xmit_interval || s->gap.armed ||
+              s->again.armed);
+  NEAP_ASSERT(!s->full || n->room.armed);
+  /* What is to be said will be said, once we have heard how far it is applied. */
+  NEAP_ASSERT(!s->asked_report || s->report.armed);
+  NEAP_ASSERT(!told || s->mode != NAKACK_ACK || s->report.armed ||
+              !nakack_after(nakack_position(n, s), s->reported));
+  NEAP_ASSERT(!told || !s->report_at || nakack_after(s->report_at, nakack_position(n, s)));
+}
+
+static void check_own(const struct nakack *n)
+{
+  const struct neap_window *w = &n->own->win;
+  NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->window_stored);
+  NEAP_ASSERT(!nakack_after(w->low, n->own->run->applied) || n->own->run->mover.closed);
+  NEAP_ASSERT(n->current_seqno == w->high && n->current_low == w->low);
+  NEAP_ASSERT(!n->turn || nakack_after(n->turn, n->others));
+  NEAP_ASSERT(!n->waited || n->mode_timer.armed || !n->mode_timeout);
+  /* Where the sender finds a loss at the tail it looks for it. */
+  NEAP_ASSERT(!nakack_wants_report(n) || !nakack_tail_due(n) || n->tail.armed);
+}
+
+/* What rises again is asked for as long as it lacks. */
+static void check_replay(const struct nakack *n, const struct stream *s)
+{
+  const struct stream *r = s->replay;
+  NEAP_ASSERT(n->awaits && !r->replay && !r->redone);
+  NEAP_ASSERT(!nakack_lacks(r) || !nakack_after(r->told, s->win.hd));
+  NEAP_ASSERT(!nakack_after(r->win.high, r->told));
+  NEAP_ASSERT(
+    !nakack_lacks(r) || r->stopped || !n->xmit_interval || r->gap.armed || r->again.armed);
+}
+
+void nakack_check(const struct neap_layer *layer)
+{
+  const struct nakack *n = (const struct nakack *)layer;
+  const struct stream *s;
+  uint64_t waiting = 0, copies = 0;
+  neap_each_peer (layer, s) {
+    if (!s->known) {
+      NEAP_ASSERT(!s->member);
+      continue;
+    }
+    check_window(n, &s->win);
+    if (s->replay) check_replay(n, s);
+    if (s->replay) waiting += s->replay->win.waiting;
+    if (s == n->own) continue;
+    check_foreign(n, s);
+    waiting += s->win.waiting;
+    copies += s->win.hd - s->win.low;
+  }
+  check_own(n);
+  NEAP_ASSERT(waiting == n->waiting && copies == n->copies);
+  NEAP_ASSERT(n->early_count == n->early.count && (!layer->view || !n->early.count));
+}
+
+/* ---- life ---- */
+
+static int nakack_open(struct neap_layer *layer, struct neap_trail *trail)
+{
+  struct nakack *n = (struct nakack *)layer;
+  (void)trail;
+  n->own = nakack_start(n, neap_self(layer), 0);
+  n->current_seqno = n->current_low = n->own->win.high;
+  n->others = UINT64_MAX;
+  n->mode = (uint8_t)n->retransmission;
+  n->epoch = n->mode_due = n->mode != NAKACK_NAK; /* A stream begins in nak mode. */
+  n->freed = neap_gate_at(layer, NULL);
+  neap_timer_init(layer, &n->tail, nakack_tail_fire);
+  neap_timer_init(layer, &n->hearsay, nakack_hearsay_fire);
+  neap_timer_init(layer, &n->mode_timer, nakack_mode_fire);
+  neap_timer_init_background(layer, &n->room, nakack_room_fire);
+  nakack_size(n);
+  return 0;
+}
+
+static void nakack_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  if (batch->first && batch->first->to)
+    neap_pass_down(layer, batch);
+  else
+    nakack_send((struct nakack *)layer, batch);
+}
+
+static void nakack_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  nakack_receive((struct nakack *)layer, batch);
+}
+
+static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct nakack *n = (struct nakack *)layer;
+  struct neap_digest *digest = event->digest;
+  switch (event->kind) {
+  case NEAP_EVENT_APPLIED:
+    nakack_applied(n, neap_peer_state(layer, event->receipts->mover.peer));
+    return NEAP_STOP;
+  case NEAP_EVENT_VIEW:
+    if (!up) nakack_view(n, event->view);
+    return NEAP_PASS;
+  case NEAP_EVENT_DIGEST_GET:
+    event->digest = nakack_digest(n, event->peer);
+    event->flag = nakack_whole(n);
+    return NEAP_ANSWER;
+  case NEAP_EVENT_DIGEST_SET:
+  case NEAP_EVENT_DIGEST_MERGE:
+  case NEAP_EVENT_DIGEST_OVERWRITE:
+    nakack_digest_set(n, event);
+    return NEAP_STOP;
+  case NEAP_EVENT_DIGEST_COMMIT:
+  case NEAP_EVENT_DIGEST_ABORT:
+    nakack_await_over(n, event->kind == NEAP_EVENT_DIGEST_ABORT);
+    return NEAP_STOP;
+  case NEAP_EVENT_HOLD:
+    nakack_hold(n, event->number, digest ? neap_digest_ref(digest) : nakack_digest(n, NULL));
+    return NEAP_PASS;
+  case NEAP_EVENT_RELEASE:
+    nakack_release(n, event->number);
+    return NEAP_PASS;
+  case NEAP_EVENT_STABLE:
+    nakack_stable(n, digest);
+    return NEAP_PASS;
+  case NEAP_EVENT_HELD_BACK:
+    nakack_held_back(n, event);
+    return NEAP_ANSWER;
+  case NEAP_EVENT_TAIL:
+    if (event->peer) return NEAP_PASS;
+    event->flag = n->mode == NAKACK_ACK;
+    return NEAP_ANSWER;
+  default: /* Not ours. */
+    return NEAP_PASS;
+  }
+}
+
+/* Why this member keeps us from `mode`; NULL: it does not.  A member without stability rounds would
+ * have everybody keep what is sent in nak mode, as far as it knows. */
+static const char *cannot(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
+{
+  const struct stream *s = neap_peer_state_have(&n->layer, peer);
+  if (!peer->generation) return "is not a Neap member and could not follow";
+  if (mode != NAKACK_NAK || !s || !s->mute) return NULL;
+  if (neap_will_be(&n->layer, AT(force), n->force)) return NULL;
+  if (!neap_will_be(&n->layer, AT(max_times), n->max_times)) return NULL;
+  return "takes no part in stability rounds, so that nothing would be freed; see `force`";
+}
+
+static int nakack_may(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *why, size_t size)
+{
+  const struct nakack *n = (const struct nakack *)layer;
+  const struct neap_view *view = layer->view;
+  if (attr->at != AT(retransmission) || value->number == n->mode) return 0;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    const char *reason = cannot(n, view->members[i], value->number);
+    char name[NEAP_ADDR_TEXT];
+    if (!reason) continue;
+    snprintf(why, size, "%s %s", neap_peer_text(view->members[i], name), reason);
+    return NEAP_REFUSED;
+  }
+  return 0;
+}
+
+static void nakack_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct nakack *n = (struct nakack *)layer;
+  if (attr->at == AT(retransmission)) {
+    nakack_toggle(n);
+  } else if (attr->at == AT(window_bytes) || attr->at == AT(pace_bytes) ||
+             attr->at == AT(window_messages)) {
+    nakack_size(n);
+  } else if (attr->at == AT(xmit_interval)) {
+    nakack_resume(n);
+  } else if (attr->at == AT(resend_last_seqno)) {
+    nakack_tail_anew(n);
+  } else if (attr->at == AT(xmit_from_random_member) && !n->xmit_from_random_member) {
+    struct stream *s;
+    neap_each_peer (layer, s)
+      if (s->known && s != n->own) nakack_drop_copies(n, s, s->win.hd);
+  }
+  nakack_tail_check(n);
+}
+
+static void nakack_close(struct neap_layer *layer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  neap_timer_stop(&n->tail);
+  neap_timer_stop(&n->hearsay);
+  neap_timer_stop(&n->mode_timer);
+  neap_timer_stop(&n->room);
+  neap_gate_open(layer, NULL);
+  neap_batch_free(&n->early);
+  for (unsigned i = 0; i < NAKACK_HOLDS; i++)
+    if (n->holds[i].digest) neap_digest_unref(n->holds[i].digest);
+}
+
+static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+{
+  (void)peer;
+  nakack_forget((struct nakack *)layer, state);
+}
+
+const struct neap_class neap_nakack = {
+  .name = "nakack",
+  .doc = "Multicasts arrive, once, in their sender's order, in nak or ack mode.",
+  .needs = "multicast unicast",
+  .hears = "view stable(retransmission=nak,resend_last_seqno_max_times!=0,force=false) "
+           "stable(xmit_from_random_member=true)",
+  .gives = "mcast_reliable mcast_fifo digest",
+  .size = sizeof(struct nakack),
+  .peer_size = sizeof(struct stream),
+  .peer_gone = nakack_peer_gone,
+  .headers = nakack_headers,
+  .attrs = nakack_attrs,
+  .ops = nakack_ops,
+  .looks = "windows",
+  .open = nakack_open,
+  .down = nakack_down,
+  .up = nakack_up,
+  .unseen = NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ONE,
+  .event = nakack_event,
+  .may = nakack_may,
+  .changed = nakack_changed,
+  .close = nakack_close,
+  .check = nakack_check,
+};

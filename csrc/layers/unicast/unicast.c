@@ -1,0 +1,811 @@
+/* unicast: messages from one member to another arrive, in order, once.
+ *
+ * A connection per peer and direction.  The sender numbers its messages from 1 and keeps them until
+ * the receiver reports them; the receiver hands up what is in order and asks for what is missing.
+ * Who finds a loss at the end is the connection's mode, ack or nak, and can be changed while
+ * messages flow (unicast/mode.c).
+ *
+ *     sender                                         receiver
+ *       DATA 1 first, 2, 3   ------------------->    no entry: the first one makes it
+ *       DATA 5               ------------------->    4 is missing
+ *       DATA 4               <-- XMIT_REQ 4 ------   asked for after gap_delay
+ *       purge up to 5        <------ ACK 5 -------   5 is *applied*: what was made of it is freed
+ *       DATA 7 (again)       --- 7 got lost ----->   the sender finds a loss at the tail: nothing
+ *                                                    moved, so it sends its highest again
+ *
+ * Connection ids tell one life of a connection from the next; timestamps of the receiver order its
+ * reports, so that one from before it lost its table is never believed.  A receiver without an
+ * entry asks where the window begins (unicast/sync.c).
+ *
+ * Out-of-band messages rise when they come, once, and keep their place in the numbers.  Messages to
+ * oneself do not touch the network but are kept and reported in the same way.
+ *
+ * Once means: as long as neither side's process dies or forgets by age (unicast/age.c).  Then it is
+ * at least once: what was applied and could not be reported may come again.
+ *
+ * Wire format: UNICAST3's, and own headers to Neap peers.  Towards others a connection is always in
+ * ack mode and found by timestamps.  Deviations from UNICAST3:
+ * what is reported is applied, not received; gaps and the tail have timers of milliseconds; the
+ * request for the first seqno is repeated by timer; a newer connection id is told by difference, so
+ * that it may wrap.
+ *
+ * Invariant: what can rise has risen; what is missing is watched by a timer, and so is what is not
+ * reported. */
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/text.h"
+#include "layers/unicast/unicast.h"
+
+static const struct neap_header unicast_headers[] = {
+  NEAP_HEADER_ROW("unicast", NEAP_P_UNICAST3, 82, neap_uni_head, "one message of a connection"),
+  NEAP_HEADER_ROW("unicast", NEAP_P_UNICAST4, 100, neap_uni_head, "the same in its later form"),
+  NEAP_HEADER_ROW("unicast", NEAP_OWN_UNICAST, NEAP_OWN_UNICAST, neap_uni_own_head,
+    "what the common format has no word for"),
+  {0},
+};
+
+#define AT(member) offsetof(struct unicast, member)
+static const struct neap_attr unicast_attrs[] = {
+  {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
+    NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
+    .doc =
+      "Who finds a loss at the end of what this member sends: ack, the sender, soon; nak, the "
+      "receiver by rare reports. A set switches each connection where it stands and is "
+      "settled when all receivers have followed; to members that are not Neap's it stays ack."},
+  {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+    .live = NEAP_NOW,
+    .doc = "How long a set of `retransmission` waits for the others; the mode changes all the "
+           "same. 0: as long as it takes."},
+  {NEAP_PARAM, "sync", AT(sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE,
+    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
+    .doc = "How a receiver that lost its table asks where a connection begins, from the next "
+           "question on: by a timestamp, or by a handshake that gives it a new id. Both are "
+           "answered; members that are not Neap's are always asked by timestamp."},
+  {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, 65536, .live = NEAP_NOW,
+    .doc = "Messages to one peer that may be unreported; a send beyond it would block. Lowered, "
+           "what is on its way stays on its way."},
+  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
+    .words = "auto=0",
+    .doc = "The same in bytes of bodies; an eighth of it (nak: a quarter) is reported at once. "
+           "auto: 60 % of the receive buffer that the system granted, 4MB at most."},
+  {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
+    .live = NEAP_TICK,
+    .doc = "Longest pause between two attempts, of requests for a gap and of the highest message."},
+  {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
+    .doc = "How long a gap may be mere reordering before it is asked for. 0: ask at once."},
+  {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
+    .live = NEAP_TICK,
+    .doc = "Least time without a report after which the highest message is sent "
+           "again; more where the round trip is longer."},
+  {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
+    .doc = "How long a report may wait for company. 0: each turn reports."},
+  {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
+    .live = NEAP_TICK,
+    .doc = "In nak mode what is applied is reported so much later, and the highest is sent again "
+           "when nothing was for longer: a loss at the end lasts so long."},
+  {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
+    .doc = "So many applied messages are reported at once. 1: each."},
+  {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "messages", NEAP_SEQNOS_MAX, 1,
+    NEAP_SEQNOS_MAX, .live = NEAP_NOW,
+    .doc = "Width of the range that one request covers; the rest is asked for a round trip later."},
+  {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
+    .live = NEAP_TICK,
+    .doc = "Pause between two requests for a peer's first seqno; they are repeated that often."},
+  {NEAP_PARAM, "early_max", AT(early_max), "messages", 64, 0, 65536, .live = NEAP_NOW,
+    .doc = "Messages kept per peer that came before their connection was known. 0: none, they are "
+           "asked for again."},
+  {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3, .live = NEAP_TICK,
+    .doc = "Number of the first message of a connection: for tests of large numbers."},
+  {NEAP_PARAM, "first_conn", AT(first_conn), "id", 0, 0, NEAP_UNI_CONNS - 1, .live = NEAP_TICK,
+    .doc = "Id of the first connection to a peer: for tests of their wrapping."},
+  {NEAP_PARAM, "first_stamp", AT(first_stamp), "stamp", 1, 0, UINT32_MAX, .live = NEAP_NO,
+    .doc = "The first timestamp of reports and questions: for tests of their wrapping."},
+  {NEAP_PARAM, "conn_expiry_timeout", AT(conn_expiry_timeout), "ns", NEAP_S(120), 0, NEAP_S(86400),
+    .live = NEAP_TIMER,
+    .doc = "A connection that is idle for so long, with everything reported, is "
+           "closed conn_close_timeout later. 0: never."},
+  {NEAP_PARAM, "conn_close_timeout", AT(conn_close_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
+    .live = NEAP_TIMER,
+    .doc =
+      "How long the connections of a peer that left the view, and what is remembered of closed "
+      "ones, are kept. A peer that comes back later may deliver a message twice. 0: for ever. "
+      "Of 512 peers at most, those that left last."},
+  {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
+    .live = NEAP_TICK,
+    .doc = "How long messages to a peer that is in no view are sent again. 0: they are sent once."},
+
+  {NEAP_GAUGE, "unacked", AT(unacked), "messages", .doc = "Sent and not reported, to all peers."},
+  {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes", .doc = "Their bodies."},
+  {NEAP_GAUGE, "waiting", AT(waiting), "messages", .doc = "Came, and wait behind a gap."},
+  {NEAP_GAUGE, "early", AT(early), "messages", .doc = "Came before their connection was known."},
+  {NEAP_GAUGE, "senders", AT(senders), "connections", .doc = "Open towards a peer."},
+  {NEAP_GAUGE, "receivers", AT(receivers), "connections", .doc = "Open from a peer."},
+  {NEAP_GAUGE, "mode_pending", AT(mode_pending), "connections",
+    .doc = "Have not reported the newest toggle yet."},
+  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Sent for the first time."},
+  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Came for the first time."},
+  {NEAP_COUNTER, "looped", AT(looped), "messages", .doc = "Sent to this member itself."},
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages", .doc = "Reports of what is applied."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "Reports of peers."},
+  {NEAP_COUNTER, "xmits", AT(xmits), "messages", .doc = "Sent again because a peer asked."},
+  {NEAP_COUNTER, "tail_xmits", AT(tail_xmits), "messages",
+    .doc = "Sent again because nothing was reported for a while."},
+  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Requests for gaps."},
+  {NEAP_COUNTER, "requests_received", AT(requests_received), "messages",
+    .doc = "Requests of peers for theirs."},
+  {NEAP_COUNTER, "firsts_sent", AT(firsts_sent), "messages",
+    .doc = "Requests for the first seqno of a peer's connection."},
+  {NEAP_COUNTER, "firsts_received", AT(firsts_received), "messages",
+    .doc = "Requests of peers for ours."},
+  {NEAP_COUNTER, "firsts_answered", AT(firsts_answered), "messages",
+    .doc = "Times a peer was told where the window begins."},
+  {NEAP_COUNTER, "syncs_sent", AT(syncs_sent), "messages", .doc = "Handshakes asked for."},
+  {NEAP_COUNTER, "syncs_received", AT(syncs_received), "messages", .doc = "Peers asked for one."},
+  {NEAP_COUNTER, "toggles", AT(toggles), "changes", .doc = "Of the mode towards one peer."},
+  {NEAP_COUNTER, "toggles_followed", AT(toggles_followed), "changes", .doc = "Of peers' modes."},
+  {NEAP_COUNTER, "toggles_settled", AT(toggles_settled), "changes",
+    .doc = "Sets of the mode that ended, in time or not."},
+  {NEAP_COUNTER, "twice", AT(twice), "messages", .doc = "Came again; dropped."},
+  {NEAP_COUNTER, "stale", AT(stale), "messages",
+    .doc = "Of a connection that is over, or a report older than one seen; ignored."},
+  {NEAP_COUNTER, "full", AT(full), "messages",
+    .doc = "Dropped because the application takes no more now; asked for again later."},
+  {NEAP_COUNTER, "far", AT(far), "messages",
+    .doc = "Dropped: twice as far ahead as a "
+           "sender may be; asked for again later."},
+  {NEAP_COUNTER, "early_dropped", AT(early_dropped), "messages",
+    .doc = "Early ones that were too many, of another connection, or never claimed."},
+  {NEAP_COUNTER, "resets", AT(resets), "connections",
+    .doc = "Ended with messages that were not reported."},
+  {NEAP_COUNTER, "closed", AT(closed), "connections", .doc = "Ended by age or by hand."},
+  {NEAP_COUNTER, "forgotten", AT(forgotten), "connections",
+    .doc = "Receiving halves that ended and are remembered for a while."},
+  {NEAP_COUNTER, "moved", AT(moved), "connections",
+    .doc = "Windows that went on further up: what was skipped had been reported before."},
+  {NEAP_COUNTER, "bad", AT(bad), "messages", .doc = "Headers or requests without sense."},
+  {NEAP_END},
+};
+
+/* Everybody's buffers are taken to be like this member's. */
+static void size_window(struct unicast *u)
+{
+  u->bound_bytes = u->window_bytes ? u->window_bytes : neap_window_auto(&u->layer);
+}
+
+/* mode: from ack to nak and back, in the connection itself.
+ *
+ *            who finds a loss at the tail         who reports                what frees
+ *     ack    the sender: no report came           each share, or ack_delay   the report
+ *     nak    the receiver: its report is lower,   each larger share, or      the report
+ *            or the sender after stable_interval  stable_interval
+ *
+ *     seqno   ... 41  42 [MODE 1 nak] 44  45 ...     nothing is drained, nobody stops
+ *                         T = 43
+ *
+ * T is an empty message with a number, so it is lost, repaired and put in order like all others.
+ * Sending it switches the sender, consuming it the receiver, which reports when it has applied T.
+ * Until then the sender finds losses as in ack mode.  The epoch counts the toggles of one window;
+ * what says where a window begins says its epoch too, and the higher one wins.
+ *
+ * Whoever waits for a set waits for the newest T of every connection.
+ *
+ * Invariant: turn is set exactly while T is not reported. */
+
+enum neap_uni_mode neap_unicast_mode(const struct peer *p)
+{
+  return p->peer->generation && !p->peer->self ? (enum neap_uni_mode)p->mode : NEAP_UNI_ACK_MODE;
+}
+
+/* ---- who waits ---- */
+
+static bool behind(const struct peer *p)
+{
+  return p->peer && p->member && p->out.open && p->out.turn;
+}
+
+static struct neap_found *missing(const struct unicast *u)
+{
+  const struct neap_view *view = u->layer.view;
+  struct neap_found *found = neap_found_new(view ? view->count : 0);
+  const struct peer *p;
+  neap_each_peer (&u->layer, p) {
+    if (!behind(p)) continue;
+    neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(p->peer)});
+  }
+  return found;
+}
+
+static void settle(struct unicast *u, int code)
+{
+  struct neap_event event = {.kind = NEAP_EVENT_SETTLED, .code = code, .found = missing(u)};
+  snprintf(event.text, sizeof event.text, "%.64s.retransmission", u->layer.name);
+  u->waited = false;
+  u->toggles_settled++;
+  neap_timer_stop(&u->mode_timer);
+  neap_event_up(&u->layer, &event);
+}
+
+void neap_unicast_mode_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct unicast *u = NEAP_HOLDER(timer, struct unicast, mode_timer);
+  (void)layer;
+  if (u->waited) settle(u, NEAP_TIMEOUT);
+}
+
+void neap_unicast_follow(struct unicast *u)
+{
+  const struct peer *p;
+  u->mode_pending = 0;
+  neap_each_peer (&u->layer, p) u->mode_pending += behind(p);
+  if (!u->mode_pending && u->waited) settle(u, NEAP_OK);
+}
+
+/* ---- toggling ---- */
+
+/* The connection goes on in that mode from its next number on. */
+static void say_mode(struct unicast *u, struct peer *p)
+{
+  struct out *o = &p->out;
+  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, 0);
+  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = NEAP_UNI_MODE,
+    .conn = (int16_t)o->conn,
+    .base = (int16_t)o->base,
+    .epoch = o->epoch,
+    .mode = o->mode};
+  neap_unicast_send(u, p, m);
+  o->turn = o->window.high;
+  o->turns++;
+  neap_pass_down_msg(&u->layer, m);
+}
+
+void neap_unicast_toggle(struct unicast *u, struct peer *p, enum neap_uni_mode mode)
+{
+  struct out *o = &p->out;
+  enum neap_uni_mode before = neap_unicast_mode(p);
+  p->mode = (uint8_t)mode;
+  if (neap_unicast_mode(p) == before) return;
+  u->toggles++;
+  if (o->open) {
+    o->mode = p->mode;
+    o->epoch++;
+    o->probe = 0; /* Reports of the other mode come at another pace. */
+    say_mode(u, p);
+    o->pause = 0;
+    neap_unicast_watch_tail(u, p);
+  }
+  neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_MODE_CHANGED,
+                             .peer = neap_peer_ref(p->peer),
+                             .flag = mode == NEAP_UNI_ACK_MODE});
+}
+
+void neap_unicast_toggle_all(struct unicast *u)
+{
+  struct peer *p;
+  neap_each_peer (&u->layer, p)
+    if (p->peer) neap_unicast_toggle(u, p, (enum neap_uni_mode)u->retransmission);
+  u->waited = true;
+  if (u->mode_timeout) neap_timer_start(&u->layer, &u->mode_timer, u->mode_timeout);
+  neap_unicast_follow(u);
+}
+
+/* ---- following ---- */
+
+void neap_unicast_mark(struct unicast *u, struct peer *p, struct neap_msg *m)
+{
+  const struct out *o = &p->out;
+  const struct neap_uni_own_head *had = neap_uni_own_head_get(m, &u->layer);
+  struct neap_uni_own_head own = {.type = NEAP_UNI_EPOCH, .epoch = o->epoch, .mode = o->mode};
+  if (had && had->type == NEAP_UNI_MODE) own = *had; /* Its place in the order counts. */
+  if (!had && (!p->peer->generation || (!o->epoch && o->base == o->conn))) return;
+  own.conn = (int16_t)o->conn;
+  own.base = (int16_t)o->base;
+  *neap_uni_own_head_put(m, &u->layer) = own;
+}
+
+void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode)
+{
+  struct in *in = &p->in;
+  if (mode > NEAP_UNI_NAK_MODE) {
+    u->bad++;
+  } else if ((int32_t)(epoch - in->epoch) > 0 || NEAP_IS_MUTANT(407)) {
+    in->epoch = epoch;
+    in->mode = mode;
+    u->toggles_followed++;
+    neap_timer_stop(&in->report); /* It is due at the other mode's pace. */
+    neap_unicast_applied(u, p);
+  }
+}
+
+bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m)
+{
+  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  return own && own->type == NEAP_UNI_MODE;
+}
+
+void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
+{
+  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  if (!NEAP_IS_MUTANT(408)) p->in.report_at = seqno;
+  neap_receipt_done(p->in.run, seqno); /* APPLIED comes of it, and then the report. */
+  neap_unicast_adopt(u, p, own->epoch, own->mode);
+  neap_msg_free(m);
+}
+
+/* What the prompt can ask of unicast, and do to it. */
+
+/* The peer with this name or address, which is another; else says who there is. */
+static int find(struct neap_layer *layer, const char *argument, char *out, struct peer **found)
+{
+  struct neap_addr addr;
+  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
+  const char *wanted = argument ? argument : "";
+  bool address = neap_addr_parse(wanted, &addr);
+  struct neap_nearest near = neap_nearest_to(wanted);
+  struct peer *p;
+  neap_each_peer (layer, p) {
+    if (!p->peer) continue;
+    neap_nearest_offer(&near, p->peer->name);
+    if (address ? !neap_addr_equal(&addr, &p->peer->addr) : strcmp(wanted, p->peer->name) != 0)
+      continue;
+    *found = p;
+    if (!p->peer->self) return 0;
+    neap_text_add(&text, "nothing gets lost on the way to oneself");
+    return NEAP_REFUSED;
+  }
+  if (*wanted)
+    neap_text_add(&text, "no peer '%.64s'", wanted);
+  else
+    neap_text_add(&text, "the name of a peer is wanted, such as \"bob\"");
+  neap_nearest_add(&text, &near);
+  return NEAP_NOT_A_MEMBER;
+}
+
+static const char *mode_word(unsigned mode)
+{
+  return mode == NEAP_UNI_ACK_MODE ? "ack" : "nak";
+}
+
+static void show_out(struct neap_text *text, const struct out *o)
+{
+  const struct neap_window *w = &o->window;
+  neap_text_add(text,
+    " to=%u low=%" PRIu64 " high=%" PRIu64 " bytes=%" PRIu64 " mode=%s epoch=%u%s%s", o->conn,
+    w->low, w->high, w->bytes, mode_word(o->mode), o->epoch, o->turn ? " toggling" : "",
+    o->syncing ? " syncing" : "");
+}
+
+static void show_in(struct neap_text *text, const struct in *in)
+{
+  const struct neap_window *w = &in->window;
+  uint64_t gaps = in->heard - w->hd - w->waiting;
+  neap_text_add(text,
+    " from=%u applied=%" PRIu64 " received=%" PRIu64 " heard=%" PRIu64 " gaps=%" PRIu64
+    " reported=%" PRIu64 " mode=%s epoch=%u%s",
+    in->conn, in->run->applied, w->high, in->heard, gaps, in->reported, mode_word(in->mode),
+    in->epoch, in->closing ? " closing" : "");
+}
+
+static int show_windows(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
+  const struct peer *p;
+  (void)argument;
+  neap_each_peer (layer, p) {
+    char name[NEAP_ADDR_TEXT];
+    const struct in *in = &p->in;
+    if (!p->peer) continue;
+    neap_text_add(&text, "%s", neap_peer_text(p->peer, name));
+    if (p->out.open) show_out(&text, &p->out);
+    if (in->open) show_in(&text, in);
+    if (in->early.count) neap_text_add(&text, " early=%u", in->early.count);
+    if (in->remembered)
+      neap_text_add(&text, " remembers=%u at=%" PRIu64, in->old_conn, in->old_applied);
+    if (p->rtt) neap_text_add(&text, " rtt=%.1fms", (double)p->rtt / 1e6);
+    if (!p->member && !p->peer->self)
+      neap_text_add(&text, " left=%.1fs", (double)(neap_now(layer) - p->left) / 1e9);
+    neap_text_add(&text, "\n");
+  }
+  return 0;
+}
+
+static int close_both(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  neap_unicast_close_out(u, p, true);
+  neap_unicast_forget(u, p);
+  return 0;
+}
+
+static int expire(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  neap_unicast_expire((struct unicast *)layer, p);
+  return 0;
+}
+
+static int forget(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  neap_trouble(layer, p->peer, "its messages may come twice: its table was lost by hand");
+  neap_unicast_drop_in((struct unicast *)layer, p);
+  return 0;
+}
+
+static int lose(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  neap_unicast_close_out((struct unicast *)layer, p, false);
+  return 0;
+}
+
+static int sync_now(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  neap_unicast_sync((struct unicast *)layer, p);
+  return 0;
+}
+
+static int set_mode(
+  struct neap_layer *layer, const char *argument, char *out, enum neap_uni_mode mode)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct peer *p;
+  int code = find(layer, argument, out, &p);
+  if (code) return code;
+  const char *why = NULL;
+  if (!p->peer->generation) why = "it is not a Neap member and could not follow";
+  if (!neap_unicast_may_toggle(p)) why = "it has not followed the last changes of it";
+  if (why) {
+    snprintf(out, NEAP_OP_TEXT, "%s", why);
+    return NEAP_REFUSED;
+  }
+  neap_unicast_toggle(u, p, mode);
+  neap_unicast_follow(u);
+  return 0;
+}
+
+static int set_ack(struct neap_layer *layer, const char *argument, char *out)
+{
+  return set_mode(layer, argument, out, NEAP_UNI_ACK_MODE);
+}
+
+static int set_nak(struct neap_layer *layer, const char *argument, char *out)
+{
+  return set_mode(layer, argument, out, NEAP_UNI_NAK_MODE);
+}
+
+static int trigger_xmit(struct neap_layer *layer, const char *argument, char *out)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct peer *p;
+  (void)argument;
+  (void)out;
+  neap_each_peer (layer, p) {
+    if (!p->peer || p->peer->self) continue;
+    neap_unicast_ask_gaps(u, p);
+    if (neap_unicast_unreported(&p->out)) neap_unicast_resend_tail(u, p);
+  }
+  return 0;
+}
+
+const struct neap_op neap_unicast_ops[] = {
+  {"windows", "Both halves of each peer's connections, one peer on a line.", show_windows},
+  {"ack", "Sends to a peer in ack mode from now on, until `retransmission` is set.", set_ack},
+  {"nak", "The same in nak mode.", set_nak},
+  {"sync_now", "Asks a peer where its connection begins, now, whatever is known of it.", sync_now},
+  {"close", "Ends the connections with a peer, both ways; what is not reported is lost.",
+    close_both},
+  {"expire",
+    "Does now what age would do: forgets the receiving half from a peer, which is remembered, and "
+    "closes the sending half if everything is reported. Nothing is lost or comes twice.",
+    expire},
+  {"forget",
+    "Loses the receiving half from a peer at once, memory and all: for tests. What was applied "
+    "and not reported comes again, and TROUBLE says so.",
+    forget},
+  {"lose",
+    "Loses the sending half to a peer without telling it: for tests. What is not reported is "
+    "lost, and RESET says so.",
+    lose},
+  {"trigger_xmit", "Asks for every gap and sends every unreported tail again, now.", trigger_xmit},
+  {0},
+};
+
+/* What must always be true of connections. */
+
+static void check_out(const struct unicast *u, const struct peer *p)
+{
+  const struct out *o = &p->out;
+  struct neap_gate_position held = {0};
+  bool watched = neap_unicast_unreported(o) || o->syncing;
+  NEAP_ASSERT(o->open || !o->window.stored);
+  if (o->open) neap_window_check(&o->window);
+  for (uint64_t s = o->window.low + 1; o->open && !neap_after(s, o->window.high); s++) {
+    held.bytes += neap_window_get(&o->window, s)->charge; /* Nothing is missing here. */
+    held.messages += neap_window_get(&o->window, s)->charges;
+  }
+  NEAP_ASSERT(o->taken.bytes - o->freed.bytes == held.bytes);
+  NEAP_ASSERT(o->taken.messages - o->freed.messages == held.messages);
+  NEAP_ASSERT(!o->turn || (neap_after(o->turn, o->window.low) && o->open));
+  /* What is not reported is watched, as long as the peer may be resent to. */
+  if (watched && !p->peer->self && (p->member || neap_now(&u->layer) < o->until))
+    NEAP_ASSERT(o->tail.armed);
+}
+
+static void check_in(const struct peer *p)
+{
+  const struct in *in = &p->in;
+  NEAP_ASSERT((!in->early.first && !in->syncing) || in->ask.armed);
+  if (!in->open) return;
+  neap_window_check(&in->window);
+  NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1)); /* What can rise has risen. */
+  NEAP_ASSERT(!neap_after(in->run->applied, in->heard));
+  NEAP_ASSERT(!neap_after(in->window.high, in->heard));
+  /* A gap is watched, and a report is on its way. */
+  if (neap_after(in->heard, in->window.hd) && !in->halted)
+    NEAP_ASSERT(in->gap.armed || in->repeat.armed);
+  if (in->run->mover.queued) return;
+  NEAP_ASSERT(in->run->applied == in->reported || in->report.armed);
+  NEAP_ASSERT(!in->report_at || neap_after(in->report_at, in->run->applied));
+}
+
+void neap_unicast_check(const struct neap_layer *layer)
+{
+  const struct unicast *u = (const struct unicast *)layer;
+  uint64_t unacked = 0, waiting = 0, early = 0, pending = 0;
+  const struct peer *p;
+  neap_each_peer (layer, p) {
+    if (!p->peer) continue;
+    check_out(u, p);
+    check_in(p);
+    unacked += p->out.open ? p->out.window.stored : 0;
+    waiting += p->in.open ? p->in.window.waiting : 0;
+    early += p->in.early.count;
+    pending += p->member && p->out.open && p->out.turn;
+  }
+  NEAP_ASSERT(unacked == u->unacked && waiting == u->waiting && early == u->early);
+  NEAP_ASSERT(pending == u->mode_pending && (pending || !u->waited));
+}
+
+static int unicast_open(struct neap_layer *layer, struct neap_trail *trail)
+{
+  struct unicast *u = (struct unicast *)layer;
+  (void)trail;
+  u->stamp = (uint32_t)u->first_stamp - 1;
+  size_window(u);
+  neap_timer_init(layer, &u->mode_timer, neap_unicast_mode_due);
+  u->delivered = neap_msg_own(layer, NULL, NEAP_OOB);
+  return 0;
+}
+
+/* To somebody else, and to be kept. */
+static bool plain(const struct neap_msg *m)
+{
+  return !m->to->self && !(m->flags & NEAP_NO_RELIABILITY);
+}
+
+static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct neap_batch out = {0}, up = {0};
+  struct neap_msg *m = batch->first;
+  if (!m->to) { /* A run of multicasts. */
+    neap_pass_down(layer, batch);
+    return;
+  }
+  while (m && plain(m)) m = m->next;
+  if (!m) { /* Nothing but what is to be kept: it passes as it is. */
+    for (m = batch->first; m; m = m->next) neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
+    neap_pass_down(layer, batch);
+    return;
+  }
+  while ((m = neap_take(batch))) {
+    if (m->flags & NEAP_NO_RELIABILITY) {
+      neap_unicast_unkept(u, m);
+      if (m->to->self && m->marks & NEAP_NO_LOOPBACK)
+        neap_msg_free(m);
+      else
+        neap_put(m->to->self ? &up : &out, m);
+    } else if (m->to->self) {
+      neap_unicast_loop(u, neap_unicast_peer(u, m->to), m, &up);
+    } else {
+      neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
+      neap_put(&out, m);
+    }
+  }
+  neap_pass_down(layer, &out);
+  neap_pass_up(layer, &up);
+}
+
+static void own_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
+{
+  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  switch (own->type) {
+  case NEAP_UNI_STABLE:
+    neap_unicast_stable(u, p, own);
+    break;
+  case NEAP_UNI_EMPTY:
+    neap_unicast_empty(u, p, own, up);
+    break;
+  case NEAP_UNI_NONE:
+    neap_unicast_none(u, p, own->stamp);
+    break;
+  case NEAP_UNI_SYNC:
+    neap_unicast_sync_asked(u, p, own);
+    break;
+  case NEAP_UNI_SYNC_OK:
+    neap_unicast_sync_ok(u, p, own, up);
+    break;
+  case NEAP_UNI_SYNC_ACK:
+    neap_unicast_sync_ack(u, p, own);
+    break;
+  default:
+    u->bad++;
+  }
+  neap_msg_free(m);
+}
+
+static void close_asked(struct unicast *u, struct peer *p, uint16_t conn)
+{
+  struct in *in = &p->in;
+  /* A newer id says the same: the sender has gone on. */
+  if (!in->open || (conn != in->conn && !neap_conn_newer(conn, in->conn))) {
+    u->stale++;
+    return;
+  }
+  in->ended = true;
+  neap_unicast_forget(u, p);
+}
+
+static void head_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
+{
+  const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
+  p->form = neap_uni_head_form(m, &u->layer);
+  switch (head->type) {
+  case NEAP_UNI_DATA:
+    neap_unicast_data(u, p, m, up);
+    return;
+  case NEAP_UNI_ACK:
+    neap_unicast_acked(u, p, (uint16_t)head->conn, head->stamp, head->seqno);
+    break;
+  case NEAP_UNI_FIRST:
+    neap_unicast_first_asked(u, p, head->stamp);
+    break;
+  case NEAP_UNI_XMIT_REQ:
+    neap_unicast_asked(u, p, m);
+    break;
+  case NEAP_UNI_CLOSE:
+    close_asked(u, p, (uint16_t)head->conn);
+    break;
+  default:
+    u->bad++;
+  }
+  neap_msg_free(m);
+}
+
+static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct neap_batch up = {0};
+  struct neap_msg *m;
+  if (!batch->first->to) { /* A run of multicasts. */
+    neap_pass_up(layer, batch);
+    return;
+  }
+  struct peer *p = neap_unicast_peer(u, batch->first->from);
+  if (neap_unicast_run(u, p, batch)) {
+    neap_pass_up(layer, batch);
+    return;
+  }
+  while ((m = neap_take(batch))) {
+    bool head = neap_uni_head_get(m, layer), own = neap_uni_own_head_get(m, layer);
+    if (!head && !own) {
+      neap_put(&up, m);
+    } else if (p->peer->self || m->receipts) {
+      /* What this member sends to itself never leaves, and a message has one place in one stream:
+       * it is forged. */
+      u->bad++;
+      neap_msg_free(m);
+    } else if (head) {
+      head_up(u, p, m, &up);
+    } else {
+      own_up(u, p, m, &up);
+    }
+  }
+  neap_pass_up(layer, &up);
+  if (p->in.open) neap_unicast_watch_gaps(u, p);
+}
+
+static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct unicast *u = (struct unicast *)layer;
+  (void)up;
+  if (event->kind == NEAP_EVENT_VIEW) {
+    neap_unicast_view(u);
+  } else if (event->kind == NEAP_EVENT_APPLIED) {
+    struct peer *p = neap_unicast_peer(u, event->peer);
+    if (event->peer->self) {
+      neap_unicast_purge(u, p, p->in.run->applied);
+      neap_unicast_publish(u, p);
+    } else {
+      neap_unicast_applied(u, p);
+    }
+  } else if (event->kind == NEAP_EVENT_TAIL && event->peer) {
+    event->flag = neap_unicast_mode(neap_unicast_peer(u, event->peer)) == NEAP_UNI_ACK_MODE;
+    return NEAP_ANSWER;
+  }
+  return NEAP_PASS;
+}
+
+static int unicast_may(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *why, size_t size)
+{
+  const struct peer *p;
+  (void)value;
+  if (attr->at != AT(retransmission)) return 0;
+  neap_each_peer (layer, p) {
+    if (!p->peer || neap_unicast_may_toggle(p)) continue;
+    char name[NEAP_ADDR_TEXT];
+    snprintf(why, size, "%s has not followed the last %d changes of it",
+      neap_peer_text(p->peer, name), NEAP_UNI_TURNS);
+    return NEAP_REFUSED;
+  }
+  return 0;
+}
+
+static void unicast_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct unicast *u = (struct unicast *)layer;
+  struct peer *p;
+  if (attr->at == AT(retransmission)) neap_unicast_toggle_all(u);
+  if (attr->at == AT(window_bytes)) size_window(u);
+  neap_each_peer (layer, p) {
+    if (!p->peer) continue;
+    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes)) neap_unicast_publish(u, p);
+    if (attr->live == NEAP_TIMER) neap_unicast_plan(u, p);
+  }
+}
+
+static void unicast_close(struct neap_layer *layer)
+{
+  struct unicast *u = (struct unicast *)layer;
+  neap_timer_stop(&u->mode_timer);
+  neap_msg_free(u->delivered); /* Windows that still count on it hold it too. */
+}
+
+const struct neap_class neap_unicast = {
+  .name = "unicast",
+  .doc = "Messages from one member to another arrive, in order, once.",
+  .needs = "unicast",
+  .hears = "view",
+  .gives = "ucast_reliable ucast_fifo",
+  .size = sizeof(struct unicast),
+  .peer_size = sizeof(struct peer),
+  .peer_gone = neap_unicast_gone,
+  .headers = unicast_headers,
+  .attrs = unicast_attrs,
+  .ops = neap_unicast_ops,
+  .looks = "windows",
+  .open = unicast_open,
+  .down = unicast_down,
+  .up = unicast_up,
+  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_FALLING_ALL,
+  .event = unicast_event,
+  .may = unicast_may,
+  .changed = unicast_changed,
+  .close = unicast_close,
+  .check = neap_unicast_check,
+};
