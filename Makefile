@@ -73,7 +73,7 @@ deps:
 
 run: deps
 	@$(MAKE) --no-print-directory -s all
-	@$(BUILD)/neap run lua/neap/main_job.lua
+	@$(BUILD)/neap run examples/demo.lua
 
 repl: deps
 	@$(MAKE) --no-print-directory -s all
@@ -86,11 +86,14 @@ test: deps
 
 sim: deps
 	@$(MAKE) --no-print-directory -s all
-	@$(BUILD)/neap run spec/support/swarm_main.lua $(SEEDS)
+	@$(BUILD)/neap run spec/swarm/main.lua $(SEEDS)
 
 # The programs that measure: the same objects in a program of their own, without Lua.
 BENCH_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ)) \
-  $(patsubst csrc/%.c,$(BUILD)/obj/%.o,$(wildcard csrc/bench/*.c))
+  $(patsubst spec/%.c,$(BUILD)/obj/%.o,$(wildcard spec/bench/*.c))
+$(BUILD)/obj/bench/%.o: spec/bench/%.c
+	@mkdir -p $(@D)
+	$(call SAY,CC $<)$(CC) $(CFLAGS) -Ispec -MMD -MP -c -o $@ $<
 $(BUILD)/neap-bench: $(BENCH_OBJ)
 	$(call SAY,LD $@)$(CC) $(LDSAN) -o $@ $^ -luv -lm
 
@@ -105,11 +108,11 @@ $(BUILD)/neap-bench-blind: $(filter-out $(BLIND:%=$(BUILD)/obj/%.o),$(BENCH_OBJ)
 
 bench: deps
 	@$(MAKE) --no-print-directory -s all $(BUILD)/neap-bench $(BUILD)/neap-bench-blind
-	@$(BUILD)/neap bench
+	@$(BUILD)/neap run spec/bench/main.lua
 
 soak: deps
 	@$(MAKE) --no-print-directory -s all
-	@$(BUILD)/neap run spec/support/soak.lua
+	@$(BUILD)/neap run spec/swarm/soak.lua
 
 # Every fault of spec/mutants.md, or some: make mutants N="301 302".
 mutants: deps
@@ -132,7 +135,7 @@ mutant:
 
 # The decoder alone under libFuzzer, from the captures and vectors on; what it found new stays in
 # $(BUILD)/fuzz/found for the next time, what broke it in $(BUILD)/fuzz.
-$(BUILD)/fuzz/packet: spec/support/fuzz_packet.c $(wildcard csrc/base/*.[ch] csrc/core/*.[ch])
+$(BUILD)/fuzz/packet: spec/fuzz/packet.c $(wildcard csrc/base/*.[ch] csrc/core/*.[ch])
 	@mkdir -p $(@D)/seeds $(@D)/found
 	$(call SAY,CC $<)clang -g -O1 -std=c11 -D_GNU_SOURCE -Icsrc -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^)
@@ -140,7 +143,7 @@ $(BUILD)/fuzz/packet: spec/support/fuzz_packet.c $(wildcard csrc/base/*.[ch] csr
 fuzz: deps
 	@sh spec/support/deps.sh clang libclang-rt-14-dev
 	@$(MAKE) --no-print-directory -s all $(BUILD)/fuzz/packet
-	@NEAP_LIB=$(BUILD)/lib luajit spec/support/fuzz_corpus.lua $(BUILD)/fuzz/seeds
+	@NEAP_LIB=$(BUILD)/lib luajit spec/fuzz/corpus.lua $(BUILD)/fuzz/seeds
 	@$(BUILD)/fuzz/packet -max_total_time=$(SECONDS) -max_len=4096 -timeout=5 -rss_limit_mb=1024 \
 	  -artifact_prefix=$(BUILD)/fuzz/ -verbosity=1 $(BUILD)/fuzz/found $(BUILD)/fuzz/seeds
 
@@ -151,7 +154,7 @@ fuzz-live: deps
 	@$(MAKE) --no-print-directory -s -j2 BUILD=build/san SAN=1 OPT="-O1 -g" all
 	@LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
 	  ASAN_OPTIONS=detect_leaks=1 UBSAN_OPTIONS=halt_on_error=1 NEAP_LIB=build/san/lib \
-	  luajit spec/support/fuzz_live_main.lua $(LIVE_SECONDS) "$(SEED)" build/fuzz-live
+	  luajit spec/fuzz/live_main.lua $(LIVE_SECONDS) "$(SEED)" build/fuzz-live
 
 # Lines that nobody should type; every round has a group of its own, and ends by asking it how it
 # is: 50 rounds, 10 000 lines, unless SEEDS says more.
@@ -160,7 +163,7 @@ fuzz-prompt: deps
 	@$(MAKE) --no-print-directory -s -j2 BUILD=build/san SAN=1 OPT="-O1 -g" all
 	@LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
 	  ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 UBSAN_OPTIONS=halt_on_error=1 \
-	  NEAP_LIB=build/san/lib luajit spec/support/fuzz_prompt.lua $(subst .., ,$(PROMPT_SEEDS)) 200
+	  NEAP_LIB=build/san/lib luajit spec/fuzz/repl.lua $(subst .., ,$(PROMPT_SEEDS)) 200
 
 # Installs the command, the library, pkg-config's file, Lua files and stacks below PREFIX.
 install: all
@@ -186,7 +189,7 @@ clean:
 
 -include $(OBJ:.o=.d)
 
--include $(patsubst csrc/%.c,$(BUILD)/obj/%.d,$(wildcard csrc/bench/*.c))
+-include $(patsubst spec/%.c,$(BUILD)/obj/%.d,$(wildcard spec/bench/*.c))
 -include $(BLIND:%=$(BUILD)/blind/%.d)
 
 .PHONY: mutants mutant shrunk bench all deps run repl test sim soak fuzz fuzz-live fuzz-prompt install clean

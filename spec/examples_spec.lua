@@ -100,7 +100,7 @@ describe("examples", function()
     has(text, "everybody has dee's gin for 12")
   end)
 
-  -- What the page is told; spec/lua/report_page_spec.lua looks at what it shows.
+  -- What the page is told; spec/lua/report/page_spec.lua looks at what it shows.
   local function page(name, path)
     local text = example(name, path)
     local file = assert(io.open(path))

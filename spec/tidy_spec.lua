@@ -31,8 +31,8 @@ local ALLOCATES = {
 -- Words that no layer watches, and who does.
 local WATCHED = {
   unicast = "the wire", multicast = "the wire", jgroups5 = "the promise check itself",
-  discovery = "support/oracle: in the end all are in one view",
-  suspicion = "support/oracle: in the end the dead are in no view",
+  discovery = "swarm/oracle: in the end all are in one view",
+  suspicion = "swarm/oracle: in the end the dead are in no view",
   flow = "layers/flow: its check, and spec/support/credits",
 }
 

@@ -62,7 +62,6 @@ It says of each packet what `neap decode` says, and every field can be filtered:
   tshark -X lua_script:neap.lua -i lo -Y 'neap.header contains "gms"'
 
 In Wireshark: put it into the folder of personal Lua plugins (Help, About, Folders).]] },
-  { "bench", "[--json]", "measures and prints the table", "neap.commands.bench" },
   { "new", "layer NAME", "writes a layer in Lua that runs, and its spec", "neap.commands.new" },
   { "doc", "[--check]", "writes the generated pages", "neap.commands.doc" },
 }

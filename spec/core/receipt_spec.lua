@@ -1,6 +1,6 @@
 -- Receipts: properties in C.
 
-local proof = require "support.proof"
+local proof = require "support.unit"
 
 describe("receipt", function()
   it("is applied up to the first that was not released, in any order", function()

@@ -1,6 +1,6 @@
 -- neap.run on the real world: the same surface, real sockets on loopback.
 
-local fails = require("support.said").fails
+local fails = require("support.expect").fails
 local neap = require "neap"
 
 -- What an error hook would have said goes to the end of run; keep it off the screen.

@@ -1,5 +1,5 @@
 -- udp over the sockets of this machine: processes, namespaces, errors, forgeries, descriptors.
--- What needs no kernel is asked in spec/layers/udp_spec.lua.
+-- What needs no kernel is asked in spec/layers/transport/udp_spec.lua.
 
 local bit = require "bit"
 local ffi = require "ffi"

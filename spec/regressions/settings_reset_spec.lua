@@ -2,7 +2,7 @@
 -- with a connection, the newcomer went without them, and the group could set nothing until the next
 -- view: "its stack has no layer settings".  (make sim, seed 2758.)
 
-local agreed = require "support.agreed"
+local agreed = require "support.settings_group"
 local seeds = require "support.seeds"
 
 local function set_interval(g, interval)

@@ -1,7 +1,7 @@
 -- Parts of a state have no numbers of their own.  Where a connection lost some or brought them
 -- twice, get_state said true of a state that nobody had given, or never returned.
 
-local giving = require "support.giving"
+local giving = require "support.state_group"
 local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"

@@ -53,7 +53,7 @@ describe("a paused member", function()
   end)
 
   it("sends nothing, and its timers wait", function()
-    local sim, chans = world({ seed = 1 }, "spec/support/basic.lua")
+    local sim, chans = world({ seed = 1 }, "spec/fixtures/basic.lua")
     assert.equal(3, #chans.ann:view().members)
     sim:pause "bob"
     local before = chans.cho.fd_all.heartbeats_received
@@ -68,7 +68,7 @@ describe("a paused member", function()
   end)
 
   it("is excluded when it stays away, and wakes into a world without it", function()
-    local sim, chans = world({ seed = 1 }, "spec/support/basic.lua")
+    local sim, chans = world({ seed = 1 }, "spec/fixtures/basic.lua")
     sim:pause "bob"
     sim:run "10s"
     assert.equal(2, #chans.ann:view().members)
@@ -98,7 +98,7 @@ describe("a killed member", function()
   end)
 
   it("says no goodbye: the others find out by silence", function()
-    local sim, chans = world({ seed = 1 }, "spec/support/basic.lua")
+    local sim, chans = world({ seed = 1 }, "spec/fixtures/basic.lua")
     sim:kill "bob"
     sim:run "1s"
     assert.equal(3, #chans.ann:view().members)
@@ -127,7 +127,7 @@ end)
 
 describe("an injected view", function()
   it("is what the member believes from then on", function()
-    local sim, chans = world({ seed = 1 }, "spec/support/basic.lua")
+    local sim, chans = world({ seed = 1 }, "spec/fixtures/basic.lua")
     local views = {}
     chans.bob:on("view", function(view) views[#views + 1] = table.concat(view.members, " ") end)
     assert.is_true(sim:inject_view("bob", { "bob", "cho" }))
@@ -139,7 +139,7 @@ describe("an injected view", function()
   it("needs members and a stack with membership", function()
     local sim = world { seed = 1 }
     assert.is_nil((sim:inject_view("bob", { "bob" })))
-    local with_views = world({ seed = 1 }, "spec/support/basic.lua")
+    local with_views = world({ seed = 1 }, "spec/fixtures/basic.lua")
     local ok, code = with_views:inject_view("bob", { "bob", "zoe" })
     assert.is_nil(ok)
     assert.equal("not a member", code)

@@ -4,8 +4,8 @@ local neap = require "neap"
 
 local function pair(options)
   local sim = neap.sim(options)
-  local ann = sim:join("wire", { stack = "spec/support/basic.lua", name = "ann" })
-  local bob = sim:join("wire", { stack = "spec/support/basic.lua", name = "bob" })
+  local ann = sim:join("wire", { stack = "spec/fixtures/basic.lua", name = "ann" })
+  local bob = sim:join("wire", { stack = "spec/fixtures/basic.lua", name = "bob" })
   sim:run "3s"
   return sim, ann, bob
 end
@@ -95,7 +95,7 @@ describe("settling", function()
       end,
     }
     assert(stuck)
-    sim:join("wire", { stack = "spec/support/stuck.lua", name = "eve" })
+    sim:join("wire", { stack = "spec/fixtures/stuck.lua", name = "eve" })
     local ok, text = pcall(sim.settle, sim)
     assert.is_false(ok)
     assert.matches("not settled after a virtual hour (seed 2)", text, 1, true)
@@ -105,7 +105,7 @@ end)
 
 describe("the hash", function()
   local function run(luajit, seed)
-    local pipe = assert(io.popen(luajit .. " spec/support/hash_story.lua " .. seed .. " 2>&1"))
+    local pipe = assert(io.popen(luajit .. " spec/fixtures/print_hash.lua " .. seed .. " 2>&1"))
     local text = pipe:read "*a"
     pipe:close()
     assert.matches("^%x%x%x%x%x%x%x%x%x%x%x%x%x%x%x%x\n$", text)

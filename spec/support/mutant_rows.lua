@@ -1,6 +1,6 @@
 -- mutant_rows: the rows of spec/mutants.md.
 --
---     | 301 | layers/nakack/send.c | what is broken | layers/nakack_spec, its own check |
+--     | 301 | layers/nakack/send.c | what is broken | layers/nakack/nakack_spec, its own check |
 --     | 801 | layers/gms.c | `was` | `is` | layers/gms/join_spec, its own check |
 --
 -- In the latter `\n` is the end of a line.

@@ -12,13 +12,13 @@ local function command(member, where, file)
   for n, word in ipairs(words) do words[n] = "'" .. word .. "'" end
   local paths = 'package.path="./lua/?.lua;./lua/?/init.lua;"..package.path '
     .. ('package.cpath="%s/?.so;"..package.cpath'):format(LIB)
-  return ("%s timeout 60 luajit -e '%s' spec/support/%s.lua %s"):format(
+  return ("%s timeout 60 luajit -e '%s' spec/fixtures/%s.lua %s"):format(
     where and "ip netns exec " .. where or "", paths, file or "real_member",
     table.concat(words, " "))
 end
 
 -- Runs all at once and returns, by name, what each printed: { got = { ann = row }, attr = {...} }.
--- members: a list of tables of words for spec/support/real_member.lua; `where` stands in `ns`.
+-- members: a list of tables of words for spec/fixtures/real_member.lua; `where` stands in `ns`.
 function processes.run(members)
   local parts = {}
   for _, member in ipairs(members) do
@@ -56,7 +56,7 @@ end
 local Crowd = {}
 Crowd.__index = Crowd
 
--- Members that talk (spec/support/real_talker.lua) until crowd:stop; `words` are for all of them.
+-- Members that talk (spec/fixtures/real_sender.lua) until crowd:stop; `words` are for all of them.
 function processes.crowd(words)
   local crowd = setmetatable({ words = words, folder = os.tmpname(), pids = {} }, Crowd)
   os.remove(crowd.folder)
@@ -69,7 +69,7 @@ end
 function Crowd:start(name, where)
   local member = { name = name }
   for key, value in pairs(self.words) do member[key] = value end
-  local line = command(member, where, "real_talker")
+  local line = command(member, where, "real_sender")
   line = line:gsub("timeout 60", where and "" or "exec", 1) -- So that its id is the member's own.
   local pipe = io.popen(("%s > %s/%s 2>&1 & echo $!"):format(line, self.folder, name))
   self.pids[name] = pipe:read "*n"

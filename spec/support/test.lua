@@ -102,7 +102,7 @@ else
 end
 
 local INTERPRETED = "spec/base spec/core spec/jgrp spec/lua spec/regressions spec/scenarios "
-  .. "spec/sim spec/layers/fifo_spec.lua spec/layers/check_spec.lua"
+  .. "spec/sim spec/layers/fifo_spec.lua spec/layers/check/check_spec.lua"
 
 local plain = { busy = true, { "specs", ("luajit %s --exclude-tags=real"):format(BUSTED) } }
 local checked = { busy = true,

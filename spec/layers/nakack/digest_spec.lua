@@ -16,7 +16,7 @@ describe("digest events", function()
     local objects = ("@/base/*.o @/core/*.o @/layers/nakack/*.o")
       :gsub("@", folder .. "/obj")
     local text, code = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc %s "
-      .. "-o %s spec/support/digest_events.c %s -lm"):format(sanitizers, program, objects))
+      .. "-o %s spec/fixtures/digest_events.c %s -lm"):format(sanitizers, program, objects))
     assert(code == 0, text)
     text, code = run(program)
     assert(code == 0, text)

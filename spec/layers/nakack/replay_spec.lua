@@ -13,7 +13,7 @@ local function listeners(sim, with, nap)
   for _, name in ipairs(ALL) do
     got[name] = {}
     members[name] = sim:join("replay", {
-      stack = "spec/support/checked_state.lua", name = name, with = with,
+      stack = "spec/fixtures/checked_state.lua", name = name, with = with,
       on = {
         message = function(msg)
           local rows = got[name][msg.from] or { regular = {}, oob = {} }
@@ -122,7 +122,7 @@ describe("replay", function()
       local members, has = {}, {}
       for _, name in ipairs(ALL) do
         has[name] = {}
-        members[name] = sim:join("replay", { stack = "spec/support/checked_state.lua", name = name,
+        members[name] = sim:join("replay", { stack = "spec/fixtures/checked_state.lua", name = name,
           with = { state_transfer = { mode = mode } },
           on = {
             message = function(msg) table.insert(has[name], msg.body) end,

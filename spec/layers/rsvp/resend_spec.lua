@@ -48,7 +48,7 @@ describe("rsvp, resend = payload", function()
 
   it("does so for each kind of message, large ones too, over seeds with loss", function()
     group.each_seed(20, function(seed)
-      local g = group.new { seed = seed, stack = "spec/support/checked.lua", loss = 0.3,
+      local g = group.new { seed = seed, stack = "spec/fixtures/checked.lua", loss = 0.3,
         reorder = 0.1,
         with = { fd_all = PATIENT, frag = { frag_size = "1KB" },
           rsvp = { resend = "payload", resend_interval = "20ms", timeout = "60s" },
@@ -234,7 +234,7 @@ describe("rsvp, resends", function()
 
   it("lose nothing and return always: each policy, both modes, switched while they wait", function()
     group.each_seed(20, function(seed)
-      local g = group.new { seed = seed, stack = "spec/support/checked.lua", loss = 0.2,
+      local g = group.new { seed = seed, stack = "spec/fixtures/checked.lua", loss = 0.2,
         duplicate = 0.1, jitter = "3ms",
         with = { fd_all = PATIENT, rsvp = { timeout = "60s", resend_interval = "30ms" } } }
       local returned = 0

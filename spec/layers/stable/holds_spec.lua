@@ -1,7 +1,7 @@
 -- What keeps a member from voting as it would: digests that it has handed out, and suspensions.
 
 local build = require "support.build"
-local foreign = require "support.foreign"
+local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
 local voting = require "support.voting"

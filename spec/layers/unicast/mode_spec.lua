@@ -2,7 +2,7 @@
 
 local group = require "support.group"
 local neap = require "neap"
-local talk = require "support.talk"
+local talk = require "support.unicast_pair"
 
 local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
 

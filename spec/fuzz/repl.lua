@@ -1,0 +1,176 @@
+-- fuzz_prompt: lines that nobody should type, into a prompt with a simulated group.
+--
+--     fuzz.round(seed, count)    what went wrong, or nil
+--     luajit spec/fuzz/repl.lua FIRST LAST COUNT    rounds of so many lines each
+--
+-- A line is bytes, words of Lua in no order, something hostile, a part of it, or that with some of
+-- its bytes changed.  Afterwards the prompt answers, and everybody in the group hears everybody.
+--
+-- Not tried: what calls C by FFI, other programs, patterns that match for ever and finalizers that
+-- do not end: no hook is asked while these run.
+
+local fuzz = {}
+
+local LIMIT = 0.02 -- seconds that a line may take
+
+fuzz.hostile = {
+  "os.exit()", "os.exit(true, true)", "_G.os.exit()", "require('os').exit()", "io.read()",
+  "io.read '*a'", "for l in io.lines() do end", "io.stdin:read()", "debug.debug()",
+  "debug.sethook()", "debug.setmetatable('', nil)", "debug.getregistry()", "_G = nil",
+  "print = nil", "string = nil", "string.format = nil", "table.concat = nil", "math.floor = nil",
+  "getmetatable('').__index = nil", "getmetatable(ann).__index = error",
+  "getmetatable(help).__call = nil", "setfenv(print, {})", "setfenv(1, {})", "setfenv(0, {})",
+  "debug.getmetatable(ann).__tostring = error", "rawset(_G, 'tostring', error)",
+  "collectgarbage 'stop'", "newproxy(true)", "coroutine.yield()", "coroutine.yield(1, 2)",
+  "error()", "error(nil)", "error({})", "error(setmetatable({}, { __tostring = error }))",
+  "error(print)", "error(('x'):rep(1e6))", "assert(false)", "return", "return return", "...",
+  "setmetatable({}, { __tostring = function() return 5 end })",
+  "setmetatable({}, { __tostring = function() return {} end })",
+  "setmetatable({}, { __tostring = function() error {} end })",
+  "setmetatable({}, { __index = error, __newindex = error, __call = error, __len = error })",
+  "setmetatable({}, { __metatable = 5, __index = function() error 'i' end })",
+  "{ setmetatable({}, { __tostring = error }), setmetatable({}, { __concat = error }) }",
+  "t = {} t[t] = t return t", "t = {} for i = 1, 50 do t = { t } end return t",
+  "t = {} for i = 1, 1e5 do t[i] = i end return t", "('x'):rep(1e7)",
+  "t = {} for i = 1, 300 do t[i] = ('y'):rep(5000) end return t", "('\\0\\1\\255'):rep(1000)",
+  "for i = 1, 5000 do print(i) end", "io.write(('z'):rep(1e6))", "print(('\\n'):rep(1e5))",
+  "('x'):rep(1e9)", "('x'):rep(1e15)", "table.concat({ 1, {}, 3 })", "string.format('%d', 'x')",
+  "local function f() return f() + 1 end return f()", "local function f() f() end f()",
+  "coroutine.wrap(function() error 'inside' end)()",
+  "xpcall(error, function() error 'again' end)", "pcall(pcall)", "select('#', unpack({}, 1, 1e6))",
+  "unpack({}, 1, 1e8)", "table.sort({ 3, 2, 1, 5, 4 }, function() return true end)",
+  "load(function() error 'reader' end)", "load(string.dump(function() end))",
+  "loadstring(string.dump(print))", "dofile '/no/such/file'", "require 'no.such.module'",
+  "ann.nothing", "ann.nakack.nothing", "ann.nakack.sent = 1", "ann.stack.nakack = nil",
+  "ann:nothing()", "ann.send()", "ann.stack:set { nakack = 5 }", "ann.stack:set(5)",
+  "ann.stable.interval = 'soon'", "ann.nakack:windows({})", "help {}", "help(help)", "help ''",
+  "examples(5)", "full()", "full(full(full))", "members(members)", "view 'nobody'", "view(5)",
+  "stack {}", "ladder { layer = {} }", "drop()", "drop(5)", "hits 'x'", "clear(1e9)", "run()",
+  "run 'for ever'", "run(-1)", "loss 'all'", "join {}", "neap.run(function() end)",
+  "neap.sim(5)", "neap.sim { seed = -1 }", "undo 'nobody'", "reload()", "reload 'nothing'",
+}
+
+local ENDLESS = {
+  "while true do end", "repeat until false", "for i = 1, math.huge do end", "::a:: goto a",
+  "while true do pcall(error) end", "while true do pcall(function() while true do end end) end",
+  "local function f() return f() end f()", "coroutine.wrap(function() while true do end end)()",
+  "loadstring 'while true do end' ()", "setmetatable({}, { __index = function() while true do end "
+  .. "end }).x()", "xpcall(function() while true do end end, function() while true do end end)",
+  "setmetatable({}, { __tostring = function() while true do end end })",
+  "while true do coroutine.wrap(function() error 'x' end) end", "while true do ann:view() end",
+  "table.sort({ 1, 2, 3 }, function() while true do end end)",
+  "('x'):gsub('.', function() while true do end end)",
+}
+
+local TOKENS = {
+  "and", "do", "else", "end", "false", "for", "function", "goto", "if", "in", "local", "nil", "not",
+  "or", "repeat", "return", "then", "true", "until", "while", "+", "-", "*", "/", "%", "^", "#",
+  "==", "~=", "<=", "<", "=", "(", ")", "{", "}", "[", "]", ";", ":", ",", ".", "..", "...", "0",
+  "1e308", "0x7fffffffffffffffLL", "1e5", "'x'", "\"y\"", "[[z]]", "--", "--[[", "print",
+  "tostring", "string.rep", "pairs", "next", "pcall", "error", "setmetatable", "{}", "ann", "bob",
+  "ann.nakack", "ann.stack", "x", "t", "f", "math.huge", "coroutine.wrap", "select", "members()",
+  "help", "now()", "unpack", "tonumber", "type",
+}
+
+-- ---- lines --------------------------------------------------------------------------------------
+
+-- Numbers that a seed repeats, from 1 to n.
+local function dice(seed)
+  local state = seed * 7919 + 1
+  return function(n)
+    state = (state * 16807) % 2147483647
+    return state % n + 1
+  end
+end
+
+local function bytes(roll)
+  local parts = {}
+  for index = 1, roll(60) do parts[index] = string.char(roll(256) - 1) end
+  local starts = { "", "", "\27LJ\2", "return ", "\27[200~", "\0" }
+  return starts[roll(#starts)] .. table.concat(parts)
+end
+
+local function soup(roll)
+  local parts = {}
+  for index = 1, roll(14) do parts[index] = TOKENS[roll(#TOKENS)] end
+  return table.concat(parts, " ")
+end
+
+local function changed(roll, text)
+  for _ = 1, roll(3) do
+    local at = roll(#text)
+    local new = roll(3) == 1 and "" or string.char(roll(256) - 1)
+    text = text:sub(1, at - 1) .. new .. text:sub(at + roll(2))
+    if text == "" then text = " " end
+  end
+  return text
+end
+
+local function line_of(roll)
+  local kind = roll(20)
+  if kind <= 4 then return bytes(roll) end
+  if kind <= 9 then return soup(roll) end
+  if kind == 10 then return ENDLESS[roll(#ENDLESS)] end
+  local text = fuzz.hostile[roll(#fuzz.hostile)]
+  if kind <= 14 then return text end
+  if kind <= 17 then return text:sub(1, roll(#text)) end
+  return changed(roll, text)
+end
+
+-- ---- rounds -------------------------------------------------------------------------------------
+
+-- Does everybody hear everybody, and the prompt answer?  nil, or what is wrong.
+local function well(t)
+  local heard = {}
+  for name, member in pairs(t.members) do -- any order: each for itself
+    heard[name] = 0
+    member:on("message", function() heard[name] = heard[name] + 1 end)
+  end
+  for _, member in pairs(t.members) do -- any order: each for itself
+    if not member:send "still here" then return "a member cannot send" end
+  end
+  t.sim:run "2s"
+  for name, member in pairs(t.members) do -- any order: each for itself
+    if heard[name] ~= 3 then return ("%s heard %d of 3"):format(name, heard[name]) end
+    if #member:view().members ~= 3 then return name .. " is not with the others" end
+  end
+  if #t.sim:complaints() > 0 then return table.concat(t.sim:complaints(), "\n") end
+end
+
+function fuzz.round(seed, count)
+  local t = require("support.repl_session").new(nil, { seed = seed })
+  local roll = dice(seed)
+  t.session.limit = LIMIT
+  for n = 1, count do
+    local line = line_of(roll)
+    if os.getenv "FUZZ_TRACE" then io.stderr:write(("%d %q\n"):format(n, line)) end
+    local ok, problem = pcall(t.ask, t, line)
+    if not ok then return ("seed %d, line %d: %q: %s"):format(seed, n, line, problem) end
+    t.session.over = nil
+  end
+  t.session.limit = 0
+  local answer = t:ask "return 6 * 7"
+  local problem = answer ~= "42" and ("the prompt says %s"):format(answer) or well(t)
+  t:close()
+  return problem and ("seed %d: %s"):format(seed, problem)
+end
+
+-- ---- campaign -----------------------------------------------------------------------------------
+
+local first, last, count = ...
+if first == "fuzz.repl" then return fuzz end -- It was required.
+
+package.path = "./spec/?.lua;./lua/?.lua;./lua/?/init.lua;" .. package.path
+package.cpath = (os.getenv "NEAP_LIB" or "build/lib") .. "/?.so;" .. package.cpath
+local failed = 0
+for seed = tonumber(first), tonumber(last) do
+  local problem = fuzz.round(seed, tonumber(count))
+  if problem then
+    failed = failed + 1
+    print(problem)
+    print(("again: luajit spec/fuzz/repl.lua %d %d %s"):format(seed, seed, count))
+  end
+end
+print(("%d lines in %d rounds, %d rounds failed"):format((last - first + 1) * count,
+  last - first + 1, failed))
+os.exit(failed == 0 and 0 or 1)

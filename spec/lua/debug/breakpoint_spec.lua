@@ -1,0 +1,383 @@
+-- stopping: time stands still when something happens, and goes on as if it had not.
+
+local World = require "neap.world"
+local core = require "neap.core"
+local fails = require("support.expect").fails
+local group = require "support.group"
+local neap = require "neap"
+
+-- Stops at `when` while ann sends five.
+local function stopped(when, options)
+  local g = group.new(options)
+  local id = g.sim:stop_when(when)
+  for i = 1, 5 do g.ann:send(tostring(i)) end
+  local ok, code, where = g.sim:run "2s"
+  assert.is_nil(ok)
+  assert.equal("stopped", code)
+  return g, where, id
+end
+
+local function runs(g)
+  assert.is_true(g.sim:run "2s")
+end
+
+describe("a sim stops", function()
+  it("before a message goes into a layer, and says where", function()
+    local g, where, id = stopped { member = "bob", layer = "nakack", header = "nakack", seqno = 4 }
+    assert.equal("bob nakack up ann", table.concat({ where.member, where.layer, where.move,
+      where.from }, " "))
+    assert.equal(id, where.stop)
+    assert.truthy(tostring(where):match("^stopped at 6001ms, turn %d+: bob, up into nakack: "
+      .. "nakack msg #3%.%.7 from ann %(message 2 of 5%); stop 1$"), tostring(where))
+    assert.equal("", g:got "bob")
+    assert.equal(6001e6, g.sim:now())
+    g.sim:stop_clear(id)
+    runs(g)
+    assert.equal("1 2 3 4 5", g:got "bob")
+  end)
+
+  it("by direction, body, type, range, and of one place more than once", function()
+    local _, where = stopped { direction = "down", body = "3" }
+    assert.equal("ann rsvp down", table.concat({ where.member, where.layer, where.move }, " "))
+    _, where = stopped { member = "cho", layer = "app", header = "nakack", seqno = { 4, 9 } }
+    assert.equal("app", where.layer)
+    local g = stopped { member = "cho", header = "nakack", type = "msg" }
+    local _, code, again = g.sim:run "1s"
+    assert.equal("stopped", code)
+    assert.truthy(again.layer ~= where.layer)
+  end)
+
+  it("where numbers are too large for Lua", function()
+    local _, where = stopped({ member = "bob", layer = "nakack", header = "nakack", type = "msg" },
+      { with = { nakack = { first_seqno = "9223372036854775800" } } })
+    assert.matches("^92233720368547758%d%d$", where.seqno)
+  end)
+
+  it("at an event, a view and a timer", function()
+    local g = group.new()
+    g.sim:stop_when { view = true, member = "ann", layer = "app" }
+    g.sim:kill "cho"
+    local _, _, where = g.sim:run "2min"
+    assert.equal("app event up view", table.concat({ where.layer, where.move, where.what }, " "))
+    assert.equal(3, #g.ann:view().members)
+    g.sim:stop_clear()
+    g.sim:stop_when { timer = true, layer = "stable", member = "bob" }
+    _, _, where = g.sim:run "2min"
+    assert.truthy(tostring(where):find("bob, a timer of stable", 1, true), tostring(where))
+    local rounds = g.bob.stack.stable.votes_sent
+    g.sim:stop_clear()
+    g.sim:step()
+    g.sim:step()
+    assert.is_true(g.bob.stack.stable.votes_sent >= rounds)
+    g.sim:stop_when { event = "suspect" }
+    fails("did you mean 'suspect'", g.sim.stop_when, g.sim, { event = "suspekt" })
+  end)
+
+  it("when a packet is lost, and when a counter changes or passes a limit", function()
+    local g = group.new()
+    g.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = 3, times = 1 }
+    g.sim:stop_when { packet = "lost" }
+    g.ann:send "x"
+    local _, _, where = g.sim:run "2s"
+    assert.truthy(tostring(where):find("ann, lost on the wire: dropped by a rule", 1, true),
+      tostring(where))
+    g.sim:stop_clear()
+    g.sim:stop_when { packet = "arrived", header = "nakack", type = "highest", seqno = 3,
+      from = "ann", to = "cho" }
+    where = select(3, g.sim:run "2s")
+    assert.equal("arrived cho", where.move .. " " .. where.member)
+    g.sim:stop_clear()
+    g.sim:stop_when { counter = "cho.nakack.xmit_reqs_sent" }
+    g.sim:stop_when { member = g.cho, layer = "nakack", counter = "received", above = 1 }
+    _, _, where = g.sim:run "2s"
+    assert.truthy(tostring(where):find("cho.nakack.xmit_reqs_sent is 1, was 0", 1, true),
+      tostring(where))
+    _, _, where = g.sim:run "2s"
+    assert.truthy(tostring(where):find("cho.nakack.received is 2, was 1", 1, true),
+      tostring(where))
+    runs(g)
+    fails("above and below are limits of a counter", g.sim.stop_when, g.sim, { above = 3 })
+    fails("nakack has no attribute 'nacs'", g.sim.stop_when, g.sim, { counter = "cho.nakack.nacs" })
+  end)
+
+  it("where a predicate says so, and says when that fails", function()
+    local bodies = {}
+    local g, where = stopped { member = "bob", layer = "frag", where = function(move)
+      for _, m in ipairs(move.messages or {}) do
+        bodies[#bodies + 1] = m.body
+        if m.body == "2" then return true end
+      end
+    end }
+    assert.equal("frag", where.layer)
+    assert.equal("1 2", table.concat(bodies, " "))
+    g.sim:stop_clear()
+    g.sim:stop_when(function() error "oh" end)
+    where = select(3, g.sim:run "1s")
+    assert.truthy(tostring(where):find("its condition failed:", 1, true), tostring(where))
+    assert.is_nil(tostring(where):find("traceback", 1, true))
+  end)
+
+  it("so many times, and lists what it stops at", function()
+    local g = group.new()
+    local id = g.sim:stop_when { member = "bob", layer = "app", header = "nakack", times = 1 }
+    g.sim:stop_when { member = g.cho, layer = "nakack", direction = "up", seqno = 77 }
+    g.ann:send "a"
+    assert.is_nil(g.sim:run "1s")
+    runs(g)
+    g.ann:send "b"
+    runs(g)
+    local list = g.sim:stops()
+    assert.equal('header = "nakack", layer = "app", member = "bob", times = 1', list[1].when)
+    assert.equal("1 0", list[1].hits .. " " .. list[2].hits)
+    assert.is_true(g.sim:stop_clear(id))
+    assert.is_false(g.sim:stop_clear(id))
+    assert.equal(1, #g.sim:stops())
+  end)
+
+  it("before layers in Lua, at their counters, and when one fails", function()
+    local lua = neap.layer "lua_stops" {
+      doc = "Counts, and fails at the third.",
+      headers = { id = 3990, { "n", "u32", "a number" } },
+      attrs = { neap.counter { "seen", doc = "Messages that came up." } },
+      down = function(self, batch)
+        for m in batch:each() do
+          self:put(m, { n = 7 })
+          self:pass_down(m)
+        end
+      end,
+      up = function(self, batch)
+        for m in batch:each() do
+          self.seen = self.seen + 1
+          if self.seen == 3 then error "the third" end
+          self:pass_up(m)
+        end
+      end,
+    }
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { "With a layer in Lua.", s.before("frag", lua {}) })
+    end)
+    local sim = neap.sim { latency = "1ms" }
+    local ann = sim:join("g", { stack = stack, name = "ann" })
+    local bob = sim:join("g", { stack = stack, name = "bob" })
+    local got = {}
+    bob:on("message", function(msg) got[#got + 1] = msg.body end)
+    sim:run "3s"
+    ann:send "x"
+    sim:stop_when { member = "bob", layer = "lua_stops", header = "lua_stops", n = 7, times = 1 }
+    sim:stop_when { counter = "bob.lua_stops.seen" }
+    local where = select(3, sim:run "1s")
+    assert.equal("lua_stops up", where.layer .. " " .. where.move)
+    assert.equal(7, sim:held()[1].lua_stops.n)
+    sim:held_edit(1, { body = "y", lua_stops = { n = 9 } })
+    where = select(3, sim:run "1s")
+    assert.truthy(tostring(where):find("bob.lua_stops.seen is 1, was 0", 1, true), tostring(where))
+    sim:run "1s"
+    assert.equal("y", table.concat(got, " "))
+    sim:stop_clear()
+    for i = 1, 4 do ann:send(tostring(i)) end
+    fails("layer lua_stops stopped its stack: ", sim.run, sim, "1s")
+  end)
+
+  it("at nothing that could never be", function()
+    local g = group.new()
+    local sim = g.sim
+    fails("no layer called 'nakak' has a header", sim.stop_when, sim, { header = "nakak" })
+    fails("no layer is called 'nakak' (did you mean 'nakack'?)", sim.stop_when, sim,
+      { layer = "nakak" })
+    fails("no layer is called 'nakak' (did you mean 'nakack'?)", sim.trace, sim,
+      { layer = "nakak" })
+    local _, note = sim:stop_when { member = "bib", layer = "nakack" }
+    assert.equal("nobody is called 'bib' so far (did you mean 'bob'?): it holds when one joins",
+      note)
+    fails("no header has a field 'seqn'", sim.stop_when, sim, { seqn = 5 })
+    fails("direction: up or down", sim.stop_when, sim, { direction = "left" })
+    fails("does not go with events", sim.stop_when, sim, { event = true, seqno = 5 })
+    fails("timers and packets have no direction", sim.stop_when, sim,
+      { timer = true, direction = "up" })
+    fails("takes a table or a function", sim.stop_when, sim, {})
+    fails("packet: sent, arrived or lost", sim.stop_when, sim, { packet = "gone" })
+  end)
+end)
+
+-- ---- going on -----------------------------------------------------------------------------------
+
+local function at_once(sim, time) sim.world:drive(sim:now() + time) end
+
+local function by_steps(sim, time)
+  local goal = sim:now() + time
+  repeat
+    local result = sim.world:drive(goal, false, nil, { once = true })
+  until result == "time"
+end
+
+local function by_stops(sim, time)
+  local goal = sim:now() + time
+  if #sim:stops() == 0 then
+    sim:stop_when { direction = "up" }
+    sim:stop_when { timer = true, member = "bob" }
+    sim:stop_when { direction = "down", layer = "nakack" }
+    sim:stop_when { packet = true }
+  end
+  while sim.world:drive(goal) == "halt" do sim.halts = (sim.halts or 0) + 1 end
+end
+
+-- A story with losses, a pause and callbacks that wait; `go` runs the time.
+local function story(seed, go)
+  local g
+  g = group.new { seed = seed, loss = 0.2, message = function(self, name, msg)
+    if msg.body == "3" then require("neap").sleep "1ms" end
+    table.insert(self.bodies[name], msg.body)
+  end }
+  for i = 1, 5 do g.ann:send(tostring(i)) end
+  g.sim:spawn(function()
+    require("neap").sleep "4ms"
+    g.cho:send "late"
+  end)
+  go(g.sim, 20e6)
+  g.sim:pause "bob"
+  go(g.sim, 20e6)
+  g.sim:resume "bob"
+  go(g.sim, 40e6)
+  assert.is_true(go ~= by_stops or g.sim.halts > 50)
+  return g.sim:hash() .. " " .. g:got "bob"
+end
+
+describe("a sim that stood still", function()
+  it("tells the same story as one that did not", function()
+    for seed = 1, 5 do
+      local told = story(seed, at_once)
+      assert.equal(told, story(seed, by_steps), "steps, seed " .. seed)
+      assert.equal(told, story(seed, by_stops), "stops, seed " .. seed)
+    end
+  end)
+
+  it("tells a swarm's story the same", function()
+    local swarm, drive = require "swarm.swarm", World.drive
+    local deaths = swarm.shares.deaths
+    swarm.shares.deaths = 0 -- Deaths have stops of their own.
+    local _, _, once = swarm.try(3)
+    local halts = 0
+    -- SEED 3: what a turn has made of the next one is kept over a halt.
+    function World:drive(goal, settle, finished)
+      if not self.stops_set then
+        self.stops_set = true
+        self.sim:stop_when { event = true, direction = "down" }
+        self.sim:stop_when { event = "view" }
+      end
+      while true do
+        local result = drive(self, goal, settle, finished)
+        if result ~= "halt" then return result end
+        halts = halts + 1
+      end
+    end
+    local _, _, again = swarm.try(3)
+    World.drive, swarm.shares.deaths = drive, deaths
+    assert.is_true(halts > 1000)
+    assert.equal(once.hash, again.hash)
+  end)
+
+  it("finds every place again", function()
+    local places, states = {}, {}
+    local function visit(sim, time)
+      local goal = sim:now() + time
+      sim:stop_when { member = "bob", direction = "up" }
+      sim:stop_when { timer = true, member = "cho" }
+      while sim.world:drive(goal) == "halt" do
+        places[#places + 1] = sim:place()
+        states[#states + 1] = sim:hash() .. " " .. tostring(sim:held())
+      end
+    end
+    local function begin()
+      local g = group.new { seed = 9, loss = 0.2 }
+      for i = 1, 5 do g.ann:send(tostring(i)) end
+      return g.sim
+    end
+    visit(begin(), 30e6)
+    assert.is_true(#places > 10)
+    for index = 1, #places, 3 do
+      local sim = begin()
+      assert.is_true(sim:run_to(places[index]))
+      assert.equal(states[index], sim:hash() .. " " .. tostring(sim:held()))
+    end
+  end)
+
+  it("can be closed, and its members killed, wherever it stands", function()
+    for _, act in ipairs { "close", "kill", "resume" } do
+      local g = stopped { member = "bob", layer = "stable", direction = "up" }
+      if act == "close" then
+        g.sim:close()
+      elseif act == "kill" then
+        assert.is_true(g.sim:kill "bob")
+        assert.is_nil(g.sim:held())
+        assert.is_false(g.sim:stopped().inside)
+        g.sim:stop_clear()
+        runs(g)
+        assert.equal("1 2 3 4 5", g:got "cho")
+      else
+        g.sim:pause "bob"
+        g.sim:stop_clear()
+        runs(g)
+        assert.equal("", g:got "bob")
+        g.sim:resume "bob"
+        runs(g)
+        assert.equal("1 2 3 4 5", g:got "bob")
+      end
+    end
+  end)
+end)
+
+describe("a step", function()
+  it("is one turn, one packet, one timer, or the application's work", function()
+    local g = group.new()
+    g.ann:send "x"
+    local rows = g.sim:step()
+    assert.truthy(tostring(rows):find("ann      rsvp           down", 1, true), tostring(rows))
+    for _, row in ipairs(rows) do assert.equal("ann", row.member) end
+    local moved = 0
+    assert.is_true(g.sim:run_until(function()
+      moved = moved + 1
+      return g:got "cho" == "x"
+    end))
+    assert.is_true(moved > 3 and g.sim:now() <= 6002e6)
+    assert.same({ nil, "timeout" }, { g.sim:run_until(function() end, "1ms") })
+  end)
+
+  it("of nobody leaves the world as it was", function()
+    local g = group.new()
+    fails("step_paused takes a member", g.sim.step_paused, g.sim, true)
+    for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "look", "op", "gate", "open",
+      "run", "step", "state_digest" } do
+      fails("bad argument", core[call], g.sim.handle, {}, {}, {}, {}, {})
+    end
+    fails("there is no channel 0", core.leave, g.sim.handle, {})
+    runs(g)
+    g.sim:close()
+  end)
+
+  it("moves one paused member, while all others and time stand still", function()
+    local g = group.new()
+    g.sim:pause "bob"
+    g.ann:send "x"
+    runs(g)
+    local now, got = g.sim:now(), ""
+    local turns = core.turns(g.sim.handle, "ann")
+    for _ = 1, 40 do
+      local rows = g.sim:step "bob"
+      for _, row in ipairs(rows) do assert.equal("bob", row.member) end
+      got = g:got "bob"
+      if got ~= "" then break end
+    end
+    assert.equal("x", got)
+    assert.equal(now, g.sim:now())
+    assert.equal(turns, core.turns(g.sim.handle, "ann"))
+    for _ = 1, 100 do
+      if tostring(g.sim:step(g.bob)) == "nothing waits for bob" then break end
+    end
+    assert.equal("nothing waits for bob", tostring(g.sim:step "bob"))
+    g.sim:resume "bob"
+    local before = core.turns(g.sim.handle, "bob")
+    g.sim:step "bob"
+    assert.equal(before + 1, core.turns(g.sim.handle, "bob"))
+    fails("nobody is called 'bo'", g.sim.step, g.sim, "bo")
+  end)
+end)

@@ -1,0 +1,157 @@
+-- What lies in the mailbox where time stands: shown, changed, and an input as any other.
+
+local fails = require("support.expect").fails
+local group = require "support.group"
+
+-- Stops at `when` while ann sends five.
+local function stopped(when)
+  local g = group.new()
+  g.sim:stop_when(when)
+  for i = 1, 5 do g.ann:send(tostring(i)) end
+  assert.is_nil(g.sim:run "2s")
+  return g
+end
+
+local function runs(g)
+  assert.is_true(g.sim:run "2s")
+end
+
+-- Stopped before bob's nakack takes five messages in.
+local function holding()
+  local g = stopped { member = "bob", layer = "nakack", direction = "up", header = "nakack",
+    times = 1 }
+  assert.equal(5, #g.sim:held())
+  return g
+end
+
+describe("what is held", function()
+  it("is shown with its headers", function()
+    local held = holding().sim:held()
+    assert.equal("3", held[3].body)
+    assert.equal(5, held[3].nakack.seqno)
+    assert.truthy(tostring(held):find('  1  ann -> all  nakack msg seqno=3, tp cluster=chat '
+      .. 'flag=0  "1"', 1, true), tostring(held))
+    assert.is_nil(group.new().sim:held())
+  end)
+
+  it("can be dropped, doubled and delayed", function()
+    local g = holding()
+    local hash = g.sim:hash()
+    g.sim:held_drop(2)
+    g.sim:held_duplicate(3)
+    g.sim:held_delay(1, "30ms")
+    assert.truthy(g.sim:hash() ~= hash)
+    local seqnos = {}
+    for index, m in ipairs(g.sim:held()) do seqnos[index] = m.nakack.seqno end
+    assert.equal("5 6 6 7", table.concat(seqnos, " "))
+    fails("there is no message 9: 4 are held", g.sim.held_drop, g.sim, 9)
+    runs(g) -- The first two are asked for.
+    assert.equal("1 2 3 4 5", g:got "bob")
+    fails("no messages are held", g.sim.held_drop, g.sim, 1)
+  end)
+
+  it("comes late, or twice, on its last way to the application", function()
+    local g = stopped { member = "bob", layer = "app", body = "3", times = 1 }
+    g.sim:held_delay(3, "30ms")
+    g.sim:held_duplicate(1)
+    g.sim:run "29ms"
+    assert.equal("1 1 2 4 5", g:got "bob")
+    g.sim:run "2ms"
+    assert.equal("1 1 2 4 5 3", g:got "bob")
+    local again = stopped { member = "bob", layer = "app", body = "3", times = 1 }
+    again.sim:held_delay(3, "1s")
+    again.sim:run "1ms"
+    again.sim:kill "bob" -- It goes with its stack.
+    again.sim:run "2s"
+    again.sim:close()
+  end)
+
+  it("can all be taken out, and comes again from who has it", function()
+    local g = holding()
+    for _ = 1, 5 do g.sim:held_drop(1) end
+    assert.equal(0, #g.sim:held())
+    runs(g)
+    assert.equal("1 2 3 4 5", g:got "bob")
+  end)
+
+  it("can be given another body and other fields, for this member only", function()
+    local g = holding()
+    g.sim:held_edit(2, { body = "two, by hand" })
+    g.sim:held_edit(5, { nakack = { seqno = 8 } })
+    fails("a message of that type carries more", g.sim.held_edit, g.sim, 1,
+      { nakack = { type = "xmit_req" } })
+    fails("no field 'seqn' in the header of nakack (did you mean 'seqno'?)", g.sim.held_edit,
+      g.sim, 1, { nakack = { seqn = 6 } })
+    fails("the message has no header of rsvp", g.sim.held_edit, g.sim, 1, { rsvp = { id = 6 } })
+    g.ann:send "6"
+    runs(g)
+    assert.equal("1 two, by hand 3 4 5 5", g:got "bob")
+    assert.equal("1 2 3 4 5 6", g:got "cho")
+  end)
+
+  it("can be changed on the way down, and the window keeps what was sent", function()
+    local g = stopped { member = "ann", layer = "udp", direction = "down", header = "nakack",
+      type = "msg", times = 1 }
+    g.sim:held_edit(1, { body = "changed" })
+    g.sim:held_drop(2)
+    runs(g)
+    assert.equal("changed 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:got "ann")
+  end)
+
+  it("is kept, and plays again to the same hash", function()
+    local replay = require "neap.replay"
+    local path = os.tmpname()
+    local sim = require("neap").sim { seed = 4, latency = "1ms", keep = path }
+    local ann = sim:join("g", { stack = "lan", name = "ann" })
+    sim:join("g", { stack = "lan", name = "bob" })
+    sim:run "3s"
+    ann:send "one"
+    sim:stop_when { member = "bob", layer = "nakack", header = "nakack", direction = "up" }
+    assert.is_nil(sim:run "1s")
+    sim:held_edit(1, { body = "another" })
+    sim:step()
+    sim:pause "bob"
+    sim:stop_clear()
+    sim:run_until(function() return sim:now() > 3.5e9 end)
+    sim:step "bob"
+    sim:resume "bob"
+    sim:run "1s"
+    local hash = sim:hash()
+    sim:close()
+    local player = replay.open(replay.read(path))
+    assert.equal("end", player:play())
+    assert.equal(hash, player.hash)
+    assert.is_true(player.same)
+    player.sim:close()
+    player = replay.open(replay.read(path)) -- The same by steps.
+    for _ = 1, 10000 do
+      if player.over then break end
+      player.sim:step()
+    end
+    assert.is_true(player.same)
+    player.sim:close()
+    os.remove(path)
+  end)
+
+  it("is an input: the same acts at the same place give the same run", function()
+    local hashes, place = {}, nil
+    for n = 1, 3 do
+      local g = group.new()
+      if n == 1 then
+        g.sim:stop_when { member = "bob", layer = "nakack", header = "nakack", times = 1 }
+      end
+      for i = 1, 5 do g.ann:send(tostring(i)) end
+      if n == 1 then g.sim:run "1s" else g.sim:run_to(place) end
+      place = place or g.sim:place()
+      if n < 3 then
+        g.sim:held_edit(3, { body = "x", nakack = { seqno = 3 } })
+        g.sim:held_delay(4, "7ms")
+      end
+      g.sim:run_until(function() return g.sim:now() >= 10e9 end)
+      hashes[n] = g.sim:hash()
+    end
+    assert.equal(hashes[1], hashes[2])
+    assert.truthy(hashes[3] ~= hashes[1])
+  end)
+end)

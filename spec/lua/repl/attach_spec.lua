@@ -1,0 +1,215 @@
+-- A prompt that is attached to a running member: it looks, it changes when told to, and it can
+-- neither hold the member up nor be left hanging.
+
+local build = require "support.build"
+local core = require "neap.core"
+local frames = require "neap.repl.frames"
+local has = require("support.expect").has
+local lfs = require "lfs"
+local pty = require "support.pty"
+
+-- A member of a group of its own, in a process that lets prompts in; it says "over" in the end.
+local MEMBER = [[
+local neap = require "neap"
+local stack = neap.stack(function(s)
+  return s.extend("lan", { "As lan, to be disturbed.", s.before("rsvp", s.drop { honest = false }),
+    s.before("rsvp", s.delay { honest = false }), s.before("rsvp", s.dupl { honest = false }) })
+end)
+neap.run(function()
+  local bob = neap.join("attach-" .. arg[1], { stack = stack, name = "bob" })
+  bob:on("message", function(m)
+    print("bob got", m.body)
+    if m.body == "end" then neap.stop() end
+  end)
+  print "ready"
+  local beats = 0
+  neap.spawn(function()
+    while true do
+      neap.sleep "10ms"
+      beats = beats + 1
+    end
+  end)
+  bob:on("trouble", print)
+  neap.sleep "60s"
+end, { prompt = os.getenv "NEAP_SAN" and "1s" or "300ms" })
+print "over"
+]]
+
+describe("an attached prompt #real", function()
+  local home, member
+  local here = build.scratch:match "^/" and "" or lfs.currentdir() .. "/"
+
+  -- What is printed for these lines, and for `more`, which come a little later.
+  local function attach(arguments, lines, more)
+    local input = build.write("attach/typed.txt", lines)
+    local later = more and ("sleep 0.5; echo '%s'"):format(more) or ":"
+    return build.run(("{ cat %s; %s; } | XDG_RUNTIME_DIR=%s HOME=%s timeout 20 %s repl --attach %s")
+      :format(input, later, home, home, build.neap, arguments))
+  end
+
+  setup(function()
+    home = here .. build.scratch .. "/attach"
+    build.run(("rm -rf %s; mkdir -p %s"):format(home, home))
+    local path = build.write("attach/member.lua", MEMBER)
+    member = pty.start(("%s run %s %d"):format(build.neap, path, os.time()),
+      { HOME = home, XDG_RUNTIME_DIR = home })
+    member:expect "ready"
+  end)
+  teardown(function() member:close() end)
+
+  it("has a place that only its owner can enter", function()
+    assert.equal("rwx------", lfs.attributes(home .. "/neap").permissions)
+    local socket = build.run(("ls %s/neap"):format(home)):match "%d+"
+    assert.equal("rw-------", lfs.attributes(home .. "/neap/" .. socket).permissions)
+  end)
+
+  it("looks at everything, and is told how to change something", function()
+    local text, code = attach("bob", "members()\nbob.stable.interval\nbob.nakack:windows()\n"
+      .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
+    assert.equal(0, code)
+    has(text, "  bob   bob          bob      bob|0\n")
+    has(text, "20s\nbob low=")
+    has(text, "Who finds a loss")
+    local lines = { "bob:send 'x'", "bob.stable.interval = '3s'", "bob:leave()",
+      "bob.stack:set { stable = { interval = '3s' } }", "set { stable = { interval = '3s' } }",
+      "bob.nakack:trigger_xmit()", "drop { times = 1 }", "undo()", "bob.stack:undo()",
+      "on('bob', function(m) m:send 'x' end)", "reload 'x'" }
+    text = attach("", table.concat(lines, "\n") .. "\nbob.stable.interval\n")
+    local refused = select(2, text:gsub("this prompt only reads: neap repl %-%-attach", ""))
+    assert.equal(#lines, refused, text)
+    has(text, "20s\n")
+    text = attach("", "os.execute 'true'\nrequire 'ffi'\nio.open 'x'\nneap.stop()\n1 + 1\n")
+    has(text, "attempt to call field 'execute' (a nil value)")
+    has(text, "2\n")
+  end)
+
+  it("changes what it is told to with --write, and disturbs through layers", function()
+    local text = attach("bob --write", "bob.stable.interval = '3s'\nbob.stable.interval\nundo()\n"
+      .. "bob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
+    has(text, "3s\n")
+    has(text, "bob, undo: stable.interval 3s -> 20s")
+    member:expect "bob got\tone"
+    text = attach("bob --write", "drop { way = 'up', body = 'lost' }\nbob:send 'lost'\n"
+      .. "neap.sleep '50ms'\nhits(1)\nrules()\nclear(1)\nrules()\nbob:send 'kept'\n")
+    has(text, "1\n")
+    has(text, "drop")
+    has(text, "no rules")
+    assert(not member:expect("bob got\tkept"):find "lost")
+    has(attach("bob --write", "loss(0.1)\n"), "loss is for simulated members")
+    has(attach("bob", "stop.when {}\n"), "stop is for simulated members")
+  end)
+
+  it("is ended when it loops, and the member goes on", function()
+    local text = attach("bob", "while true do end\n1 + 1\n")
+    has(text, "stopped: it held the member up for ")
+    has(text, "2\n")
+    text = attach("bob", "print(('x'):rep(5e6))\n1 + 1\n") -- More than a frame has room for.
+    assert.equal(("x"):rep(5e6) .. "\n2\n", text)
+    for _, line in ipairs { "neap.sleep '1ms' while true do end",
+      "neap.spawn(function() while true do pcall(error) end end)",
+      "neap.spawn(function() neap.sleep '1ms' while true do end end)",
+      "trace { layer = 'app', where = function() while true do end end }; bob:send 'traced'",
+      "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'",
+      "trace(function() error(setmetatable({}, { __tostring = function() while true do end end }))"
+        .. " end); bob:send 'raised'",
+      "load('while true do end', require('neap.mistake').ours .. 'x.lua')()" } do
+      text = attach("bob --write", line .. "\n", "1 + 1")
+      has(text, "stopped: it held the member up for ")
+      has(text, "2\n")
+    end
+  end)
+
+  it("is the same at a terminal: completion, history, ^C, output above the line", function()
+    local t = pty.start(build.neap .. " repl --attach --write", { HOME = home,
+      XDG_RUNTIME_DIR = home, XDG_STATE_HOME = "" })
+    t:expect "attached to bob"
+    t:expect "neap> "
+    assert.equal("42\n", t:ask "6 * 7")
+    t:type "bob.nak\t.retr\t\r"
+    t:expect "bob.nakack.retransmission"
+    has(t:expect "neap> ", "nak\n")
+    t:type "neap.spawn(function() neap.sleep '100ms' print 'late news' end)\ra line that "
+    t:expect "late news\n"
+    t:expect "a line that "
+    t:type "\3"
+    t:expect "neap> "
+    for n = 1, 5 do
+      t:type(("neap.spawn(print, 'right', %d)\r"):format(n))
+      t:expect("right\t" .. n)
+    end
+    t:type "print('lo' .. 'ops') while true do end\r"
+    t:expect "loops"
+    t:type "\3"
+    t:expect "not waited for"
+    t:expect "neap> "
+    t:type "for i = 6, 6 do\r" -- It is not told what the loop came to.
+    t:expect "it held the member up"
+    t:type "print(i * 7) end\r"
+    t:expect "42\n"
+    t:expect "neap> "
+    t:type "\4"
+    assert.equal(0, t:wait())
+    t:close()
+    member:type ""
+    has(attach("bob", "1\n"), "1\n") -- The member does not mind.
+  end)
+
+  it("takes its traces along when it leaves", function()
+    attach("bob", "trace { layer = 'app', time = '1h' }\n")
+    has(attach("bob", "trace.list()\n"), "nothing is traced")
+  end)
+
+  it("is sent away when there are too many", function()
+    local fds = {}
+    finally(function() for _, fd in ipairs(fds) do core.local_close(fd) end end)
+    for n = 1, 9 do
+      fds[n] = assert(core.local_connect(("%s/neap/%d"):format(home, member.pid)))
+      frames.write(fds[n], "hello", "read")
+      assert(core.local_wait(fds[n], 10000))
+    end
+    has(frames.read(fds[8], ""), "bob")
+    assert.is_nil(frames.read(fds[9], ""))
+  end)
+
+  it("runs lines from a pipe one after the other, as a live one and one in a script do", function()
+    local lines = "neap.sleep '9ms' x = 42\nx\nneap.sleep '9ms' error 'late'\n"
+    assert.same({ "42\nlate\n", 1 }, { attach("bob --write", lines) })
+    local script = build.write("attach/here.lua",
+      "local neap = require 'neap' neap.run(function() neap.repl() end)")
+    for _, words in ipairs { "run " .. script, "repl --live --group piped-" .. member.pid } do
+      has(build.run(("cat %s | timeout 20 %s %s"):format(build.write("attach/typed.txt", lines),
+        build.neap, words)), "42\nlate\n")
+    end
+  end)
+
+  it("finds the rules that the one before has left, none of which replaces another", function()
+    has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "one rule at a time")
+    has(attach("bob", "rules()\n"), 'from="bob"')
+    assert.equal("true\n0\n", (attach("bob --write", "clear()\n#bob.delay.when\n")))
+  end)
+
+  it("is possible only where somebody asked for it", function()
+    local path = build.write("attach/door.lua", "require('neap').run(function() "
+      .. "print('doors', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")
+    local doors = {}
+    for index, words in ipairs { "run", "run --prompt" } do
+      doors[index] = build.run(("XDG_RUNTIME_DIR=%s %s %s %s"):format(home, build.neap, words,
+        path))
+    end
+    doors[3] = build.run(("NEAP_PROMPT=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
+      path))
+    assert.same({ "doors\t1\n", "doors\t2\n", "doors\t2\n" }, doors) -- One is the member's.
+  end)
+
+  it("says who is there when nobody is called so, and when nobody is", function()
+    local text, code = attach("bbo", "1\n")
+    assert.equal(1, code)
+    has(text, "nobody is called 'bbo' (did you mean 'bob'?); there are:\n  ")
+    attach("bob --write", "bob:send 'end'\n")
+    member:expect "over"
+    assert.equal(0, member:wait())
+    text, code = attach("bob", "1\n")
+    assert.equal(1, code)
+    has(text, "no process here can be attached to; neap run --prompt FILE starts one")
+  end)
+end)

@@ -1,0 +1,388 @@
+-- The prompt at a terminal: one row of needs after the other, as somebody who types meets it.
+
+local build = require "support.build"
+local has = require("support.expect").has
+local pty = require "support.pty"
+
+local function lacks(text, unwanted)
+  assert(not text:find(unwanted, 1, true), ("%q in:\n%s"):format(unwanted, text))
+end
+
+-- A folder of one's own for what prompts remember.
+local function home_of(name)
+  local home = ("%s/%s"):format(build.scratch, name)
+  build.run(("rm -rf %s; mkdir -p %s"):format(home, home))
+  return home:match "^/" and home or build.run("pwd"):match "%S+" .. "/" .. home
+end
+
+local function prompt(arguments, home, environment)
+  local words = { HOME = home, XDG_STATE_HOME = "", XDG_RUNTIME_DIR = home }
+  for key, value in pairs(environment or {}) do words[key] = value end
+  local t = pty.start(("%s repl %s"):format(build.neap, arguments), words)
+  t:expect "neap> "
+  return t
+end
+
+local function history_of(home)
+  return build.run(("cat %s/.local/state/neap/history/*"):format(home))
+end
+
+describe("the prompt at a terminal #real", function()
+  local home, t
+  setup(function()
+    home = home_of "prompt"
+    t = prompt("", home)
+  end)
+  teardown(function() t:close() end)
+
+  it("completes members, layers, attributes and operations, and says what they are", function()
+    t:type "ann.nak\t.retr\t\r"
+    t:expect "ann.nakack.retransmission"
+    has(t:expect "neap> ", "nak")
+    t:type "bob.nakack.xmit\t\t"
+    t:expect "bob.nakack.xmit_"
+    has(t:expect "xmit_not_found", "xmit_interval            param, ns")
+    t:type "\21" -- ^U: the line goes.
+    t:type "bob.nakack:win\t()\r"
+    t:expect "bob.nakack:windows()"
+    has(t:expect "neap> ", "low=")
+    t:type "help \"nakack.retr\t\"\r"
+    has(t:expect "can be set while running", "Who finds a loss")
+    t:expect "neap> "
+    t:type "dofile \"Make\t\"\21"
+    t:expect "Makefile"
+  end)
+
+  it("prints what an expression gives, and nothing too long", function()
+    assert.equal("1\tnil\t\"a\"\n", t:ask "1, nil, 'a'")
+    assert.equal("9007199254740992\n", t:ask "2^53")
+    assert.equal("18446744073709551615\n", t:ask "0xffffffffffffffffULL")
+    assert.equal("{ t = (seen above) }\n", t:ask "x = {} x.t = x return x")
+    t:ask "y = {} for i = 1, 5000 do y[i] = i end"
+    assert(#t:ask "y" < 3000)
+    has(t:ask "full(y)", "4999,")
+    has(t:ask "('x'):rep(1e6)", "(1000000 bytes; full(...) shows all)")
+    for line in t:ask("members()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
+  end)
+
+  it("goes on with what is not finished, under a mark that can be copied", function()
+    t:type "for i = 1, 2 do\r"
+    t:expect "for i = 1, 2 do\n"
+    t:type "print(i * 21)\r"
+    lacks(t:expect "print(i * 21)\n", "> ")
+    t:type "end\r"
+    has(t:expect "neap> ", "21\n42\n")
+  end)
+
+  it("runs pasted text once, when Enter is pressed", function()
+    local lines = { "count = (count or 0) + 1 n = 0 do" }
+    for index = 1, 98 do lines[#lines + 1] = ("  n = n + %d"):format(index) end
+    lines[#lines + 1] = "end print('sum', n, count)"
+    t:type("\27[200~" .. table.concat(lines, "\n") .. "\27[201~")
+    t:expect "n = n + 98"
+    t:type "\r"
+    t:expect "sum\t4851\t1\n"
+    t:expect "neap> "
+    assert.equal("1\n", t:ask "count")
+  end)
+
+  it("keeps what was typed as one entry, and finds it again", function()
+    t:type "\27[A\27[A" -- Two back: the pasted text, whole.
+    t:type "\r"
+    t:expect "sum\t4851\t2\n"
+    t:expect "neap> "
+    t:ask "'a needle in the hay'"
+    t:ask "'hay'"
+    t:type "\18need"
+    t:expect "(find 'need') 'a needle in the hay'"
+    t:type "\r"
+    t:expect "a needle in the hay\n"
+    t:expect "neap> "
+    t:type "\18pasted nothing"
+    t:expect "(find 'pasted nothing')"
+    t:type "\7"
+    t:expect "neap> "
+    assert.equal("2\n", t:ask "count")
+  end)
+
+  it("stops what loops at ^C, whatever it catches, and time that runs", function()
+    for _, line in ipairs { "while true do end",
+      "while true do pcall(function() while true do end end) end",
+      "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
+      "setmetatable({}, { __tostring = function() while true do end end })", "run '2000h'",
+    } do
+      t:type(line .. "\r")
+      t:expect "\n"
+      build.run "sleep 0.1"
+      t:type "\3"
+      t:expect "interrupted"
+      t:expect "neap> "
+    end
+    t:type "for i = 1, 2 do\rzzz\3"
+    t:expect "neap> "
+    assert.equal("42\n", t:ask "6 * 7")
+  end)
+
+  it("answers what is wrong with the nearest name, and the way to it", function()
+    has(t:ask "foo", "nil: nothing is called 'foo'")
+    has(t:ask "anm", "nothing is called 'anm' (did you mean 'ann'?)")
+    has(t:ask "ann.stable.intervl", "did you mean 'interval'")
+    has(t:ask "help 'patition'", "did you mean 'partition'")
+    local text = t:ask "function f() error 'deep' end function g() f() end g()"
+    has(text, "deep\nstack traceback:\n")
+    has(text, "in function 'g'")
+    lacks(text, "session.lua")
+  end)
+
+  it("helps in 80 columns, by rooms, and gives examples", function()
+    for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
+      "help 'stable.interval'", "examples()", "examples 'partition'", "help 'view'" } do
+      local text = t:ask(line)
+      assert(#text > 100, text)
+      for row in text:gmatch "[^\n]+" do assert(#row <= 80, row) end
+    end
+    has(t:ask "help()", "\nDisturb\n\n  drop {")
+    has(t:ask "help 'stable.interval'", "for instance: ann.stable.interval = \"20s\"")
+    has(t:ask "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
+    has(t:ask "?stable.interval", "default 20s, 0 or 1ms .. 24h")
+    for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",
+      "?bob.stack.stable.interval" } do
+      has(t:ask(line), "default 20s")
+    end
+    has(t:ask "?stop.when", "stops time before this happens")
+    has(t:ask "help(why.blocked)", "why there is no room for a send")
+  end)
+
+  it("shows what members hear, unless it is muted", function()
+    t:ask "ann:send 'hello'"
+    has(t:ask "run '20ms'", "bob < ann: hello\n")
+    t:ask "mute()"
+    t:ask "ann:send 'nobody sees this'"
+    lacks(t:ask "run '20ms'", "nobody sees")
+    t:ask "mute(false)"
+  end)
+
+  it("takes back what was set, also for all", function()
+    has(t:ask "bob.stable.interval = '5s'",
+      " bob: stable.interval 20s -> 5s (its timer starts anew at once)\n")
+    has(t:ask "undo()", "bob, undo: stable.interval 5s -> 20s")
+    t:ask "set { stable = { interval = '7s' } }"
+    t:ask "run '100ms'"
+    assert.equal("7s\t7s\n", t:ask "ann.stable.interval, cho.stable.interval")
+    t:ask "undo()"
+    t:ask "run '100ms'"
+    assert.equal("20s\t20s\n", t:ask "ann.stable.interval, cho.stable.interval")
+    has(t:ask "undo()", "nothing was set that is not taken back")
+  end)
+
+  it("has colours unless they are not wanted", function()
+    has(t.seen, "\27[31mnothing is called 'anm'")
+    local plain = prompt("--nodes ann", home, { NO_COLOR = 1 })
+    has(plain:ask "anm", "did you mean")
+    lacks(plain.seen, "\27[31m")
+    plain:close()
+  end)
+end)
+
+-- What somebody does who wants to see a loss repaired, in nak and in ack mode.
+describe("a story at the prompt #real", function()
+  it("is a loss, its announcement, request and repair, a pause, and a toggle", function()
+    local t = prompt("", home_of "story")
+    local function lost(mode)
+      t:ask "drop { from = 'ann', to = 'cho', layer = 'nakack', body = '5', times = 1 }"
+      t:ask "for i = 1, 5 do ann:send(i) end"
+      has(t:ask "run '50ms'", "cho < ann: 5\n")
+      local picture = t:ask "ladder { layer = 'nakack', last = 12 }"
+      assert(picture:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, asks %d+ +"
+        .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), picture)
+      assert(mode == "nak" or picture:find "%[repair%].-ack seqno", picture)
+      has(t:ask "cho.nakack:windows 'ann'", "gaps=0 bytes=0 mode=" .. mode)
+    end
+    lost "nak"
+    t:ask "pause 'bob'"
+    t:ask "sent = ann:send('now', { rsvp = true, wait = false })"
+    t:ask "run '1s'"
+    has(t:ask "why(sent)", "waits for bob: has not acknowledged ann#6")
+    t:ask "resume 'bob'"
+    t:ask "run '2s'"
+    t:ask "set { nakack = { retransmission = 'ack' } }"
+    t:ask "run '1s'"
+    assert.equal("ack\n", t:ask "cho.nakack.retransmission")
+    lost "ack"
+    t:close()
+  end)
+end)
+
+describe("bytes at a prompt #real", function()
+  it("leave it alive, whatever they are", function()
+    local t = prompt("--nodes ann", home_of "bytes")
+    local state = 7
+    local function below(n)
+      state = state * 48271 % 2147483647
+      return state % n
+    end
+    for _ = 1, 150 do
+      local line = {}
+      for index = 1, 1 + below(40) do line[index] = string.char(below(256)) end
+      -- Not what ends or stops a process: ^C ^D ^Z ^\ and ^V, ^Q, ^S.
+      t:type((table.concat(line):gsub("[\3\4\26\28\22\17\19]", "")) .. "\r")
+      t:type "\3"
+    end
+    t:type "\18\200\200\r" -- Looked for, though it is no text.
+    -- A ^C that is on its way takes what is typed behind it along.
+    local alive
+    for _ = 1, 5 do
+      t:type "\27[201~\7\21\rprint('still ' .. 'alive')\r"
+      alive = pcall(t.expect, t, "still alive", 2000)
+      if alive then break end
+    end
+    assert(alive, t.seen:sub(-500))
+    t:close()
+  end)
+end)
+
+describe("the history of a prompt #real", function()
+  it("survives its death, for this folder alone, without what begins with a space", function()
+    local home = home_of "history"
+    local t = prompt("--nodes ann", home)
+    t:ask "'first'"
+    t:ask " 'secret'"
+    t:type "for i = 1, 2 do\rprint(i)\rend\r"
+    t:expect "neap> "
+    t:ask "1 + 1"
+    t:signal(9)
+    assert.equal(-9, t:wait())
+    t:close()
+    assert.equal("'first'\nfor i = 1, 2 do\\nprint(i)\\nend\n1 + 1\n", history_of(home))
+    t = prompt("--nodes ann", home)
+    t:type "\27[A\27[A\r" -- Both lines of it, at once.
+    t:expect "1\n2\n"
+    t:expect "neap> "
+    t:type "\4"
+    assert.equal(0, t:wait())
+    t:close()
+  end)
+end)
+
+describe("a member of a real group #real", function()
+  it("hears others above the line, whose callbacks cannot hold the prompt", function()
+    local t = prompt("bare --live --name ann --group prompt-" .. os.time(), home_of "live")
+    t:type "neap.spawn(function() neap.sleep '100ms' ann:send 'while you type' end)\rhalf a li"
+    t:expect "ann < ann: while you type\n"
+    t:expect "half a li"
+    t:type "\21"
+    t:ask "ann:on('message', function() while true do end end)"
+    t:ask "neap.spawn(function() ann:send 'a trap' heard = true end)"
+    build.run "sleep 0.1"
+    t:type "\3"
+    t:expect "neap: interrupted"
+    t:type "tostring(heard) .. '!'\r"
+    t:expect "true!\n"
+    t:expect "neap> "
+    t:type "\4"
+    assert.equal(0, t:wait())
+    t:close()
+  end)
+end)
+
+-- A script over real sockets, and what is typed meanwhile.
+local function script(name, text)
+  return build.write(name, "local neap = require 'neap'\n" .. text)
+end
+
+describe("neap.repl() in a script #real", function()
+  it("has the caller's locals, and each line that is printed meanwhile whole", function()
+    local home = home_of "script"
+    local path = script("script.lua", [[
+neap.run(function()
+  local secret, going = 41, true
+  local function spin(n) for i = 1, n do secret = secret + i - i end end
+  spin(1e5) -- So that it is compiled.
+  neap.spawn(function()
+    for n = 1, 60 do
+      if not going then return end
+      print(("line %03d of what others say, long enough to be seen torn"):format(n))
+      neap.sleep "5ms"
+    end
+  end)
+  neap.repl()
+  going = false
+  print("after it", secret)
+end)
+]])
+    local t = pty.start(build.neap .. " run " .. path, { HOME = home })
+    t:expect "neap> "
+    for c in ("secret = secret + 1"):gmatch "." do
+      t:type(c)
+      t:expect "line"
+    end
+    t:type "\r"
+    t:expect "line 060"
+    t:expect "neap> "
+    t:type "secret\r"
+    t:expect "42\n"
+    t:expect "neap> "
+    t:type "spin(1e15)\r"
+    t:expect "\n"
+    build.run "sleep 0.1"
+    t:type "\3"
+    t:expect "interrupted"
+    t:expect "neap> "
+    t:type "\4"
+    t:expect "after it\t42"
+    assert.equal(0, t:wait())
+    local whole = 0
+    for n in t.seen:gmatch "line (%d%d%d) of what others say, long enough to be seen torn\r\n" do
+      whole = whole + 1
+      assert.equal(whole, tonumber(n))
+    end
+    assert.equal(60, whole)
+    t:close()
+  end)
+
+  it("stops a simulation where it stands, with the same words", function()
+    local path = script("stopped.lua", [[
+local sim = neap.sim { latency = "1ms" }
+local ann = sim:join("chat", { stack = "lan", name = "ann" })
+local bob = sim:join("chat", { stack = "lan", name = "bob" })
+sim:run "3s"
+neap.repl()
+print("then", sim:now() / 1e6, bob.nakack.sent)
+]])
+    local input = build.write("typed.txt", "members()\nann:send 'x'\nrun '7ms'\nbob:view().id\n"
+      .. "sim:now() == 3007e6\nhelp 'drop'\nstack(bob)[1]\n")
+    local text, code = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
+    assert.equal(0, code)
+    has(text, "  name  coordinator  members  view\n")
+    has(text, "true\n")
+    has(text, "lose what fits")
+    has(text, "rsvp\n")
+    has(text, "then\t3007\t")
+  end)
+
+  it("stands in a coroutine of a simulation, too, and time stands still", function()
+    local path = script("inside.lua", [=[
+local sim = neap.sim { latency = "1ms" }
+sim:join("chat", { stack = "lan", name = "ann" })
+sim:spawn(function()
+  local inner = 5
+  neap.sleep "2s"
+  neap.repl()
+  print("inner", inner)
+end)
+sim:run "3s"
+]=])
+    local input = build.write("typed.txt", "inner = inner + 1\nrun '1s'\nann.name\nnow()\n")
+    local text, code = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
+    assert.equal(0, code)
+    has(text, "run moves the time of this sim, and is called outside of it\nann\n2s\ninner\t6\n")
+  end)
+
+  it("has Lua and help where there is nobody at all", function()
+    local path = script("nobody.lua", "neap.repl() print 'end'")
+    local input = build.write("typed.txt", "x = 20\nx + 1\nmembers()\nview()\n?udp\n")
+    local text = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
+    has(text, "21\n{}\nthere are no members here\nudp - ")
+    has(text, "\nend\n")
+  end)
+end)

@@ -1,0 +1,447 @@
+-- What the prompt does with a chunk, without a terminal: completion, words and examples, hostile
+-- lines, new code for running layers.
+
+local build = require "support.build"
+local complete = require "neap.repl.complete"
+local core = require "neap.core"
+local examples = require "neap.repl.examples"
+local fuzz = require "fuzz.repl"
+local guide = require "neap.repl.guide"
+local has = require("support.expect").has
+local reference = require "neap.reference"
+local typed = require "support.repl_session"
+local words = require "neap.repl.words"
+
+local function found_at(t, text)
+  local found = complete.at(t.session, text)
+  return found and table.concat(found.words, " ") or ""
+end
+
+describe("completion", function()
+  it("calls no code of the user's, whatever a table does when it is asked", function()
+    local t = typed.new { "ann" }
+    t:ask "called = 0"
+    t:ask "trap = setmetatable({ inner = {}, seen = 1 }, { __metatable = 5, "
+    t:ask("trap = setmetatable({ inner = setmetatable({ deep = 1 }, { __index = function() "
+      .. "called = called + 1 error 'no' end }) }, { __index = function() called = called + 1 "
+      .. "error 'no' end, __tostring = error, __call = error })")
+    assert.equal("trap.inner", found_at(t, "print(trap."))
+    assert.equal("trap.inner.deep", found_at(t, "trap.inner."))
+    assert.equal("", found_at(t, "trap.nothing.x"))
+    assert.equal("0", t:ask "called")
+    t:close()
+  end)
+
+  it("knows members, stacks, layers, attributes, operations, topics and files", function()
+    local t = typed.new { "ann", "bob" }
+    assert.equal("ann", found_at(t, "an"):match "ann")
+    assert.equal("ann.nakack", found_at(t, "x = ann.nak"))
+    assert.equal("ann.stack.stable.interval", found_at(t, "ann.stack.stable.int"))
+    assert.equal("ann.stack:undo", found_at(t, "ann.stack:un"))
+    assert.equal("bob.nakack:windows", found_at(t, "bob.nakack:win"))
+    assert.equal("ann:send", found_at(t, "if ann:sen"))
+    assert.equal("string.format", found_at(t, "string.form"))
+    assert.equal("stable.interval", found_at(t, "help(\"stable.interv"))
+    assert.equal("partition", found_at(t, "examples 'partit"))
+    assert.equal("spec/support/repl_session.lua", found_at(t, "dofile 'spec/support/repl_s"))
+    assert.equal("", found_at(t, "1.5"))
+    local found = complete.at(t.session, "ann.stable.interval")
+    assert.equal("param, ns", found.notes[1])
+    t:close()
+  end)
+
+  it("answers within 50 ms in a process of 200 members", function()
+    local names = {}
+    for index = 1, 200 do names[index] = ("m%03d"):format(index) end
+    local t = typed.new(names, { stack = "bare" })
+    local begun = os.clock()
+    for _, text in ipairs { "m1", "m150.", "m199.stack.", "help 'na", "x = m", "m007.udp:" } do
+      assert(found_at(t, text) ~= "", text)
+    end
+    local each = (os.clock() - begun) / 6
+    assert(each < 0.05 * (os.getenv "NEAP_SAN" and 10 or 1), each)
+    t:close()
+  end)
+end)
+
+describe("the words of the prompt", function()
+  it("have a line each, and an example that runs", function()
+    for _, room in ipairs(words.rooms) do
+      assert(room.title and #room.rows > 0)
+      local t = typed.new()
+      for _, row in ipairs(room.rows) do
+        assert(#row[3] > 0, row[1])
+        local text, state = t:ask(row.example or row[2])
+        assert.equal("done", state, row[2])
+        assert(not t:failed(), ("%s\n%s"):format(row.example or row[2], text))
+        t:ask "run '100ms'"
+        t.session.over = nil
+      end
+      t:close()
+    end
+  end)
+
+  it("have topics whose lines run", function()
+    for _, row in ipairs(examples.rows()) do
+      local t = typed.new()
+      for _, line in ipairs(row[3]) do
+        local text = t:ask(line)
+        assert(not t:failed(), ("%s: %s\n%s"):format(row[1], line, text))
+      end
+      t:close()
+    end
+  end)
+
+  it("read and set every attribute as help says", function()
+    local t = typed.new({ "ann", "bob" }, { stack = "state" })
+    for _, name in ipairs(t.members.ann.stack:layers()) do
+      local layer = reference.layer(name)
+      for _, attr in ipairs(layer.attrs) do
+        local line = guide.example(layer, attr)
+        local text = t:ask(line)
+        assert(not t:failed(), ("%s\n%s"):format(line, text))
+        has(t:ask(("help %q"):format(name .. "." .. attr.name)), line)
+      end
+    end
+    t:close()
+  end)
+end)
+
+describe("a chunk", function()
+  it("cannot end the process, take its input, or take the prompt apart", function()
+    local t = typed.new { "ann", "bob" }
+    for _, line in ipairs(fuzz.hostile) do
+      t:ask(line)
+      assert.equal("2", t:ask "#view(ann).members", line)
+      t.session.over = nil
+    end
+    t:close()
+  end)
+
+  it("prints no more than can be read", function()
+    local t = typed.new { "ann" }
+    local text = t:ask "for i = 1, 30000 do print(i) end"
+    has(text, "10000\n(more than 10000 lines; the rest is not shown)")
+    assert(not text:find "\n10001\n")
+    assert.equal("3", t:ask "1 + 2")
+    t:close()
+  end)
+
+  it("is stopped when it takes all memory there is", function()
+    local t = typed.new { "ann" }
+    has(t:ask "x = {} for i = 1, 1e9 do x[i] = ('x'):rep(1e6) .. i end", "not enough memory")
+    t:ask "x = nil"
+    assert.equal("3", t:ask "1 + 2")
+    t:close()
+  end)
+
+  it("is ended in a layer that loops, and other stacks go on", function()
+    build.write("layers/endless.lua", [=[
+return require("neap").layer "endless" {
+  doc = "Loops when it meets a certain message.",
+  each_up = function(self, m)
+    while m.m.len == 4 do self.loops = (self.loops or 0) + 1 end
+    self:pass_up(m)
+  end,
+}]=])
+    local before = package.path
+    package.path = build.scratch .. "/layers/?.lua;" .. before
+    local stack = require("neap").stack(function(s)
+      return s.extend("lan", { "As lan.", s.before("rsvp", require "endless" {}) })
+    end)
+    package.path = before
+    local t = typed.new({ "ann", "bob" }, { stack = stack })
+    t.session.limit = 0.1
+    t:ask "bob:send('loop', { to = 'ann' })"
+    has(t:ask "run '10ms'", "stopped: it held the member up for 0.1 s")
+    t.session.limit = 0
+    has(t:ask "run '10ms'", "layer endless stopped its stack")
+    has(t:ask "ann:send 'x'", "closed")
+    assert.equal("true", t:ask "bob:send 'x'")
+    t:ask "run '10ms'"
+    require("neap.classes").remove "endless"
+    t:close()
+  end)
+
+  it("is one of 120 random and hostile ones, and the group lives on", function()
+    local problem = fuzz.round(1, 120)
+    assert(not problem, problem)
+  end)
+end)
+
+describe("a prompt that only reads", function()
+  it("hands out nothing through which a member is reached or changed", function()
+    local t = typed.new({ "ann", "bob" }, { reading = true })
+    local before = { unpack(t.members.ann:view().members) }
+    for _, line in ipairs { "view(ann).members[1] = 'x'", "ann:view().members[1] = 'x'",
+      "on('ann', function(m) m:view().members[1] = 'x' end)",
+      "all(function(m) m:view().members = {} end)", "on('ann', 'view').members[1] = 'x'" } do
+      t:ask(line)
+      assert.same(before, t.members.ann:view().members)
+    end
+    assert.equal("nil", t:ask "trace {}.world")
+    has(t:ask "journal(ann)", "nothing was set")
+    has(t:ask "rules()", "no rules")
+    has(t:ask "clear()", "clear(...) changes something")
+    t:close()
+  end)
+
+  it("runs operations that a layer in Lua calls looks, and no others", function()
+    local neap = require "neap"
+    local looked = neap.layer "looked_at" {
+      doc = "Has operations.",
+      ops = {
+        tell = { doc = "Tells.", looks = true, run = function(_, what) return "told " .. what end },
+        act = { doc = "Acts.", run = function() error "it acted" end },
+      },
+    }
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { "As lan.", s.before("rsvp", looked {}) })
+    end)
+    local t = typed.new({ "ann" }, { stack = stack, reading = true })
+    assert.equal("told x", t:ask "ann.looked_at:tell 'x'")
+    has(t:ask "ann.looked_at:act()", "looked_at:act() changes something")
+    has(t:ask "ann.stable.interval = '5s'", "to set stable.interval changes something")
+    has(t:ask "kill 'ann'", "kill(...) changes something")
+    has(t:ask "ann.stack.stable.interval", "20s")
+    has(t:ask "ann.stabel", "did you mean 'stable'")
+    t:close()
+    require("neap.classes").remove "looked_at"
+  end)
+end)
+
+-- ---- new code for a layer -----------------------------------------------------------------------
+
+local LAYER = [[
+local neap = require "neap"
+local function tick(self)
+  self.ticks = self.ticks + %d
+  self:after("10ms", tick, { background = true })
+end
+return neap.layer "reloaded" {
+  doc = "Counts, and loses each message that its code names.",
+  attrs = {
+    neap.param { "n", default = 3, live = "now", doc = "A number." },
+    neap.counter { "seen", unit = "messages", doc = "Came by." },
+    neap.counter { "ticks", unit = "ticks", doc = "Of its clock." },
+    %s
+  },
+  peer = function() return { of = 0 } end,
+  open = function(self) self:after("10ms", tick, { background = true }) end,
+  each_up = function(self, m, p)
+    p.of, self.seen = p.of + 1, self.seen + 1
+    if m.m.body == nil or m.m.len ~= %d then self:pass_up(m) end
+  end,
+  %s
+}
+]]
+
+local function write_layer(step, lost, attr, more)
+  build.write("layers/reloaded.lua", LAYER:format(step, attr or "", lost, more or ""))
+end
+
+describe("reload", function()
+  local before = package.path
+  setup(function() package.path = build.scratch .. "/layers/?.lua;" .. package.path end)
+  teardown(function()
+    package.path = before
+    require("neap.classes").remove "reloaded"
+  end)
+
+  it("gives running layers new code, and they keep their state", function()
+    write_layer(1, 1)
+    local stack = require("neap").stack(function(s)
+      return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
+    end)
+    local t = typed.new({ "ann", "bob" }, { stack = stack })
+    local got = {}
+    t.members.bob:on("message", function(m) table.insert(got, m.body) end)
+    t:ask "bob.reloaded.n = 7"
+    t:ask "ann:send 'x' ann:send 'yy'"
+    t:ask "run '50ms'"
+    assert.same({ "yy" }, got)
+    local seen, ticks = t.members.bob.reloaded.seen, t.members.bob.reloaded.ticks
+    assert(seen >= 2 and ticks > 100)
+
+    write_layer(100, 2)
+    assert.equal("reloaded has new code at ann bob", t:ask "reload 'reloaded'")
+    t:ask "ann:send 'x' ann:send 'yy'"
+    t:ask "run '50ms'"
+    assert.same({ "yy", "x" }, got)
+    assert(t.members.bob.reloaded.n == 7 and t.members.bob.reloaded.seen == seen + 2)
+    local more = t.members.bob.reloaded.ticks - ticks
+    assert(more >= 400 and more % 100 == 0, more) -- The clock runs the new code, once.
+
+    write_layer(1, 0, nil, "each_down = function(self, m) self:free(m) end,")
+    t:ask "reload 'reloaded'"
+    t:ask "ann:send 'zzz'"
+    t:ask "run '50ms'"
+    assert.same({ "yy", "x" }, got)
+    t:close()
+  end)
+
+  it("refuses what running layers cannot become, and says why", function()
+    write_layer(1, 1)
+    package.loaded.reloaded = nil
+    local stack = require("neap").stack(function(s)
+      return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
+    end)
+    local t = typed.new({ "ann" }, { stack = stack })
+    write_layer(1, 1, 'neap.gauge { "more", unit = "things", doc = "New." },')
+    has(t:ask "reload 'reloaded'", "reloaded has other attributes now: that needs a new stack")
+    build.write("layers/reloaded.lua", "return {")
+    has(t:ask "reload 'reloaded'", "unexpected symbol")
+    build.write("layers/reloaded.lua", "")
+    has(t:ask "reload 'reloaded'", "makes no layer reloaded any more")
+    has(t:ask "reload 'nakack'", "nakack is written in C")
+    has(t:ask "reload 'relaoded'", "did you mean 'reloaded'")
+    t:ask "run '50ms'"
+    assert(t.members.ann:is_open())
+    t:close()
+  end)
+end)
+
+describe("undo()", function()
+  it("takes back the youngest change of all members, one after the other", function()
+    local t = typed.new { "ann", "bob" }
+    t:ask "ann.stable.interval = '5s'"
+    t:ask "run '1ms'"
+    t:ask "bob.fd_all.timeout = '9s'"
+    has(t:ask "undo()", "bob, undo: fd_all.timeout 9s -> 40s")
+    has(t:ask "undo()", "ann, undo: stable.interval 5s -> 20s")
+    has(t:ask "undo()", "nothing was set that is not taken back")
+    has(t:ask "journal(ann)", "[taken back]")
+    t:close()
+  end)
+end)
+
+describe("rules", function()
+  it("are listed with their hits, and cleared", function()
+    local t = typed.new()
+    t:ask "drop { from = 'ann', to = 'bob', layer = 'nakack', type = 'msg', times = 1 }"
+    t:ask "dupl { to = 'cho' }"
+    t:ask "ann:send 'x'"
+    t:ask "run '5ms'"
+    local text = t:ask "rules()"
+    assert(text:find '\n  1 +1 +from="ann" layer="nakack" times=1 to="bob" type="msg" +drop\n',
+      text)
+    assert.equal("1", t:ask "hits(1)")
+    t:ask "clear()"
+    assert.equal("no rules", t:ask "rules()")
+    t:ask "cut { from = 'ann', to = bob } cut { from = ann, to = 'bob' }"
+    t:ask "partition({ 'ann' }, { bob })"
+    text = t:ask "rules()"
+    has(text, "ann -> bob; heal() ends it", "ann | bob; heal() ends it")
+    assert.equal(2, select(2, text:gsub("heal", "")))
+    t:ask "heal()"
+    assert.equal("no rules", t:ask "rules()")
+    t:close()
+  end)
+end)
+
+it("the guard gives back what it was called with", function()
+  local ok, stopped, a, b = core.line_guard(nil, 0, "@", function(x, y) return y, x end, 1, 2)
+  assert.same({ true, false, 2, 1 }, { ok, stopped, a, b })
+  ok, stopped, a = core.line_guard(nil, 0, "@", error, "bad")
+  assert.same({ false, false, "bad" }, { ok, stopped, a })
+end)
+
+describe("loss and latency", function()
+  it("take what they set", function()
+    local t = typed.new { "ann" }
+    has(t:ask "loss()", "loss takes a chance: loss(0.1)")
+    has(t:ask "latency()", "latency takes a time: latency \"5ms\"")
+    assert.equal("true\ntrue", t:ask "loss(0)" .. "\n" .. t:ask 'latency "2ms"')
+    t:close()
+  end)
+end)
+
+describe("a name", function()
+  it("that was a local is told to be gone", function()
+    local t = typed.new { "ann" }
+    t:ask "local y, why2 = 6, 7 local function f() end"
+    for _, name in ipairs { "y", "why2", "f" } do
+      has(t:ask(name), "nothing is called '" .. name .. "': a local is gone")
+    end
+    has(t:ask "f()", "a local is gone with the entry that has it; f = ... stays")
+    t:ask "y = 3"
+    assert.equal("3", t:ask "y")
+    t:close()
+  end)
+
+  it("of a new member can be typed, and a member that is none is told", function()
+    local t = typed.new { "ann", "bob" }
+    for _, name in ipairs { "bad name", "1st", "end", "run" } do
+      has(t:ask(("join %q"):format(name)), "could not be typed")
+    end
+    has(t:ask "pause 'zed'", "nobody is called 'zed'")
+    has(t:ask "kill 'bib'", "nobody is called 'bib' (did you mean 'bob'?)")
+    has(t:ask "ladder 'x'", "nobody is called 'x'")
+    has(t:ask "ladder(-1)", "last is a number of packets, 1 or more")
+    t:close()
+  end)
+end)
+
+describe("a ladder", function()
+  it("has words for the types of all headers", function()
+    local t = typed.new()
+    local text = t:ask "ladder { background = true, last = 100 }"
+    has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings here ")
+    assert.is_nil(text:find("type=", 1, true), text)
+    t:close()
+  end)
+end)
+
+describe("a word", function()
+  it("says what it takes, whatever it is given", function()
+    local t = typed.new { "ann", "bob" }
+    for line, answer in pairs {
+      ["ann.nakack.windows()"] = "windows is called with a colon",
+      ["ann.nakack.windows(bob)"] = "windows is called with a colon",
+      ["follow { from = {}, seqno = 1 }"] = "from and to are members",
+      ["follow { from = ann, to = 5, seqno = 1 }"] = "from and to are members",
+      ["ladder { last = 'x' }"] = "ladder: last is a number, not a string",
+      ["ladder { layer = {} }"] = "ladder: layer is a string, not a table",
+      ["set({ stable = { interval = '5s' } }, 5)"] = "set's options are a table",
+      ["trace { seqno = { 'a', 'b' } }"] = "seqno: a table is no value",
+      ["trace { print = 5 }"] = "print is a function",
+      ["trace { time = '9000000000s' }"] = "a time cannot be that large",
+      ["run '9000000000s'"] = "a time cannot be that large",
+      ["why.message(ann, 1e300)"] = "why.message takes a member and a seqno",
+      ["neap.map()"] = "map is called as",
+      ["error(setmetatable({}, { __index = error, __tostring = error }))"] = "cannot be shown",
+      ["run_until(function() coroutine.yield() end)"] = "this function cannot wait",
+    } do has(t:ask(line), answer) end
+    t:close()
+  end)
+end)
+
+describe("a look", function()
+  it("only looks, whatever it is asked for", function()
+    local t = typed.new { "ann", "bob" }
+    has(t:ask 'on("ann", "leave")', "ann:leave() changes something, and this only looks")
+    has(t:ask 'all("send")', "bob:send() changes something, and this only looks")
+    has(t:ask 'on("ann", "nakack.windows")', "applied=")
+    has(t:ask 'on("ann", "stack.layers")', '"nakack"')
+    has(t:ask 'on(nil, "view")', "that is no member")
+    has(t:ask 'on("ann", "view", 5)', "the options are a table")
+    has(t:ask 'all("view", { timeout = {} })', 'a time such as "50ms" is wanted')
+    assert.truthy(t.members.ann:is_open())
+    t:close()
+  end)
+end)
+
+describe("members", function()
+  it("that are gone are said to be, and one that is here does not join again", function()
+    local t = typed.new { "ann", "bob" }
+    has(t:ask 'join "bob"', "bob is here already")
+    has(t:ask "stack(1)", "that is no member; members() lists them")
+    has(t:ask "stack(bob)", '"nakack"')
+    t:ask 'kill "bob"'
+    has(t:ask "members()", ", gone")
+    t:ask 'join "bob"'
+    t:ask 'run "60s"'
+    assert.is_nil(t:ask "members()":find("gone", 1, true))
+    t:close()
+  end)
+end)

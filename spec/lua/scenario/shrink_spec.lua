@@ -1,0 +1,157 @@
+-- shrink: a case that fails gets shorter and fails in the same way.  Here what fails is a function
+-- of the case; spec/lua/scenario/scenario_spec.lua has one with members and a layer with a bug.
+
+local draw = require "neap.draw"
+local promises = require "neap.promises"
+local schedule = require "neap.schedule"
+local shrink = require "neap.shrink"
+
+local at = schedule.at
+
+local function sends(count)
+  local list = {}
+  for index = 1, count do
+    list[index] = at(index * 7 .. "ms") { "send", index % 3 == 0 and "ann" or "bob",
+      ("%d "):format(index) .. ("x"):rep(index) }
+  end
+  return list
+end
+
+local function case(count)
+  return { seed = 1, members = { "ann", "bob", "cho", "dee" }, net = { loss = 0.1, jitter = "2ms" },
+    steps = schedule.read(sends(count)) }
+end
+
+local function has(wanted)
+  return function(c)
+    local found = 0
+    for _, step in ipairs(c.steps) do
+      for _, number in ipairs(wanted) do
+        if step[3]:match "^%d+" == tostring(number) then found = found + 1 end
+      end
+    end
+    return found == #wanted
+  end
+end
+
+describe("shrinking", function()
+  it("leaves the steps that matter, wherever they are", function()
+    for _, wanted in ipairs { { 1 }, { 100 }, { 1, 100 }, { 3, 50, 51 }, { 7, 33, 66, 99 } } do
+      local small = shrink.case(case(100), has(wanted), 1000)
+      assert.equal(#wanted, #small.steps)
+      assert.equal(100, small.whole)
+      assert.is_true(small.tries < 300)
+    end
+  end)
+
+  it("leaves out members, settings, gaps and bytes", function()
+    local small = shrink.case(case(20), has { 6 }, 1000)
+    assert.same({}, small.net)
+    assert.equal(1, #small.members)
+    assert.equal(0, small.steps[1].at)
+    assert.equal("6", small.steps[1][3])
+  end)
+
+  it("keeps members that fail together, and times that matter", function()
+    local wanted = has { 3, 9 }
+    local small = shrink.case(case(20), function(c)
+      if not wanted(c) or #c.members < 2 or c.members[1] ~= "ann" then return false end
+      local last
+      for _, step in ipairs(c.steps) do
+        if last and step.at - last > 25e6 then return true end
+        last = step.at
+      end
+    end, 1000)
+    assert.equal(2, #small.members)
+    assert.equal(2, #small.steps)
+    assert.equal(40e6, small.steps[2].at - small.steps[1].at) -- of 42 ms, rounded
+  end)
+
+  it("ends after so many runs", function()
+    local runs = 0
+    local small = shrink.case(case(100), function(c)
+      runs = runs + 1
+      return has { 7, 33, 66, 99 }(c)
+    end, 10)
+    assert.equal(10, runs)
+    assert.equal(10, small.tries)
+    assert.is_true(#small.steps < 100)
+  end)
+
+  it("does not change the case it is given", function()
+    local before = case(20)
+    shrink.case(before, has { 6 }, 1000)
+    assert.same(case(20), before)
+  end)
+end)
+
+describe("a schedule", function()
+  it("has its steps in the order of their times", function()
+    local steps = schedule.read {
+      at "5ms" { "heal" }, { "net", { loss = 0 } }, at "1ms" { "kill", "ann" },
+    }
+    assert.same({ "kill", "heal", "net" }, { steps[1][1], steps[2][1], steps[3][1] })
+    assert.same({ 1e6, 5e6, 5e6 }, { steps[1].at, steps[2].at, steps[3].at })
+  end)
+
+  it("prints as it is written", function()
+    local text = schedule.text(schedule.read {
+      { "send", "ann", "a \"quote\"" }, at "1500us" { "cut", { from = "ann", to = "bob" } },
+    })
+    assert.equal('at "0ms" { "send", "ann", "a \\"quote\\"" },\n'
+      .. 'at "1.5ms" { "cut", { from = "ann", to = "bob" } },', text)
+    local again = assert(loadstring("local at = ... return {" .. text .. "}"))(at)
+    assert.equal(text, schedule.text(schedule.read(again)))
+  end)
+end)
+
+describe("draw", function()
+  it("gives the same for the same seed, and all of what it may", function()
+    local one, two, seen = draw.new(5), draw.new(5), {}
+    for _ = 1, 100 do
+      local value = one:between(3, 6)
+      assert.equal(value, two:between(3, 6))
+      seen[value] = true
+    end
+    assert.same({ [3] = true, [4] = true, [5] = true, [6] = true }, seen)
+    local yes = 0
+    for _ = 1, 1000 do yes = yes + (one:yes(0.2) and 1 or 0) end
+    assert.is_true(yes > 150 and yes < 250)
+    assert.truthy(("ab"):find(one:pick { "a", "b" }))
+  end)
+end)
+
+describe("a watched stack", function()
+  it("has a checker above each layer that promises what one watches", function()
+    local names = {}
+    for _, layer in ipairs(promises.watched "lan".layers) do names[#names + 1] = layer.name end
+    local text = table.concat(names, " ")
+    for _, pair in ipairs { "check_rsvp rsvp", "check_frag frag", "check_view gms",
+      "check_settings settings" } do
+      assert.truthy(text:find(pair, 1, true), text)
+    end
+    assert.truthy(text:find "check_fifo[%w_ ]* unicast", text)
+    assert.truthy(text:find "check_stable[%w_ ]* nakack", text)
+  end)
+
+  it("has none where nobody promises anything, and each only once", function()
+    for _, layer in ipairs(promises.watched "bare".layers) do
+      assert.is_nil(layer.name:match "^check_")
+    end
+    assert.equal(#promises.watched("lan").layers,
+      #promises.watched(promises.watched "lan").layers)
+  end)
+
+  it("lets messages come again where a state is taken", function()
+    for _, layer in ipairs(promises.watched "state".layers) do
+      assert.is_true(layer.name ~= "check_fifo")
+    end
+  end)
+end)
+
+describe("a short body", function()
+  it("stays as it is: it tells which message this is", function()
+    local one = { members = { "ann" }, net = {}, steps = { { "send", "ann", "12", at = 0 } } }
+    assert.equal("12", shrink.case(one, function(c) return c.steps[1] end, 50).steps[1][3])
+  end)
+end)
