@@ -4,7 +4,7 @@ self = false
 files["spec"] = { std = "+busted" }
 files["examples/11-plugin/timed.lua"] = { ignore = { "113" } } -- as below
 files["stacks"] = { ignore = { "113" } } -- layer names are looked up by the loader
-files["lua/neap/wireshark/tree.lua"] = { -- what Wireshark's own Lua has
+files["lua/neap/wire/wireshark/tree.lua"] = { -- what Wireshark's own Lua has
   read_globals = { "Proto", "ProtoField", "ProtoExpert", "DissectorTable", "Int64", "UInt64",
     "base", "expert", "DESEGMENT_ONE_MORE_SEGMENT" },
 }

@@ -64,7 +64,7 @@ $(BUILD)/neap: Makefile
 	  echo 'build=$$(dirname "$$(readlink -f "$$0")")'; \
 	  echo 'export NEAP_LIB="$${NEAP_LIB:-$$build/lib}" NEAP_ROOT="$${NEAP_ROOT:-$(CURDIR)}"'; \
 	  echo 'export NEAP_COMMAND="$$(readlink -f "$$0")"'; \
-	  echo 'exec luajit $$NEAP_LUAJIT "$$NEAP_ROOT/lua/neap/command.lua" "$$@"'; } > $@
+	  echo 'exec luajit $$NEAP_LUAJIT "$$NEAP_ROOT/lua/neap/cli/main.lua" "$$@"'; } > $@
 	@chmod +x $@
 
 deps:

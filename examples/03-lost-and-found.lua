@@ -4,7 +4,7 @@
 --     neap run examples/03-lost-and-found.lua
 
 local neap = require "neap"
-local ladder = require "neap.ladder"
+local ladder = require "neap.debug.ladder"
 
 local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
 local got = {}

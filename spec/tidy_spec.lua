@@ -7,7 +7,7 @@
 
 local lfs = require "lfs"
 local mutant_rows = require "support.mutant_rows"
-local reference = require "neap.reference"
+local reference = require "neap.doc.reference"
 
 -- Files that read better longer, each with its reason.
 local LONG = {}

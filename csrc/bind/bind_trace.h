@@ -6,7 +6,7 @@
 #include "bind/bind.h"
 #include "core/trace.h"
 
-/* Pushes a table; see lua/neap/trace.lua and lua/neap/stopping.lua for what is in it. */
+/* Pushes a table; see lua/neap/debug/trace.lua and lua/neap/debug/breakpoint.lua for what is in it. */
 void neap_bind_push_row(lua_State *L, const struct neap_trace_row *row);
 void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch);
 

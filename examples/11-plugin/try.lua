@@ -3,7 +3,7 @@
 --
 --     make && neap run try.lua
 
-local ladder = require "neap.ladder"
+local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
 local here = arg[0]:match "^.*/" or ""

@@ -3,7 +3,7 @@
 --
 --     neap run try.lua [PAGE.html]        the page shows the run: open it in a browser
 
-local ladder = require "neap.ladder"
+local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
 -- Layers are found beside this file.

@@ -10,7 +10,7 @@ local world, notify
 local members = {} -- by number: channels
 
 function embed.start(f)
-  world, notify = require("neap.real").new(), f
+  world, notify = require("neap.runtime.real").new(), f
 end
 
 -- For a foreign loop: what to watch, and for how many milliseconds at most (-1: for ever).

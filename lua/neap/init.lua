@@ -7,17 +7,19 @@
 --       ann:send "hello"
 --     end)
 
+require "neap.base.aliases"
+
 local Channel = require "neap.channel"
 local Sim = require "neap.sim"
-local World = require "neap.world"
-local capture = require "neap.capture"
-local input = require "neap.input"
-local keys = require "neap.keys"
+local World = require "neap.runtime.world"
+local capture = require "neap.runtime.capture"
+local input = require "neap.runtime.stdin"
+local keys = require "neap.base.keys"
 local layer = require "neap.layer"
-local map = require "neap.map"
-local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
-local quantity = require "neap.quantity"
+local map = require "neap.blocks.map"
+local mistake = require "neap.base.errors"
+local nearest = require("neap.base.suggest").nearest
+local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 
 local neap = {}
@@ -36,7 +38,7 @@ function neap.join(cluster, options)
   return Channel.join(world_for "join", cluster, options)
 end
 
--- A replicated map (neap/map.lua): joins and takes it, then returns.  nil, code, detail.
+-- A replicated map (neap/blocks/map.lua): joins and takes it, then returns.  nil, code, detail.
 function neap.map(group, options)
   return map(neap.join, group, options)
 end
@@ -119,7 +121,7 @@ local function has_door(options)
   if options.prompt ~= nil then
     return type(options.prompt) ~= "boolean" and quantity.ns(options.prompt) or options.prompt
   end
-  return (os.getenv "NEAP_PROMPT" or "") ~= "" or require("neap.repl.door").wanted
+  return (os.getenv "NEAP_PROMPT" or "") ~= "" or require("neap.repl.server").wanted
 end
 
 -- Runs f in the real world until it has returned and no channel is open, or until neap.stop().
@@ -128,8 +130,8 @@ function neap.run(f, options)
   if type(f) ~= "function" then mistake.raise("run takes a function") end
   local with_door = has_door(options)
   if World.current() then mistake.raise("neap.run is called inside a world already") end
-  local world = require("neap.real").new()
-  local door = with_door and require("neap.repl.door").open(world, with_door)
+  local world = require("neap.runtime.real").new()
+  local door = with_door and require("neap.repl.server").open(world, with_door)
   local ended, problem, raised = false, nil, false
   world:spawn(function()
     f()

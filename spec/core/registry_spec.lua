@@ -1,8 +1,8 @@
 -- A stack's registry: the order of encoding is the order of the stack, ids belong to one layer, and
 -- what arrives with a header of no layer here is told apart.
 
-local dissect = require "neap.dissect"
-local form = require "neap.form"
+local dissect = require "neap.wire.dissect"
+local form = require "neap.wire.field"
 
 local ffi = require "ffi"
 

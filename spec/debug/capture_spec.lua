@@ -2,7 +2,7 @@
 -- and nothing else is different for it.
 
 local build = require "support.build"
-local decode = require "neap.decode"
+local decode = require "neap.cli.decode"
 local neap = require "neap"
 local seeds = require "support.seeds"
 

@@ -9,8 +9,8 @@ local lib = os.getenv "NEAP_LIB" or root .. "build/lib"
 package.cpath = lib .. "/?.so;" .. package.cpath
 package.path = root .. "lua/?.lua;" .. root .. "spec/?.lua;" .. package.path
 
-local decode = require "neap.decode"
-local form = require "neap.form"
+local decode = require "neap.cli.decode"
+local form = require "neap.wire.field"
 local golden = require "support.golden"
 
 local ALL, FEW, BARE, PAYLOAD = "\0", "\1", "\2", "\3"

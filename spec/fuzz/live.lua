@@ -15,9 +15,9 @@
 --                 Nothing may crash or hang, beliefs of layers hold, and all memory comes back.
 
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
-local payload = require "neap.payload"
+local payload = require "neap.wire.payload"
 local random = require "support.random"
 
 local fuzz_live = { kinds = { "strangers", "replays", "refused", "members" } }

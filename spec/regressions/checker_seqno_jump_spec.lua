@@ -2,7 +2,7 @@
 -- moved on one by one, for hours.  (make fuzz-live, seed 13302899.)
 
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 
 -- The first packet from ann to cho that carries this body, its place changed.

@@ -2,7 +2,7 @@
 -- second believed impossible.  (make fuzz-live, seed 13412519.)
 
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 
 -- The header of this layer on the last message with this body, and the packet it was in.

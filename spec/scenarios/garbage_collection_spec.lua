@@ -97,7 +97,7 @@ describe("h41", function()
       sim:join("g", { stack = stack, name = "ann" })
       sim:run "1s"
       weak.sim = sim
-      require("neap.classes").remove "knowing"
+      require("neap.layer.loader").remove "knowing"
     end
     collect()
     collect()
@@ -130,7 +130,7 @@ describe("h41", function()
       local sim, m = members.group({ "a", "b", "c", "d", "e" }, { seed = 1 })
       for i = 1, 100 do m.a:send(i) end
       sim:run "1us"
-      local real = require("neap.real").new()
+      local real = require("neap.runtime.real").new()
     ]])
     assert.equal("", text)
     assert.equal(0, code)

@@ -3,7 +3,7 @@
 -- 6).  Whatever Neap members send each other is read by the decoder that reads the golden captures.
 
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"

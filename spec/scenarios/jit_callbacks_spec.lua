@@ -93,7 +93,7 @@ describe("h36", function()
 
   it("ends the process when Lua would be entered by an FFI call", function()
     local text, code = build.script("h36.lua", [[
-      local C, ffi = require "neap.cdef", require "ffi"
+      local C, ffi = require "neap.base.cdef", require "ffi"
       local neap, members = require "neap", require "support.members"
       local plain = neap.layer "plain" {
         doc = "Passes.",

@@ -5,9 +5,9 @@ local build = require "support.build"
 
 local function fresh()
   for _, name in ipairs {
-    "neap", "neap.core", "neap.cdef", "neap.quantity", "neap.message", "neap.channel", "neap.layer",
-    "neap.class", "neap.classes", "neap.stack", "neap.sim", "neap.world", "neap.attrs",
-    "neap.sending", "neap.handle", "neap.view",
+    "neap", "neap.core", "neap.base.cdef", "neap.base.quantity", "neap.runtime.message", "neap.channel", "neap.layer",
+    "neap.layer.class", "neap.layer.loader", "neap.stack", "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
+    "neap.channel.send", "neap.channel.pending_send", "neap.runtime.view",
   } do package.loaded[name] = nil end
   return require "neap"
 end

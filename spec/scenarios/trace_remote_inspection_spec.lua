@@ -4,7 +4,7 @@
 local group = require "support.group"
 local neap = require "neap"
 local session = require "neap.repl.session"
-local words = require "neap.repl.words"
+local words = require "neap.repl.commands"
 
 local RATE, SECONDS = 1000, 60
 

@@ -1,11 +1,11 @@
 -- Every encoding against bytes that another implementation made (spec/golden/vectors.jsonl), the
 -- forms that it never sent against bytes of ours (own.hex), and every header table against itself.
 
-local dissect = require "neap.dissect"
-local form = require "neap.form"
+local dissect = require "neap.wire.dissect"
+local form = require "neap.wire.field"
 local golden = require "support.golden"
-local object = require "neap.object"
-local payload = require "neap.payload"
+local object = require "neap.wire.object"
+local payload = require "neap.wire.payload"
 local random = require "support.random"
 local seeds = require "support.seeds"
 

@@ -12,7 +12,7 @@
 
 local build = require "support.build"
 local json = require "support.json"
-local written = require "neap.report.json"
+local written = require "neap.base.json"
 
 local LIMIT = 60
 local ALONE = "--headless --disable-gpu --no-first-run --disable-background-networking "

@@ -1,6 +1,6 @@
 -- random: values of every form of header field, drawn by seed.
 
-local form = require "neap.form"
+local form = require "neap.wire.field"
 
 local random = {}
 random.__index = random

@@ -5,7 +5,7 @@
 
 local build = require "support.build"
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local seeds = require "support.seeds"
 

@@ -11,7 +11,7 @@ package.path = ("%slua/?.lua;%slua/?/init.lua;%sspec/?.lua;"):format(root, root,
   .. package.path
 package.cpath = (os.getenv "NEAP_LIB" or root .. "build/lib") .. "/?.so;" .. package.cpath
 
-local World = require "neap.world"
+local World = require "neap.runtime.world"
 local random = require "support.random"
 local swarm = require "swarm.swarm"
 

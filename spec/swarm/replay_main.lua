@@ -5,7 +5,7 @@
 package.path = "spec/?.lua;" .. package.path
 
 local neap = require "neap"
-local replay = require "neap.replay"
+local replay = require "neap.sim.replay"
 local swarm = require "swarm.swarm"
 
 -- Entries of a swarm; nil and why there are none.

@@ -1,8 +1,8 @@
 -- The short way through the codec gives what the long way gives: it is taken for messages alike,
 -- and the bytes that come out are those that went in.
 
-local dissect = require "neap.dissect"
-local form = require "neap.form"
+local dissect = require "neap.wire.dissect"
+local form = require "neap.wire.field"
 local random = require "support.random"
 
 local ffi = require "ffi"

@@ -2,11 +2,11 @@
 -- itself, and written to the same bytes.  Any other bytes give messages or a reason, and nothing is
 -- read beyond their end (which the sanitizers hold against exact allocations).
 
-local dissect = require "neap.dissect"
-local decode = require "neap.decode"
-local form = require "neap.form"
+local dissect = require "neap.wire.dissect"
+local decode = require "neap.cli.decode"
+local form = require "neap.wire.field"
 local golden = require "support.golden"
-local payload = require "neap.payload"
+local payload = require "neap.wire.payload"
 local random = require "support.random"
 
 local lib = form.lib

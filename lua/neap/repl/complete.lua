@@ -8,10 +8,10 @@
 --
 -- Tables are looked at raw, and not for ever: no code of the user's is called.
 
-local attrs = require "neap.attrs"
+local attrs = require "neap.channel.stack_proxy"
 local core = require "neap.core"
-local keys = require "neap.keys"
-local reference = require "neap.reference"
+local keys = require "neap.base.keys"
+local reference = require "neap.doc.reference"
 
 local complete = {}
 
@@ -175,7 +175,7 @@ local function open_string(text)
 end
 
 local function add_topics(found, session)
-  found:all(require("neap.repl.words").names(session))
+  found:all(require("neap.repl.commands").names(session))
   local layer = found.prefix:match "^([%w_]+)[.]"
   if layer then
     local inner = finder(found.word, #layer + 2)

@@ -97,7 +97,7 @@ end
 
 -- Words with a note each on a line of its own; bare ones side by side.
 local function listed(found)
-  local help = require "neap.commands.help"
+  local help = require "neap.doc.help"
   local rows, noted, wide = {}, false, 0
   for index, word in ipairs(found.shown) do
     if index > LIST_MAX then break end

@@ -1,8 +1,8 @@
 -- guide: help as it stands at a prompt: 80 columns wide.
 
-local attrs = require "neap.attrs"
-local help = require "neap.commands.help"
-local reference = require "neap.reference"
+local attrs = require "neap.channel.stack_proxy"
+local help = require "neap.doc.help"
+local reference = require "neap.doc.reference"
 
 local guide = {}
 

@@ -7,12 +7,12 @@
 -- The caller's locals can be read and written.  It goes on when the prompt ends.  In neap.run the
 -- group goes on while one types: the coroutine that called waits, like any other.
 
-local World = require "neap.world"
+local World = require "neap.runtime.world"
 local core = require "neap.core"
 local reader = require "neap.repl.reader"
 local scope_of = require "neap.repl.scope"
 local session = require "neap.repl.session"
-local words = require "neap.repl.words"
+local words = require "neap.repl.commands"
 
 local function is_sim(value)
   return type(value) == "table" and debug.getmetatable(value) == require "neap.sim"

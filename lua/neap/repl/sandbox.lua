@@ -8,7 +8,7 @@
 -- the machine.
 
 local core = require "neap.core"
-local mistake = require "neap.mistake"
+local mistake = require "neap.base.errors"
 
 local COPIED = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
 local READABLE = { "string", "table", "math", "bit", "coroutine" }

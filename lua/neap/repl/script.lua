@@ -12,12 +12,12 @@
 -- same hash.  Where it does not (a chunk was interrupted, or asked a clock), the file has the kept
 -- run instead (record.lua), which is the same in any case.
 
-local Record = require "neap.record"
-local keys = require "neap.keys"
-local mistake = require "neap.mistake"
-local quantity = require "neap.quantity"
+local Record = require "neap.runtime.recorder"
+local keys = require "neap.base.keys"
+local mistake = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
 local simulated = require "neap.repl.simulated"
-local write_file = require "neap.write_file"
+local write_file = require("neap.base.fs").write_file
 
 local script = {}
 
@@ -133,7 +133,7 @@ end)
 ]]
 
 local KEPT = [[
-local replay = require "neap.replay"
+local replay = require "neap.sim.replay"
 
 %s replay.play [%s[
 %s]%s]

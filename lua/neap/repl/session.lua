@@ -12,9 +12,9 @@
 local Channel = require "neap.channel"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
-local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
-local reading = require "neap.repl.reading"
+local mistake = require "neap.base.errors"
+local nearest = require("neap.base.suggest").nearest
+local reading = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
 

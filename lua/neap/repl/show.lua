@@ -8,8 +8,8 @@
 -- its place.
 
 local core = require "neap.core"
-local keys = require "neap.keys"
-local quantity = require "neap.quantity"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
 
 local show = {}
 
@@ -156,7 +156,7 @@ local function columns(list, limits)
     rows[#rows + 1] = cells
   end
   if limits ~= NONE then squeeze(rows, limits.width - 2) end
-  local text = require("neap.commands.help").columns(rows)
+  local text = require("neap.doc.help").columns(rows)
   if count <= limits.entries then return text end
   return ("%s\n  ... and %d more; full(...) shows all"):format(text, count - limits.entries)
 end

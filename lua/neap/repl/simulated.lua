@@ -5,7 +5,7 @@
 local neap = require "neap"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
-local words = require "neap.repl.words"
+local words = require "neap.repl.commands"
 
 local LOG = 4000     -- packets that ladder() can look back on
 local TOGETHER = 300 -- tenths of virtual seconds at most: a stack need not have views

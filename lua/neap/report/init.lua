@@ -12,17 +12,17 @@
 -- and the page says what is missing.  Texts of the run are hostile: they are in the JSON only
 -- (json.lua), and the page shows them as text.
 
-local classes = require "neap.classes"
+local classes = require "neap.layer.loader"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
 local ffi = require "ffi"
-local json = require "neap.report.json"
-local keys = require "neap.keys"
+local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
-local mistake = require "neap.mistake"
-local nearest = require "neap.nearest"
+local mistake = require "neap.base.errors"
+local nearest = require("neap.base.suggest").nearest
 local packets = require "neap.report.packets"
-local write_file = require "neap.write_file"
+local write_file = require("neap.base.fs").write_file
 
 local report = {}
 

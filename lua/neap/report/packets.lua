@@ -16,11 +16,11 @@
 -- often stand once.  Of a packet the first MESSAGES_SHOWN messages are told in full, and of all
 -- packets DETAILS_MAX; labels and keys are those of all.
 
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
-local form = require "neap.form"
+local form = require "neap.wire.field"
 local kinds = require "neap.report.kinds"
-local shown = require "neap.shown"
+local shown = require "neap.wire.format"
 
 local packets = {}
 

@@ -10,7 +10,7 @@
 -- Two lines an event, as ShiViz reads them unless told otherwise.  Clocks are counted here: a
 -- packet brings its sender's along.  What was lost was sent, and nobody got it.
 
-local json = require "neap.report.json"
+local json = require "neap.base.json"
 
 local EVENTS = 1000 -- ShiViz draws all that it is given
 local TEXT_MAX = 160 -- bytes

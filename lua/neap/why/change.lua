@@ -1,9 +1,9 @@
 -- change: what was set and others have not followed, and states that do not come.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
-local quantity = require "neap.quantity"
+local quantity = require "neap.base.quantity"
 
 local change = {}
 

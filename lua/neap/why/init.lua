@@ -17,13 +17,13 @@
 -- whether one asked or not.
 
 local Answer = require "neap.why.answer"
-local Handle = require "neap.handle"
-local Scene = require "neap.why.scene"
+local Handle = require "neap.channel.pending_send"
+local Scene = require "neap.why.snapshot"
 local change = require "neap.why.change"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local message = require "neap.why.message"
-local mistake = require "neap.mistake"
+local mistake = require "neap.base.errors"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
 local suspect = require "neap.why.suspect"

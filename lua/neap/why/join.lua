@@ -1,8 +1,8 @@
 -- join: why has a member no view, or one without the others?
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
-local keys = require "neap.keys"
+local Scene = require "neap.why.snapshot"
+local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 
 local join = {}

@@ -4,9 +4,9 @@
 -- In a simulation the truth about a member is looked at (paused, killed, cut off, a callback that
 -- does not return); of a live one only what the asking member knows itself.
 
-local Scene = require "neap.why.scene"
-local quantity = require "neap.quantity"
-local rows = require "neap.rows"
+local Scene = require "neap.why.snapshot"
+local quantity = require "neap.base.quantity"
+local format_arguments = require("neap.base.format").arguments
 
 local member = {}
 
@@ -84,7 +84,7 @@ local function ways(scene, list, from, name)
     for _, rule in ipairs(scene:rules(ends[1], ends[2])) do
       add(list, ("sim:clear(%d)"):format(rule.id),
         "rule %d of the network, %s { %s }, has hit %s", rule.id, rule.what,
-        rows.text(rule.given), rule.hits == 1 and "once" or rule.hits .. " times")
+        format_arguments(rule.given), rule.hits == 1 and "once" or rule.hits .. " times")
     end
   end
 end

@@ -1,7 +1,7 @@
 -- message: where is a multicast of this member: with whom, on its way, lost where and sent again?
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
 
 local message = {}

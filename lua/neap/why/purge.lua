@@ -4,9 +4,9 @@
 -- receiver does, in nak mode by the votes of `stable`.  What goes to one, until that one reports.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
-local quantity = require "neap.quantity"
+local quantity = require "neap.base.quantity"
 
 local purge = {}
 

@@ -1,9 +1,9 @@
 -- send: why does a send not return, and why is there no room for one?
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
-local quantity = require "neap.quantity"
+local quantity = require "neap.base.quantity"
 
 local send = {}
 
@@ -189,7 +189,7 @@ function send.blocks(scene, channel)
     local answer = blocked(scene, channel, to or nil)
     if answer then
       local index = to and Scene.inside(channel).sending:peer(to)
-      local waiting = standing(channel, not to and "all" or require("neap.message").address(index))
+      local waiting = standing(channel, not to and "all" or require("neap.runtime.message").address(index))
       if waiting > 1 then answer:add("%d sends stand in line", waiting) end
       list[#list + 1] = answer
     end

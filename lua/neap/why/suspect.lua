@@ -1,7 +1,7 @@
 -- suspect: why is a member suspected, or put out; and if not, who heard it when?
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
 
 local suspect = {}

@@ -28,7 +28,7 @@ describe("gms", function()
   end)
 
   it("sends each message in the form of the wire format", function()
-    local dissect = require "neap.dissect"
+    local dissect = require "neap.wire.dissect"
     local group = membership.group { latency = "1ms", log = 4096 }
     group:form { "ann", "bob", "cho" }
     assert(group.sim:inject_view("cho", { "bob", "ann", "cho" }))
@@ -57,7 +57,7 @@ describe("gms", function()
   end)
 
   it("answers who leaves before it sends the view without it, and joiners behind theirs", function()
-    local dissect = require "neap.dissect"
+    local dissect = require "neap.wire.dissect"
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", log = 4096 }
       group:form { "ann", "bob", "cho" }

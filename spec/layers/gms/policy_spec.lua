@@ -1,7 +1,7 @@
 -- A membership policy: the application says in which order members stand in the next view.
 
 local membership = require "support.membership"
-local policy = require "neap.policy"
+local policy = require "neap.channel.policy"
 
 -- Members by name, the last letter of the alphabet first.
 local function backwards(change)

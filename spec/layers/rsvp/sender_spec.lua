@@ -98,7 +98,7 @@ describe("rsvp, requests", function()
     g.sim:run "10ms"
     g.sim:inject_view("ann", { "ann", "bob" })
     -- What a merging stack would say of it.
-    require("neap.cdef").neap_bind_layer_of(inside(g, "ann").pointer, "gms").view.merged = true
+    require("neap.base.cdef").neap_bind_layer_of(inside(g, "ann").pointer, "gms").view.merged = true
     g.sim:run "10ms"
     local ok, detail = g:call(function() return to_all:wait "1s" end)
     assert.is_true(ok)

@@ -1,7 +1,7 @@
 -- Stability: when members vote, and what they may free.
 
 local core = require "neap.core"
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local neap = require "neap"
 local voting = require "support.voting"

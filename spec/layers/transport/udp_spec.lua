@@ -1,7 +1,7 @@
 -- udp: packets, places and what is foreign, in the simulated world.  What only a kernel can do to a
 -- datagram stands in spec/real/udp_spec.lua.
 
-local dissect = require "neap.dissect"
+local dissect = require "neap.wire.dissect"
 local members = require "support.members"
 local neap = require "neap"
 

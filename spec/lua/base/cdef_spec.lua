@@ -3,7 +3,7 @@
 local core = require "neap.core"
 local ffi = require "ffi"
 
-require "neap.cdef"
+require "neap.base.cdef"
 
 -- The name in a declaration: "struct neap_peer *to", "char name[64]", "bool oob".
 local function name_of(field)
@@ -26,7 +26,7 @@ describe("the declarations", function()
   end)
 
   it("are made once per process", function()
-    package.loaded["neap.cdef"] = nil
-    assert.truthy(require "neap.cdef")
+    package.loaded["neap.base.cdef"] = nil
+    assert.truthy(require "neap.base.cdef")
   end)
 end)

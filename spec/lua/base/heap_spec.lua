@@ -1,6 +1,6 @@
 -- heap: earliest first, equal times in the order of adding.
 
-local heap = require "neap.heap"
+local heap = require "neap.base.heap"
 
 -- Numbers that look random and are the same on every run.
 local function numbers(seed)

@@ -2,7 +2,7 @@
 
 local fails = require("support.expect").fails
 local neap = require "neap"
-local quantity = require "neap.quantity"
+local quantity = require "neap.base.quantity"
 
 local function time(text) return quantity.time(quantity.ns(text)) end
 local function size(text) return quantity.size(quantity.bytes(text)) end

@@ -1,9 +1,9 @@
 -- value: what goes in comes out; what is not one of ours comes out as nothing.
 
 local ffi = require "ffi"
-local quantity = require "neap.quantity"
+local quantity = require "neap.base.quantity"
 local random = require "support.random"
-local value = require "neap.value"
+local value = require "neap.base.serialize"
 
 local function back(given)
   local text = assert(value.write(given))

@@ -2,9 +2,9 @@
 -- two kinds of connections; and says with its exit code whether everything could be read.
 
 local build = require "support.build"
-local decode = require "neap.decode"
-local dissect = require "neap.dissect"
-local form = require "neap.form"
+local decode = require "neap.cli.decode"
+local dissect = require "neap.wire.dissect"
+local form = require "neap.wire.field"
 local frames = require "support.frames"
 local golden = require "support.golden"
 local json = require "support.json"

@@ -1,6 +1,6 @@
 -- stopping: time stands still when something happens, and goes on as if it had not.
 
-local World = require "neap.world"
+local World = require "neap.runtime.world"
 local core = require "neap.core"
 local fails = require("support.expect").fails
 local group = require "support.group"

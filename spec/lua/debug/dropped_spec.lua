@@ -1,6 +1,6 @@
 -- What a layer drops has arrived, so no packet tells of it: traces, stops, follow and reports do.
 
-local follow = require "neap.follow"
+local follow = require "neap.debug.follow"
 local neap = require "neap"
 local reported = require "fixtures.sample_report"
 

@@ -1,7 +1,7 @@
 -- follow: the life of one message, from the packets and the moves that are remembered.
 
 local fails = require("support.expect").fails
-local follow = require "neap.follow"
+local follow = require "neap.debug.follow"
 local neap = require "neap"
 
 local function has(story, ...)

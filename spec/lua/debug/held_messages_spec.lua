@@ -100,7 +100,7 @@ describe("what is held", function()
   end)
 
   it("is kept, and plays again to the same hash", function()
-    local replay = require "neap.replay"
+    local replay = require "neap.sim.replay"
     local path = os.tmpname()
     local sim = require("neap").sim { seed = 4, latency = "1ms", keep = path }
     local ann = sim:join("g", { stack = "lan", name = "ann" })

@@ -2,11 +2,11 @@
 
 local fails = require("support.expect").fails
 local group = require "support.group"
-local keys = require "neap.keys"
-local look = require "neap.look"
+local keys = require "neap.base.keys"
+local look = require "neap.debug.remote"
 local neap = require "neap"
-local reading = require "neap.repl.reading"
-local remote = require "neap.repl.word.remote"
+local reading = require "neap.repl.readonly"
+local remote = require "neap.repl.commands.remote"
 
 -- A session as at a prompt; `names`: the members that are here.  Of others it knows by asking.
 -- reads: it only reads, as one that is attached.
@@ -156,7 +156,7 @@ describe("diff", function()
       return s.extend("lan", { "Without frag.", s.remove "frag", s.udp { version = "5.5.7" } })
     end), name = "dee" })
     g.sim:run "3s"
-    g.dee = require("neap.why.scene").of(g.sim.world):member("dee", "chat")
+    g.dee = require("neap.why.snapshot").of(g.sim.world):member("dee", "chat")
     g.names = { "ann", "dee" }
     local text = {}
     for _, row in ipairs(session_of(g, { "ann", "dee" }).diff(g.ann, g.dee)) do

@@ -95,7 +95,7 @@ describe("a trace", function()
   end)
 
   it("never shows what a prompt asks others, unless it is told to", function()
-    local look = require "neap.look"
+    local look = require "neap.debug.remote"
     local function shown(own)
       local said, count = nil, 0
       local _, rows = traced({ layer = "app", direction = "up", own = own }, function(g)

@@ -112,7 +112,7 @@ describe("an attached prompt #real", function()
       "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'",
       "trace(function() error(setmetatable({}, { __tostring = function() while true do end end }))"
         .. " end); bob:send 'raised'",
-      "load('while true do end', require('neap.mistake').ours .. 'x.lua')()" } do
+      "load('while true do end', require('neap.base.errors').ours .. 'x.lua')()" } do
       text = attach("bob --write", line .. "\n", "1 + 1")
       has(text, "stopped: it held the member up for ")
       has(text, "2\n")

@@ -40,7 +40,7 @@ describe("^C", function()
         self:pass_down(m)
       end,
     }
-    finally(function() require("neap.classes").remove "busy_at_the_time" end)
+    finally(function() require("neap.layer.loader").remove "busy_at_the_time" end)
     local stack = neap.stack(function(s) return s.extend("lan", { s.before("rsvp", busy {}) }) end)
     assert.equal("1", answer({ "n = ann.nakack.sent ann:send 'x' run '1h'", "run '9ms'",
       "ann.nakack.sent - n" }, { stack = stack }))
@@ -156,7 +156,7 @@ end)
 
 describe("a kept file", function()
   it("that is cut in its last line is played up to there", function()
-    local replay, t = require "neap.replay", typed.new { "ann" }
+    local replay, t = require "neap.sim.replay", typed.new { "ann" }
     local text = t.sim.world.recorder:all()
     for less = 2, 30, 7 do
       local player = replay.play(text:sub(1, -less - 1))
@@ -200,7 +200,7 @@ describe("a step where nobody is left", function()
     local t = typed.new { "ann" }
     has(t:ask "kill(ann) run '1s' return step()", "nothing is left")
     t:ask "join 'bob' run '1s'"
-    local player = require("neap.replay").play(t.sim.world.recorder:all())
+    local player = require("neap.sim.replay").play(t.sim.world.recorder:all())
     assert.is_true(player.same)
     player.sim:close()
     t:close()
@@ -218,7 +218,7 @@ describe("a rule in the layers of members", function()
     local function stack(s) return s.extend("lan", { "Drops.", s.before("udp", s.drop {}) }) end
     local t = typed.new(nil, { stack = stack })
     t.session = require("neap.repl.session").new { world = t.sim.world, print = t.session.tell }
-    require("neap.repl.words").add(t.session) -- Without the sim, as in a real group.
+    require("neap.repl.commands").add(t.session) -- Without the sim, as in a real group.
     t:ask "drop { body = 'x' } ann:close()"
     has(t:ask "rules()", 'body="x"')
     assert.equal("true", t:ask "clear()")

@@ -2,9 +2,9 @@
 -- `neap replay`, a Lua script, or a spec of busted.
 
 local build = require "support.build"
-local command = require "neap.commands.replay"
+local command = require "neap.cli.replay"
 local pty = require "support.pty"
-local replay = require "neap.replay"
+local replay = require "neap.sim.replay"
 local script = require "neap.repl.script"
 local session = require "neap.repl.session"
 local simulated = require "neap.repl.simulated"
@@ -158,7 +158,7 @@ describe("a session at the prompt", function()
     local text = content(path)
     assert.truthy(text:find('{ "send", "ann", body = "table: 0x', 1, true), text)
     local body = text:match "(local function again.-\nend)\n"
-    local player = assert(loadstring('local replay = require "neap.replay"\n' .. body
+    local player = assert(loadstring('local replay = require "neap.sim.replay"\n' .. body
       .. "\nreturn again()"))()
     assert.equal(self.sim:hash(), player.sim:hash())
     player.sim:close()

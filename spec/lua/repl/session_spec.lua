@@ -8,9 +8,9 @@ local examples = require "neap.repl.examples"
 local fuzz = require "fuzz.repl"
 local guide = require "neap.repl.guide"
 local has = require("support.expect").has
-local reference = require "neap.reference"
+local reference = require "neap.doc.reference"
 local typed = require "support.repl_session"
-local words = require "neap.repl.words"
+local words = require "neap.repl.commands"
 
 local function found_at(t, text)
   local found = complete.at(t.session, text)
@@ -159,7 +159,7 @@ return require("neap").layer "endless" {
     has(t:ask "ann:send 'x'", "closed")
     assert.equal("true", t:ask "bob:send 'x'")
     t:ask "run '10ms'"
-    require("neap.classes").remove "endless"
+    require("neap.layer.loader").remove "endless"
     t:close()
   end)
 
@@ -206,7 +206,7 @@ describe("a prompt that only reads", function()
     has(t:ask "ann.stack.stable.interval", "20s")
     has(t:ask "ann.stabel", "did you mean 'stable'")
     t:close()
-    require("neap.classes").remove "looked_at"
+    require("neap.layer.loader").remove "looked_at"
   end)
 end)
 
@@ -245,7 +245,7 @@ describe("reload", function()
   setup(function() package.path = build.scratch .. "/layers/?.lua;" .. package.path end)
   teardown(function()
     package.path = before
-    require("neap.classes").remove "reloaded"
+    require("neap.layer.loader").remove "reloaded"
   end)
 
   it("gives running layers new code, and they keep their state", function()

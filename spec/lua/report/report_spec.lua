@@ -5,7 +5,7 @@ local build = require "support.build"
 local json = require "support.json"
 local neap = require "neap"
 local reported = require "fixtures.sample_report"
-local written = require "neap.report.json"
+local written = require "neap.base.json"
 
 local group, options, story, told = reported.group, reported.options, reported.story, reported.told
 local packets_called, marks_of = reported.packets_called, reported.marks_of
@@ -289,7 +289,7 @@ describe("a kept run", function()
 end)
 
 describe("runs beside each other", function()
-  local beside = require "neap.report.beside"
+  local beside = require "neap.report.compare"
 
   it("are told in numbers", function()
     local one, other = story { report = true }, story { report = true, seed = 6, loss = 0.2 }

@@ -1,9 +1,9 @@
 -- loose: a kept run becomes a scenario of steps at their times, which `neap shrink` makes short.
 
-local command = require "neap.commands.shrink"
-local loose = require "neap.loose"
+local command = require "neap.cli.shrink"
+local loose = require "neap.scenario.from_recording"
 local neap = require "neap"
-local promises = require "neap.promises"
+local promises = require "neap.stack.checkers"
 
 -- Breaks what the layers below promise, and does not say so.
 neap.layer "swallows_seven" {
@@ -54,7 +54,7 @@ end
 local function run_file(entries)
   local base = os.tmpname()
   os.remove(base)
-  local Record = require "neap.record"
+  local Record = require "neap.runtime.recorder"
   local out = io.open(base .. ".run", "w")
   for _, entry in ipairs(entries) do out:write(Record.text(entry), "\n") end
   out:close()
@@ -86,7 +86,7 @@ describe("a kept run in its loose form", function()
     assert.same({ latency = "1ms", loss = 0.02 }, case.net)
     local lines = {}
     for _, step in ipairs(case.steps) do
-      lines[#lines + 1] = require("neap.schedule").line(step)
+      lines[#lines + 1] = require("neap.sim.schedule").line(step)
     end
     local text = table.concat(lines, "\n")
     for _, line in ipairs {
@@ -165,7 +165,7 @@ describe("an error that reload brought into a layer", function()
     local function stack(s) return s.extend("lan", { "Worse.", s.before("rsvp", layer {}) }) end
     local path = run_file(kept(stack, function(sim, m)
       build.write("gets_worse.lua", code:format "error 'new'")
-      require "neap.reload" "worse"
+      require "neap.layer.reload" "worse"
       m.ann:send "x"
       assert.is_false((pcall(sim.run, sim, "1s")))
     end))

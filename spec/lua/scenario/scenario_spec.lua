@@ -1,7 +1,7 @@
 -- scenario: what a group has to show over many seeds; and what is said when it does not.
 
 local neap = require "neap"
-local replay = require "neap.replay"
+local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
 
 local at = scenario.at

@@ -1,10 +1,10 @@
 -- shrink: a case that fails gets shorter and fails in the same way.  Here what fails is a function
 -- of the case; spec/lua/scenario/scenario_spec.lua has one with members and a layer with a bug.
 
-local draw = require "neap.draw"
-local promises = require "neap.promises"
-local schedule = require "neap.schedule"
-local shrink = require "neap.shrink"
+local draw = require "neap.sim.random"
+local promises = require "neap.stack.checkers"
+local schedule = require "neap.sim.schedule"
+local shrink = require "neap.scenario.shrink"
 
 local at = schedule.at
 

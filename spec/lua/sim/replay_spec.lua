@@ -1,10 +1,10 @@
 -- replay: a run that was kept is played again without anything of the application, to the same
 -- hash.  What its callbacks did has to come at the same places, or C would be given other calls.
 
-local classes = require "neap.classes"
+local classes = require "neap.layer.loader"
 local neap = require "neap"
 local random = require "support.random"
-local replay = require "neap.replay"
+local replay = require "neap.sim.replay"
 local seeds = require "support.seeds"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
@@ -360,14 +360,14 @@ return neap.layer "kept_third" { doc = "Drops a third.", peer = function() retur
       local bob = join(sim, "bob", {})
       sim:run "5s"
       write "m.body ~= 'x'"
-      assert.equal(1, require "neap.reload" "kept_picky")
+      assert.equal(1, require "neap.layer.reload" "kept_picky")
       bob:send "x"
       bob:send "y"
       sim:run "100ms"
       assert.same({ "y" }, got)
     end)
     write "not m.body"
-    require "neap.reload" "kept_picky"
+    require "neap.layer.reload" "kept_picky"
     local heard = {}
     local hearing = { ann = { message = function(m) heard[#heard + 1] = m.body end } }
     local player = again(entries, { handlers = hearing })

@@ -1,6 +1,6 @@
 -- why: answers, each with the sentence, who holds it up, the evidence and what helps.
 
-local Scene = require "neap.why.scene"
+local Scene = require "neap.why.snapshot"
 local group = require "support.group"
 local neap = require "neap"
 local send = require "neap.why.send"

@@ -2,19 +2,19 @@
 -- Lua, field by field, also of broken bytes; and all of it inside tshark, where there is one.
 
 local build = require "support.build"
-local decode = require "neap.decode"
-local dissect = require "neap.dissect"
-local dissector = require "neap.commands.dissector"
-local form = require "neap.form"
+local decode = require "neap.cli.decode"
+local dissect = require "neap.wire.dissect"
+local dissector = require "neap.cli.dissector"
+local form = require "neap.wire.field"
 local frames = require "support.frames"
 local golden = require "support.golden"
 local random = require "support.random"
-local shown = require "neap.shown"
+local shown = require "neap.wire.format"
 
 -- The reader as the file holds it, and where it gets its wide numbers from.
 local function reader_of()
   local text = dissector.modules()
-    .. "\nreturn require \"neap.wireshark.reader\", require \"neap.wireshark.scalar\"\n"
+    .. "\nreturn require \"neap.wire.wireshark.reader\", require \"neap.wire.wireshark.scalar\"\n"
   local reader, scalar = assert(loadstring(text, "=neap.lua"))()
   local ffi = require "ffi"
   function scalar.wide(low, high)

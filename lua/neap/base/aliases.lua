@@ -1,0 +1,104 @@
+-- Deprecated names and their replacements.
+--
+-- Every public name that was renamed after release 0.1 is listed here as `old = "new"`, and nowhere
+-- else. The old names keep working for one release. They do not appear in help, completion or
+-- listings. This module depends on no other, so any module may use it.
+
+local aliases = {}
+
+-- Paths for `require`. They work once any part of Neap that uses this module has been loaded.
+aliases.modules = {
+  ["neap.follow"] = "neap.debug.follow",
+  ["neap.ladder"] = "neap.debug.ladder",
+  ["neap.look"] = "neap.debug.remote",
+  ["neap.replay"] = "neap.sim.replay",
+  ["neap.report.beside"] = "neap.report.compare",
+}
+
+-- Parameters and metrics, by layer name.
+aliases.attributes = {
+}
+
+-- Layer operations, by layer name.
+aliases.operations = {
+}
+
+-- Keys of the table that is passed to neap.layer, and of the declarations in it.
+aliases.layer_keys = {
+}
+
+-- Methods of `self` in a Lua layer.
+aliases.layer_methods = {
+}
+
+-- Kinds of the events that layers exchange.
+aliases.layer_events = {
+}
+
+-- Event names for channel:on.
+aliases.channel_events = {
+}
+
+-- Keys of option tables, by the function that takes the table.
+aliases.options = {
+}
+
+-- Functions and methods, by the module or class that has them.
+aliases.methods = {
+}
+
+-- REPL commands.
+aliases.repl_commands = {
+}
+
+-- Command-line flags.
+aliases.flags = {
+}
+
+-- Environment variables.
+aliases.environment = {
+}
+
+--- Returns the current name for a name that may be deprecated.
+---@param renames? table<string, string> a section of this module, such as aliases.attributes.udp
+---@param name any
+---@return any name the replacement, or `name` itself if it is not deprecated
+function aliases.resolve(renames, name)
+  return renames and renames[name] or name
+end
+
+--- Replaces the deprecated keys of a table. If both keys are present, the new one wins.
+---@param renames? table<string, string> a section of this module
+---@param given any not modified
+---@return any translated a copy, or `given` itself if it is not a table or has no deprecated key
+function aliases.translate(renames, given)
+  if not renames or type(given) ~= "table" then return given end
+  local result = given
+  for old, new in next, renames do -- any order: the keys are independent
+    if rawget(given, old) ~= nil then
+      if result == given then
+        result = {}
+        for key, value in next, given do result[key] = value end -- any order: a copy
+      end
+      if result[new] == nil then result[new] = given[old] end
+      result[old] = nil
+    end
+  end
+  return result
+end
+
+--- Makes the deprecated names readable in a table of functions, without adding keys to it.
+---@param renames table<string, string> a section of this module
+---@param functions table a module or method table that has no metatable
+---@return table functions
+function aliases.install(renames, functions)
+  return setmetatable(functions, {
+    __index = function(_, name) return rawget(functions, renames[name]) end,
+  })
+end
+
+for old, new in next, aliases.modules do -- any order: the modules are independent
+  package.preload[old] = function() return require(new) end
+end
+
+return aliases

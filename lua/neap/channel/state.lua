@@ -1,0 +1,406 @@
+-- state: from ann:get_state and the handlers "state" and "state_request" to C.
+--
+--     taker    BEGIN   what came before is waited for, then C hears READY, and `begin`
+--              PIECE   `chunk`, one after the other, each may wait; then C hears TOOK
+--              WHOLE   `commit`, then C hears SET, and what was held comes
+--              BROKEN  `abort`: forget what came; it begins again, or get_state returns
+--     giver    ASKED   the digest is taken, and in the same breath the handler is called
+--
+-- A handler for "state" is a table of these four, or a function that gets the whole text at commit.
+
+local C = require "neap.base.cdef"
+local choices = require("neap.base.suggest").choices
+local core = require "neap.core"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local message = require "neap.runtime.message"
+local mistake = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+
+local State = {}
+State.__index = State
+
+-- enum neap_state_word
+local GET, DROP, TOOK, SET, BEGIN, PIECE, WHOLE, BROKEN, FAILED = 1, 2, 3, 4, 5, 6, 7, 8, 9
+local ASKED, READ, WAS_READ, WRITE, DONE, REFUSE, ROOM, UNWANTED = 10, 11, 12, 13, 14, 15, 16, 17
+local READY = 18
+local TIMEOUT, REFUSED = -1, -7 -- enum neap_code
+local PARTS = { "begin", "chunk", "commit", "abort" }
+local OPTIONS = { "from", "timeout", "progress" }
+local KNOWN, KNOWN_PARTS = keys.set(OPTIONS), keys.set(PARTS)
+
+function State.new(channel)
+  local own = require("neap.channel").own
+  return setmetatable({
+    channel = channel, inside = channel[own], world = channel[own].world, tickets = 0,
+    rows = {}, busy = false, -- what was told of a state, and not worked off yet
+    word = ffi.new "struct neap_state_do",
+  }, State)
+end
+
+-- A handler for "state" as it may be set.
+function State.check_handler(handler)
+  if type(handler) ~= "table" then return end
+  local unknown = keys.unknown(handler, KNOWN_PARTS)
+  if unknown ~= nil then
+    mistake.raise("the handler for \"state\" has no '%s'%s", tostring(unknown),
+      choices(unknown, PARTS))
+  end
+  for _, name in ipairs(PARTS) do
+    if handler[name] ~= nil and type(handler[name]) ~= "function" then
+      mistake.raise("\"state\": %s is a function, not a %s", name, type(handler[name]))
+    end
+  end
+end
+
+-- Tells C; 0 or a negative code.
+function State:tell(number, ticket, bytes, time, peer)
+  if self.inside.closed then return REFUSED end
+  if self.world.watched then
+    self.world:input { "state", self.inside.label, number, ticket, bytes = bytes,
+      time = time and tonumber(time), to = peer and message.address(peer) }
+  end
+  local word = self.word
+  word.ticket, word.peer, word.time = ticket, peer, time or 0
+  word.bytes, word.len = bytes, bytes and #bytes or 0
+  return C.neap_bind_state(self.inside.pointer, number, word)
+end
+
+-- ---- giving -------------------------------------------------------------------------------------
+
+-- Writes one piece as soon as there is room for it; nil when nobody wants it any more.
+local function write_piece(self, session, piece)
+  while not session.stopped and session.written + #piece > session.room
+    and session.written > session.taken do
+    session.waiter = self.world:waiter()
+    self.world:wait(session.waiter)
+  end
+  if session.stopped then return nil, "closed" end
+  session.written = session.written + #piece
+  self:tell(WRITE, session.ticket, piece, session.total)
+  return true
+end
+
+local function write(self, session, text)
+  if session.stopped or not self.channel:is_open() then return nil, "closed" end
+  local size = tonumber(self.channel.state_transfer.chunk_size.bytes)
+  for at = 1, #text, size do
+    local ok, code = write_piece(self, session, text:sub(at, at + size - 1))
+    if not ok then return nil, code end
+  end
+  return true
+end
+
+local function out_of(self, session)
+  local out = {}
+  function out.write(_, chunk)
+    if type(chunk) ~= "string" then
+      mistake.raise("out:write takes a string, not a %s", type(chunk))
+    end
+    return write(self, session, chunk)
+  end
+  -- How many bytes it is going to be, for who shows progress.
+  function out.size(_, bytes)
+    if type(bytes) == "string" or not tonumber(bytes) or bytes < 0 then
+      mistake.raise("out:size takes a number of bytes, not %s", tostring(bytes))
+    end
+    session.total = bytes
+  end
+  return out
+end
+
+local function digest(self, word, ticket)
+  if self.world.watched then self.world:input { "digest", self.inside.label, word, ticket } end
+  return core.state_digest(self.world.handle, self.inside.id, word, ticket)
+end
+
+local function serve(self, session, handler)
+  if digest(self, READ, session.ticket) < 0 then return end
+  local ok, result = xpcall(handler, mistake.traceback, out_of(self, session))
+  if self.inside.closed or session.stopped then return end
+  if not ok then
+    self.inside.receiving:report(result)
+    self:tell(REFUSE, session.ticket, "its handler for the state failed")
+    return
+  end
+  if result ~= nil and type(result) ~= "string" then
+    self.inside.receiving:report(
+      ("a handler for \"state_request\" returns a string, not a %s"):format(type(result)))
+    self:tell(REFUSE, session.ticket, "its handler gave no state")
+    return
+  end
+  digest(self, WAS_READ, session.ticket)
+  if result then
+    session.total = #result
+    write(self, session, result)
+  end
+  if not session.stopped then self:tell(DONE, session.ticket) end
+end
+
+local function asked(self, note)
+  local handler = self.inside.handlers.state_request
+  if not handler then
+    self:tell(REFUSE, note.ticket, "it has no handler for \"state_request\"")
+    return
+  end
+  local window = self.channel.state_transfer.window.bytes
+  local session = { ticket = note.ticket, written = 0, taken = 0, total = 0,
+    room = tonumber(window) }
+  self.session = session
+  self.world:start(serve, self, session, handler)
+end
+
+local function room(self, note)
+  local session = self.session
+  if not session or session.ticket ~= note.ticket then return end
+  session.room = tonumber(note.time)
+  session.window = session.window or session.room -- The first is told before anything is taken.
+  session.taken = session.room - session.window
+  if session.waiter then session.waiter.wake(true) end
+end
+
+local function unwanted(self, note)
+  local session = self.session
+  if not session or session.ticket ~= note.ticket then return end
+  session.stopped = true
+  if session.waiter then session.waiter.wake(true) end
+end
+
+-- ---- taking -------------------------------------------------------------------------------------
+
+-- Calls a function of the user's, if there is one; false: it raised.
+local function try(self, f, ...)
+  if not f then return true end
+  local ok, text = xpcall(f, mistake.traceback, ...)
+  if not ok then self.inside.receiving:report(text) end
+  return ok
+end
+
+local function call(self, name, ...)
+  local handler = self.inside.handlers.state
+  return try(self, type(handler) == "table" and handler[name], ...)
+end
+
+-- The application cannot take it: whoever waits for it undoes the rest.
+local function give_up(fetch, why)
+  fetch.over, fetch.broken = true, why or "the handler for the state failed"
+  fetch.waiter.wake(nil)
+end
+
+local steps = {}
+
+steps[BEGIN] = function(self, fetch, row)
+  fetch.from, fetch.bytes, fetch.list = row.from, 0, {}
+  local drained = self.inside.receiving:drained()
+  -- Given up while callbacks were waited for, or begun anew.
+  if fetch.over or row.round ~= fetch.round then return end
+  if not drained then
+    return give_up(fetch, "messages wait for a handler: set one before the state")
+  end
+  self:tell(READY, fetch.ticket)
+  fetch.begun = true
+  if not call(self, "begin", row.from) then give_up(fetch) end
+end
+
+steps[PIECE] = function(self, fetch, row)
+  fetch.bytes = fetch.bytes + #row.body
+  if type(self.inside.handlers.state) == "function" then
+    fetch.list[#fetch.list + 1] = row.body
+  elseif not call(self, "chunk", row.body, fetch.bytes, row.total) then
+    return give_up(fetch)
+  end
+  if not try(self, fetch.progress, fetch.bytes, row.total) then fetch.progress = nil end
+  if row.round == fetch.round then self:tell(TOOK, fetch.ticket, nil, fetch.bytes) end
+end
+
+local function commit(self, fetch)
+  local handler = self.inside.handlers.state
+  if type(handler) == "function" then return try(self, handler, table.concat(fetch.list)) end
+  return call(self, "commit")
+end
+
+steps[WHOLE] = function(self, fetch)
+  if not commit(self, fetch) then return give_up(fetch) end
+  if fetch.over then return end -- The stack went meanwhile; another state may be on its way.
+  self:tell(SET, fetch.ticket)
+  self.fetch = nil
+  fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
+end
+
+steps[BROKEN] = function(self, fetch, row)
+  if fetch.begun then call(self, "abort", row.text) end
+  fetch.begun, fetch.list = false, {}
+end
+
+steps[FAILED] = function(self, fetch, row)
+  self.fetch = nil
+  fetch.waiter.wake(nil, row.code, row.text)
+end
+
+-- What was told, in order, in a coroutine of its own: handlers may wait.  One for all of them: the
+-- end of what was given up comes before the beginning of what was asked for after it.
+local function work(self)
+  while #self.rows > 0 do
+    local row = table.remove(self.rows, 1)
+    local useless = self.inside.closed or row.fetch.over and row.word ~= BROKEN
+    if not useless then steps[row.word](self, row.fetch, row) end
+  end
+  self.busy = false
+end
+
+local function line_up(self, fetch, row)
+  row.fetch, row.round = fetch, fetch.round
+  if row.word == BROKEN then -- What was not looked at yet is of no use.
+    fetch.round = fetch.round + 1
+    for index = #self.rows, 1, -1 do
+      local other = self.rows[index]
+      if other.fetch == fetch and (other.word == BEGIN or other.word == PIECE) then
+        table.remove(self.rows, index)
+      end
+    end
+  end
+  table.insert(self.rows, row)
+  if self.busy then return end
+  self.busy = true
+  self.world:start(work, self)
+end
+
+local function told(self, note, word)
+  local fetch = self.fetch
+  if not fetch or fetch.ticket ~= note.ticket then return end
+  local row = { word = word }
+  fetch.whole = fetch.whole or word == WHOLE -- From here on it is not given up.
+  if word == BEGIN then
+    row.from = message.name(note.peer)
+  elseif word == PIECE then
+    row.body, row.total = ffi.string(note.msg.body, note.msg.len), tonumber(note.time)
+  elseif word == BROKEN or word == FAILED then
+    row.text = ffi.string(note.text)
+    if note.code < 0 then row.code = ffi.string(C.neap_bind_code_text(note.code)) end
+  end
+  line_up(self, fetch, row)
+end
+
+local words = { [ASKED] = asked, [ROOM] = room, [UNWANTED] = unwanted }
+
+function State:on_note(note)
+  if self.world.player then return end -- Whose entries say it all.
+  local word = tonumber(note.number)
+  local f = words[word]
+  if f then return f(self, note) end
+  told(self, note, word)
+end
+
+-- The barrier below wants to know when callbacks are done with what they have.
+function State:on_drain(number)
+  if self.world.player then return end
+  self.world:start(function()
+    local ok = self.inside.receiving:drained()
+    if self.inside.closed then return end
+    local code = ok and 0 or TIMEOUT
+    if self.world.watched then
+      self.world:input { "drained", self.inside.label, tonumber(number), code }
+    end
+    C.neap_bind_drained(self.inside.pointer, number, code)
+  end)
+end
+
+local function check_options(options)
+  if type(options) ~= "table" then
+    mistake.raise("the options of get_state are a table: { from = \"bob\", timeout = \"5s\" }")
+  end
+  local unknown = keys.unknown(options, KNOWN)
+  if unknown ~= nil then
+    mistake.raise("get_state has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
+  end
+  if options.progress ~= nil and type(options.progress) ~= "function" then
+    mistake.raise("progress is a function, not a %s", type(options.progress))
+  end
+end
+
+-- Why this could not work, or nil.
+local function hopeless(self)
+  if self.inside.closed then return "closed" end
+  if not self.channel.state_transfer then
+    return "refused", "the stack has no layer that transfers state"
+  end
+  if not self.inside.handlers.state then
+    return "refused", "there is no handler for it: set one with on(\"state\", f)"
+  end
+  if self.inside.receiving:current() then
+    return "refused", "would wait for its own callback; use neap.spawn"
+  end
+  if self.fetch then return "refused", "a state is on its way already" end
+end
+
+-- True and { from =, bytes = }, or nil, code, detail.
+function State:get(options)
+  options = options or {}
+  check_options(options)
+  local limit = tonumber(quantity.ns(options.timeout or 0))
+  local code, detail = hopeless(self)
+  if code then return nil, code, detail end
+  self.world:must_wait "get_state"
+  local peer
+  if options.from ~= nil then
+    peer, code, detail = self.inside.sending:peer(options.from)
+    if not peer then return nil, code, detail end
+    if peer.self then return true, { from = self.channel.name, bytes = 0 } end
+  end
+  if not self.inside.view then return nil, "not joined" end
+  if not peer and #self.inside.view.members == 1 then return true, { bytes = 0 } end
+  self.tickets = self.tickets + 1
+  local fetch = { ticket = self.tickets, list = {}, bytes = 0, round = 1,
+    progress = options.progress, waiter = self.world:waiter() }
+  self.fetch = fetch
+  self:tell(GET, fetch.ticket, nil, 0, peer)
+  return self:finish(fetch, limit > 0 and limit or nil)
+end
+
+-- Waits for the end; what is late is given up, unless the state is being set already.
+function State:finish(fetch, limit)
+  local result = { self.world:wait(fetch.waiter, limit) }
+  if result[2] == "timeout" and fetch.whole and self.fetch == fetch and not fetch.over then
+    fetch.waiter = self.world:waiter()
+    result = { self.world:wait(fetch.waiter) }
+  end
+  if self.fetch == fetch then
+    self:tell(DROP, fetch.ticket)
+    self.fetch, fetch.over = nil, true
+    local why = fetch.broken or "it took too long"
+    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = why }) end
+  end
+  if fetch.broken then return nil, "refused", fetch.broken end
+  return result[1], result[2], result[3]
+end
+
+-- How far each member's multicasts are applied here, by name (by address where there is none, or
+-- another of that name); nil: no layer knows.
+function State:applied()
+  if self.inside.closed then return nil, "closed" end
+  local rows = core.applied(self.world.handle, self.inside.id)
+  if not rows then return nil, "refused", "the stack has no layer that gives digests" end
+  local positions = {}
+  for at = 1, #rows, 3 do
+    local name = rows[at + 1]
+    positions[(name == "" or positions[name]) and rows[at] or name] = rows[at + 2]
+  end
+  return positions
+end
+
+-- The stack is gone: nobody waits any longer.
+function State:reset(code, detail)
+  local fetch, session = self.fetch, self.session
+  self.fetch, self.session = nil, nil
+  if session then
+    session.stopped = true
+    if session.waiter then session.waiter.wake(true) end
+  end
+  if fetch then
+    fetch.over = true
+    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = code }) end
+    fetch.waiter.wake(nil, code, detail)
+  end
+end
+
+return State

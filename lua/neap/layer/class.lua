@@ -1,0 +1,223 @@
+-- class: from a layer's table to a class that C understands: attribute rows, header rows and
+-- functions.  Everything that C points to is kept in the class for as long as anybody uses it.
+
+local C = require "neap.base.cdef"
+local choices = require("neap.base.suggest").choices
+local ffi = require "ffi"
+local header = require "neap.layer.header"
+local keys = require "neap.base.keys"
+local mistake = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+
+local KINDS = { param = 1, gauge = 2, counter = 3 }
+local LIVE = { no = 0, now = 1, tick = 2, timer = 3 }
+local NUMBER, BOOL, CHOICE, TEXT, REAL = 0, 1, 2, 3, 4
+local ATTRS_MAX = 32 -- NEAP_BIND_ATTRS
+local ABI = 1
+
+local FIELDS = {
+  "doc", "needs", "hears", "gives", "breaks", "peer", "peer_gone", "headers", "attrs", "ops",
+  "open", "down", "up", "each_down", "each_up", "event", "ask", "still", "may", "changed",
+  "close", "check", "unseen",
+}
+local WORDS = { doc = true, needs = true, hears = true, gives = true, breaks = true, unseen = true }
+local UNSEEN = { rising_all = 1, rising_one = 2, falling_all = 4, falling_one = 8 }
+local TABLES = { headers = true, attrs = true, ops = true }
+
+-- ---- attributes ---------------------------------------------------------------------------------
+
+local function number_of(layer, row, value, what)
+  if value == nil then return 0 end
+  if row.unit == "ns" or row.unit == "bytes" then
+    local number, problem = quantity.read(value, row.unit)
+    if not number then mistake.raise("%s.%s: %s: %s", layer, row.name, what, problem) end
+    return number
+  end
+  if type(value) ~= "number" then
+    mistake.raise("%s.%s: %s is a number, not a %s", layer, row.name, what, type(value))
+  end
+  return value
+end
+
+local function type_of(row)
+  if row.choices then return CHOICE end
+  if row.real then return REAL end
+  local kind = type(row.default)
+  if kind == "boolean" then return BOOL end
+  if kind == "string" and row.unit ~= "ns" and row.unit ~= "bytes" then return TEXT end
+  if kind == "number" and row.default ~= math.floor(row.default) then return REAL end
+  return NUMBER
+end
+
+local function choice_of(layer, row)
+  local index = 0
+  for word in row.choices:gmatch "%S+" do
+    if word == row.default then return index end
+    index = index + 1
+  end
+  mistake.raise("%s.%s: the default %s is none of: %s", layer, row.name, tostring(row.default),
+    row.choices)
+end
+
+-- One row; `c` is its struct neap_attr.
+local function attr(layer, row, index, c, methods)
+  if methods[row.name] then
+    mistake.raise("%s: an attribute cannot be called '%s': layers have a method of that name",
+      layer, row.name)
+  end
+  if type(row.doc) ~= "string" then
+    mistake.raise("%s.%s needs a doc line", layer, row.name)
+  end
+  if row.live and not LIVE[row.live] then
+    mistake.raise("%s.%s: live is no, now, tick or timer, not %s", layer, row.name,
+      tostring(row.live))
+  end
+  for _, field in ipairs { "unit", "words", "choices" } do
+    if row[field] ~= nil and type(row[field]) ~= "string" then
+      mistake.raise("%s.%s: %s is a string, not a %s", layer, row.name, field, type(row[field]))
+    end
+  end
+  row.type = row.kind == "param" and type_of(row) or NUMBER
+  local scale = row.type == REAL and 1e6 or 1
+  c.kind, c.name, c.doc, c.unit = KINDS[row.kind], row.name, row.doc, row.unit or ""
+  c.type, c.live = row.type, LIVE[row.live or "no"]
+  c.at = ffi.offsetof("struct neap_bind_layer", "values") + 8 * index
+  if row.choices then c.choices = row.choices end
+  if row.words then c.words = row.words end
+  c.or_zero = row.or_zero == true
+  if row.type == CHOICE then
+    c.value = choice_of(layer, row)
+  elseif row.type == TEXT then
+    c.text = row.default
+  elseif row.type == BOOL then
+    c.value = row.default and 1 or 0
+  else
+    c.value = number_of(layer, row, row.default, "the default") * scale
+    c.min = number_of(layer, row, row.min, "min") * scale
+    c.max = row.max ~= nil and number_of(layer, row, row.max, "max") * scale or 0
+  end
+end
+
+local function attrs_of(layer, rows, methods)
+  if #rows > ATTRS_MAX then
+    mistake.raise("%s has %d attributes; a layer in Lua has at most %d", layer, #rows, ATTRS_MAX)
+  end
+  local list, metrics = ffi.new("struct neap_attr[?]", #rows + 1), {}
+  for index, row in ipairs(rows) do
+    if type(row) ~= "table" or not KINDS[row.kind] then
+      mistake.raise("%s: attrs are written param { ... }, gauge { ... } or counter { ... }", layer)
+    end
+    attr(layer, row, index - 1, list[index - 1], methods)
+    if row.kind ~= "param" then metrics[#metrics + 1] = { name = row.name, index = index - 1 } end
+  end
+  return list, metrics
+end
+
+-- ---- the class ----------------------------------------------------------------------------------
+
+local function check_fields(layer, definition)
+  if type(definition) ~= "table" then
+    mistake.raise("neap.layer \"%s\" is followed by a table", layer)
+  end
+  for _, key in ipairs(keys.sorted(definition)) do
+    local known, wanted = false, "function"
+    for _, field in ipairs(FIELDS) do known = known or field == key end
+    if WORDS[key] then wanted = "string" elseif TABLES[key] then wanted = "table" end
+    if not known then
+      mistake.raise("%s: a layer has no field '%s'%s", layer, tostring(key),
+        choices(tostring(key), FIELDS))
+    end
+    if type(definition[key]) ~= wanted then
+      mistake.raise("%s: %s is a %s, not a %s", layer, key, wanted, type(definition[key]))
+    end
+  end
+  if not definition.doc then mistake.raise("%s: a layer says in doc what it promises", layer) end
+  if definition.up and definition.each_up or definition.down and definition.each_down then
+    mistake.raise("%s: a direction has one form: the batch or each message", layer)
+  end
+end
+
+local function pointer(f) return ffi.cast("void *", f) end
+
+local function functions(c, definition)
+  c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
+  c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
+  if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
+  if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end
+  if definition.event then c.event = pointer(C.neap_bind_layer_event) end
+  if definition.ask then c.ask = pointer(C.neap_bind_layer_ask) end
+  if definition.still then c.still = pointer(C.neap_bind_layer_still) end
+  if definition.may then c.may = pointer(C.neap_bind_layer_may) end
+  if definition.check then c.check = pointer(C.neap_bind_layer_check) end
+end
+
+local function ops_of(layer, ops)
+  local names = keys.sorted(ops)
+  local list = ffi.new("struct neap_op[?]", #names + 1)
+  for index, name in ipairs(names) do
+    local op = ops[name]
+    if type(op) ~= "table" or type(op.doc) ~= "string" or type(op.run) ~= "function" then
+      mistake.raise("%s: an operation is written %s = { doc = \"...\", run = function(self) end }",
+        layer, tostring(name))
+    end
+    list[index - 1].name, list[index - 1].doc = name, op.doc
+    list[index - 1].run = pointer(C.neap_bind_layer_op)
+  end
+  return list
+end
+
+-- With a header of its own on its messages a layer leaves the common wire format.
+local function breaks_of(definition, headers)
+  local breaks, own = definition.breaks or "", false
+  for _, it in ipairs(headers) do own = own or it.rows ~= nil end
+  if not own or breaks:find("jgroups5", 1, true) then return breaks end
+  return breaks .. " jgroups5"
+end
+
+-- Batches that pass it: "rising_all falling_one".
+local function unseen_of(layer, words)
+  local bits = 0
+  for word in (words or ""):gmatch "%S+" do
+    if not UNSEEN[word] then
+      mistake.raise("%s: unseen says rising_all, rising_one, falling_all, falling_one, not '%s'",
+        layer, word)
+    end
+    bits = bit.bor(bits, UNSEEN[word])
+  end
+  return bits
+end
+
+-- { name, class (C), definition, rows, metrics, header, headers, ops }.
+return function(name, definition, methods)
+  check_fields(name, definition)
+  local c = ffi.new "struct neap_class"
+  local class = { name = name, class = c, definition = definition, rows = definition.attrs or {} }
+  c.name, c.doc, c.abi = name, definition.doc, ABI
+  c.needs, c.hears = definition.needs or "", definition.hears or ""
+  c.gives, c.unseen = definition.gives or "", unseen_of(name, definition.unseen)
+  c.size, c.peer_size = ffi.sizeof "struct neap_bind_layer", 8
+  class.attrs, class.metrics = attrs_of(name, class.rows, methods)
+  c.attrs = class.attrs
+  class.header = {}
+  if definition.headers then
+    class.header, class.headers = header.of(name, definition.headers, definition.doc)
+    c.headers = class.headers
+  end
+  class.breaks = breaks_of(definition, class.header) -- C points to it.
+  c.breaks = class.breaks
+  class.ops, class.op_names = {}, {}
+  if definition.ops then
+    class.op_rows = ops_of(name, definition.ops)
+    c.ops = class.op_rows
+    local looks = {}
+    for _, op in ipairs(keys.sorted(definition.ops)) do
+      class.ops[op] = definition.ops[op].run
+      class.op_names[#class.op_names + 1] = op
+      if definition.ops[op].looks then looks[#looks + 1] = op end
+    end
+    class.looks = table.concat(looks, " ") -- C points to it.
+    c.looks = class.looks
+  end
+  functions(c, definition)
+  return class
+end
