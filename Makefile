@@ -33,7 +33,8 @@ SILENT = $(findstring s,$(filter-out --%,$(firstword -$(MAKEFLAGS))))
 SAY = @$(if $(SILENT),,echo "$(1)";)
 endif
 
-SRC = $(wildcard csrc/base/*.c csrc/core/*.c csrc/layers/*.c csrc/layers/*/*.c csrc/sim/*.c \
+SRC = $(wildcard csrc/base/*.c csrc/schema/*.c csrc/core/*.c csrc/wire/*.c csrc/channel/*.c \
+  csrc/debug/*.c csrc/layers/*.c csrc/layers/*/*.c csrc/sim/*.c \
   csrc/real/*.c csrc/bind/*.c)
 OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o)
 
@@ -51,7 +52,7 @@ $(BUILD)/obj/%.o: csrc/%.c
 # For C programs: a shell around a Lua state, core.so and the Lua files, found where they are now.
 ROOT_NOW ?= $(CURDIR)
 LIB_NOW ?= $(abspath $(BUILD))/lib
-$(BUILD)/lib/libneap.so: csrc/bind/embed/embed.c csrc/neap.h
+$(BUILD)/lib/libneap.so: csrc/api/neap.c csrc/neap.h
 	@mkdir -p $(@D)
 	$(call SAY,CC $<)$(CC) $(CFLAGS) -Icsrc -DNEAP_DEFAULT_ROOT='"$(ROOT_NOW)"' \
 	  -DNEAP_DEFAULT_LIB='"$(LIB_NOW)"' -shared $(LDSAN) -o $@ $< $(shell pkg-config --libs luajit) -ldl
@@ -98,7 +99,7 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 	$(call SAY,LD $@)$(CC) $(LDSAN) -o $@ $^ -luv -lm
 
 # The same where moves cannot be traced at all: what tracing costs while nobody traces.
-BLIND = core/layer core/stack core/world
+BLIND = core/mailbox core/engine core/world
 $(BUILD)/blind/%.o: csrc/%.c
 	@mkdir -p $(@D)
 	$(call SAY,CC $<)$(CC) $(CFLAGS) -DNEAP_UNTRACED -MMD -MP -c -o $@ $<
@@ -135,7 +136,7 @@ mutant:
 
 # The decoder alone under libFuzzer, from the captures and vectors on; what it found new stays in
 # $(BUILD)/fuzz/found for the next time, what broke it in $(BUILD)/fuzz.
-$(BUILD)/fuzz/packet: spec/fuzz/packet.c $(wildcard csrc/base/*.[ch] csrc/core/*.[ch])
+$(BUILD)/fuzz/packet: spec/fuzz/packet.c $(wildcard csrc/base/*.[ch] $(patsubst %,csrc/%/*.[ch],schema core wire channel debug))
 	@mkdir -p $(@D)/seeds $(@D)/found
 	$(call SAY,CC $<)clang -g -O1 -std=c11 -D_GNU_SOURCE -Icsrc -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^)
@@ -175,7 +176,7 @@ install: all
 	install -m 644 csrc/neap.h $(DESTDIR)$(PREFIX)/include/neap.h
 	install -d $(DESTDIR)$(PREFIX)/include/neap/core $(DESTDIR)$(PREFIX)/include/neap/base
 	install -m 644 csrc/core/*.h csrc/core/*.def $(DESTDIR)$(PREFIX)/include/neap/core/
-	install -m 644 csrc/base/*.h $(DESTDIR)$(PREFIX)/include/neap/base/
+	cd csrc && cp --parents base/*.h schema/*.h wire/*.h debug/*.h api/plugin.* $(DESTDIR)$(PREFIX)/include/neap/
 	$(MAKE) --no-print-directory -B $(BUILD)/installed/lib/libneap.so BUILD=$(BUILD)/installed \
 	  ROOT_NOW=$(PREFIX)/share/neap LIB_NOW=$(PREFIX)/lib/neap/lib
 	install -m 755 $(BUILD)/installed/lib/libneap.so $(DESTDIR)$(PREFIX)/lib/libneap.so

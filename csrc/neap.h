@@ -1,5 +1,5 @@
 /* neap.h: the public face, for C programs that are members of a group; with NEAP_LAYER defined
- * before it, for layers in C outside of the tree (core/plugin.h).
+ * before it, for layers in C outside of the tree (api/plugin.h).
  *
  *     struct neap *neap = neap_new();
  *     struct neap_member *ann = neap_join(neap, "chat", "lan", "ann", &callbacks, NULL);
@@ -17,7 +17,7 @@
 #define NEAP_H
 
 #ifdef NEAP_LAYER /* A layer for stacks, not a program: see there. */
-#include "core/plugin.h"
+#include "api/plugin.h"
 #else
 
 #include <stddef.h>
@@ -41,14 +41,14 @@ enum neap_error {
   NEAP_E_TOO_BIG = -5,
   NEAP_E_WOULD_BLOCK = -6, /* no room now: on->writable is called when there is */
   NEAP_E_REFUSED = -7,
-  NEAP_E_MISTAKE = -100,   /* of type, unit, range or configuration: neap_why explains */
+  NEAP_E_MISTAKE = -100, /* of type, unit, range or configuration: neap_why explains */
 };
 
 /* A message, valid until the callback returns. */
 struct neap_message {
-  const char *from;  /* name of the sender */
-  const char *to;    /* NULL: it went to everybody */
-  const void *body;  /* NULL: a message without a body, which is not an empty one */
+  const char *from; /* name of the sender */
+  const char *to;   /* NULL: it went to everybody */
+  const void *body; /* NULL: a message without a body, which is not an empty one */
   size_t len;
   int oob;
 };
@@ -62,16 +62,16 @@ struct neap_callbacks {
   void (*writable)(struct neap_member *member, void *context);
   /* A synchronous send, or a set for all, ended: 0, or a code; missing names those who did not
    * answer, or "". */
-  void (*done)(struct neap_member *member, int ticket, int code, const char *missing,
-    void *context);
+  void (*done)(
+    struct neap_member *member, int ticket, int code, const char *missing, void *context);
   void (*closed)(struct neap_member *member, const char *why, void *context);
 };
 
 enum neap_send_flags {
-  NEAP_SEND_OOB = 1,        /* may overtake */
-  NEAP_SEND_UNRELIABLE = 2, /* may be lost */
+  NEAP_SEND_OOB = 1,         /* may overtake */
+  NEAP_SEND_UNRELIABLE = 2,  /* may be lost */
   NEAP_SEND_NO_LOOPBACK = 4, /* not to myself */
-  NEAP_SEND_RSVP = 8,       /* `done` is called when every live member has answered */
+  NEAP_SEND_RSVP = 8,        /* `done` is called when every live member has answered */
 };
 
 /* NULL only when memory ran out or the library's Lua files are not there (neap_why()). */
@@ -96,8 +96,7 @@ NEAP_API int neap_set(struct neap_member *member, const char *attribute, const c
 /* The same at every member of the group, or at none: a ticket (> 0), or negative; `done` is called
  * when all have made it.  When they have not, `missing` names who did not answer or says why. */
 NEAP_API int neap_set_all(struct neap_member *member, const char *attribute, const char *value);
-NEAP_API int neap_get(
-  struct neap_member *member, const char *attribute, char *value, size_t size);
+NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *value, size_t size);
 
 NEAP_API void neap_leave(struct neap_member *member); /* in good order; `closed` follows */
 NEAP_API void neap_close(struct neap_member *member); /* at once; twice is fine */

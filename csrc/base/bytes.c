@@ -5,8 +5,18 @@
 const char *neap_fault_text(enum neap_fault fault)
 {
   static const char *const text[] = {
-    "none", "short", "length", "value", "version", "cluster",
-    "header", "type", "address", "trailing", "target", "java",
+    "none",
+    "short",
+    "length",
+    "value",
+    "version",
+    "cluster",
+    "header",
+    "type",
+    "address",
+    "trailing",
+    "target",
+    "java",
   };
   _Static_assert(sizeof text / sizeof *text == NEAP_FAULTS, "ORDER: enum neap_fault");
   NEAP_ASSERT(fault < NEAP_FAULTS);

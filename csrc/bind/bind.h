@@ -11,12 +11,12 @@
  * A world is a userdata.  Its environment table holds what its Lua layers need, so that worlds and
  * layers that only know each other can be collected together.  No Lua value lives in a C static.
  *
- * The declarations that FFI reads are made here, from the real structs: see bind_shape.c. */
+ * The declarations that FFI reads are made here, from the real structs: see cdef.c. */
 
 #ifndef NEAP_BIND_BIND_H
 #define NEAP_BIND_BIND_H
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <lauxlib.h>
@@ -221,9 +221,9 @@ struct neap_bind_layer {
   X(void, neap_bind_gate_horizon,                                                                  \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t bytes, uint64_t messages))       \
   X(uint64_t, neap_bind_gate_room,                                                                 \
-    (struct neap_layer * layer, struct neap_peer * peer, uint64_t *messages))                      \
+    (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \
   X(uint64_t, neap_bind_gate_at,                                                                   \
-    (struct neap_layer * layer, struct neap_peer * peer, uint64_t *messages))                      \
+    (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \
   X(bool, neap_bind_gate_admit, (struct neap_layer * layer, struct neap_msg * m))                  \
   X(void, neap_bind_gate_asks, (struct neap_layer * layer, uint64_t horizon))                      \
   X(uint64_t, neap_bind_rx_space, (const struct neap_layer *layer))                                \

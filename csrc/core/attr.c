@@ -2,7 +2,7 @@
 
 #include "base/assert.h"
 #include "base/text.h"
-#include "core/error.h"
+#include "base/error.h"
 #include "core/layer.h"
 
 #include <math.h>

@@ -12,6 +12,8 @@
 #ifndef NEAP_CORE_ATTR_H
 #define NEAP_CORE_ATTR_H
 
+#include "base/quantity.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -33,13 +35,13 @@ enum neap_live {
 struct neap_attr {
   uint8_t kind; /* enum neap_attr_kind; a row of kind NEAP_END ends the table */
   const char *name;
-  uint16_t at;      /* offset in the layer's struct */
-  const char *unit; /* "ns", "bytes", "messages", "members", "packets", "" ... */
-  uint64_t value, min, max; /* default and range; for REAL in millionths */
-  uint8_t type;     /* enum neap_attr_type */
-  uint8_t live;     /* enum neap_live */
+  uint16_t at;                        /* offset in the layer's struct */
+  const char *unit;                   /* "ns", "bytes", "messages", "members", "packets", "" ... */
+  uint64_t value, min, max;           /* default and range; for REAL in millionths */
+  uint8_t type;                       /* enum neap_attr_type */
+  uint8_t live;                       /* enum neap_live */
   const char *choices, *words, *text; /* text: default of a TEXT */
-  const char *doc;  /* what, when a set takes effect on pending work, what 0 means */
+  const char *doc; /* what, when a set takes effect on pending work, what 0 means */
   /* TEXT: what such a text should have been ("an address such as 127.0.0.1"); NULL: it is good. */
   const char *(*refuse)(const char *text);
   bool or_zero; /* 0, for off, besides min .. max: a period of nearly nothing is a busy loop */
@@ -47,7 +49,7 @@ struct neap_attr {
 
 /* A value on its way in or out. */
 struct neap_value {
-  uint8_t type; /* enum neap_attr_type */
+  uint8_t type;    /* enum neap_attr_type */
   uint64_t number; /* NUMBER, CHOICE, BOOL */
   double real;
   const char *text;
@@ -85,12 +87,5 @@ void neap_attr_put(
   struct neap_layer *layer, const struct neap_attr *attr, const struct neap_value *value);
 
 const char *neap_live_text(unsigned live);
-
-/* "1.5s", "40ms", "4MB": the shortest text that reads back exactly. */
-const char *neap_quantity_text(uint64_t number, const char *unit, char *text, size_t size);
-
-/* Units: ns us ms s min h; B KB MB GB KiB MiB GiB, in either case. */
-int neap_quantity_parse(
-  const char *text, const char *unit, uint64_t *number, char *why, size_t size);
 
 #endif

@@ -18,10 +18,10 @@ enum neap_event_kind {
 struct neap_found_row {
   struct neap_peer *peer; /* counted */
   struct neap_addr place;
-  uint8_t bits;           /* 1 has joined, 2 is coordinator; of a DONE: 1 left, 2 split,
+  uint8_t bits;          /* 1 has joined, 2 is coordinator; of a DONE: 1 left, 2 split,
                            * 4 answered by its own setting */
-  uint32_t members;       /* in its view, when it said so; 0 unknown */
-  uint64_t number, time;  /* of HELD_BACK: its position, and how long it has been there */
+  uint32_t members;      /* in its view, when it said so; 0 unknown */
+  uint64_t number, time; /* of HELD_BACK: its position, and how long it has been there */
 };
 
 struct neap_found {
@@ -61,20 +61,20 @@ enum neap_state_word {
 enum { NEAP_EVENT_TEXT = 160 };
 
 struct neap_event {
-  uint8_t kind;             /* enum neap_event_kind */
-  bool query;               /* it asks; whoever owns the answer gives NEAP_ANSWER */
-  bool answered;            /* it is on its way back */
-  bool none;                /* nobody answered */
+  uint8_t kind;  /* enum neap_event_kind */
+  bool query;    /* it asks; whoever owns the answer gives NEAP_ANSWER */
+  bool answered; /* it is on its way back */
+  bool none;     /* nobody answered */
   bool flag;
   bool fresh;
-  int code;                 /* enum neap_code */
+  int code; /* enum neap_code */
   uint32_t ticket;
   uint64_t number;
-  uint64_t time;            /* nanoseconds */
+  uint64_t time; /* nanoseconds */
   struct neap_layer *origin;
-  struct neap_peer *peer;   /* counted */
+  struct neap_peer *peer; /* counted */
   struct neap_addr place;
-  struct neap_view *view;   /* counted, as all below */
+  struct neap_view *view; /* counted, as all below */
   struct neap_digest *digest;
   struct neap_found *found;
   struct neap_msg *msg;

@@ -1,6 +1,6 @@
 #include "core/gate.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <stdlib.h>

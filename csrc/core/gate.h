@@ -36,12 +36,12 @@ struct neap_gate_class {
   uint64_t best[NEAP_GATE_OWNERS]; /* most bytes of room an owner has published */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* the nearest horizon: up to it nobody need be asked */
-  bool wanted; /* somebody was turned away: say so when there is room */
+  bool wanted;                     /* somebody was turned away: say so when there is room */
 };
 
 /* Publishes this layer's horizon for multicasts (`peer` NULL) or for one peer. */
-void neap_gate_horizon(struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes,
-  uint64_t messages);
+void neap_gate_horizon(
+  struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
 /* This layer no longer bounds the class (it closes, or was told to). */
 void neap_gate_open(struct neap_layer *layer, struct neap_peer *peer);

@@ -9,7 +9,7 @@
 #define NEAP_CORE_LAYER_H
 
 #include "core/attr.h"
-#include "core/error.h"
+#include "base/error.h"
 #include "core/event.h"
 #include "core/gate.h"
 #include "core/receipt.h"
@@ -44,15 +44,15 @@ enum neap_unseen {
 };
 
 struct neap_class {
-  const char *name, *doc;                   /* what is it called, what does it promise */
-  const char *needs, *hears, *gives, *breaks; /* words; see core/promise.h */
-  uint32_t abi;                             /* plug-ins: NEAP_ABI */
-  size_t size, peer_size;                   /* of one instance; of per-member state, zeroed */
+  const char *name, *doc;                     /* what is it called, what does it promise */
+  const char *needs, *hears, *gives, *breaks; /* words; see core/guarantee.h */
+  uint32_t abi;                               /* plug-ins: NEAP_ABI */
+  size_t size, peer_size;                     /* of one instance; of per-member state, zeroed */
   void (*peer_gone)(struct neap_layer *layer, struct neap_peer *peer, void *state);
-  const struct neap_header *headers;        /* ended by a row without a name */
+  const struct neap_header *headers; /* ended by a row without a name */
   const struct neap_attr *attrs;
-  const struct neap_op *ops;                /* ended by a row without a name */
-  const char *looks;                        /* names of those that change nothing */
+  const struct neap_op *ops; /* ended by a row without a name */
+  const char *looks;         /* names of those that change nothing */
   int (*open)(struct neap_layer *layer, struct neap_trail *trail); /* 0, or negative */
   void (*down)(struct neap_layer *layer, struct neap_batch *batch);
   void (*up)(struct neap_layer *layer, struct neap_batch *batch);
@@ -67,7 +67,7 @@ struct neap_class {
   void (*changed)(struct neap_layer *layer, const struct neap_attr *attr);
   void (*close)(struct neap_layer *layer);
   void (*check)(const struct neap_layer *layer);
-  uint8_t unseen; /* enum neap_unseen, or'ed */
+  uint8_t unseen;                  /* enum neap_unseen, or'ed */
   const struct neap_class *sealed; /* reserved; NULL */
 };
 
@@ -75,20 +75,20 @@ struct neap_class {
 struct neap_layer {
   const struct neap_class *class;
   struct neap_stack *stack;
-  const char *name;         /* as it stands in the stack: the class's, or `as` */
-  struct neap_view *view;   /* the last one that passed here; NULL before the first */
-  uint64_t heads;           /* bit per slot of its headers */
-  uint8_t position;         /* 0 is the top */
-  uint8_t gate_owner;       /* row in the gate, +1; 0 none */
+  const char *name;       /* as it stands in the stack: the class's, or `as` */
+  struct neap_view *view; /* the last one that passed here; NULL before the first */
+  uint64_t heads;         /* bit per slot of its headers */
+  uint8_t position;       /* 0 is the top */
+  uint8_t gate_owner;     /* row in the gate, +1; 0 none */
   bool open;
-  bool attends;             /* for now it wants to see all that rises, whatever its class says */
-  uint8_t slots[NEAP_LAYER_HEADERS]; /* slot of each header */
-  uint32_t at[NEAP_LAYER_HEADERS];   /* its offset in a message */
+  bool attends; /* for now it wants to see all that rises, whatever its class says */
+  uint8_t slots[NEAP_LAYER_HEADERS];     /* slot of each header */
+  uint32_t at[NEAP_LAYER_HEADERS];       /* its offset in a message */
   struct neap_mailbox *rising, *falling; /* from below, from above */
-  void **peers;             /* state by slot; NULL until asked for */
-  uint64_t *held;           /* bit per slot: neap_peer_hold */
+  void **peers;                          /* state by slot; NULL until asked for */
+  uint64_t *held;                        /* bit per slot: neap_peer_hold */
   uint32_t peers_room;
-  void *host;               /* for layers written in Lua */
+  void *host; /* for layers written in Lua */
 };
 
 /* ---- passing: the batch or event is empty afterwards ---- */
@@ -158,8 +158,8 @@ static inline void *neap_peer_state(struct neap_layer *layer, struct neap_peer *
 }
 
 /* The state only if there is some. */
-static inline void *neap_peer_state_have(const struct neap_layer *layer,
-  const struct neap_peer *peer)
+static inline void *neap_peer_state_have(
+  const struct neap_layer *layer, const struct neap_peer *peer)
 {
   return peer->slot < layer->peers_room ? layer->peers[peer->slot] : NULL;
 }

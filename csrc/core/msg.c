@@ -225,8 +225,7 @@ void neap_msg_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *a
   slice(m, slab, at, len);
 }
 
-static inline void fill(
-  struct neap_msg *m, struct neap_slab *slab, const void *bytes, uint32_t len)
+static inline void fill(struct neap_msg *m, struct neap_slab *slab, const void *bytes, uint32_t len)
 {
   uint8_t *at = slab->at + slab->used;
   if (len) memcpy(at, bytes, len);

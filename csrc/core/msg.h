@@ -70,38 +70,38 @@ enum { NEAP_SLAB_BYTES = 65536 };
 
 struct neap_slab {
   uint32_t refs;
-  uint32_t size;          /* bytes at `at` */
-  uint32_t used;          /* bytes handed out; nobody writes below */
-  bool background;        /* received bytes: sent by background work only */
-  struct neap_slab *next; /* in the pool */
+  uint32_t size;           /* bytes at `at` */
+  uint32_t used;           /* bytes handed out; nobody writes below */
+  bool background;         /* received bytes: sent by background work only */
+  struct neap_slab *next;  /* in the pool */
   struct neap_slab *under; /* NULL, or one that lives as long as this; counted */
   uint8_t at[];
 };
 
 struct neap_msg {
-  struct neap_msg *next;    /* in a batch, a mailbox, an inbox or the pool */
-  uint64_t present;         /* bit per header slot */
-  struct neap_peer *from;   /* counted; the sender, this member itself for what it sends */
-  struct neap_peer *to;     /* counted; NULL: a multicast */
-  const uint8_t *body;      /* a slice of `slab`; for types other than bytes, NIO and fragment the
+  struct neap_msg *next;  /* in a batch, a mailbox, an inbox or the pool */
+  uint64_t present;       /* bit per header slot */
+  struct neap_peer *from; /* counted; the sender, this member itself for what it sends */
+  struct neap_peer *to;   /* counted; NULL: a multicast */
+  const uint8_t *body;    /* a slice of `slab`; for types other than bytes, NIO and fragment the
                              * payload as encoded, which the decoder has checked */
   uint32_t len;
   uint32_t charge;          /* bytes reserved at the gate, given back when the window purges it */
   struct neap_slab *slab;   /* counted; NULL when there are no bytes */
   struct neap_stack *stack; /* whose pool it comes from */
   struct neap_receipts *receipts; /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
-  uint64_t seqno;           /* in that run; for the application msg.seqno */
-  struct neap_tally *tally; /* NULL, or who counts the bytes the application is done with */
-  struct neap_done *done;   /* NULL, or who wants to know that this very message is done with */
-  struct neap_msg *origin;  /* what it was made from (fragments): freed with it, receipts and all */
+  uint64_t seqno;                 /* in that run; for the application msg.seqno */
+  struct neap_tally *tally;       /* NULL, or who counts the bytes the application is done with */
+  struct neap_done *done;  /* NULL, or who wants to know that this very message is done with */
+  struct neap_msg *origin; /* what it was made from (fragments): freed with it, receipts and all */
   uint32_t refs;
-  uint32_t ticket;          /* 0, or the synchronous send that the application waits for */
-  uint16_t flags;           /* enum neap_flag */
-  uint8_t type;             /* enum neap_msg_type */
-  uint8_t marks;            /* enum neap_mark */
-  uint8_t charges;          /* 1 if it was counted at the gate as a message, even with no bytes */
-  uint8_t stray_below;      /* NEAP_STRAY: layers above this position must not see it */
-  uint64_t head[];          /* the slots; see core/registry.h for offsets */
+  uint32_t ticket;     /* 0, or the synchronous send that the application waits for */
+  uint16_t flags;      /* enum neap_flag */
+  uint8_t type;        /* enum neap_msg_type */
+  uint8_t marks;       /* enum neap_mark */
+  uint8_t charges;     /* 1 if it was counted at the gate as a message, even with no bytes */
+  uint8_t stray_below; /* NEAP_STRAY: layers above this position must not see it */
+  uint64_t head[];     /* the slots; see core/registry.h for offsets */
 };
 
 /* Messages of one sender, to one kind of destination, in one mode (regular or out-of-band).  What

@@ -1,6 +1,6 @@
 #include "core/peer.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <stdio.h>

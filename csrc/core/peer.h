@@ -13,7 +13,7 @@
 #ifndef NEAP_CORE_PEER_H
 #define NEAP_CORE_PEER_H
 
-#include "core/addr.h"
+#include "base/addr.h"
 
 enum { NEAP_MEMBERS_MAX = 1024, NEAP_STRANGERS_MAX = 1024, NEAP_NAME_MAX = 64 };
 enum { NEAP_STRANGER = -1 };
@@ -26,9 +26,9 @@ struct neap_peer {
   struct neap_stack *stack;
   char name[NEAP_NAME_MAX]; /* "" until known */
   uint32_t slot;
-  uint32_t refs;            /* messages, views, digests, holds */
-  uint32_t views;           /* installed views of layers that list it */
-  uint8_t generation;       /* 0: not a Neap member */
+  uint32_t refs;      /* messages, views, digests, holds */
+  uint32_t views;     /* installed views of layers that list it */
+  uint8_t generation; /* 0: not a Neap member */
   bool self;
 };
 

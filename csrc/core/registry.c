@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "core/packet.h"
 
 enum { INDEX = 256, SLOT_PREFIX = 8 };
 

@@ -12,16 +12,16 @@
 #ifndef NEAP_CORE_REGISTRY_H
 #define NEAP_CORE_REGISTRY_H
 
-#include "core/header.h"
+#include "schema/header.h"
 #include "core/msg.h"
 
 enum { NEAP_SLOTS_MAX = 64, NEAP_FORMS_MAX = 8, NEAP_HEAD_ROOM = 128 };
 
 struct neap_slot {
-  uint32_t at;       /* bytes from the start of struct neap_msg to the header's struct */
-  uint8_t count;     /* forms */
-  uint8_t owner;     /* position of the owning layer, 0 the top; orders the encoding */
-  uint16_t row;      /* which of the owner's headers: those of one layer keep their order */
+  uint32_t at;   /* bytes from the start of struct neap_msg to the header's struct */
+  uint8_t count; /* forms */
+  uint8_t owner; /* position of the owning layer, 0 the top; orders the encoding */
+  uint16_t row;  /* which of the owner's headers: those of one layer keep their order */
   uint16_t field_count, size; /* the same for all forms */
   uint8_t seqno, type;        /* which field is called that, from 1; 0 none */
   const struct neap_field *fields;

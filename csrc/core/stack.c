@@ -1,320 +1,427 @@
-/* The engine: one turn of one stack.
- *
- *      sweep up                      sweep down
- *      layers[n-1] ... layers[0]     layers[0] ... layers[n-1]
- *      rising boxes, channel last    falling boxes
- *
- * and again until nothing is left or the budget is used up; between sweeps the owners of receipts
- * hear what moved.  When it is still, layers send what they collected and departed peers go.
- *
- * In a simulation it may stop before any item (core/stop.h).  How far it has come stands in
- * `sweep`, and the next turn of this stack is what is left of this one: having stopped makes no
- * difference. */
+/* build: from a description to a running stack and back, and changes while it runs. */
 
 #include "core/stack.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
+#include "debug/breakpoint.h"
 #include "core/layer.h"
-#include "core/stop.h"
-#include "core/trace.h"
+#include "core/guarantee.h"
 
-/* Mailbox items per turn; the rest goes on after timers and sockets had their chance. */
-enum { TURN_BUDGET = 4096 };
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
-/* Mailbox items of one box per sweep: with batches of 64 these are some hundred kilobytes. */
-enum { SWEEP_ITEMS = 2 };
+enum { WHERE = 160, WHY = 400 };
 
-enum { RISES, TOP, FALLS }; /* where a sweep is */
+/* Names that `ann.stack.<name>` needs for itself. */
+static const char *const reserved[] = {
+  "set",
+  "undo",
+  "layers",
+  "metrics",
+  "journal",
+  "applied",
+  "insert",
+  "remove",
+};
 
-/* Somebody looks at what moves, or wants to be stopped. */
-#ifdef NEAP_UNTRACED
-#define WATCHED(world) false
-#else
-#define WATCHED(world)                                                                             \
-  __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->stops) != 0, false)
-#endif
+struct report {
+  neap_problem *problem;
+  void *context;
+  unsigned count;
+};
 
-static void pass_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
+static void __attribute__((format(printf, 2, 3)))
+tell(struct report *report, const char *format, ...)
 {
-  void (*handler)(struct neap_layer *, struct neap_batch *) =
-    up ? layer->class->up : layer->class->down;
-  if (!handler)
-    (up ? neap_pass_up : neap_pass_down)(layer, batch);
+  char text[2 * WHY];
+  va_list list;
+  va_start(list, format);
+  vsnprintf(text, sizeof text, format, list);
+  va_end(list);
+  report->count++;
+  report->problem(report->context, text);
+}
+
+static void where(const struct neap_stack_spec *spec, uint32_t line, char *text)
+{
+  if (line)
+    snprintf(text, WHERE, "%s:%u", spec->file, line);
   else
-    handler(layer, batch);
-  NEAP_ASSERT(!batch->first); /* Each message was passed, kept or freed. */
+    snprintf(text, WHERE, "%s", spec->file);
 }
 
-/* Sends a dealt-with event on, from where this layer stands. */
-static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
+static const char *name_of(const struct neap_layer_spec *layer)
 {
-  struct neap_stack *stack = layer->stack;
-  if (up) {
-    neap_box_event(
-      stack, layer->position ? stack->layers[layer->position - 1]->rising : &stack->top, event);
-  } else if (layer->position + 1u < stack->count) {
-    neap_box_event(stack, stack->layers[layer->position + 1]->falling, event);
-  } else if (event->query && !event->answered) {
-    event->answered = event->none = true;
-    if (event->origin == layer && layer->class->event) {
-      layer->class->event(layer, event, true);
-      neap_event_drop(event);
-    } else {
-      forward(layer, event, true);
+  return layer->as ? layer->as : layer->class->name;
+}
+
+/* ---- checking a description ---- */
+
+static int parse_setting(const struct neap_attr *attr, const struct neap_setting *setting,
+  struct neap_value *value, char *why)
+{
+  return setting->is_number ? neap_attr_number(attr, setting->number, value, why, WHY)
+                            : neap_attr_parse(attr, setting->text, value, why, WHY);
+}
+
+static void check_settings(
+  const struct neap_stack_spec *spec, const struct neap_layer_spec *layer, struct report *report)
+{
+  for (uint32_t s = 0; s < layer->setting_count; s++) {
+    const struct neap_setting *setting = &layer->settings[s];
+    char at[WHERE], why[WHY];
+    struct neap_value value;
+    where(spec, setting->line ? setting->line : layer->line, at);
+    const struct neap_attr *attr = neap_attr_find(layer->class, setting->attr);
+    if (!attr || attr->kind != NEAP_PARAM) {
+      neap_attr_unknown(layer->class, name_of(layer), setting->attr, why, sizeof why);
+      tell(report, "%s: %s", at, why);
+    } else if (parse_setting(attr, setting, &value, why) < 0) {
+      tell(report, "%s: %s.%s: %s", at, name_of(layer), attr->name, why);
     }
-  } else {
-    neap_event_drop(event);
   }
 }
 
-static void pass_event(struct neap_layer *layer, struct neap_event *event, bool up)
+static void check_names(const struct neap_stack_spec *spec, struct report *report)
 {
-  enum neap_verdict verdict = NEAP_PASS;
-  if (event->answered) { /* On its way back: it concerns nobody but who asked. */
-    if (event->origin != layer) {
-      forward(layer, event, up);
-      return;
-    }
-    if (layer->class->event) layer->class->event(layer, event, up);
-    neap_event_drop(event);
-    return;
-  }
-  if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view) {
-    struct neap_view *before = layer->view;
-    layer->view = neap_view_ref(event->view);
-    if (before) neap_view_unref(before);
-    layer->stack->gone_due = true;
-  }
-  if (layer->class->event) verdict = layer->class->event(layer, event, up);
-  if (verdict == NEAP_PASS) {
-    forward(layer, event, up);
-  } else if (verdict == NEAP_ANSWER) {
-    NEAP_ASSERT(event->query);
-    event->answered = true;
-    forward(layer, event, !up);
-  } else {
-    neap_event_drop(event);
+  char at[WHERE];
+  for (uint32_t i = 0; i < spec->count; i++) {
+    const char *name = name_of(&spec->layers[i]);
+    where(spec, spec->layers[i].line, at);
+    for (size_t r = 0; r < sizeof reserved / sizeof *reserved; r++)
+      if (!strcmp(name, reserved[r]))
+        tell(
+          report, "%s: a layer cannot be called '%s': stacks have a method of that name", at, name);
+    for (uint32_t k = 0; k < i; k++)
+      if (!strcmp(name, name_of(&spec->layers[k])))
+        tell(report,
+          "%s: there are two layers called '%s': give one of them another name with "
+          "as = \"...\"",
+          at, name);
+    const struct neap_class *class = spec->layers[i].class;
+    for (const struct neap_op *op = class->ops; op && op->name; op++)
+      if (neap_attr_find(class, op->name))
+        tell(report, "%s: %s has an operation and an attribute called '%s'", at, name, op->name);
   }
 }
 
-/* May the first item of the box go into the layer?  Not if time stops before it; and there is none
- * left in a batch that was taken out while time stood still. */
-static bool enters(
-  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
+static void check_headers(const struct neap_stack_spec *spec, struct report *report)
 {
-  const struct neap_stops *stops = stack->world->stops;
-  bool asked = stops && (stops->count | stops->items) && !stack->resumes;
-  if (asked && neap_stops_at(stack, layer, box, up)) return false;
-  stack->resumes = false;
-  const struct neap_item *item = box->first;
-  if (NEAP_TRACED(stack->world) && (item->is_event || item->batch.first))
-    neap_trace_item(stack, layer, item, up);
-  return true;
+  struct neap_registry *registry = malloc(sizeof *registry);
+  NEAP_ASSERT(registry);
+  neap_registry_init(registry);
+  for (uint32_t i = 0; i < spec->count; i++) {
+    char at[WHERE], why[WHY];
+    uint8_t slots[NEAP_LAYER_HEADERS];
+    const struct neap_class *class = spec->layers[i].class;
+    where(spec, spec->layers[i].line, at);
+    if (class->headers &&
+        neap_registry_add(registry, class->headers, i, slots, why, sizeof why) < 0)
+      tell(report, "%s: %s: %s", at, name_of(&spec->layers[i]), why);
+  }
+  free(registry);
 }
 
-/* Works off what lay in the box when we came, a few items at most: the layers after this one get
- * them while they are warm, and a long queue does not pass the whole cache layer by layer.  False:
- * it stands. */
-static bool drain(struct neap_stack *stack, struct neap_sweep *s)
+/* What an attribute of a described layer will be, as text: its setting or the default. */
+struct described {
+  const struct neap_layer_spec *layer;
+  char text[WHY];
+};
+
+static const char *described_value(const void *context, const char *name)
 {
-  struct neap_layer *layer = stack->layers[s->at / 2];
-  struct neap_mailbox *box = &stack->boxes[s->at];
-  bool up = s->phase == RISES;
-  for (; s->n; s->n--, s->done++) {
-    if (WATCHED(stack->world) && !enters(stack, layer, box, up)) return false;
-    struct neap_item *item = neap_box_take(stack, box);
+  struct described *d = (struct described *)(uintptr_t)context;
+  const struct neap_attr *attr = neap_attr_find(d->layer->class, name);
+  char why[WHY];
+  if (!attr) return NULL;
+  struct neap_value value = neap_attr_default(attr);
+  for (uint32_t s = 0; s < d->layer->setting_count; s++) {
+    struct neap_value set;
+    if (!strcmp(d->layer->settings[s].attr, name) &&
+        parse_setting(attr, &d->layer->settings[s], &set, why) == 0)
+      value = set;
+  }
+  return neap_attr_text(attr, &value, d->text, sizeof d->text);
+}
+
+/* The layers as promisers; `values` and `places` have room for each. */
+static void describe(const struct neap_stack_spec *spec, struct described *values,
+  char (*places)[WHERE], struct neap_promiser *layers)
+{
+  for (uint32_t i = 0; i < spec->count; i++) {
+    values[i].layer = &spec->layers[i];
+    where(spec, spec->layers[i].line, places[i]);
+    layers[i] = (struct neap_promiser){
+      spec->layers[i].class, name_of(&spec->layers[i]), places[i], described_value, &values[i]};
+  }
+}
+
+static void check_promises(const struct neap_stack_spec *spec, struct report *report)
+{
+  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct described *values = calloc(spec->count, sizeof *values);
+  char(*places)[WHERE] = calloc(spec->count, sizeof *places);
+  NEAP_ASSERT(values && places);
+  describe(spec, values, places, layers);
+  report->count += neap_promises_check(layers, spec->count, report->problem, report->context);
+  free(values);
+  free(places);
+}
+
+bool neap_stack_promises(const struct neap_stack_spec *spec, const char *word)
+{
+  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct described *values = calloc(spec->count, sizeof *values);
+  char(*places)[WHERE] = calloc(spec->count, sizeof *places);
+  NEAP_ASSERT(values && places && spec->count <= NEAP_LAYERS_MAX);
+  describe(spec, values, places, layers);
+  bool holds = neap_promise_holds(layers, spec->count, 0, word);
+  free(values);
+  free(places);
+  return holds;
+}
+
+unsigned neap_stack_check(const struct neap_stack_spec *spec, neap_problem *problem, void *context)
+{
+  struct report report = {problem, context, 0};
+  if (!spec->count || spec->count > NEAP_LAYERS_MAX) {
+    tell(&report, "%s: a stack has 1 to %d layers, this one has %u", spec->file, NEAP_LAYERS_MAX,
+      spec->count);
+    return report.count;
+  }
+  check_names(spec, &report);
+  for (uint32_t i = 0; i < spec->count; i++) check_settings(spec, &spec->layers[i], &report);
+  check_headers(spec, &report);
+  if (!spec->partial) check_promises(spec, &report);
+  return report.count;
+}
+
+/* ---- opening ---- */
+
+static void set_attributes(struct neap_layer *layer, const struct neap_layer_spec *spec)
+{
+  for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
+    if (attr->kind != NEAP_PARAM) continue;
+    struct neap_value value = neap_attr_default(attr);
+    neap_attr_put(layer, attr, &value);
+  }
+  for (uint32_t s = 0; s < spec->setting_count; s++) {
+    char why[WHY];
+    struct neap_value value;
+    const struct neap_attr *attr = neap_attr_find(layer->class, spec->settings[s].attr);
+    NEAP_ASSERT(attr && parse_setting(attr, &spec->settings[s], &value, why) == 0);
+    neap_attr_put(layer, attr, &value);
+  }
+}
+
+static char *name_copy(const char *name)
+{
+  size_t len = strlen(name) + 1;
+  char *copy = calloc(1, len < NEAP_LAYER_NAME ? NEAP_LAYER_NAME : len);
+  NEAP_ASSERT(copy);
+  return memcpy(copy, name, len);
+}
+
+static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_layer_spec *spec)
+{
+  struct neap_layer *layer = calloc(1, spec->class->size);
+  NEAP_ASSERT(layer);
+  layer->class = spec->class;
+  layer->stack = stack;
+  layer->name = name_copy(name_of(spec));
+  layer->position = (uint8_t)i;
+  layer->rising = &stack->boxes[2 * i];
+  layer->falling = &stack->boxes[2 * i + 1]; /* ORDER: sweeps go by place in `boxes`. */
+  char why[WHY];
+  if (spec->class->headers) {
+    int added =
+      neap_registry_add(&stack->registry, spec->class->headers, i, layer->slots, why, sizeof why);
+    NEAP_ASSERT(added >= 0); /* Checked with the description. */
+    for (uint32_t s = 0; s < stack->registry.count; s++)
+      if (stack->registry.slots[s].owner == i) layer->heads |= (uint64_t)1 << s;
+    for (int h = 0; h < NEAP_LAYER_HEADERS; h++)
+      layer->at[h] = stack->registry.slots[layer->slots[h]].at;
+  }
+  stack->layers[i] = layer;
+  if (spec->class->still) stack->stills |= (uint32_t)1 << i;
+  set_attributes(layer, spec);
+}
+
+struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
+  struct neap_channel *channel, const char *cluster, const char *name, struct neap_trail *trail)
+{
+  struct neap_stack *stack = calloc(1, sizeof *stack);
+  NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
+  stack->world = world;
+  stack->channel = channel;
+  stack->count = spec->count;
+  stack->rx_space = stack->max_body = UINT64_MAX;
+  neap_link_init(&stack->ready);
+  neap_link_before(&world->stacks, &stack->link);
+  neap_random_seed(&stack->random, neap_random_next(&world->random));
+  snprintf(stack->name, sizeof stack->name, "%s", spec->name ? spec->name : "");
+  snprintf(stack->cluster, sizeof stack->cluster, "%s", cluster);
+  neap_registry_init(&stack->registry);
+  neap_peers_open(stack);
+  struct neap_addr address = neap_addr_new(&stack->random);
+  stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
+  stack->self->self = true;
+  neap_peer_name(stack->self, name, (uint32_t)strlen(name));
+  for (uint32_t i = 0; i < spec->count; i++) layer_make(stack, i, &spec->layers[i]);
+  for (uint32_t i = spec->count; i--;) { /* The wire first: the layers above may send at once. */
+    struct neap_layer *layer = stack->layers[i];
+    int code = layer->class->open ? layer->class->open(layer, trail) : 0;
+    layer->open = code == 0;
+    if (code == 0) continue;
+    neap_trail(trail, code, "%s: cannot open", layer->name);
+    neap_stack_close(stack);
+    return NULL;
+  }
+  return stack;
+}
+
+/* ---- closing ---- */
+
+static void box_clear(struct neap_stack *stack, struct neap_mailbox *box)
+{
+  struct neap_item *item;
+  while ((item = neap_box_take(stack, box))) {
     if (item->is_event)
-      pass_event(layer, item->event, up);
-    else if (item->batch.first)
-      pass_batch(layer, &item->batch, up);
+      neap_event_drop(item->event);
+    else
+      neap_batch_free(&item->batch);
     neap_item_free(stack, item);
   }
-  return true;
 }
 
-static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
+static void layer_free(struct neap_layer *layer)
 {
-  for (; s->n; s->n--, s->done++) {
-    if (WATCHED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
-    struct neap_item *item = neap_box_take(stack, &stack->top);
-    if (item->is_event) {
-      if (item->event->query && !item->event->answered) { /* Nobody above answers. */
-        item->event->answered = item->event->none = true;
-        neap_box_event(stack, stack->layers[0]->falling, item->event);
-      } else {
-        neap_channel_event(stack->channel, item->event);
-        neap_event_drop(item->event);
-      }
-    } else {
-      neap_channel_up(stack->channel, &item->batch);
-      NEAP_ASSERT(!item->batch.first);
-    }
-    neap_item_free(stack, item);
-  }
-  return true;
+  if (layer->view) neap_view_unref(layer->view);
+  for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
+    if (attr->type == NEAP_TEXT && attr->kind == NEAP_PARAM)
+      free(*(char **)(void *)((char *)layer + attr->at));
+  free(layer->peers);
+  free(layer->held);
+  free((char *)(uintptr_t)layer->name);
+  free(layer);
 }
 
-/* Rising mailboxes have even places in `boxes`, the highest layer the lowest. */
-#define RISING (UINT64_MAX / 3)
-
-static void visit(struct neap_stack *stack, struct neap_sweep *s, unsigned at)
+void neap_stack_close(struct neap_stack *stack)
 {
-  uint32_t count = stack->boxes[at].count;
-  s->at = (uint8_t)at;
-  s->n = count < SWEEP_ITEMS ? count : SWEEP_ITEMS;
-}
-
-/* Goes on with a sweep; where it is done the next one begins.  False: it stands. */
-static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
-{
-  uint64_t full;
-  if (s->phase == RISES) {
-    if (s->n && !drain(stack, s)) return false;
-    while ((full = stack->full & RISING & s->left)) {
-      visit(stack, s, 63 - (unsigned)__builtin_clzll(full));
-      s->left = ((uint64_t)1 << s->at) - 1;
-      if (!drain(stack, s)) return false;
-    }
-    s->phase = TOP;
-    s->n = stack->top.count;
-  }
-  if (s->phase == TOP) {
-    if (!drain_top(stack, s)) return false;
-    s->phase = FALLS;
-    s->left = UINT64_MAX;
-  }
-  if (s->n && !drain(stack, s)) return false;
-  while ((full = stack->full & ~RISING & s->left)) {
-    visit(stack, s, (unsigned)__builtin_ctzll(full));
-    s->left = s->at == 63 ? 0 : UINT64_MAX << (s->at + 1);
-    if (!drain(stack, s)) return false;
-  }
-  s->phase = RISES;
-  s->left = UINT64_MAX;
-  return true;
-}
-
-/* A new turn, or the rest of one that stands: then the sweep comes first. */
-static void begin(struct neap_stack *stack)
-{
-  struct neap_world *world = stack->world;
-  struct neap_sweep *s = &stack->sweep;
-  stack->turning = true;
-  stack->resumes = stack->stands;
-  if (stack->stands) { /* What came meanwhile from outside is more than background work. */
-    world->background = s->background && !stack->foreground;
-    stack->foreground = s->foreground;
-  } else {
-    stack->turns++;
-    world->turn++;
-    world->background = !stack->foreground;
-    stack->foreground = false;
-    *s = (struct neap_sweep){.left = UINT64_MAX, .phase = RISES};
-  }
-}
-
-/* True: something is left to do. */
-static bool end(struct neap_stack *stack, bool left)
-{
-  struct neap_world *world = stack->world;
-  if (!left && stack->gone_due) neap_peers_collect(stack);
-  /* A turn that used up its budget goes on: what layers collected has not left yet. */
-  if (world->checking && !left && !stack->closing) neap_stack_checks(stack);
-  stack->turning = false;
-  if (left && !world->background) stack->foreground = true;
-  world->background = false;
-  if (!stack->closing) return left;
-  neap_stack_close(stack);
-  return false;
-}
-
-bool neap_stack_turn(struct neap_stack *stack)
-{
-  struct neap_sweep *s = &stack->sweep;
-  if (stack->paused || stack->closed) return false;
-  NEAP_ASSERT(!stack->turning);
-  bool stands = stack->stands, left = true;
-  begin(stack);
-  stack->stands = false;
-  /* Until it was seen to be still: what is collected leaves only then.  A sweep comes to its end,
-   * whatever it was stopped at. */
-  while (stands || (left && s->done < TURN_BUDGET && !stack->closing)) {
-    if (stack->moved && !stands) neap_movers_tell(stack);
-    if (!stack->pending && !stands) {
-      for (uint32_t left_still = stack->stills; left_still; left_still &= left_still - 1) {
-        struct neap_layer *layer = stack->layers[__builtin_ctz(left_still)];
-        layer->class->still(layer);
-      }
-      left = stack->pending || stack->moved;
-    }
-    stands = false;
-    if (!left || sweep(stack, s)) continue;
-    s->background = stack->world->background;
-    s->foreground = stack->foreground;
-    stack->world->background = stack->turning = stack->foreground = false;
-    return stack->stands = true;
-  }
-  return end(stack, left);
-}
-
-void neap_stack_ready(struct neap_stack *stack)
-{
-  if (stack->closed || stack->paused || !neap_link_alone(&stack->ready)) return;
-  if (stack->turning) return; /* Whoever runs the turn asks whether something is left. */
-  neap_link_before(&stack->world->ready, &stack->ready);
-  if (stack->world->class->wake) stack->world->class->wake(stack->world);
-}
-
-void neap_stack_pause(struct neap_stack *stack)
-{
-  stack->paused = true;
-  neap_link_remove(&stack->ready);
-}
-
-void neap_stack_resume(struct neap_stack *stack)
-{
-  stack->paused = false;
-  struct neap_timer *first = NULL;
-  while (stack->parked) { /* Parking put the latest first; they come due in the order they had. */
-    struct neap_timer *timer = stack->parked;
-    stack->parked = timer->parked;
-    timer->parked = first;
-    first = timer;
-  }
-  while (first) {
-    struct neap_timer *timer = first;
-    first = timer->parked;
-    timer->armed = false;
-    if (!timer->background_now) stack->world->timers.foreground--;
-    neap_timers_start(&stack->world->timers, timer, stack->world->now);
-  }
-  neap_stack_ready(stack);
-}
-
-void neap_stack_down(struct neap_stack *stack, struct neap_batch *batch)
-{
-  stack->foreground = true;
-  neap_box_batch(stack, stack->layers[0]->falling, batch);
-  neap_stack_ready(stack);
-}
-
-void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event)
-{
-  stack->foreground = true;
-  event->origin = NULL;
-  neap_box_event(stack, stack->layers[0]->falling, event);
-  neap_stack_ready(stack);
-}
-
-void neap_stack_checks(const struct neap_stack *stack)
-{
-  uint32_t pending = stack->top.count;
+  if (stack->closed) return;
+  stack->closing = true;
+  if (stack->turning) return; /* The turn that runs ends with it. */
+  if (stack->world->stops) neap_stops_forget(stack);
+  neap_held_forget(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
-    const struct neap_layer *layer = stack->layers[i];
-    pending += layer->rising->count + layer->falling->count;
-    if (layer->class->check) layer->class->check(layer);
+    struct neap_layer *layer = stack->layers[i];
+    if (layer->open && layer->class->close) layer->class->close(layer);
+    layer->open = false;
   }
-  NEAP_ASSERT(pending == stack->pending && pending <= stack->items_out);
-  NEAP_ASSERT(!stack->moved == !stack->moved_last);
-  neap_channel_check(stack->channel);
+  neap_peers_close(stack);
+  for (uint32_t i = 0; i < 2 * stack->count; i++) box_clear(stack, &stack->boxes[i]);
+  box_clear(stack, &stack->top);
+  neap_movers_tell(stack);
+  if (stack->view) neap_view_unref(stack->view);
+  stack->view = NULL;
+  for (uint32_t i = 0; i < stack->count; i++) {
+    if (stack->layers[i]->view) neap_view_unref(stack->layers[i]->view);
+    stack->layers[i]->view = NULL;
+  }
+  neap_link_remove(&stack->ready);
+  neap_link_remove(&stack->link);
+  if (stack->filling) neap_slab_free(stack->world, stack->filling);
+  stack->filling = NULL;
+  stack->closed = true;
+  while (stack->msgs) {
+    struct neap_msg *m = stack->msgs;
+    stack->msgs = m->next;
+    free(m);
+  }
+  struct neap_channel *channel = stack->channel;
+  stack->channel = NULL;
+  if (channel && channel->stack == stack) neap_channel_closed(channel);
+  /* What the application still holds comes back later; the last one buries the stack. */
+  if (!stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+}
+
+void neap_stack_bury(struct neap_stack *stack)
+{
+  neap_movers_tell(stack);
+  NEAP_ASSERT(!stack->msgs_out && !stack->items_out && !stack->events_out);
+  NEAP_ASSERT(!stack->movers_out && !stack->pending && !stack->parked);
+  while (stack->items) {
+    struct neap_item *item = stack->items;
+    stack->items = item->next;
+    free(item);
+  }
+  while (stack->events) {
+    struct neap_event *event = stack->events;
+    stack->events = event->next;
+    free(event);
+  }
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (stack->layers[i]) layer_free(stack->layers[i]);
+  for (uint32_t i = 0; i < stack->gates_room; i++) free(stack->gates[i]);
+  free(stack->gates);
+  neap_peers_free(stack);
+  free(stack);
+}
+
+struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name)
+{
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (!strcmp(stack->layers[i]->name, name)) return stack->layers[i];
+  return NULL;
+}
+
+/* spec: a copy of the description of a stack, which a channel keeps for its next life. */
+
+static char *copy_text(const char *text)
+{
+  return text ? strdup(text) : NULL;
+}
+
+void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from)
+{
+  struct neap_layer_spec *layers = calloc(from->count, sizeof *layers);
+  NEAP_ASSERT(layers);
+  *to = (struct neap_stack_spec){
+    copy_text(from->name), copy_text(from->file), layers, from->count, false};
+  for (uint32_t i = 0; i < from->count; i++) {
+    const struct neap_layer_spec *layer = &from->layers[i];
+    struct neap_setting *settings = calloc(layer->setting_count + 1, sizeof *settings);
+    NEAP_ASSERT(settings);
+    for (uint32_t s = 0; s < layer->setting_count; s++) {
+      settings[s] = layer->settings[s];
+      settings[s].attr = copy_text(layer->settings[s].attr);
+      settings[s].text = copy_text(layer->settings[s].text);
+    }
+    layers[i] = *layer;
+    layers[i].as = copy_text(layer->as);
+    layers[i].settings = settings;
+  }
+}
+
+static void free_const(const void *memory)
+{
+  free((void *)(uintptr_t)memory);
+}
+
+void neap_stack_spec_free(struct neap_stack_spec *spec)
+{
+  for (uint32_t i = 0; i < spec->count; i++) {
+    const struct neap_layer_spec *layer = &spec->layers[i];
+    for (uint32_t s = 0; s < layer->setting_count; s++) {
+      free_const(layer->settings[s].attr);
+      free_const(layer->settings[s].text);
+    }
+    free_const(layer->settings);
+    free_const(layer->as);
+  }
+  free_const(spec->layers);
+  free_const(spec->name);
+  free_const(spec->file);
 }

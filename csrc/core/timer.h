@@ -18,21 +18,21 @@ struct neap_timer;
 typedef void neap_fire(struct neap_layer *layer, struct neap_timer *timer);
 
 struct neap_timer {
-  uint64_t at;              /* due, on the world's clock */
-  uint64_t id;              /* breaks ties: in the order of starting */
+  uint64_t at; /* due, on the world's clock */
+  uint64_t id; /* breaks ties: in the order of starting */
   struct neap_world *world;
   struct neap_layer *layer; /* NULL for a world's own timers */
   neap_fire *fire;
   struct neap_timer *parked; /* the next one that waits for a paused member */
-  uint32_t place;           /* in the heap, from 1; 0 while parked or not armed */
+  uint32_t place;            /* in the heap, from 1; 0 while parked or not armed */
   bool armed;
-  bool background;          /* heartbeats, votes, periodic checks: the simulator settles without */
-  bool background_now;      /* this start: also what background work starts */
+  bool background;     /* heartbeats, votes, periodic checks: the simulator settles without */
+  bool background_now; /* this start: also what background work starts */
 };
 
 void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire);
-void neap_timer_init_background(struct neap_layer *layer, struct neap_timer *timer,
-  neap_fire *fire);
+void neap_timer_init_background(
+  struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire);
 
 /* Due `delay` nanoseconds from now; started again it moves.  A delay of 0 is the next turn. */
 void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);

@@ -4,7 +4,7 @@
 #ifndef NEAP_CORE_VIEW_H
 #define NEAP_CORE_VIEW_H
 
-#include "core/header.h"
+#include "schema/header.h"
 #include "core/peer.h"
 
 struct neap_view {
@@ -13,11 +13,11 @@ struct neap_view {
   uint64_t number;
   struct neap_addr creator; /* always a member address */
   struct neap_stack *stack;
-  struct neap_peer **members;            /* in order, each counted; [0] is the coordinator */
-  struct neap_peer **joined, **left;     /* against the view before it */
+  struct neap_peer **members;        /* in order, each counted; [0] is the coordinator */
+  struct neap_peer **joined, **left; /* against the view before it */
   uint32_t joined_count, left_count;
-  uint32_t slots;    /* size of `ranks` */
-  int32_t *ranks;    /* by slot; NEAP_STRANGER outside */
+  uint32_t slots; /* size of `ranks` */
+  int32_t *ranks; /* by slot; NEAP_STRANGER outside */
   bool merged;
 };
 

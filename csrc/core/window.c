@@ -134,8 +134,7 @@ void neap_window_skip(struct neap_window *w, uint64_t count)
   calm_down(w, count);
 }
 
-void neap_window_release(
-  struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages)
+void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages)
 {
   uint64_t steps = seqno - w->low, charged = 0, counted = 0, held = 0;
   uint32_t mask = w->size - 1;

@@ -1,11 +1,11 @@
 #include "core/world.h"
 
-#include "core/capture.h"
-#include "core/channel.h"
+#include "debug/capture.h"
+#include "channel/channel.h"
 #include "core/layer.h"
-#include "core/oracle.h"
-#include "core/stop.h"
-#include "core/trace.h"
+#include "debug/oracle.h"
+#include "debug/breakpoint.h"
+#include "debug/trace.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -26,7 +26,7 @@
  *
  * Invariant: the timer is armed exactly while there is somebody else in the view. */
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 #include <stdio.h>

@@ -10,7 +10,7 @@
  *
  * Invariant: slot[next] is empty between turns.  What can rise has risen. */
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 enum { SLOTS = 256 };

@@ -20,9 +20,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/packet.h"
+#include "wire/packet.h"
 
 /* 256 bytes a piece: a message of 16 MB is then 65 536 of them, which windows have places for. */
 enum { FRAG_PIECE_LEAST = 256, FRAG_PIECES_MAX = 1 << 16 };

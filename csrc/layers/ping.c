@@ -19,9 +19,9 @@
 
 #include <stdio.h>
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/payload.h"
+#include "wire/payload.h"
 
 NEAP_ADOPT(neap_ping_head, 0);
 NEAP_ADOPT(neap_ping_own_head, 1);

@@ -25,9 +25,9 @@
 #include <stdlib.h>
 
 #include "base/text.h"
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/payload.h"
+#include "wire/payload.h"
 
 NEAP_ADOPT(neap_stable_head, 0);
 NEAP_ADOPT(neap_stable_own_head, 1);

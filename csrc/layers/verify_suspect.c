@@ -14,7 +14,7 @@
  *
  * Invariant: somebody is on trial exactly when the window's timer is armed. */
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 #include <stdio.h>

@@ -4,7 +4,7 @@
 #define NEAP_REAL_PRIVATE_H
 
 #include "core/layer.h"
-#include "core/trace.h"
+#include "debug/trace.h"
 #include "real/real.h"
 
 #include <sys/socket.h>

@@ -15,7 +15,7 @@
 #ifndef NEAP_REAL_REAL_H
 #define NEAP_REAL_REAL_H
 
-#include "core/error.h"
+#include "base/error.h"
 #include "core/world.h"
 
 /* A world of class "real"; NULL and a trail when the system refuses.  Free it with

@@ -3,7 +3,7 @@
 #include "sim/net.h"
 
 #include "base/text.h"
-#include "core/channel.h"
+#include "channel/channel.h"
 
 #include <stdio.h>
 

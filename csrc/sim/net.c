@@ -8,8 +8,8 @@
 
 #include "sim/net.h"
 
-#include "core/capture.h"
-#include "core/headers.h"
+#include "debug/capture.h"
+#include "schema/protocols.h"
 
 #include <stdio.h>
 #include <stdlib.h>

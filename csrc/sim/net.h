@@ -17,8 +17,8 @@
 
 #include "base/list.h"
 #include "core/layer.h"
-#include "core/packet.h"
-#include "core/stop.h"
+#include "wire/packet.h"
+#include "debug/breakpoint.h"
 
 enum {
   PLACES = 1024,         /* hash buckets; a chain each */
@@ -50,7 +50,7 @@ struct host {
   uint32_t index;
   uint16_t next_port;
   bool paused;
-  bool killed; /* until it opens a port again */
+  bool killed;             /* until it opens a port again */
   struct neap_link ports;  /* in the order of opening */
   struct neap_addr member; /* address of the stack that opened a port last */
   uint32_t line_count;
@@ -272,8 +272,8 @@ enum rules_left neap_sim_rules(
   struct sim *sim, struct packet *packet, struct place *to, uint64_t at);
 
 /* For filters: one of its messages is what the rule means. */
-bool neap_sim_packet_fits(struct neap_world *world, const struct neap_rule *rule,
-  const struct neap_trace_packet *packet);
+bool neap_sim_packet_fits(
+  struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet);
 
 /* ---- log.c ---- */
 

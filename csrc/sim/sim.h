@@ -17,7 +17,7 @@
 
 #include "core/attr.h"
 #include "core/registry.h"
-#include "core/rule.h"
+#include "debug/match.h"
 #include "core/world.h"
 
 struct neap_sim_options {
@@ -71,7 +71,7 @@ const struct neap_addr *neap_sim_inject(
 
 enum neap_rule_act { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
 
-/* Rows as core/rule.h has them; `by` is how long a message is delayed, or how late its copy is. */
+/* Rows as debug/match.h has them; `by` is how long a message is delayed, or how late its copy is. */
 struct neap_rule_rows {
   enum neap_rule_act act;
   const struct neap_rule_row *rows;
@@ -120,7 +120,7 @@ struct neap_sim_run {
   uint64_t until;
   bool settle;    /* as neap_sim_settle */
   bool once;      /* after one thing: a turn, a packet, a timer, or the application's work */
-  uint64_t steps; /* at this place (core/stop.h); UINT64_MAX: none */
+  uint64_t steps; /* at this place (debug/breakpoint.h); UINT64_MAX: none */
   uint32_t items;
 };
 /* NEAP_STEP_STOP: at the place, after one thing, or because of a stop; neap_stops_of(world)->halt
@@ -132,7 +132,7 @@ int neap_sim_run(struct neap_world *world, const struct neap_sim_run *how);
  * negative: NEAP_REFUSED when it is not paused. */
 int neap_sim_step(struct neap_world *world, const char *name);
 
-/* What lies in a mailbox where time stands was changed (core/held.h): adds it to the record. */
+/* What lies in a mailbox where time stands was changed (debug/breakpoint.h): adds it to the record. */
 void neap_sim_held(struct neap_world *world, const void *what, size_t len);
 
 /* What keeps a world from settling, a line each: members, layers, timers, packets under way. */

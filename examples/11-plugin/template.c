@@ -5,7 +5,7 @@
  *
  * Invariant: what is true between turns; `check` says the same in assertions. */
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 /* What goes on the wire.  Ids from 2048 on are yours. */
@@ -147,7 +147,7 @@ static void template_check(const struct neap_layer *layer)
 const struct neap_class neap_template = {
   .name = "template",
   .doc = "What it promises, in one sentence.",
-  .needs = "multicast", /* words of core/promise.h that must hold below */
+  .needs = "multicast", /* words of core/guarantee.h that must hold below */
   .gives = "",          /* those that hold above because of it */
   .size = sizeof(struct template),
   .peer_size = sizeof(struct peer),

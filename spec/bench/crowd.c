@@ -5,7 +5,7 @@
 
 #include "bench/bench.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 #include "real/real.h"
 

@@ -10,7 +10,7 @@
 
 #include "bench/bench.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <stdlib.h>

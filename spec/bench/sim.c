@@ -3,7 +3,7 @@
 
 #include "bench/bench.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 #include "core/layer.h"
 #include "sim/sim.h"
 

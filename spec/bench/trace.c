@@ -3,7 +3,7 @@
 #include "bench/bench.h"
 
 #include "core/stack.h"
-#include "core/trace.h"
+#include "debug/trace.h"
 
 /* No message has such a seqno, so all that go into that layer are looked at and none is shown. */
 enum { ROWS = 100 };

@@ -5,11 +5,11 @@
  * read once more: the second writing must be the first, byte for byte, and never longer than
  * neap_packet_size said.  Reading beyond the end is for the sanitizer to see. */
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/packet.h"
-#include "core/payload.h"
-#include "core/seqnos.h"
+#include "wire/packet.h"
+#include "wire/payload.h"
+#include "wire/seqno_list.h"
 
 #include <stdlib.h>
 

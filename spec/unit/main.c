@@ -2,7 +2,7 @@
 
 #include "proof.h"
 
-#include "core/channel.h"
+#include "channel/channel.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
 
 #include "proof.h"
 
-#include "core/promise.h"
+#include "core/guarantee.h"
 
 #include <stdio.h>
 

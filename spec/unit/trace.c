@@ -2,7 +2,7 @@
 
 #include "proof.h"
 
-#include "core/trace.h"
+#include "debug/trace.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -13,8 +13,8 @@
  * nothing is on its way any more.  Put it above the layers that give mcast_fifo and ucast_fifo.
  * What is wrong it tells the oracle. */
 
-#include "core/headers.h"
-#include "core/oracle.h"
+#include "schema/protocols.h"
+#include "debug/oracle.h"
 
 static const struct neap_header check_fifo_headers[] = {
   NEAP_HEADER_ROW(

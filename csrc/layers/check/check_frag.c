@@ -3,8 +3,8 @@
  * Going down each gets its length and a sum of its bytes; coming up both are compared.  Put it
  * above the layers that cut messages and put them together.  What is wrong it tells the oracle. */
 
-#include "core/headers.h"
-#include "core/oracle.h"
+#include "schema/protocols.h"
+#include "debug/oracle.h"
 
 static const struct neap_header check_frag_headers[] = {
   NEAP_HEADER_ROW(

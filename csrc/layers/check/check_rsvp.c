@@ -13,8 +13,8 @@
  * What a send waits for that does not say is read from the layer below that gives rsvp.  What is
  * wrong it tells the oracle. */
 
-#include "core/headers.h"
-#include "core/oracle.h"
+#include "schema/protocols.h"
+#include "debug/oracle.h"
 
 #include <stdlib.h>
 

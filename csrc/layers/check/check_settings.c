@@ -5,7 +5,7 @@
  * when it was asked for and is in its view.  Put it above the layer that gives settings.  What is
  * wrong it tells the oracle. */
 
-#include "core/oracle.h"
+#include "debug/oracle.h"
 
 #include <string.h>
 

@@ -15,7 +15,7 @@
  *
  * Put it between stable and nakack.  What is wrong it tells the oracle. */
 
-#include "core/oracle.h"
+#include "debug/oracle.h"
 
 #include <stdlib.h>
 

@@ -11,7 +11,7 @@
  *
  * Put it above the layer that gives state.  What is wrong it tells the oracle. */
 
-#include "core/oracle.h"
+#include "debug/oracle.h"
 
 #include <stdlib.h>
 

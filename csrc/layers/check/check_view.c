@@ -4,7 +4,7 @@
  * joined and left are the difference to the view before; no message of a member outside the view
  * rises.  Put it above the layer that gives views.  What is wrong it tells the oracle. */
 
-#include "core/oracle.h"
+#include "debug/oracle.h"
 
 struct check_view {
   struct neap_layer layer;

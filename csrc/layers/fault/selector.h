@@ -1,7 +1,7 @@
 /* chosen: which messages a layer that breaks things on purpose deals with, and those it holds; what
  * drop, dupl, delay and shuffle share.
  *
- * A rule (core/rule.h) is asked about each message that passes, with one row more, `way` (up or
+ * A rule (debug/match.h) is asked about each message that passes, with one row more, `way` (up or
  * down).  Going down a message has only headers of the layers above; coming up it has all of them.
  * The same words as sim:drop, with two differences: `from` and `to` also take addresses, and a
  * multicast on its way down goes to nobody in particular, so no `to` fits it.
@@ -19,7 +19,7 @@
 #define NEAP_LAYERS_FAULT_SELECTOR_H
 
 #include "core/layer.h"
-#include "core/rule.h"
+#include "debug/match.h"
 
 enum { NEAP_HELD_MAX = 65536 };
 

@@ -27,7 +27,7 @@
 #ifndef NEAP_LAYERS_FLOW_H
 #define NEAP_LAYERS_FLOW_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 /* One traffic class of this member: its multicasts, or what it sends to one peer. */

@@ -11,9 +11,9 @@
 #ifndef NEAP_LAYERS_GMS_H
 #define NEAP_LAYERS_GMS_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/payload.h"
+#include "wire/payload.h"
 
 NEAP_ADOPT(neap_gms_head, 0);
 NEAP_ADOPT(neap_gms_own_head, 1);

@@ -12,7 +12,7 @@
  * gap_delay = "tick" is the rule of the reference instead: each xmit_interval everything that was
  * missing at the tick before is asked for.
  *
- * A request lists seqnos (core/seqnos.h); it goes to the sender, which answers (resend.c) or says
+ * A request lists seqnos (wire/seqno_list.h); it goes to the sender, which answers (resend.c) or says
  * that they are gone.  A hole that cannot be filled stops its stream: skipping is not ours to
  * decide.
  *

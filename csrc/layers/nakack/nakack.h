@@ -14,9 +14,9 @@
 #ifndef NEAP_LAYERS_NAKACK_H
 #define NEAP_LAYERS_NAKACK_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/seqnos.h"
+#include "wire/seqno_list.h"
 #include "core/window.h"
 
 enum {

@@ -9,7 +9,7 @@
  *
  * Invariant: between turns nothing is stored at hd + 1. */
 
-#include "core/promise.h"
+#include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
 /* In the header of a copy whose original has risen already. */

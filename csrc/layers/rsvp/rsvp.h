@@ -7,7 +7,7 @@
 #ifndef NEAP_LAYERS_RSVP_H
 #define NEAP_LAYERS_RSVP_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 NEAP_ADOPT(neap_rsvp_head, 0);

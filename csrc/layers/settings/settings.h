@@ -8,7 +8,7 @@
 
 #include "base/list.h"
 #include "base/text.h"
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 enum {

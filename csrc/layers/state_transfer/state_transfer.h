@@ -8,7 +8,7 @@
 #ifndef NEAP_LAYERS_STATE_TRANSFER_H
 #define NEAP_LAYERS_STATE_TRANSFER_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
 
 NEAP_ADOPT(neap_state_own_head, 0);

@@ -14,9 +14,9 @@
 #ifndef NEAP_LAYERS_TRANSPORT_H
 #define NEAP_LAYERS_TRANSPORT_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/packet.h"
+#include "wire/packet.h"
 #include "core/view.h"
 
 /* 64 kB is the largest packet there is; 61 440 leaves room for a full fragment

@@ -13,7 +13,7 @@
  *
  * Invariant: nothing is left in an open packet once the stack stands still. */
 
-#include "core/capture.h"
+#include "debug/capture.h"
 #include "layers/transport/transport.h"
 
 #include <stdio.h>

@@ -13,9 +13,9 @@
 #ifndef NEAP_LAYERS_UNICAST_H
 #define NEAP_LAYERS_UNICAST_H
 
-#include "core/headers.h"
+#include "schema/protocols.h"
 #include "core/layer.h"
-#include "core/seqnos.h"
+#include "wire/seqno_list.h"
 #include "core/window.h"
 
 /* 2^18 seqnos between low and high: the largest message in the smallest fragments, and a full

@@ -1,4 +1,4 @@
--- rows: a table as one line of names and values, as operations in C read it (core/rule.h).
+-- rows: a table as one line of names and values, as operations in C read it (debug/match.h).
 --
 --     { layer = "nakack", seqno = 5, body = "x y" }   ->   body="x y" layer="nakack" seqno=5
 

@@ -14,7 +14,7 @@
 --       1208.2  cho  acknowledged
 --
 -- What travelled is read out of the packets that sim:log() remembers, what members did with it out
--- of the ring of moves (core/trace.h).  A long message is followed in all its pieces.  A message to
+-- of the ring of moves (debug/trace.h).  A long message is followed in all its pieces.  A message to
 -- one is { from =, to =, seqno = }; instead of the seqno, body = "x5" finds the last one like it.
 
 local core = require "neap.core"

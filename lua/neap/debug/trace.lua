@@ -3,7 +3,7 @@
 --     local t = trace.new(world, { member = "bob", layer = "nakack", seqno = "5..9" })
 --     ... t:stop()
 --
--- What is plain is decided in C (core/filter.h); `where`, a predicate of the user's, is asked about
+-- What is plain is decided in C (debug/trace_filter.h); `where`, a predicate of the user's, is asked about
 -- rows that passed there, and outside of turns.  It shows `count` rows, counts the others, and ends
 -- after `time`.
 --

@@ -1,4 +1,4 @@
--- classes: layers that stand in files of their own, in Lua or as plug-ins of C (core/plugin.h).
+-- layer_file: layers that stand in files of their own, in Lua or as plug-ins of C (api/plugin.h).
 --
 --     third {}                          third.lua or third.so: beside the stack file, in the
 --                                       working directory, in the folders of NEAP_LAYERS ("a:b")

@@ -1,6 +1,6 @@
 -- editor: what is typed at a terminal, taken apart into keys and put together to chunks.
 --
--- libedit (csrc/bind/bind_line.c) edits the line; here is what it does not know:
+-- libedit (csrc/bind/editline.c) edits the line; here is what it does not know:
 --
 --     Tab     what a word may become, above the line when there are several
 --     ^R      looks back for what was typed: each letter narrows it, ^R goes further back

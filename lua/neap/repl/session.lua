@@ -7,7 +7,7 @@
 --     chunk --ask--> session: sim:run --> chunk goes on        chunk waits --> prompt, it goes on
 --                                                               when time does
 --
--- All of it runs under a guard (csrc/bind/bind_guard.c): ^C, or a limit in time, ends what loops.
+-- All of it runs under a guard (csrc/bind/interrupt.c): ^C, or a limit in time, ends what loops.
 
 local Channel = require "neap.channel"
 local complete = require "neap.repl.complete"

@@ -1,4 +1,4 @@
--- capture: what the members of a world send and get, as a pcapng file (csrc/core/capture.h), for
+-- capture: what the members of a world send and get, as a pcapng file (csrc/debug/capture.h), for
 -- `neap decode`, tshark and Wireshark.
 --
 --     capture(world, "run.pcapng", { bytes = "10MB" })     true; nil and why

@@ -1,12 +1,12 @@
 -- form: fields of the wire as Lua values, and back.
 --
--- C reads and writes each form and knows the rows of each table (csrc/bind/bind_wire.h).  Here is
+-- C reads and writes each form and knows the rows of each table (csrc/bind/wire.h).  Here is
 -- only what slices are made of: lists of addresses, views, digests.  Both ways stand side by side:
 --
 --     form.read("view_id_opt", bytes)   ->  { creator = "…", number = 5 }, bytes that were read
 --     form.write("view_id_opt", value)  ->  bytes
 --
--- A name is a form of core/header.h or one of the tables record, view, merge_view, delta_view,
+-- A name is a form of schema/header.h or one of the tables record, view, merge_view, delta_view,
 -- view_digest, join_rsp, exception.
 --
 -- Numbers are exact: beyond 2^53 they are 64-bit cdata.  Addresses are text, nil for none, and

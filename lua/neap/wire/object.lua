@@ -1,4 +1,4 @@
--- object: values behind a type byte, as Lua values and back (core/object.h).
+-- object: values behind a type byte, as Lua values and back (wire/object.h).
 --
 --     { code = 12, kind = "int", value = 5 }
 --

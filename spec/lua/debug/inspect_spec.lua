@@ -1,4 +1,4 @@
--- What can be looked at without touching it (csrc/bind/bind_look.c), and what layers say of
+-- What can be looked at without touching it (csrc/bind/inspect.c), and what layers say of
 -- themselves when they are asked what they wait for.
 
 local Channel = require "neap.channel"

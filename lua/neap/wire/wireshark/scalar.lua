@@ -1,5 +1,5 @@
 -- scalar: the smallest parts of the wire in plain Lua of any version, as base/bytes.h and
--- core/addr.c read them.
+-- base/addr.c read them.
 --
 -- A cursor is { bytes, at, last, fault }.  Numbers are exact: those beyond 2^53 are what
 -- `scalar.wide(low, high)` makes of their halves, and `scalar.add` of a sum.

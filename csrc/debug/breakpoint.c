@@ -1,0 +1,548 @@
+#include "debug/breakpoint.h"
+
+#include "base/text.h"
+#include "core/layer.h"
+#include "debug/oracle.h"
+#include "wire/packet.h"
+#include "schema/protocols.h"
+
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <strings.h>
+
+/* ---- the list ---- */
+
+struct neap_stops *neap_stops_of(struct neap_world *world)
+{
+  if (world->stops) return world->stops;
+  world->stops = calloc(1, sizeof *world->stops);
+  NEAP_ASSERT(world->stops);
+  world->stops->steps = UINT64_MAX;
+  return world->stops;
+}
+
+static struct neap_stack *stack_called(const struct neap_world *world, const char *name)
+{
+  for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
+    struct neap_stack *stack = NEAP_HOLDER(link, struct neap_stack, link);
+    if (!strcmp(stack->self->name, name)) return stack;
+  }
+  return NULL;
+}
+
+/* What the counter shows; NAN when nobody has one. */
+static double reading(const struct neap_world *world, const struct neap_stop *stop)
+{
+  struct neap_stack *stack = stack_called(world, stop->filter.member);
+  struct neap_layer *layer = stack ? neap_stack_layer(stack, stop->filter.layer) : NULL;
+  for (const struct neap_attr *attr = layer ? layer->class->attrs : NULL; attr && attr->kind;
+       attr++) {
+    if (strcmp(attr->name, stop->counter) != 0) continue;
+    struct neap_value value = neap_attr_get(layer, attr);
+    return value.type == NEAP_REAL ? value.real : (double)value.number;
+  }
+  return (double)NAN;
+}
+
+static void stop_free(struct neap_stop *stop)
+{
+  neap_filter_free(&stop->filter);
+  free(stop->counter);
+}
+
+void neap_stops_free(struct neap_world *world)
+{
+  for (uint32_t s = 0; world->stops && s < world->stops->count; s++)
+    stop_free(&world->stops->stops[s]);
+  free(world->stops);
+  world->stops = NULL;
+}
+
+uint32_t neap_stop_add(struct neap_world *world, struct neap_stop *stop)
+{
+  struct neap_stops *stops = neap_stops_of(world);
+  if (stops->count == NEAP_STOPS_MAX) return 0;
+  stop->id = ++stops->last_id;
+  stop->before = stop->kind == NEAP_STOP_COUNTER ? reading(world, stop) : 0;
+  if (stop->kind == NEAP_STOP_COMPLAINT) stops->complaints = neap_oracle_complaints(world);
+  stops->stops[stops->count++] = *stop;
+  return stop->id;
+}
+
+struct neap_stop *neap_stop_of(const struct neap_world *world, uint32_t id)
+{
+  struct neap_stops *stops = world->stops;
+  for (uint32_t s = 0; stops && s < stops->count; s++)
+    if (stops->stops[s].id == id) return &stops->stops[s];
+  return NULL;
+}
+
+bool neap_stop_clear(struct neap_world *world, uint32_t id)
+{
+  struct neap_stop *stop = neap_stop_of(world, id);
+  if (!stop) return false;
+  const struct neap_stop *end = &world->stops->stops[world->stops->count--];
+  stop_free(stop);
+  memmove(stop, stop + 1, (size_t)(end - (stop + 1)) * sizeof *stop);
+  return true;
+}
+
+/* ---- does time stop? ---- */
+
+static void halt(struct neap_stops *stops, struct neap_stop *stop, const struct neap_halt *where)
+{
+  stops->halt = *where;
+  stops->halt.on = true;
+  if (!stop) return;
+  stops->halt.stop = stop->id;
+  stop->hits++;
+}
+
+/* The first stop that fits this move; NULL. */
+static struct neap_stop *fitting(struct neap_world *world, const struct neap_moving *moving,
+  const struct neap_item *item, struct neap_halt *where)
+{
+  struct neap_stops *stops = world->stops;
+  for (uint32_t s = 0; s < stops->count; s++) {
+    struct neap_stop *stop = &stops->stops[s];
+    if (stop->kind != NEAP_STOP_MOVE || stop->hits >= stop->times) continue;
+    if (!neap_filter_fits(&stop->filter, moving, &where->place)) continue;
+    if (stop->host && !stops->ask(world, stop, &where->row, item, where->why)) continue;
+    return stop;
+  }
+  return NULL;
+}
+
+bool neap_stops_at(
+  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
+{
+  struct neap_world *world = stack->world;
+  struct neap_stops *stops = world->stops;
+  const struct neap_item *item = box->first;
+  bool there = world->steps == stops->steps && stack->sweep.done + 1 == stops->items;
+  if (!stops->armed || (!stops->count && !there)) return false;
+  if (!item->is_event && !item->batch.first) return false; /* All of it was taken out. */
+  struct neap_halt where = {.inside = true, .stack = stack, .layer = layer, .box = box, .up = up};
+  neap_trace_row(stack, layer, item, up, &where.row);
+  struct neap_moving moving = {.move = where.row.move,
+    .member = stack->self->name,
+    .layer = where.row.layer,
+    .batch = item->is_event ? NULL : &item->batch,
+    .event = item->is_event ? item->event : NULL,
+    .name = where.row.what};
+  struct neap_stop *stop = fitting(world, &moving, item, &where);
+  if (!stop && !there) return false;
+  halt(stops, stop, &where);
+  return true;
+}
+
+bool neap_stops_at_timer(struct neap_world *world, const struct neap_timer *timer)
+{
+  struct neap_stops *stops = world->stops;
+  struct neap_layer *layer = timer->layer;
+  bool there = world->steps == stops->steps && stops->items == NEAP_BEFORE_TIMER;
+  if (timer->id == stops->passing || !stops->armed || (!stops->count && !there)) return false;
+  if (!layer || layer->stack->paused) return false;
+  struct neap_halt where = {.stack = layer->stack, .layer = layer, .timer = timer->id};
+  struct neap_item item = {.is_event = true, .event = &(struct neap_event){0}};
+  neap_trace_row(layer->stack, layer, &item, false, &where.row);
+  where.row.move = NEAP_MOVE_TIMER;
+  snprintf(where.row.what, sizeof where.row.what, "timer");
+  struct neap_moving moving = {
+    .move = NEAP_MOVE_TIMER, .member = layer->stack->self->name, .layer = layer->name};
+  struct neap_stop *stop = fitting(world, &moving, NULL, &where);
+  if (!stop && !there) return false;
+  halt(stops, stop, &where);
+  return true;
+}
+
+void neap_stops_hear(
+  struct neap_world *world, const struct neap_moving *moving, const struct neap_trace_row *row)
+{
+  struct neap_stops *stops = world->stops;
+  if (!stops->armed || stops->halt.told || !stops->count) return;
+  struct neap_halt where = {.told = true, .row = *row};
+  struct neap_stop *stop = fitting(world, moving, NULL, &where);
+  if (stop) halt(stops, stop, &where);
+}
+
+static bool counter_stops(struct neap_world *world, struct neap_stop *stop, char *why)
+{
+  double now = reading(world, stop), before = stop->before;
+  bool changes = !isnan(before) && now != before;
+  bool beyond = stop->test == NEAP_ABOVE ? now > stop->limit : now < stop->limit;
+  bool was = stop->test == NEAP_ABOVE ? before > stop->limit : before < stop->limit;
+  stop->before = now;
+  if (isnan(now) || !(stop->test == NEAP_CHANGES ? changes : beyond && !was)) return false;
+  snprintf(why, NEAP_STOP_WHY, "%s.%s.%s is %.16g, was %.16g", stop->filter.member,
+    stop->filter.layer, stop->counter, now, isnan(before) ? 0 : before);
+  return true;
+}
+
+static bool complaint_stops(struct neap_world *world, char *why)
+{
+  struct neap_stops *stops = world->stops;
+  const char *text = neap_oracle_text(world), *last = text;
+  if (neap_oracle_complaints(world) == stops->complaints) return false;
+  stops->complaints = neap_oracle_complaints(world);
+  for (const char *at = text; *at; at++)
+    if (*at == '\n' && at[1]) last = at + 1;
+  snprintf(why, NEAP_STOP_WHY, "a checker complains: %.*s", (int)strcspn(last, "\n"), last);
+  return true;
+}
+
+bool neap_stops_after(struct neap_world *world)
+{
+  struct neap_stops *stops = world->stops;
+  struct neap_halt where = {.on = false};
+  if (stops->halt.told) {
+    stops->halt.told = false;
+    return true;
+  }
+  for (uint32_t s = 0; s < stops->count; s++) {
+    struct neap_stop *stop = &stops->stops[s];
+    bool stands = false;
+    if (stop->hits >= stop->times) continue;
+    if (stop->kind == NEAP_STOP_COUNTER) stands = counter_stops(world, stop, where.why);
+    if (stop->kind == NEAP_STOP_COMPLAINT) stands = complaint_stops(world, where.why);
+    if (!stands) continue;
+    where.row.time = world->now;
+    where.row.turn = world->turn;
+    where.row.move = NEAP_MOVE_NOTE;
+    halt(stops, stop, &where);
+    return true;
+  }
+  return false;
+}
+
+bool neap_stops_place(struct neap_world *world)
+{
+  struct neap_stops *stops = world->stops;
+  if (world->steps != stops->steps || stops->items) return false;
+  struct neap_halt where = {.row = {.time = world->now, .turn = world->turn}};
+  where.row.move = NEAP_MOVE_NOTE;
+  halt(stops, NULL, &where);
+  return true;
+}
+
+void neap_stops_forget(struct neap_stack *stack)
+{
+  struct neap_halt *where = &stack->world->stops->halt;
+  if (where->stack != stack) return;
+  where->stack = NULL;
+  where->layer = NULL;
+  where->box = NULL;
+  where->inside = false;
+}
+
+/* A message on its way back into the mailbox that it was taken out of. */
+struct neap_late {
+  struct neap_late *next;
+  struct neap_timer timer;
+  struct neap_mailbox *box;
+  struct neap_msg *msg;
+};
+
+struct neap_batch *neap_held(const struct neap_world *world)
+{
+  const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
+  if (!halt || !halt->on || !halt->inside || !halt->stack) return NULL;
+  struct neap_item *item = halt->box->first;
+  return item && !item->is_event ? &item->batch : NULL;
+}
+
+/* Where the link to this message stands. */
+static struct neap_msg **link_at(struct neap_batch *batch, uint32_t place)
+{
+  struct neap_msg **link = &batch->first;
+  for (; place > 1 && *link; place--) link = &(*link)->next;
+  return place && *link ? link : NULL;
+}
+
+struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t place)
+{
+  struct neap_batch *batch = neap_held(world);
+  struct neap_msg **link = batch ? link_at(batch, place) : NULL;
+  return link ? *link : NULL;
+}
+
+static struct neap_msg **wanted(
+  const struct neap_world *world, uint32_t place, char *why, size_t size)
+{
+  struct neap_batch *batch = neap_held(world);
+  struct neap_msg **link = batch ? link_at(batch, place) : NULL;
+  if (link) return link;
+  if (batch)
+    snprintf(why, size, "there is no message %u: %u are held", place, batch->count);
+  else
+    snprintf(why, size, "no messages are held: time does not stand before a batch");
+  return NULL;
+}
+
+/* What is known of a batch without looking at its messages is found out again. */
+static void recount(struct neap_batch *batch)
+{
+  struct neap_msg *m = batch->first;
+  *batch = (struct neap_batch){0};
+  for (struct neap_msg *next; m; m = next) {
+    next = m->next;
+    neap_put(batch, m);
+  }
+}
+
+/* ---- acts ---- */
+
+int neap_held_drop(struct neap_world *world, uint32_t place, char *why, size_t size)
+{
+  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
+  if (!m) return NEAP_REFUSED;
+  *link = m->next;
+  m->next = NULL;
+  recount(neap_held(world));
+  neap_msg_free(m);
+  return 0;
+}
+
+int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, size_t size)
+{
+  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
+  if (!m) return NEAP_REFUSED;
+  struct neap_msg *copy = neap_msg_clone(m);
+  copy->next = m->next;
+  m->next = copy;
+  recount(neap_held(world));
+  return 0;
+}
+
+static void late_free(struct neap_stack *stack, struct neap_late *late)
+{
+  struct neap_late **at = &stack->late;
+  while (*at != late) at = &(*at)->next;
+  *at = late->next;
+  neap_timer_stop(&late->timer);
+  free(late);
+}
+
+static void come_back(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_stack *stack = layer->stack;
+  struct neap_late *late = NEAP_HOLDER(timer, struct neap_late, timer);
+  struct neap_batch batch = {0};
+  neap_put(&batch, late->msg);
+  neap_box_batch(stack, late->box, &batch);
+  late_free(stack, late);
+}
+
+int neap_held_delay(struct neap_world *world, uint32_t place, uint64_t time, char *why, size_t size)
+{
+  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
+  struct neap_halt *halt = &world->stops->halt;
+  if (!m) return NEAP_REFUSED;
+  struct neap_layer *layer = halt->layer ? halt->layer : halt->stack->layers[0];
+  struct neap_late *late = calloc(1, sizeof *late);
+  NEAP_ASSERT(late);
+  *link = m->next;
+  m->next = NULL;
+  recount(neap_held(world));
+  *late = (struct neap_late){.next = halt->stack->late, .box = halt->box, .msg = m};
+  halt->stack->late = late;
+  neap_timer_init(layer, &late->timer, come_back);
+  neap_timer_start(layer, &late->timer, time);
+  return 0;
+}
+
+void neap_held_forget(struct neap_stack *stack)
+{
+  while (stack->late) {
+    neap_msg_free(stack->late->msg);
+    late_free(stack, stack->late);
+  }
+}
+
+/* ---- edits ---- */
+
+/* The message as one that nobody else holds. */
+static struct neap_msg *own(struct neap_msg **link)
+{
+  struct neap_msg *m = *link;
+  if (m->refs == 1) return m;
+  struct neap_msg *copy = neap_msg_clone(m);
+  copy->next = m->next;
+  *link = copy;
+  m->next = NULL;
+  neap_msg_free(m);
+  return copy;
+}
+
+/* Bytes of the parts of headers that vary in length; with `to` they move there, as the slab that
+ * they lie in is the body's. */
+static uint32_t slices(struct neap_msg *m, uint8_t *to)
+{
+  uint32_t size = 0;
+  for (uint64_t left = m->present; left; left &= left - 1) {
+    const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(left)];
+    for (unsigned f = 0; f < slot->field_count; f++) {
+      struct neap_slice *slice = (void *)((char *)neap_slot_at(slot, m) + slot->fields[f].at);
+      if (slot->fields[f].form < NEAP_FORM_str || !slice->at || !slice->len) continue;
+      if (to) slice->at = memcpy(to + size, slice->at, slice->len);
+      size += (uint32_t)slice->len;
+    }
+  }
+  return size;
+}
+
+int neap_held_body(
+  struct neap_world *world, uint32_t place, const void *bytes, uint32_t len, char *why, size_t size)
+{
+  struct neap_msg **link = wanted(world, place, why, size);
+  if (!link) return NEAP_REFUSED;
+  struct neap_msg *m = own(link);
+  uint32_t room = slices(m, NULL) + len;
+  struct neap_slab *slab = neap_slab_new(world, room ? room : 1);
+  uint32_t at = slices(m, slab->at);
+  if (len) memcpy(slab->at + at, bytes, len);
+  slab->used = room;
+  if (m->slab) neap_slab_free(world, m->slab);
+  m->slab = slab;
+  m->body = slab->at + at;
+  m->len = len;
+  if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
+  m->marks &= (uint8_t)~NEAP_NULL_BODY;
+  recount(neap_held(world));
+  return 0;
+}
+
+static int unknown(
+  const struct neap_msg *m, const struct neap_held_field *wanted_field, char *why, size_t size)
+{
+  struct neap_text text = neap_text_of(why, size);
+  const struct neap_registry *registry = &m->stack->registry;
+  bool header = false;
+  struct neap_nearest nearest = neap_nearest_to(wanted_field->field);
+  for (uint64_t left = m->present; left; left &= left - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
+    if (strcmp(slot->forms[0]->name, wanted_field->header) != 0) continue;
+    header = true;
+    for (unsigned f = 0; f < slot->field_count; f++)
+      neap_nearest_offer(&nearest, slot->fields[f].name);
+  }
+  if (header) {
+    neap_text_add(
+      &text, "no field '%s' in the header of %s", wanted_field->field, wanted_field->header);
+    neap_nearest_add(&text, &nearest);
+  } else {
+    neap_text_add(&text, "the message has no header of %s", wanted_field->header);
+  }
+  return NEAP_CONFIG;
+}
+
+/* Fields that the edit makes present have to have something in them. */
+static bool hollow(const struct neap_slot *slot, const void *before, const void *after)
+{
+  for (unsigned f = 0; f < slot->field_count; f++) {
+    const struct neap_field *field = &slot->fields[f];
+    if (!neap_field_is_number(field->form) && neap_field_present(field, after) &&
+        !neap_field_present(field, before))
+      return true;
+  }
+  return false;
+}
+
+static void put_number(const struct neap_field *field, void *at, int64_t number)
+{
+  switch ((enum neap_form)field->form) {
+  case NEAP_FORM_flag:
+    *(bool *)at = number != 0;
+    return;
+  case NEAP_FORM_i8:
+  case NEAP_FORM_u8:
+    *(uint8_t *)at = (uint8_t)number;
+    return;
+  case NEAP_FORM_i16:
+  case NEAP_FORM_u16:
+    *(uint16_t *)at = (uint16_t)number;
+    return;
+  case NEAP_FORM_i32:
+  case NEAP_FORM_u32:
+  case NEAP_FORM_cint:
+    *(uint32_t *)at = (uint32_t)number;
+    return;
+  default: /* i64 and clong; other forms are no numbers. */
+    *(uint64_t *)at = (uint64_t)number;
+  }
+}
+
+/* The number that a type's word stands for, or false. */
+static bool word_number(const struct neap_header *header, const char *word, int64_t *number)
+{
+  for (*number = 0; *number < 32; ++*number) {
+    const char *known = neap_type_word(header, *number);
+    if (known && !strcasecmp(known, word)) return true;
+  }
+  return false;
+}
+
+static bool put_text(struct neap_msg *m, const struct neap_field *field,
+  const struct neap_header *header, void *at, const char *text)
+{
+  int64_t number;
+  if (neap_field_is_number(field->form)) {
+    if (strcmp(field->name, "type") != 0 || !word_number(header, text, &number)) return false;
+    put_number(field, at, number);
+    return true;
+  }
+  if (field->form != NEAP_FORM_addr) return false;
+  const struct neap_view *view = m->stack->view;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    if (strcmp(view->members[i]->name, text) != 0) continue;
+    *(struct neap_addr *)at = view->members[i]->addr;
+    return true;
+  }
+  struct neap_addr addr;
+  if (!neap_addr_parse(text, &addr)) return false;
+  *(struct neap_addr *)at = addr;
+  return true;
+}
+
+static int change(struct neap_msg *m, const struct neap_slot *slot, const struct neap_field *field,
+  const struct neap_held_field *wanted_field, char *why, size_t size)
+{
+  uint64_t before[NEAP_HEADER_MAX / 8];
+  const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+  char *head = neap_slot_at(slot, m), *at = head + field->at;
+  memcpy(before, head, slot->size);
+  bool number = neap_field_is_number(field->form);
+  bool fits = wanted_field->text ? put_text(m, field, header, at, wanted_field->text) : number;
+  if (!fits) {
+    snprintf(why, size, "%s.%s: %s", header->name, field->name,
+      number                          ? "a number is expected, or the word of a type"
+      : field->form == NEAP_FORM_addr ? "a member or an address is expected"
+                                      : "only numbers, types and members can be changed");
+    return NEAP_CONFIG;
+  }
+  if (!wanted_field->text) put_number(field, at, (int64_t)wanted_field->number);
+  if (!hollow(slot, before, head)) return 0;
+  memcpy(head, before, slot->size);
+  snprintf(why, size, "%s.%s: a message of that type carries more than this one has", header->name,
+    field->name);
+  return NEAP_CONFIG;
+}
+
+int neap_held_edit(struct neap_world *world, uint32_t place, const struct neap_held_field *field,
+  char *why, size_t size)
+{
+  struct neap_msg **link = wanted(world, place, why, size);
+  if (!link) return NEAP_REFUSED;
+  struct neap_msg *m = own(link);
+  const struct neap_registry *registry = &m->stack->registry;
+  recount(neap_held(world));
+  for (uint64_t left = m->present; left; left &= left - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
+    if (strcmp(slot->forms[0]->name, field->header) != 0) continue;
+    for (unsigned f = 0; f < slot->field_count; f++)
+      if (!strcmp(slot->fields[f].name, field->field))
+        return change(m, slot, &slot->fields[f], field, why, size);
+  }
+  return unknown(m, field, why, size);
+}
