@@ -6,6 +6,7 @@
 
 local folder = require("support.build").folder
 local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
+local objects = ("base schema core wire channel debug"):gsub("%a+", folder .. "/obj/%0/*.o")
 
 local function run(command)
   -- Without a sanitizer that was loaded for the machine itself.
@@ -17,8 +18,8 @@ end
 
 -- Something is newer than the program, or there is none.
 local function stale(program)
-  local ok = run(("test -x %s && ! find spec/unit %s/obj/base %s/obj/core -newer %s "
-    .. "| grep -q ."):format(program, folder, folder, program))
+  local ok = run(("test -x %s && ! find spec/unit %s/obj -newer %s "
+    .. "| grep -q ."):format(program, folder, program))
   return not ok
 end
 
@@ -26,8 +27,8 @@ return function(name)
   local program = folder .. "/proof"
   if stale(program) then
     local ok, text = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc "
-      .. "-Ispec/unit %s -o %s.new spec/unit/*.c %s/obj/base/*.o %s/obj/core/*.o "
-      .. "-lm && mv %s.new %s"):format(sanitizers, program, folder, folder, program, program))
+      .. "-Ispec/unit %s -o %s.new spec/unit/*.c %s "
+      .. "-lm && mv %s.new %s"):format(sanitizers, program, objects, program, program))
     assert(ok, text)
   end
   local ok, text = run(("%s %s %s"):format(os.getenv "NEAP_WRAPPER" or "", program, name))

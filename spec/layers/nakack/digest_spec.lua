@@ -13,7 +13,8 @@ describe("digest events", function()
     .. ", but for a state", function()
     local folder, program = build.folder, build.folder .. "/digest_events"
     local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
-    local objects = ("@/base/*.o @/core/*.o @/layers/nakack/*.o")
+    local objects = ("@/base/*.o @/schema/*.o @/core/*.o @/wire/*.o @/channel/*.o @/debug/*.o "
+      .. "@/layers/nakack/*.o")
       :gsub("@", folder .. "/obj")
     local text, code = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc %s "
       .. "-o %s spec/fixtures/digest_events.c %s -lm"):format(sanitizers, program, objects))
