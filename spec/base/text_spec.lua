@@ -1,7 +1,7 @@
 -- Bounded text, and the nearest word: properties in C.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("text", function()
-  it("never leaves its room, and finds the word that was meant", function() proof "text" end)
+  it("never leaves its room, and finds the word that was meant", function() unit "text" end)
 end)

@@ -1,7 +1,7 @@
 -- Digests: properties in C.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("digest", function()
-  it("comes back from the wire, and is refused when it is cut", function() proof "digest" end)
+  it("comes back from the wire, and is refused when it is cut", function() unit "digest" end)
 end)

@@ -1,7 +1,7 @@
 -- Promises: properties in C.  The layers' own: spec/lua/stack/stack_spec.lua.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("promise", function()
-  it("holds until it is broken, and each problem is a sentence", function() proof "promise" end)
+  it("holds until it is broken, and each problem is a sentence", function() unit "promise" end)
 end)

@@ -1,9 +1,9 @@
 -- Receipts: properties in C.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("receipt", function()
   it("is applied up to the first that was not released, in any order", function()
-    proof "receipt"
+    unit "receipt"
   end)
 end)

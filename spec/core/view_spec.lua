@@ -1,7 +1,7 @@
 -- Views: properties in C.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("view", function()
-  it("tells who joined and left, and each member's rank", function() proof "view" end)
+  it("tells who joined and left, and each member's rank", function() unit "view" end)
 end)

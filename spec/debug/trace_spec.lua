@@ -1,7 +1,7 @@
 -- The trace: properties in C.
 
-local proof = require "support.unit"
+local unit = require "support.unit"
 
 describe("trace", function()
-  it("keeps the last moves, oldest first", function() proof "trace" end)
+  it("keeps the last moves, oldest first", function() unit "trace" end)
 end)

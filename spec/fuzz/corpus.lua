@@ -39,7 +39,7 @@ for _, name in ipairs(golden.captures) do
     end
   end))
 end
-for _, vector in ipairs(golden.rows "vectors.jsonl") do add(PAYLOAD .. form.bytes(vector.hex)) end
+for _, vector in ipairs(golden.records "vectors.jsonl") do add(PAYLOAD .. form.bytes(vector.hex)) end
 for line in golden.text("own.hex"):gmatch "[^\n]+" do
   local hex = line:match "^(%x+)%s"
   if hex then add(BARE .. "\0\0\0\0\1" .. form.bytes(hex)) end

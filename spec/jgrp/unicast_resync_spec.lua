@@ -14,16 +14,16 @@
 -- the question makes A give the window another connection id: reports of the old id are void.
 
 local group = require "support.group"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local say, nothing_left, until_got = talk.say, talk.nothing_left, talk.until_got
+local say, nothing_left, until_got = pair.send, pair.assert_drained, pair.await_count
 
 local KINDS, MODES = { "timestamp", "handshake" }, { "ack", "nak" }
 local QUESTION = { timestamp = "send_first", handshake = "sync" }
 local REPORT = { ack = "ack", nak = "stable" }
 
 local function new(kind, mode, seed)
-  local g = talk.pair { seed = seed, with = { unicast = {
+  local g = pair.new { seed = seed, with = { unicast = {
     sync = kind, retransmission = mode, stable_interval = "20ms", sync_min_interval = "100ms",
   } } }
   g.sim:settle()

@@ -15,7 +15,7 @@ local function crowd(n, more)
     ["gms.join_timeout"] = "500ms", ["gms.lone_timeout"] = "500ms",
   }
   for key, value in pairs(more or {}) do words[key] = value end
-  return processes.crowd(words)
+  return processes.cluster(words)
 end
 
 local function list(...)
@@ -29,7 +29,7 @@ local function kept(told)
   local looked = 0
   for name, row in pairs(told) do
     assert.equal(0, row.wrong, name .. "\n" .. row.text)
-    local promised = row.promised
+    local promised = row.acked
     for other, theirs in pairs(told) do
       local got = promised and theirs.got[row.address]
       if got and promised.of:find(theirs.address, 1, true) then

@@ -2,7 +2,7 @@
 -- with a connection, the newcomer went without them, and the group could set nothing until the next
 -- view: "its stack has no layer settings".  (make sim, seed 2758.)
 
-local agreed = require "support.settings_group"
+local settings_group = require "support.settings_group"
 local seeds = require "support.seeds"
 
 local function set_interval(g, interval)
@@ -16,18 +16,18 @@ describe("a connection that is reset while a member joins", function()
     local from, to = unpack(way)
     it(("takes none of the group's settings along, from %s to %s"):format(from, to), function()
       seeds.each(20, function(seed)
-        local g = agreed.group { seed = seed, jitter = "500us", stack = "lan" } -- No check_fifo.
+        local g = settings_group.group { seed = seed, jitter = "500us", stack = "lan" } -- No check_fifo.
         assert(set_interval(g, "5s"))
         local rule = g.sim:drop { from = from, to = to, layer = "settings" }
         g:join("dee", { stack = "lan" })
         table.insert(g.names, "dee")
-        agreed.together(g)
+        settings_group.await_view(g)
         assert.equal(0, g.dee.settings.epoch)
 
         g[from].unicast:lose(to)
         g.sim:clear(rule)
         g.sim:run "100ms"
-        assert.equal("stable.interval=5s\n", agreed.same(g))
+        assert.equal("stable.interval=5s\n", settings_group.assert_consistent(g))
         assert(set_interval(g, "7s"))
         g.sim:close()
       end)

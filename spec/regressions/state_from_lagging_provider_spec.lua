@@ -10,10 +10,10 @@ describe("a state that is passed on by one who lags behind it", function()
         function()
           counters.each_seed(20, function(seed)
             local names = { "ann", "bob", "cho", "dee" }
-            local c = counters.new { seed = seed, names = names, waits = waits,
+            local c = counters.new { seed = seed, names = names, write_delay = waits,
               with = { state_transfer = { mode = mode } } }
             local lag = c.sim:drop { from = "dee", to = "bob", layer = "nakack" }
-            c:talk("dee", 50, "2ms")
+            c:start_sender("dee", 50, "2ms")
             c.sim:run(seed * 3 .. "ms")
             for _, way in ipairs { { "bob", "ann" }, { "cho", "bob" } } do
               local result = c:get(way[1], { from = way[2] })
@@ -21,7 +21,7 @@ describe("a state that is passed on by one who lags behind it", function()
               assert(result.ok, result.code)
             end
             c.sim:clear(lag)
-            c:calm()
+            c:quiesce()
             assert.matches("^dee=50/", c:check(names))
             assert(waits or c.replayed == 0)
             c.sim:close()

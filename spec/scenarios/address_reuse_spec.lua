@@ -3,7 +3,7 @@
 
 local group = require "support.group"
 local core = require "neap.core"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
 describe("H03", function()
   for _, mode in ipairs { "nak", "ack" } do
@@ -35,9 +35,9 @@ describe("H03", function()
         g.sim:run "9s"
         assert.equal(2, #g.cho:view().members)
         assert.equal(2, #g.ann:view().members)
-        talk.say(g, "ann", "cho", 1, 20)
+        pair.send(g, "ann", "cho", 1, 20)
         g.sim:settle()
-        assert.equal(group.counted(20), g:got "cho")
+        assert.equal(group.sequence(20), g:got "cho")
         assert.equal(old, g.cho.stack.udp.bad_target)
         local resent = g.ann.stack.unicast.tail_xmits
         g.sim:run "30s"

@@ -37,17 +37,17 @@ local function story(seed, mode)
   }
   for _, name in ipairs(NAMES) do group:form { name }:run(seed * 37 .. "ms") end -- Ticks differ.
   group:agree(NAMES)
-  local shown = #group.story
+  local shown = #group.history
   cut_off(group, seed)
   group:run "40s"
   local before = views_of(group)
   group.sim:heal()
   group:wait(NAMES, 12e9)
   group:run("20s"):agree(NAMES)
-  for n = shown + 1, #group.story do -- Nobody but the victim was ever missed.
-    local who, members = group.story[n]:match "^(%S+) at .*{(.*)}"
+  for n = shown + 1, #group.history do -- Nobody but the victim was ever missed.
+    local who, members = group.history[n]:match "^(%S+) at .*{(.*)}"
     for _, name in ipairs(NAMES) do
-      assert(name == VICTIM or who == VICTIM or members:find(name, 1, true), group.story[n])
+      assert(name == VICTIM or who == VICTIM or members:find(name, 1, true), group.history[n])
     end
   end
   local after = views_of(group)

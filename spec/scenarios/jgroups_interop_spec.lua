@@ -141,9 +141,9 @@ for _, mode in ipairs { "nak", "ack" } do
         for n = 1, 5 do assert(g.ann:send("lost " .. n)) end
       end)
       g.sim:run "10s"
-      fay:ask(g.ann.address, have + 1, have + 5)
-      fay:ask(g.ann.address, 1, 1) -- Long gone.
-      fay:ask(g.ann.address, have + 1000, have + 1010) -- Never sent.
+      fay:send_nak(g.ann.address, have + 1, have + 5)
+      fay:send_nak(g.ann.address, 1, 1) -- Long gone.
+      fay:send_nak(g.ann.address, have + 1000, have + 1010) -- Never sent.
       g.sim:run "2s"
       assert.equal(1, count(fay.got, "lost 5"))
       understood(fay)

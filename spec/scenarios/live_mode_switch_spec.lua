@@ -1,7 +1,7 @@
 -- H44: a live group switches between ack and nak, multicasts and connections, as a whole: accepted
 -- by all or refused, each stream at a seqno of its own, while messages flow and are lost.  (G29.)
 
-local agreed = require "support.settings_group"
+local settings_group = require "support.settings_group"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -12,7 +12,7 @@ local function both(mode)
 end
 
 local function is(g, mode)
-  for _, name in ipairs(agreed.alive(g)) do
+  for _, name in ipairs(settings_group.alive(g)) do
     assert.equal(mode, g[name].nakack.retransmission)
     assert.equal(mode, g[name].unicast.retransmission)
   end
@@ -33,17 +33,17 @@ end
 -- From nak to ack, back and again, a second apart; ann dies in the middle of the second, dee stands
 -- still around the third.
 local function story(seed)
-  local g = agreed.group { seed = seed, names = { "ann", "bob", "cho", "dee" }, loss = 0.1,
+  local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" }, loss = 0.1,
     latency = "2ms", with = { unicast = { retransmission = "nak" } } }
   -- 200 messages a second of each kind from each, in some; in most a quarter of that is enough.
-  if seed % 10 == 0 then agreed.traffic(g, 2000, "5ms") else agreed.traffic(g, 500, "20ms") end
+  if seed % 10 == 0 then settings_group.traffic(g, 2000, "5ms") else settings_group.traffic(g, 500, "20ms") end
   g.sim:spawn(function()
     insist(g, "bob", "ack")
     is(g, "ack")
     neap.sleep "1s"
     g.sim:spawn(function()
       neap.sleep(seed * 2 % 50 .. "ms")
-      agreed.kill(g, "ann")
+      settings_group.kill(g, "ann")
     end)
     insist(g, "bob", "nak")
     neap.sleep "5s" -- Ann is out of the view.
@@ -59,10 +59,10 @@ local function story(seed)
   g.sim:run "25s"
   assert.is_true(g.third)
   is(g, "ack")
-  agreed.together(g)
-  g:calm()
-  agreed.same(g)
-  agreed.complete(g)
+  settings_group.await_view(g)
+  g:quiesce()
+  settings_group.assert_consistent(g)
+  settings_group.assert_delivered(g)
   g.sim:close()
 end
 
@@ -97,7 +97,7 @@ end
 
 local function under_load(set)
   group.each_seed(20, function(seed)
-    local g = agreed.group { seed = seed, loss = seed % 3 * 0.05, reorder = 0.05,
+    local g = settings_group.group { seed = seed, loss = seed % 3 * 0.05, reorder = 0.05,
       with = {
         nakack = { window_bytes = "100KB" }, unicast = { window_bytes = "50KB" },
         settings = { timeout = "20s" },
@@ -107,9 +107,9 @@ local function under_load(set)
     g.sim:run "40s"
     assert.equal(3, g.sent)
     assert.is_true(g.toggled)
-    g:calm()
-    agreed.same(g)
-    agreed.complete(g)
+    g:quiesce()
+    settings_group.assert_consistent(g)
+    settings_group.assert_delivered(g)
     for _, name in ipairs(g.names) do
       assert.equal(0, g[name].nakack.mode_pending)
       assert.equal(0, g[name].unicast.mode_pending)
@@ -124,7 +124,7 @@ describe("H44", function()
   end)
 
   it("is refused as a whole when one cannot follow, and nothing changes", group.seeds(function()
-    local g = agreed.group { names = NAMES, with = { stable = { interval = "20s" } } }
+    local g = settings_group.group { names = NAMES, with = { stable = { interval = "20s" } } }
     for _, name in ipairs(g.names) do
       assert(g[name].stack:set { nakack = { retransmission = "ack" } })
     end

@@ -31,7 +31,7 @@ local function story(seed, mode)
       g.sim:run "1ms"
     end
     g.sim:set { from = name, to = other, loss = 0 }
-    g:calm()
+    g:quiesce()
     for _, each in ipairs(NAMES) do
       local want = {}
       for i = 21, 40 do want[#want + 1] = i end

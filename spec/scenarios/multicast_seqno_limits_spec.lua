@@ -23,10 +23,10 @@ local function story(seed, mode, first)
     for _, name in ipairs(NAMES) do assert(g[name]:send(tostring(i))) end
     if i % 3 == 0 then g.sim:run "1ms" end
   end
-  g:calm()
+  g:quiesce()
   for _, to in ipairs(NAMES) do
     local nakack = g[to].stack.nakack
-    for _, from in ipairs(NAMES) do assert.equal(group.counted(100) .. " ", got[to .. from]) end
+    for _, from in ipairs(NAMES) do assert.equal(group.sequence(100) .. " ", got[to .. from]) end
     reqs = reqs + nakack.xmit_reqs_sent
     assert.equal(0, nakack.malformed + nakack.dropped_far + nakack.window_stored)
     local last = tostring(nakack.current_seqno):match "%d+"

@@ -20,7 +20,7 @@ local function story(seed, mode)
     repeat group:run "10ms" until group.channels[name]:view()
   end
   group:wait(NAMES, 5e9)
-  local old, formed = group.channels.ann.address, #group.story
+  local old, formed = group.channels.ann.address, #group.history
   local told = {}
   group.channels.ann:on("decision", function(decision) told[#told + 1] = decision.text end)
   group.sim:pause "ann"
@@ -33,14 +33,14 @@ local function story(seed, mode)
   -- For a full timeout from then on ann blames nobody.
   group:run "4900ms"
   assert.equal(0, group.channels.ann:view() and group.channels.ann.stack.fd_all.suspects or 0)
-  for n = formed + 1, #group.story do
-    local who, members = group.story[n]:match "^(%S+) at .*{(.*)}"
-    assert(who ~= "ann" or members:find "bob" and members:find "cho", group.story[n])
+  for n = formed + 1, #group.history do
+    local who, members = group.history[n]:match "^(%S+) at .*{(.*)}"
+    assert(who ~= "ann" or members:find "bob" and members:find "cho", group.history[n])
   end
   group:wait(NAMES, 20e9)
-  for n = formed + 1, #group.story do -- Bob and cho never missed each other.
-    local who, members = group.story[n]:match "^(%S+) at .*{(.*)}"
-    assert(who == "ann" or members:find "bob" and members:find "cho", group.story[n])
+  for n = formed + 1, #group.history do -- Bob and cho never missed each other.
+    local who, members = group.history[n]:match "^(%S+) at .*{(.*)}"
+    assert(who == "ann" or members:find "bob" and members:find "cho", group.history[n])
   end
   for _, name in ipairs(REST) do assert.equal(100, #got[name]) end
   assert.are_not.equal(old, group.channels.ann.address) -- it is told to begin anew: a new life

@@ -1,13 +1,13 @@
 -- H02: a late report from a connection that is over (JGRP-1873, JGRP-1874, JGRP-1875).
 
 local group = require "support.group"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
 local QUESTION = { timestamp = "send_first", handshake = "sync" }
 local REPORT = { ack = "ack", nak = "stable" }
 
 local function new(seed, kind, mode)
-  local g = talk.pair { seed = seed, with = { unicast = {
+  local g = pair.new { seed = seed, with = { unicast = {
     sync = kind, retransmission = mode, stable_interval = "20ms", sync_min_interval = "200ms",
   } } }
   g.sim:settle()
@@ -20,7 +20,7 @@ local function story(g, kind, mode, report, question)
   local to_ann = { from = "bob", to = "ann", layer = "unicast" }
   local held = g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer,
     type = REPORT[mode], by = report }
-  talk.say(g, "ann", "bob", 1, 10)
+  pair.send(g, "ann", "bob", 1, 10)
   g.sim:run "30ms"
   g.sim:clear(held)
   g.sim:inject_view("bob", { "bob" })
@@ -35,12 +35,12 @@ local function story(g, kind, mode, report, question)
     resent[seqno] = g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data",
       seqno = seqno, by = "1ns" }
   end
-  talk.say(g, "ann", "bob", 11, 15)
+  pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
   for seqno, rule in ipairs(resent) do assert(g.sim:hits(rule) <= 6, seqno) end
   assert.is_true(ann.firsts_answered + ann.syncs_received <= 2)
   assert.equal(0, ann.unacked)
-  talk.nothing_left(g)
+  pair.assert_drained(g)
   g.sim:close()
 end
 
@@ -50,16 +50,16 @@ local function by_view(g, mode, report)
   g.sim:drop { layer = "gms" }
   local held = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = REPORT[mode],
     by = report }
-  talk.say(g, "ann", "bob", 1, 10)
+  pair.send(g, "ann", "bob", 1, 10)
   g.sim:run "30ms"
   g.sim:clear(held)
   g.sim:inject_view("bob", { "bob" })
   g.sim:delay { from = "bob", to = "ann", layer = "unicast", by = "60ms", times = 1 }
-  talk.say(g, "ann", "bob", 11, 15)
+  pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
-  assert.equal(group.counted(15), g:got "bob")
+  assert.equal(group.sequence(15), g:got "bob")
   assert(g.ann.stack.unicast.xmits + g.ann.stack.unicast.tail_xmits <= 15)
-  talk.nothing_left(g)
+  pair.assert_drained(g)
   g.sim:close()
 end
 
@@ -73,7 +73,7 @@ describe("H02", function()
           local g = new(seed, kind, mode)
           story(g, kind, mode, "60ms", "1us")
           -- 1 to 10 again: bob lost what said that it had them, and ann believed no late report.
-          assert.equal(group.counted(15), g:got "bob")
+          assert.equal(group.sequence(15), g:got "bob")
         end)
       end)
 

@@ -8,11 +8,11 @@ local ALL = { "ann", "bob", "cho", "dee" }
 
 -- cho asks ann while all talk; whoever says `word` dies of it.
 local function story(seed, word, lost, mode)
-  local c = counters.new { seed = seed, names = ALL, filler = 40000, naps = { ann = "2ms" },
-    waits = seed % 2 == 0 and "1ms" or nil,
+  local c = counters.new { seed = seed, names = ALL, filler = 40000, delivery_delay = { ann = "2ms" },
+    write_delay = seed % 2 == 0 and "1ms" or nil,
     with = { state_transfer = { mode = mode }, stable = { interval = "300ms" },
       fd_all = { timeout = "600ms", interval = "150ms" }, verify_suspect = { timeout = "200ms" } } }
-  for _, name in ipairs(ALL) do c:talk(name, 40, "2ms") end
+  for _, name in ipairs(ALL) do c:start_sender(name, 40, "2ms") end
   c.sim:run "50ms"
   local rule = { layer = "state_transfer", type = word, times = 1 }
   local id = lost and c.sim:drop(rule) or c.sim:duplicate(rule)
@@ -25,7 +25,7 @@ local function story(seed, word, lost, mode)
   local by_taker = word == "ask" or word == "stored" or word == "taken"
   local dead = by_taker and "cho" or "ann"
   c.sim:kill(dead)
-  c:calm "5s"
+  c:quiesce "5s"
   for _, state in pairs(c.states) do state[dead] = nil end -- Its last words reached some of them.
   if by_taker then
     c:check { "ann", "bob", "dee" }

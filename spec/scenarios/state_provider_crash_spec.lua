@@ -11,8 +11,8 @@ local function story(seed, part, back, from)
       stable = { interval = "300ms" }, fd_all = { timeout = "600ms", interval = "100ms" },
       verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "200kB" }
-  c:talk("bob", 150, "20ms")
-  c:talk("cho", 150, "20ms")
+  c:start_sender("bob", 150, "20ms")
+  c:start_sender("cho", 150, "20ms")
   c.sim:run "100ms"
   local dee, excluded = c.members.dee, nil
   dee:on("view", function(view)
@@ -55,7 +55,7 @@ describe("H23", function()
         assert(result.at - excluded < 3000, ("%d ms later"):format(result.at - excluded))
         assert.equal(1, c.aborts)
       end
-      c:calm "3s"
+      c:quiesce "3s"
       c:check { "bob", "cho", "dee" }
     end)
   end)
@@ -71,7 +71,7 @@ describe("H23", function()
         assert.is_nil(c.got.dee)
         assert.equal(1, c.aborts)
       end
-      c:calm "3s"
+      c:quiesce "3s"
       c:check { "bob", "cho", "dee" } -- dee was a member all the time: it lacks nothing.
     end)
   end)

@@ -2,7 +2,7 @@
 -- that is known, is new, or whose table was lost.
 
 local group = require "support.group"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
 local BEGIN = {
   ["that is known"] = function() end,
@@ -25,11 +25,11 @@ describe("H46 (unicast)", function()
         it(("brings 1, 3 and 4 in order and 2 once, in a connection %s, %s, in %s mode"):format(
           which, singly and "singly" or "in batches", mode), function()
           group.each_seed(20, function(seed)
-            local g = talk.pair { seed = seed, with = { unicast = {
+            local g = pair.new { seed = seed, with = { unicast = {
               retransmission = mode, stable_interval = "50ms",
               sync = seed % 2 == 0 and "timestamp" or "handshake",
             } } }
-            talk.say(g, "bob", "ann", 1, 2)
+            pair.send(g, "bob", "ann", 1, 2)
             g.sim:settle()
             BEGIN[which](g)
             g.sim:settle()
@@ -44,7 +44,7 @@ describe("H46 (unicast)", function()
             g.sim:run "1s"
             assert.equal("1 3 4", without(g.bodies.bob, "2"))
             assert.equal(4, #g.bodies.bob)
-            talk.nothing_left(g)
+            pair.assert_drained(g)
             g.sim:close()
           end)
         end)

@@ -8,14 +8,14 @@ local ALL = { "ann", "bob", "dee", "eve" }
 -- ann gives cho's and bob's increments to dee, slowly; meanwhile eve joins and cho dies.
 local function story(seed, mode, waits)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
-    waits = waits,
+    write_delay = waits,
     with = { state_transfer = { mode = mode, window = "10kB" }, stable = { interval = "200ms" },
       nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
       fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "100kB" }
   local closed, since, purged = 0, nil, nil
-  c:talk("bob", 250, "10ms")
-  c:talk("cho", 250, "10ms")
+  c:start_sender("bob", 250, "10ms")
+  c:start_sender("cho", 250, "10ms")
   c.sim:spawn(function() -- How long ann's barrier is closed at a time.
     while c.busy > 0 do
       neap.sleep "5ms"
@@ -57,7 +57,7 @@ local function check(seed, mode, waits)
   assert(closed < 100, ("closed for %d ms"):format(closed))
   assert(purged, "nothing became stable during the transfer")
   c:get("eve", { timeout = "30s" })
-  c:calm "3s"
+  c:quiesce "3s"
   for _, state in pairs(c.states) do state.cho = nil end -- Its last words reached some of them.
   c:check(ALL)
   return c

@@ -110,7 +110,7 @@ describe("H43", function()
         g.sim:run "2s"
         wait_for_ever(g)
 
-        local wanted = group.counted(g.count)
+        local wanted = group.sequence(g.count)
         for _, name in ipairs(g.names) do
           local got = g:got(name):gsub(" %a+", "") -- Without "now" and "then".
           assert.equal(wanted, got, name)

@@ -35,7 +35,7 @@ local java_kinds = { Boolean = "bool", Byte = "byte", Character = "char", Double
 
 -- The value of an object vector in the words of neap.object.
 local function java(value)
-  value = golden.given(value)
+  value = golden.non_null(value)
   if value == nil then return "null", nil end
   if type(value) == "string" then return "string", value end
   local kind, text = java_kinds[value.class], value.value
@@ -56,11 +56,11 @@ end
 
 -- kind: form, and what turns the listed value into ours.
 local plain = {
-  int_compressed = { "cint", golden.given },
+  int_compressed = { "cint", golden.non_null },
   long_compressed = { "clong", int64 },
   long_sequence = { "seq2", function(pair) return { int64(pair[1]), int64(pair[2]) } end },
-  string = { "str", golden.given },
-  ascii_string = { "ascii", golden.given },
+  string = { "str", golden.non_null },
+  ascii_string = { "ascii", golden.non_null },
   ip_address_raw = { "ip", golden.addr },
   address_list = { "addrs", golden.addrs },
   view_id = { "view_id", golden.view_id },
@@ -70,7 +70,7 @@ local plain = {
   digest_no_members = { "seq2s", function(rows) return golden.digest(rows, true) end },
   ping_data = { "record", function(value)
     return { member = golden.addr(value.sender), bits = value.flags,
-      name = golden.given(value.name), place = golden.addr(value.phys),
+      name = golden.non_null(value.name), place = golden.addr(value.phys),
       wanted = golden.addrs(value.mbrs) }
   end },
   exception = { "exception", function(value)
@@ -100,7 +100,7 @@ function special.join_rsp_opt(value, bytes)
   local read = assert(payload.read("join_rsp", bytes))
   assert.same(golden.view(value.view), read.view)
   assert.same(golden.digest(value.digest, true), read.pairs)
-  assert.equal(golden.given(value.fail_reason), read.failure)
+  assert.equal(golden.non_null(value.fail_reason), read.failure)
   return payload.write("join_rsp", read)
 end
 
@@ -148,7 +148,7 @@ end
 describe("headers and payloads", function()
   it("read every vector to its value and write it to the same bytes", function()
     local count = 0
-    for _, vector in ipairs(golden.rows "vectors.jsonl") do
+    for _, vector in ipairs(golden.records "vectors.jsonl") do
       local bytes, row = form.bytes(vector.hex), plain[vector.kind]
       local again
       if row then
@@ -192,7 +192,7 @@ describe("headers and payloads", function()
       local draw = random.new(seed)
       for _, row in ipairs(dissect.headers()) do
         local fields = {}
-        for _, field in ipairs(row.fields) do fields[field.name] = draw:form(field.form) end
+        for _, field in ipairs(row.fields) do fields[field.name] = draw:field(field.form) end
         local message = { type = "empty", flags = 0, headers = {
           { protocol = row.protocol, class = row.class, fields = fields } } }
         local bytes = dissect.encode { version = 0x2946, messages = { message } }

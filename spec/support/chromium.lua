@@ -4,7 +4,7 @@
 --     page:visit "build/spec/run.html"
 --     page:value "document.title"            what an expression of the page comes to
 --     page:click(120, 300)                   a press of the left button, down and up
---     page:picture("shot.png")               what it looks like
+--     page:screenshot("shot.png")               what it looks like
 --     page:close()
 --
 -- Commands and answers go over two pipes of the file system, each ended by a zero byte.  Chromium
@@ -90,7 +90,7 @@ function Page:scheme(name)
 end
 
 -- What the page complained of: errors that nobody caught, and what it might not load.
-function Page:complaints()
+function Page:errors()
   local lines = {}
   self:value "1" -- What was told before this is here by then.
   for _, event in ipairs(self.told) do
@@ -104,7 +104,7 @@ function Page:complaints()
   return lines
 end
 
-function Page:picture(path)
+function Page:screenshot(path)
   local encoded = self:call("Page.captureScreenshot", { format = "png" }).data
   local file = assert(io.open(path .. ".base64", "wb"))
   file:write(encoded)

@@ -4,7 +4,7 @@
 -- for those who may get messages again the last seqno that is in it.  Nothing is idempotent.
 --
 --     local c = counters.new { seed = 3, names = { "ann", "bob" } }
---     c:talk("ann", 100, "2ms"); c:join "cho"; c:get("cho", { timeout = "5s" }); c:check()
+--     c:start_sender("ann", 100, "2ms"); c:join "cho"; c:get("cho", { timeout = "5s" }); c:check()
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -59,16 +59,16 @@ function Counters:apply(name, msg)
   row.n, row.last = row.n + 1, msg.seqno
 end
 
--- What is given: the state at once, or (options.waits) with pauses in which others apply.
+-- What is given: the state at once, or (options.write_delay) with pauses in which others apply.
 function Counters:give(name, out)
   local options = self.options
   local filler = ("."):rep(options.filler or 0)
-  if not options.waits then return text_of(self.states[name]) .. "|" .. filler end
-  neap.sleep(options.waits)
+  if not options.write_delay then return text_of(self.states[name]) .. "|" .. filler end
+  neap.sleep(options.write_delay)
   out:write(text_of(self.states[name]) .. "|")
   for at = 1, #filler, 50000 do
     out:write(filler:sub(at, at + 49999))
-    neap.sleep(options.waits)
+    neap.sleep(options.write_delay)
   end
 end
 
@@ -76,7 +76,7 @@ function Counters:handlers(name)
   local chunks, before
   return {
     message = function(msg)
-      local nap = self.options.naps and self.options.naps[name]
+      local nap = self.options.delivery_delay and self.options.delivery_delay[name]
       if nap then neap.sleep(nap) end
       self:apply(name, msg)
     end,
@@ -116,7 +116,7 @@ function Counters:join(name, options)
 end
 
 -- Sends `count` increments with pauses; counts what was sent.  `more(i)` is what the i-th carries.
-function Counters:talk(name, count, pause, more)
+function Counters:start_sender(name, count, pause, more)
   self.busy = self.busy + 1
   self.sim:spawn(function()
     local channel = self.members[name]
@@ -142,7 +142,7 @@ function Counters:get(name, options)
 end
 
 -- The network is kind again; then time passes.
-function Counters:calm(time)
+function Counters:quiesce(time)
   self.sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms" }
   for _ = 1, 100 do
     self.sim:run "1s"

@@ -1,6 +1,6 @@
 -- credits: what ufc and mfc both promise, as stories that are asked of each.
 --
---     for _, story in ipairs(credits.stories "ufc") do it(story.says, story.run) end
+--     for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
 
 local assert = require "luassert"
 local group = require "support.group"
@@ -52,7 +52,7 @@ end
 
 credits.members, credits.fill, credits.hold = members, fill, hold
 
-function credits.stories(layer)
+function credits.cases(layer)
   local to = layer == "ufc" and "bob" or nil
   local stories = {}
   local function story(says, run) stories[#stories + 1] = { says = says, run = run } end
@@ -109,7 +109,7 @@ function credits.stories(layer)
       g:call(function()
         for _ = 1, 5 do assert(g.ann:send(("x"):rep(1000000), { to = to })) end
       end)
-      g:calm()
+      g:quiesce()
       assert.equal(5, #g.bodies.bob)
       local bound = fill(g, to)
       assert.is_true(bound >= 4 and bound <= 10, tostring(bound))

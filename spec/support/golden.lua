@@ -19,7 +19,7 @@ function golden.text(name)
   return text
 end
 
-function golden.rows(name)
+function golden.records(name)
   local rows = {}
   for line in golden.text(name):gmatch "[^\n]+" do rows[#rows + 1] = json.read(line) end
   return rows
@@ -31,7 +31,7 @@ local function given(value)
   if value ~= json.null then return value end
 end
 
-golden.given = given
+golden.non_null = given
 
 local function ip6(host)
   local groups, scope = host:match "^([^%%]+)(.*)$"

@@ -72,7 +72,7 @@ end
 
 -- The network is kind again, and time passes for a round of `stable`: in nak mode the end of a
 -- stream is lost when its announcements are.
-function Group:calm()
+function Group:quiesce()
   self.sim:set { loss = 0, duplicate = 0, reorder = 0 }
   self.sim:run "1min"
   self.sim:settle()
@@ -117,7 +117,7 @@ function group.modes(f)
 end
 
 -- "1 2 3 ... n"
-function group.counted(count)
+function group.sequence(count)
   local list = {}
   for i = 1, count do list[i] = tostring(i) end
   return table.concat(list, " ")

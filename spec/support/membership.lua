@@ -48,7 +48,7 @@ function membership.group(options)
   settings.direct = settings.seed % 2 == 0 -- As in the real world, where nobody looks.
   return setmetatable({
     sim = neap.sim(settings), stack = options.stack or membership.stack, with = options.with,
-    channels = {}, ids = {}, last = {}, story = {}, left = {}, troubles = 0,
+    channels = {}, ids = {}, last = {}, history = {}, left = {}, warnings = 0,
   }, Group)
 end
 
@@ -61,7 +61,7 @@ local function on_view(group, name, view)
   local life = group.channels[name] and group.channels[name].address or "?"
   local before = group.last[life]
   local at = ("%s at %d ms"):format(name, group.sim:now() / 1e6)
-  group.story[#group.story + 1] = ("%s: %s {%s}"):format(at, view.id,
+  group.history[#group.history + 1] = ("%s: %s {%s}"):format(at, view.id,
     table.concat(view.members, " "))
   assert(list:find(life, 1, true), at .. " sees a view without itself")
   assert(not before or before < number, at .. " sees a view that is not newer")
@@ -75,7 +75,7 @@ function Group:join(name, options)
     stack = self.stack, name = name, with = self.with,
     on = {
       view = function(view) on_view(self, name, view) end,
-      trouble = function() self.troubles = self.troubles + 1 end,
+      trouble = function() self.warnings = self.warnings + 1 end,
       message = options and options.message,
     },
   }))
@@ -136,7 +136,7 @@ function Group:agree(names)
   local views = {}
   for _, name in ipairs(names) do views[#views + 1] = name .. ": " .. self:view(name) end
   error(("no agreement at %d ms:\n  %s\nwhat they saw:\n  %s"):format(self.sim:now() / 1e6,
-    table.concat(views, "\n  "), table.concat(self.story, "\n  ")), 2)
+    table.concat(views, "\n  "), table.concat(self.history, "\n  ")), 2)
 end
 
 -- Runs until they agree; the time it took, in ns.

@@ -57,7 +57,7 @@ local Crowd = {}
 Crowd.__index = Crowd
 
 -- Members that talk (spec/fixtures/real_sender.lua) until crowd:stop; `words` are for all of them.
-function processes.crowd(words)
+function processes.cluster(words)
   local crowd = setmetatable({ words = words, folder = os.tmpname(), pids = {} }, Crowd)
   os.remove(crowd.folder)
   assert(os.execute("mkdir " .. crowd.folder))
@@ -140,7 +140,7 @@ function Crowd:stop(names)
       row.got[from] = { tonumber(first), tonumber(last) }
     end
     local n, of = row.text:match "promised (%d+) ([^\n]*)"
-    row.address, row.promised = row.text:match "\nlife (%S+)", n and { n = tonumber(n), of = of }
+    row.address, row.acked = row.text:match "\nlife (%S+)", n and { n = tonumber(n), of = of }
     told[name] = row
   end
   return told

@@ -33,7 +33,7 @@ function random:member()
   return hex:format(unpack(bytes))
 end
 
-function random:place()
+function random:physical_addr()
   if self:below(2) == 0 then
     return ("%d.%d.%d.%d:%d"):format(self:below(256), self:below(256), self:below(256),
       self:below(256), self:below(65536))
@@ -89,9 +89,9 @@ local forms = {
     local drawn = row(self)
     return { drawn.delivered, drawn.received }
   end,
-  addr = maybe(function(self) return self:below(3) > 0 and self:member() or self:place() end),
-  ip = random.place,
-  ip_opt = maybe(random.place),
+  addr = maybe(function(self) return self:below(3) > 0 and self:member() or self:physical_addr() end),
+  ip = random.physical_addr,
+  ip_opt = maybe(random.physical_addr),
   str = maybe(function(self) return self:text(self:below(20)) end),
   utf = function(self) return self:text(self:below(20)) end,
   ascii = maybe(function(self) return self:text(self:below(20)) end),
@@ -116,7 +116,7 @@ local forms = {
 }
 forms.digest_opt = maybe(forms.digest)
 
-function random:form(name)
+function random:field(name)
   return assert(forms[name], name)(self)
 end
 

@@ -1,6 +1,6 @@
 -- typed: a session of the prompt without a terminal: simulated members, what is printed as text.
 --
---     local t = typed.new { "ann", "bob" }      t:ask "members()"  ->  what it prints
+--     local t = repl_session.new { "ann", "bob" }      t:ask "members()"  ->  what it prints
 
 local mistake = require "neap.base.errors"
 local neap = require "neap"

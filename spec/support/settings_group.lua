@@ -1,15 +1,15 @@
 -- agreed: groups whose members set things together, for specs; their promises are watched.
 --
---     local g = agreed.group { seed = 3, loss = 0.1 }
+--     local g = settings_group.group { seed = 3, loss = 0.1 }
 --     g:call(function() return g.bob.stack:set({ ... }, { all = true }) end)
---     agreed.same(g)
+--     settings_group.assert_consistent(g)
 
 local group = require "support.group"
 local neap = require "neap"
 
-local agreed = {}
+local settings_group = {}
 
-agreed.stack = neap.stack(function(s)
+settings_group.stack = neap.stack(function(s)
   return s.extend("lan", {
     "As lan, its settings and its order watched.",
     s.before("settings", s.check_settings {}),
@@ -19,21 +19,21 @@ agreed.stack = neap.stack(function(s)
 end)
 
 -- A group as support.group makes it, with that stack.
-function agreed.group(options)
-  options.stack = options.stack or agreed.stack
+function settings_group.group(options)
+  options.stack = options.stack or settings_group.stack
   options.names = options.names or { "ann", "bob", "cho" }
   local g = group.new(options)
   g.gone = {}
   return g
 end
 
-function agreed.kill(g, name)
+function settings_group.kill(g, name)
   g.sim:kill(name)
   g.gone[name] = true
 end
 
 -- Those that are alive.
-function agreed.alive(g)
+function settings_group.alive(g)
   local list = {}
   for _, name in ipairs(g.names) do
     if not g.gone[name] and g[name]:is_open() then list[#list + 1] = name end
@@ -42,8 +42,8 @@ function agreed.alive(g)
 end
 
 -- Runs until the living are in one view, and a little longer.
-function agreed.together(g)
-  local alive = agreed.alive(g)
+function settings_group.await_view(g)
+  local alive = settings_group.alive(g)
   for _ = 1, 600 do
     g.sim:run "100ms"
     local one = true
@@ -66,8 +66,8 @@ local function table_of(channel)
 end
 
 -- Everybody alive says the same of what the group has set, and has set it.
-function agreed.same(g)
-  local alive = agreed.alive(g)
+function settings_group.assert_consistent(g)
+  local alive = settings_group.alive(g)
   local first, whole = table_of(g[alive[1]])
   for _, name in ipairs(alive) do
     local rows, text = table_of(g[name])
@@ -84,8 +84,8 @@ function agreed.same(g)
 end
 
 -- Every member sends `count` numbered multicasts and, around the ring, as many unicasts, one every
--- `pause`; agreed.complete(g) when all is calm.
-function agreed.traffic(g, count, pause)
+-- `pause`; settings_group.assert_delivered(g) when all is calm.
+function settings_group.traffic(g, count, pause)
   g.traffic = { count = count, unicasts = {} }
   for index, name in ipairs(g.names) do
     local nextdoor = g.names[index % #g.names + 1]
@@ -104,8 +104,8 @@ function agreed.traffic(g, count, pause)
 end
 
 -- Of everybody alive everything came at everybody alive, once and in order.
-function agreed.complete(g)
-  for _, name in ipairs(agreed.alive(g)) do
+function settings_group.assert_delivered(g)
+  for _, name in ipairs(settings_group.alive(g)) do
     local last = {}
     for _, body in ipairs(g.bodies[name]) do
       local stream, n = body:match "^(%w+ %w+) (%d+)$"
@@ -114,7 +114,7 @@ function agreed.complete(g)
         ("%s got %s behind %s"):format(name, body, tostring(last[stream])))
       last[stream] = n
     end
-    for _, other in ipairs(agreed.alive(g)) do
+    for _, other in ipairs(settings_group.alive(g)) do
       assert((last[other .. " all"] or 0) == g.traffic.count,
         ("%s got %s of %s"):format(name, tostring(last[other .. " all"]), other))
     end
@@ -122,4 +122,4 @@ function agreed.complete(g)
   assert(#g.sim:complaints() == 0, table.concat(g.sim:complaints(), "\n"))
 end
 
-return agreed
+return settings_group

@@ -1,6 +1,6 @@
 -- proof: builds and runs the properties in spec/unit/*.c, with the objects of the build.
 --
---     proof "window"     an error with what was believed, unless it holds
+--     unit "window"     an error with what was believed, unless it holds
 --
 -- NEAP_WRAPPER: a program that runs it, as valgrind.
 

@@ -3,15 +3,15 @@
 local voting = {}
 
 -- Own multicasts that are kept, at each member.
-function voting.kept(g)
+function voting.stored(g)
   local list = {}
   for _, name in ipairs(g.names) do list[#list + 1] = g[name].stack.nakack.window_stored end
   return list
 end
 
 -- Nobody keeps anything.
-function voting.nothing(g)
-  for _, count in ipairs(voting.kept(g)) do if count > 0 then return false end end
+function voting.all_purged(g)
+  for _, count in ipairs(voting.stored(g)) do if count > 0 then return false end end
   return true
 end
 

@@ -22,7 +22,7 @@ function checks.ping_data(wanted, message)
   for n, row in ipairs(wanted) do
     local record = message.payload[n]
     assert.same({ member = golden.addr(row.sender), bits = row.flags,
-      name = golden.given(row.name), place = golden.addr(row.phys),
+      name = golden.non_null(row.name), place = golden.addr(row.phys),
       wanted = golden.addrs(row.mbrs) }, record)
   end
   assert.equal(#wanted, #message.payload)
@@ -30,7 +30,7 @@ end
 
 -- The one of the three that was read has to be the one that is listed.
 local function same_view(wanted, read)
-  wanted = golden.given(wanted)
+  wanted = golden.non_null(wanted)
   for kind, name in pairs { view = "view", merge = "merge_view", delta = "delta_view" } do
     local this = wanted and wanted.kind == kind
     assert.same(this and golden.view(wanted) or nil, read[name])
@@ -40,7 +40,7 @@ end
 -- A digest without members is one of the view's, in its order.
 local function same_pairs(wanted, read)
   assert.same(golden.digest(wanted, true), read.pairs)
-  for n, row in ipairs(golden.given(wanted) or {}) do
+  for n, row in ipairs(golden.non_null(wanted) or {}) do
     assert.equal(golden.addr(row.member), (read.view or read.merge_view).members[n])
   end
 end
@@ -49,7 +49,7 @@ function checks.join_rsp(wanted, message)
   local read = message.payload
   same_view(wanted.view, read)
   same_pairs(wanted.digest, read)
-  assert.equal(golden.given(wanted.fail_reason), read.failure)
+  assert.equal(golden.non_null(wanted.fail_reason), read.failure)
 end
 
 function checks.gms_flags(flags, message, all)
@@ -131,7 +131,7 @@ local function size_of(header)
 end
 
 local function same_payload(wanted, message)
-  wanted = golden.given(wanted)
+  wanted = golden.non_null(wanted)
   if not wanted then
     assert.equal("empty", message.type)
     return
@@ -222,7 +222,7 @@ end
 describe("a packet", function()
   for _, name in ipairs(golden.captures) do
     it("is read and written again, all over " .. name, function()
-      local rows, at = golden.rows(name .. ".jsonl"), 0
+      local rows, at = golden.records(name .. ".jsonl"), 0
       local counts = assert(decode.items(golden.text(name .. ".pcap"), function(item)
         at = at + 1
         same_item(rows[at], item)

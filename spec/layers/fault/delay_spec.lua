@@ -99,7 +99,7 @@ describe("delay", function()
     m.bob.stack.delay.queue = 4
     assert.equal(4, m.bob.delay.held_up)
     sim:run "100ms"
-    assert.equal(group.counted(25), table.concat(m.bob.got, " "))
+    assert.equal(group.sequence(25), table.concat(m.bob.got, " "))
     assert.equal(0, m.bob.delay.held_up)
   end)
 
@@ -134,9 +134,9 @@ describe("delay", function()
         g:call(function()
           for n = 1, 20 do g.ann:send(tostring(n)) end
         end)
-        g:calm()
-        assert.equal(group.counted(20), g:got "bob")
-        assert.equal(group.counted(20), g:got "cho")
+        g:quiesce()
+        assert.equal(group.sequence(20), g:got "bob")
+        assert.equal(group.sequence(20), g:got "cho")
         g.sim:close()
       end)
     end)

@@ -21,7 +21,7 @@ describe("drop", function()
     local g = group.new { stack = stack "udp" }
     for n = 1, 20 do g.ann:send(tostring(n)) end
     g.sim:settle()
-    assert.equal(group.counted(20), g:got "bob")
+    assert.equal(group.sequence(20), g:got "bob")
     assert.equal("no rules", g.bob.stack.drop:list())
     assert.equal(0, g.bob.drop.hits)
   end)
@@ -41,7 +41,7 @@ describe("drop", function()
           end
         end)
         g.sim:run "10s"
-        assert.equal(group.counted(5), g:got "bob")
+        assert.equal(group.sequence(5), g:got "bob")
         assert.equal(1, g.bob.drop.hits)
         assert.equal(0, g.cho.drop.hits)
         g.sim:close()

@@ -32,7 +32,7 @@ describe("dupl", function()
   it("lets everything pass until it is told otherwise", function()
     local sim, m = world(1)
     pour(sim, m.ann, 100)
-    assert.equal(group.counted(100), table.concat(m.bob.got, " "))
+    assert.equal(group.sequence(100), table.concat(m.bob.got, " "))
     assert.equal(0, m.ann.dupl.doubled_down + m.bob.dupl.doubled_up)
   end)
 
@@ -88,7 +88,7 @@ describe("dupl", function()
             g.cho:send(tostring(n), { to = "bob" })
           end
         end)
-        g:calm()
+        g:quiesce()
         table.sort(g.bodies.bob, function(a, b) return tonumber(a) < tonumber(b) end)
         local twice = {}
         for n = 1, 20 do twice[n] = n .. " " .. n end
@@ -120,7 +120,7 @@ describe("dupl", function()
             end
           end)
         end
-        g:calm()
+        g:quiesce()
         local last = {}
         for _, name in ipairs(g.names) do
           for _, body in ipairs(g.bodies[name]) do

@@ -19,7 +19,7 @@ describe("mfc and a message that was lost", function()
     assert(#g.bodies.cho < 5, #g.bodies.cho)
     assert(sent > 170 and sent <= 210, sent) -- Twice the credits, then they wait as well.
     g.sim:clear(lost)
-    g:calm()
+    g:quiesce()
     assert.equal(1000, #g.bodies.cho)
     assert.equal(0, g.cho.stack.mfc.waiting.bytes)
   end)

@@ -5,7 +5,7 @@ local group = require "support.group"
 local neap = require "neap"
 
 describe("mfc", function()
-  for _, story in ipairs(credits.stories "mfc") do it(story.says, story.run) end
+  for _, case in ipairs(credits.cases "mfc") do it(case.title, case.run) end
 
   -- JGroups' MFC below NAKACK lost retransmissions for lack of credits; here that is no stack.
   it("does not stand below what resends", function()

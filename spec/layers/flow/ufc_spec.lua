@@ -3,7 +3,7 @@
 local credits = require "support.credits"
 
 describe("ufc", function()
-  for _, story in ipairs(credits.stories "ufc") do it(story.says, story.run) end
+  for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
 
   it("lets a slow member hold back only those who send to it", function()
     local g = credits.members "ufc"

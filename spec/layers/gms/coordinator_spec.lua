@@ -129,7 +129,7 @@ describe("gms, a hold", function()
         assert(got[name].ann and got[name].bob, name .. " got nothing")
         assert.equal(got.cho.ann, got[name].ann)
       end
-      assert.equal(0, group.troubles)
+      assert.equal(0, group.warnings)
       group:close()
     end)
   end)

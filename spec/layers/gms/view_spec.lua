@@ -225,7 +225,7 @@ describe("gms, two coordinators", function()
       group:wait({ "bob", "cho" }, 12e9) -- He misses three of five, which takes a timeout more.
       assert.equal("bob|7 {bob cho}", group:view "bob")
       assert.equal(1, group:gms("bob").conflicts)
-      for _, line in ipairs(group.story) do
+      for _, line in ipairs(group.history) do
         assert.falsy(line:find "^bob.*ann|[56]", line)
       end
       group:close()

@@ -124,10 +124,10 @@ describe("a toggle", function()
         end
       end)
       g.sim:run "10s"
-      g:calm()
+      g:quiesce()
       assert.equal(12, sets)
       assert.equal(0, failed)
-      for _, name in ipairs(g.names) do assert.equal(group.counted(600), g:got(name)) end
+      for _, name in ipairs(g.names) do assert.equal(group.sequence(600), g:got(name)) end
       assert.equal(12, nakack(g, "ann").toggles)
       assert.equal(12, nakack(g, "bob").toggles_followed)
       g.sim:close()

@@ -45,7 +45,7 @@ describe("gaps", function()
     -- There, gap_delay, up to 3/8 of it as spread, the request, the answer.
     local took = (arrived - sent) / MS
     assert(took >= 4 and took <= 4.4, took)
-    assert.equal(group.counted(6), table.concat(g.bodies.cho, " "))
+    assert.equal(group.sequence(6), table.concat(g.bodies.cho, " "))
     assert.equal(1, nakack(g, "cho").xmit_reqs_sent)
     assert.equal(1, nakack(g, "cho").repaired)
     assert.equal(1, nakack(g, "ann").xmit_rsps_sent)
@@ -57,7 +57,7 @@ describe("gaps", function()
     g.sim:delay { from = "ann", to = "bob", body = "2", by = "900us", times = 1 }
     send(g, "ann", 1, 5)
     g.sim:settle()
-    assert.equal(group.counted(5), g:got "bob")
+    assert.equal(group.sequence(5), g:got "bob")
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
 
@@ -125,7 +125,7 @@ describe("gaps", function()
     for id = 1, 60 do g.sim:clear(id) end
     assert.equal(5, round())
     assert.equal(0, round())
-    assert.equal(group.counted(31), g:got "bob")
+    assert.equal(group.sequence(31), g:got "bob")
   end)
 
   it("are asked for in several requests when they are many (JGRP-1868)", function()
@@ -137,7 +137,7 @@ describe("gaps", function()
       g.sim:clear(lost)
       send(g, "ann", 801, 801)
       g.sim:settle()
-      assert.equal(group.counted(801), g:got "bob")
+      assert.equal(group.sequence(801), g:got "bob")
       local asked = nakack(g, "bob").xmit_asked
       assert(asked > 300 and asked < 600, asked)
       local requests = nakack(g, "bob").xmit_reqs_sent
@@ -193,7 +193,7 @@ describe("gaps", function()
     assert(early >= 3 and early < 10, early)
     assert.equal(0, needless(201, 300))
     g.sim:settle()
-    assert.equal(group.counted(300), g:got "bob")
+    assert.equal(group.sequence(300), g:got "bob")
     assert.equal(0, nakack(g, "cho").needless)
   end)
 
@@ -204,7 +204,7 @@ describe("gaps", function()
       g.ann:send(("%d %s"):format(i, ("x"):rep(100)))
       g.sim:run "2ms"
     end
-    g:calm()
+    g:quiesce()
     assert.equal(200, #g.bodies.cho)
     assert(g.cho.stack.stable.stabilities + g.ann.stack.stable.rounds > 2)
     assert.equal(0, nakack(g, "cho").xmit_reqs_sent)
@@ -222,7 +222,7 @@ describe("gaps", function()
     assert(nakack(g, "bob").xmit_asked > 4000)
     g.sim:clear(answers)
     g.sim:run "100ms"
-    assert.equal(group.counted(200), g:got "bob")
+    assert.equal(group.sequence(200), g:got "bob")
   end)
 
   it("are asked for no faster than answers find their way through a narrow line", function()

@@ -47,7 +47,7 @@ describe("nakack", function()
             for _, name in ipairs(g.names) do send(g, name, i, i + 2) end
             g.sim:run "1ms"
           end
-          g:calm() -- SEED 11
+          g:quiesce() -- SEED 11
           for _, to in ipairs(g.names) do
             for _, from in ipairs(g.names) do
               assert.equal(numbers(1, 120), table.concat(g.bodies[to][from], " "))
@@ -78,7 +78,7 @@ describe("nakack", function()
         g.ann:send(tostring(i), { oob = i % 3 == 0 })
         if i % 7 == 0 then g.sim:run "1ms" end
       end
-      g:calm()
+      g:quiesce()
       for _, name in ipairs { "bob", "cho" } do
         local seen, regular = {}, 0
         for _, body in ipairs(g.bodies[name]) do
@@ -162,7 +162,7 @@ describe("nakack", function()
           end
           g.sim:run "20ms"
         end
-        g:calm()
+        g:quiesce()
         for _, from in ipairs { "ann", "bob", "cho" } do
           local list = g.bodies.dee[from]
           for k = 2, #list do assert.equal(list[k - 1] + 1, list[k]) end

@@ -41,7 +41,7 @@ describe("the pace", function()
       assert(g.poured >= 17 and g.poured <= 20, g.poured)
       g.sim:run "4ms" -- Nobody can have said that anything came.
       assert(g.poured <= 20, g.poured)
-      g:calm()
+      g:quiesce()
       for _, name in ipairs(g.names) do in_order(g.bodies[name], 300) end
     end)
 
@@ -55,7 +55,7 @@ describe("the pace", function()
       assert.equal(150, g.poured) -- Seven times what may be on its way.
       assert(nakack(g, "ann").window_used.bytes > 140000)
       g.sim:clear(lost)
-      g:calm()
+      g:quiesce()
       for _, name in ipairs(g.names) do in_order(g.bodies[name], 150) end
       assert.equal(0, nakack(g, "ann").window_used.bytes)
     end)
@@ -65,7 +65,7 @@ describe("the pace", function()
         local g = new { seed = seed, loss = 0.2, with = with() }
         pour(g, 200)
         g.sim:run "20s"
-        g:calm()
+        g:quiesce()
         for _, name in ipairs(g.names) do in_order(g.bodies[name], 200) end
         g.sim:close()
       end)
@@ -89,7 +89,7 @@ describe("the pace", function()
     pour(g, 300)
     g.sim:run "5s"
     assert.equal(300, g.poured)
-    g:calm()
+    g:quiesce()
   end)
 end)
 

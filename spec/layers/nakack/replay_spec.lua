@@ -94,11 +94,11 @@ describe("replay", function()
       function()
         local again = 0
         seeds.each(20, function(seed)
-          local c = counters.new { seed = seed, names = ALL, naps = { ann = "4ms", cho = "2ms" },
+          local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms", cho = "2ms" },
             faults = { loss = 0.05, jitter = "2ms" },
             with = { state_transfer = { mode = mode }, frag = { frag_size = "1kB" } } }
           for _, name in ipairs(ALL) do
-            c:talk(name, 40, "3ms", function(i) return ("x"):rep(i % 4 == 0 and 9000 or 0) end)
+            c:start_sender(name, 40, "3ms", function(i) return ("x"):rep(i % 4 == 0 and 9000 or 0) end)
           end
           c.sim:run "60ms"
           local rule = c.sim:drop { to = "cho", layer = "nakack", type = "xmit_rsp",
@@ -106,7 +106,7 @@ describe("replay", function()
           local result = c:get("cho", { from = "ann", timeout = "30s" })
           c.sim:run "200ms"
           c.sim:clear(rule)
-          c:calm "5s"
+          c:quiesce "5s"
           assert(result.ok, result.code)
           c:check(ALL)
           again = again + tonumber(c.members.cho.gms.replayed)
@@ -162,13 +162,13 @@ describe("replay", function()
       local c = counters.new { names = ALL,
         with = { state_transfer = { mode = mode }, frag = { frag_size = "1kB" } } }
       local rule = c.sim:drop { from = "bob", layer = "frag", index = 5 }
-      c:talk("bob", 1, "1ms", function() return ("x"):rep(9000) end)
+      c:start_sender("bob", 1, "1ms", function() return ("x"):rep(9000) end)
       c.sim:run "50ms"
       local result = c:get("cho", { from = "ann", timeout = "10s" })
       c.sim:run "50ms"
       assert(result.ok, result.code)
       c.sim:clear(rule)
-      c:calm "1s"
+      c:quiesce "1s"
       assert.equal(1, c.states.cho.bob.n)
       assert.equal(0, tonumber(c.members.cho.frag.partials))
       c:check(ALL)
@@ -178,16 +178,16 @@ describe("replay", function()
   it("is no longer marked where it cannot be in the state", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local c = counters.new { names = ALL, with = { state_transfer = { mode = mode } } }
-      c:talk("bob", 10, "1ms")
+      c:start_sender("bob", 10, "1ms")
       c.sim:run "50ms"
       local rule = c.sim:drop { from = "bob", to = "ann", layer = "nakack" }
-      c:talk("bob", 30, "1ms")
+      c:start_sender("bob", 30, "1ms")
       c.sim:run "50ms"
       local result = c:get("cho", { from = "ann", timeout = "10s" })
       c.sim:run "50ms"
       assert(result.ok, result.code)
       c.sim:clear(rule)
-      c:calm "1s"
+      c:quiesce "1s"
       assert.equal(40, c.states.cho.bob.n)
       assert.equal(0, c.replayed)
       c:check(ALL)
@@ -197,9 +197,9 @@ describe("replay", function()
   it("counts when the application is done with it a second time, no sooner", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
-        naps = { ann = "10ms", cho = "15ms" },
+        delivery_delay = { ann = "10ms", cho = "15ms" },
         with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
-      c:talk("bob", 10, "1ms")
+      c:start_sender("bob", 10, "1ms")
       c.sim:run "60ms"
       local first, second = c:get("cho", { from = "ann", timeout = "10s" }), {}
       for _ = 1, 100 do
@@ -207,7 +207,7 @@ describe("replay", function()
         c.sim:run "10ms"
         if second.ok then break end
       end
-      c:calm "1s"
+      c:quiesce "1s"
       assert(first.ok and second.ok)
       c:check { "ann", "bob", "cho", "dee" }
     end)
@@ -216,8 +216,8 @@ describe("replay", function()
   it("does not count what callbacks are at work with when a state did not come", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
-        naps = { ann = "20ms", cho = "50ms" }, filler = 100000, waits = "30ms" }
-      c:talk("bob", 20, "2ms")
+        delivery_delay = { ann = "20ms", cho = "50ms" }, filler = 100000, write_delay = "30ms" }
+      c:start_sender("bob", 20, "2ms")
       c.sim:run "70ms"
       c:get("cho", { from = "ann", timeout = "20ms" })
       c.sim:run "30ms"
@@ -227,17 +227,17 @@ describe("replay", function()
         c.sim:run "10ms"
         if result.code ~= "refused" then break end
       end
-      c:calm()
+      c:quiesce()
       assert(result.ok, result.detail)
       c:check { "ann", "bob", "cho", "dee" }
     end)
   end)
 
   it("is given up when what has to come again is gone, and asked for at once", function()
-    local c = counters.new { names = ALL, naps = { ann = "3ms" },
+    local c = counters.new { names = ALL, delivery_delay = { ann = "3ms" },
       with = { state_transfer = { hold_timeout = "50ms" }, stable = { interval = "20ms" },
         nakack = { retransmission = "ack" } } }
-    for _, name in ipairs(ALL) do c:talk(name, 60, "2ms") end
+    for _, name in ipairs(ALL) do c:start_sender(name, 60, "2ms") end
     c.sim:run "80ms"
     local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
     local no = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer", type = "no" }
@@ -246,7 +246,7 @@ describe("replay", function()
     assert(c.sim:hits(no) > 0)
     c.sim:clear(rule)
     c.sim:clear(no)
-    c:calm()
+    c:quiesce()
     assert(result.ok, result.code)
     c:check(ALL)
   end)
@@ -256,7 +256,7 @@ describe("who begins in the middle of a message", function()
   it("waits for none of its pieces, in order or out of band", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "bob", "ann" }, filler = 100000,
-        waits = "100ms", with = { frag = { frag_size = "1kB" },
+        write_delay = "100ms", with = { frag = { frag_size = "1kB" },
           nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
       local rule = c.sim:drop { from = "ann", layer = "frag", index = 5 }
       local result = c:get("bob", { timeout = "1min" })
@@ -269,7 +269,7 @@ describe("who begins in the middle of a message", function()
       c.sim:run "300ms"
       assert(c.members.cho:view())
       c.sim:clear(rule)
-      c:calm()
+      c:quiesce()
       assert(result.ok, result.code)
       assert(c.members.cho.frag.abandoned > 0ULL)
       assert.equal(0, tonumber(c.members.cho.frag.partials))

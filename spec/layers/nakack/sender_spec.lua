@@ -38,7 +38,7 @@ describe("the window", function()
         g.sim:run "1us"
         assert(g.poured >= 18 and g.poured <= 21, g.poured)
         g.sim:run "10s"
-        g:calm()
+        g:quiesce()
         assert.equal(300, g.poured)
         for _, name in ipairs(g.names) do in_order(g.bodies[name], 300) end
         g.sim:close()
@@ -103,7 +103,7 @@ describe("the window", function()
     slow = false
     g.sim:settle()
     assert.equal(0, nakack(g, "ann").window_stored)
-    assert.equal(group.counted(10), g:got "bob")
+    assert.equal(group.sequence(10), g:got "bob")
   end)
 
   it("asks for a stability round when it fills in nak mode", function()

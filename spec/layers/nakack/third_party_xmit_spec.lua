@@ -62,10 +62,10 @@ describe("copies", function()
           for _, name in ipairs { "ann", "bob" } do send(g, name, i, i + 3) end
           g.sim:run "1ms"
         end
-        g:calm()
+        g:quiesce()
         for _, to in ipairs(FIVE) do
           for _, from in ipairs { "ann", "bob" } do
-            assert.equal(group.counted(60) .. " ", g.bodies[to][from])
+            assert.equal(group.sequence(60) .. " ", g.bodies[to][from])
           end
         end
         assert(sum(g, "xmit_rsps_others") > 0)
@@ -105,7 +105,7 @@ describe("copies", function()
       for i = 1, 200 do assert(g.ann:send(tostring(i))) end
     end)
     g.sim:run "1s"
-    assert.equal(group.counted(200), g:got "cho")
+    assert.equal(group.sequence(200), g:got "cho")
     local mine = nakack(g, "cho"):windows():match "ann low=(%d+)"
     assert.equal(16, nakack(g, "ann").current_seqno - tonumber(mine))
   end)
@@ -122,7 +122,7 @@ describe("copies", function()
     send(g, "ann", 21, 25)
     g.sim:run "50ms"
     assert.equal(5, nakack(g, "bob").copies)
-    assert.equal(group.counted(25), g:got "bob")
+    assert.equal(group.sequence(25), g:got "bob")
   end)
 
   it("are refused where nobody finds out what all have", function()

@@ -1,6 +1,6 @@
 -- settings: what the whole group sets, all members set, or nobody does.
 
-local agreed = require "support.settings_group"
+local settings_group = require "support.settings_group"
 local each_seed = require("support.group").each_seed
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -36,7 +36,7 @@ end
 describe("settings", function()
   it("sets it at all members, and then says so", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, loss = seed % 3 / 10, reorder = 0.1 }
+      local g = settings_group.group { seed = seed, loss = seed % 3 / 10, reorder = 0.1 }
       local asker = g.names[seed % 3 + 1]
       local ok, entry
       g.sim:spawn(function()
@@ -50,13 +50,13 @@ describe("settings", function()
       assert.is_true(ok)
       assert.equal(asker, entry.by)
       assert.equal(1, entry.epoch)
-      assert.equal("nakack.retransmission=ack\nstable.interval=5s\n", agreed.same(g))
+      assert.equal("nakack.retransmission=ack\nstable.interval=5s\n", settings_group.assert_consistent(g))
     end)
   end)
 
   it("sets it nowhere when one refuses, and says who and why", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, loss = seed % 3 / 10, stack = picky }
+      local g = settings_group.group { seed = seed, loss = seed % 3 / 10, stack = picky }
       g.bob.picky.hates, g.cho.picky.hates = 7, 7
       local ok, code, why = set_all(g, g.names[seed % 3 + 1],
         { picky = { taste = 7 }, stable = { interval = "5s" } })
@@ -71,12 +71,12 @@ describe("settings", function()
         assert.equal(0, g[name].settings.epoch)
       end
       assert.is_true(set_all(g, "ann", { picky = { taste = 6 } })) -- Nothing is left over.
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 
   it("refuses a change that breaks a promise anywhere", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     g.bob.stack:set { stable = { max_bytes = 0 } }
     local ok, code, why = set_all(g, "ann", { stable = { interval = 0 } })
     assert.same({ nil, "refused" }, { ok, code })
@@ -86,7 +86,7 @@ describe("settings", function()
 
   it("names who has not answered in time, and changes nothing", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, with = { fd_all = { timeout = "40s" } } }
+      local g = settings_group.group { seed = seed, with = { fd_all = { timeout = "40s" } } }
       g.sim:pause "cho"
       local before = g.sim:now()
       local ok, code, detail = set_all(g, seed % 2 == 0 and "ann" or "bob", ACK,
@@ -95,15 +95,15 @@ describe("settings", function()
       assert(g.sim:now() - before < 1.2e9)
       g.sim:resume "cho"
       g.sim:run "1s"
-      assert.is_nil(agreed.same(g))
+      assert.is_nil(settings_group.assert_consistent(g))
       assert.is_true(set_all(g, "bob", ACK))
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 
   it("does not make what nobody waits for any more", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, with = { fd_all = { timeout = "40s" } } }
+      local g = settings_group.group { seed = seed, with = { fd_all = { timeout = "40s" } } }
       g.sim:run(seed * 50 .. "us")
       g.sim:pause "ann"
       local ok, code, detail = set_all(g, "bob", ACK, { timeout = "100ms" })
@@ -111,19 +111,19 @@ describe("settings", function()
       g.sim:resume "ann"
       g.sim:run "5s"
       assert.equal(1, g.ann.settings.asked)
-      assert.is_nil(agreed.same(g))
+      assert.is_nil(settings_group.assert_consistent(g))
       assert.equal(0, g.ann.settings.queued)
       assert.is_true(set_all(g, "bob", ACK))
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 
   it("gives a joiner what is set, a round trip after its view", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed }
+      local g = settings_group.group { seed = seed }
       set_all(g, "cho", ACK)
       local came
-      g:join("dee", { stack = agreed.stack })
+      g:join("dee", { stack = settings_group.stack })
       g.names[4] = "dee"
       g.dee:on("view", function() came = came or g.sim:now() end)
       while not came do g.sim:run "100us" end
@@ -131,14 +131,14 @@ describe("settings", function()
       assert.equal("ack", g.dee.nakack.retransmission)
       assert.equal("5s", tostring(g.dee.stable.interval))
       g.sim:run "1s"
-      agreed.same(g)
+      settings_group.assert_consistent(g)
       assert.equal("cho", g.dee.stack:journal()[1].by)
     end)
   end)
 
   it("makes concurrent changes one after the other", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, loss = seed % 3 / 10 }
+      local g = settings_group.group { seed = seed, loss = seed % 3 / 10 }
       local made = 0
       for index, name in ipairs { "ann", "bob", "cho", "ann", "bob", "cho" } do
         g.sim:spawn(function()
@@ -152,7 +152,7 @@ describe("settings", function()
       g.sim:run "1min"
       assert.equal(6, made)
       assert.equal(6, g.bob.settings.epoch)
-      local rows = agreed.same(g)
+      local rows = settings_group.assert_consistent(g)
       local interval = tonumber(rows:match "interval=(%d)s")
       assert.equal(interval % 2 == 0 and "ack" or "nak", rows:match "retransmission=(%a+)")
     end)
@@ -160,9 +160,9 @@ describe("settings", function()
 
   it("aborts when the view changes before all have agreed", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, latency = "5ms" }
+      local g = settings_group.group { seed = seed, latency = "5ms" }
       local code, made
-      g:join("dee", { stack = agreed.stack })
+      g:join("dee", { stack = settings_group.stack })
       g.names[4] = "dee"
       local asked = 0
       g.sim:spawn(function()
@@ -174,9 +174,9 @@ describe("settings", function()
           neap.sleep(seed * 100 .. "us")
         end
       end)
-      agreed.together(g)
+      settings_group.await_view(g)
       assert(made > 1 and (code == nil or code == "reset"), tostring(code))
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 end)
@@ -197,11 +197,11 @@ describe("stable.interval, set for all", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("is off at 0 and on again after that, in " .. mode .. " mode", function()
       each_seed(20, function(seed)
-        local g = agreed.group { seed = seed, loss = 0.05,
+        local g = settings_group.group { seed = seed, loss = 0.05,
           with = { nakack = { retransmission = mode } } }
         local function interval(value)
           assert.is_true(set_all(g, g.names[seed % 3 + 1], { stable = { interval = value } }))
-          agreed.same(g)
+          settings_group.assert_consistent(g)
         end
         interval "1s"
         local often = votes(g, "20s")
@@ -221,7 +221,7 @@ end)
 describe("settings, when somebody dies", function()
   -- Kills `victim` at a moment of a change that `asker` asks for; what the asker was told is true.
   local function story(seed, asker, victim)
-    local g = agreed.group { seed = seed, names = { "ann", "bob", "cho", "dee" },
+    local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" },
       loss = seed % 4 == 0 and 0.2 or 0 }
     assert(set_all(g, "ann", { stable = { interval = "7s" } }))
     local ended, ok, code
@@ -230,10 +230,10 @@ describe("settings, when somebody dies", function()
       ended = true
     end)
     g.sim:run(seed * 300 .. "us") -- A change takes 5 ms.
-    agreed.kill(g, victim)
-    agreed.together(g)
+    settings_group.kill(g, victim)
+    settings_group.await_view(g)
     g.sim:run "12s"
-    local rows = agreed.same(g)
+    local rows = settings_group.assert_consistent(g)
     local made = rows == "nakack.retransmission=ack\nstable.interval=5s\n"
     assert(made or rows == "stable.interval=7s\n", rows)
     if asker ~= victim then
@@ -244,10 +244,10 @@ describe("settings, when somebody dies", function()
         assert.same({ nil, "reset" }, { ok, code })
       end
     end
-    for _, name in ipairs(agreed.alive(g)) do -- And it goes on.
+    for _, name in ipairs(settings_group.alive(g)) do -- And it goes on.
       assert(set_all(g, name, { stable = { interval = "9s" } }))
     end
-    agreed.same(g)
+    settings_group.assert_consistent(g)
     return made
   end
 
@@ -271,14 +271,14 @@ end)
 describe("settings, when the last words of a coordinator reach one member only", function()
   it("makes it everywhere a round trip after the next view, and tells the asker", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, names = { "ann", "bob", "cho", "dee" } }
+      local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" } }
       for _, name in ipairs { "cho", "dee" } do
         g.sim:drop { from = "ann", to = name, layer = "settings", type = 5 } -- COMMIT.
       end
       local ok, came
       g.sim:spawn(function() ok = g.cho.stack:set(ACK, { all = true }) end)
       while g.bob.settings.epoch == 0 do g.sim:run "100us" end
-      agreed.kill(g, "ann")
+      settings_group.kill(g, "ann")
       g.cho:on("view", function(view) came = #view.members == 3 and g.sim:now() or came end)
       while not came do g.sim:run "100us" end
       assert.is_nil(ok)
@@ -290,12 +290,12 @@ describe("settings, when the last words of a coordinator reach one member only",
       end
       g.sim:run "1s"
       assert.is_true(ok)
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 
   it("is closed for who asked and closes", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     local result
     g.sim:spawn(function() result = { g.bob.stack:set(ACK, { all = true }) } end)
     g.sim:run "500us"
@@ -308,7 +308,7 @@ end)
 describe("settings, when the network is cut", function()
   it("times out on both sides or is made, and all agree when it is whole again", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, with = { fd_all = { timeout = "20s" } } }
+      local g = settings_group.group { seed = seed, with = { fd_all = { timeout = "20s" } } }
       g.sim:spawn(function()
         neap.sleep(seed * 300 .. "us")
         g.sim:partition({ "ann" }, { "bob", "cho" })
@@ -326,15 +326,15 @@ describe("settings, when the network is cut", function()
       g.sim:run "10s"
       assert.equal(3, #ends)
       for _, code in ipairs(ends) do assert(code == "made" or code == "timeout", code) end
-      agreed.same(g)
+      settings_group.assert_consistent(g)
       assert.is_true(set_all(g, "cho", { stable = { interval = "9s" } }))
-      agreed.same(g)
+      settings_group.assert_consistent(g)
     end)
   end)
 
   it("gives who comes back alone what the others have set meanwhile", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed }
+      local g = settings_group.group { seed = seed }
       set_all(g, "bob", ACK)
       g.sim:partition({ "ann" }, { "bob", "cho" })
       g.sim:run "8s" -- Two views.
@@ -343,15 +343,15 @@ describe("settings, when the network is cut", function()
       end
       assert.is_true(set_all(g, "cho", { stable = { interval = "8s" } }))
       g.sim:heal()
-      agreed.together(g)
-      assert.equal("nakack.retransmission=ack\nstable.interval=8s\n", agreed.same(g))
+      settings_group.await_view(g)
+      assert.equal("nakack.retransmission=ack\nstable.interval=8s\n", settings_group.assert_consistent(g))
     end)
   end)
 end)
 
 describe("settings refuses", function()
   it("a member that is not Neap's", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     local foreign = "01020304-0506-0708-1112-131415161718"
     g.ann.stack.gms:inject_view(table.concat({ g.ann.address, g.bob.address, foreign }, " "))
     g.sim:run "300ms" -- The view waits for its name.
@@ -361,9 +361,9 @@ describe("settings refuses", function()
   end)
 
   it("a member whose stack has no such layer", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     g:join("dee", { stack = neap.stack(function(s)
-      return s.extend(agreed.stack, {
+      return s.extend(settings_group.stack, {
         "Without.", s.remove "check_settings", s.remove "settings",
       })
     end) })
@@ -378,7 +378,7 @@ describe("settings refuses", function()
   end)
 
   it("more than max_bytes, and more than may wait", function()
-    local g = agreed.group { with = { settings = { max_bytes = "64B", queue_max = 1 } } }
+    local g = settings_group.group { with = { settings = { max_bytes = "64B", queue_max = 1 } } }
     local ok, code = set_all(g, "bob", { nakack = { retransmission = "ack", ack_delay = "3ms" },
       stable = { interval = "1s" } })
     assert.same({ nil, "too big" }, { ok, code })
@@ -405,10 +405,10 @@ end)
 
 describe("a joiner", function()
   it("says what it cannot set, and sets the rest", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     set_all(g, "ann", { mfc = { max_credits = "1MB" }, stable = { interval = "5s" } })
     g:join("dee", { stack = neap.stack(function(s)
-      return s.extend(agreed.stack, { "Without flow control.", s.remove "mfc" })
+      return s.extend(settings_group.stack, { "Without flow control.", s.remove "mfc" })
     end) })
     local troubles = {}
     g.dee:on("trouble", function(trouble) table.insert(troubles, trouble.text) end)
@@ -427,18 +427,18 @@ end)
 
 describe("a set of one member", function()
   it("holds until the group's settings change next", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     set_all(g, "ann", { stable = { interval = "5s" } })
     g.bob.stable.interval = "6s"
     g.sim:run "1s"
     assert.equal("6s", tostring(g.bob.stable.interval))
     set_all(g, "ann", { nakack = { retransmission = "ack" } })
     assert.equal("5s", tostring(g.bob.stable.interval))
-    agreed.same(g)
+    settings_group.assert_consistent(g)
   end)
 
   it("may not stand in the way of what was promised", function()
-    local g = agreed.group { latency = "10ms" }
+    local g = settings_group.group { latency = "10ms" }
     g.bob.stack:set { stable = { max_bytes = 0 } }
     local ok, why
     g.sim:spawn(function()
@@ -455,23 +455,23 @@ describe("a set of one member", function()
     assert.truthy(why:find("nakack hears 'stable'", 1, true), why)
     g.sim:run "1s"
     assert.equal("nak", g.bob.nakack.retransmission)
-    agreed.same(g)
+    settings_group.assert_consistent(g)
   end)
 end)
 
 describe("undo for all", function()
   it("gives each member back its own, or what the group had before", function()
     each_seed(20, function(seed)
-      local g = agreed.group { seed = seed, loss = seed % 3 / 10 }
+      local g = settings_group.group { seed = seed, loss = seed % 3 / 10 }
       g.cho.stable.interval = "30s"
       set_all(g, "bob", { stable = { interval = "5s" } })
       set_all(g, "bob", { stable = { interval = "6s" }, nakack = { retransmission = "ack" } })
       assert(g:call(function() return g.bob.stack:undo() end))
-      assert.equal("stable.interval=5s\n", agreed.same(g))
+      assert.equal("stable.interval=5s\n", settings_group.assert_consistent(g))
       assert.equal("nak", g.ann.nakack.retransmission)
       local _, entry = g:call(function() return g.bob.stack:undo() end)
       assert.is_true(entry.undo)
-      assert.equal("", agreed.same(g))
+      assert.equal("", settings_group.assert_consistent(g))
       assert.equal("20s", tostring(g.ann.stable.interval))
       assert.equal("30s", tostring(g.cho.stable.interval))
       assert.same({ nil, "refused", "bob has set nothing that is not taken back" },
@@ -482,13 +482,13 @@ describe("undo for all", function()
   end)
 
   it("is refused when somebody else has changed it since", function()
-    local g = agreed.group {}
+    local g = settings_group.group {}
     set_all(g, "bob", { stable = { interval = "5s" } })
     set_all(g, "cho", { stable = { interval = "6s" } })
     assert.same({ nil, "refused", "stable.interval is 6s now, set by cho since" },
       { g:call(function() return g.bob.stack:undo() end) })
     assert.is_true(g:call(function() return g.cho.stack:undo() end))
     assert.is_true(g:call(function() return g.bob.stack:undo() end))
-    assert.equal("", agreed.same(g))
+    assert.equal("", settings_group.assert_consistent(g))
   end)
 end)

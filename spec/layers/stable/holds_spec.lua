@@ -7,7 +7,7 @@ local neap = require "neap"
 local voting = require "support.voting"
 
 local coordinator, nothing, other, quiet, total =
-  voting.coordinator, voting.nothing, voting.other, voting.quiet, voting.total
+  voting.coordinator, voting.all_purged, voting.other, voting.quiet, voting.total
 
 -- Suspends and resumes from inside the stack, as a layer that transfers state would.
 neap.layer "suspender" {

@@ -8,7 +8,7 @@ local voting = require "support.voting"
 local seeds = require "support.seeds"
 
 local coordinator, kept, nothing, other, quiet, total =
-  voting.coordinator, voting.kept, voting.nothing, voting.other, voting.quiet, voting.total
+  voting.coordinator, voting.stored, voting.all_purged, voting.other, voting.quiet, voting.total
 
 describe("stable", function()
   it("lets everybody free what all have, within two intervals", function()
@@ -288,11 +288,11 @@ describe("stable", function()
         g.sim:drop { to = "bob", layer = "nakack", type = "msg", body = "9", times = 1 }
         for i = 1, 9 do g.ann:send(tostring(i)) end
         g.sim:run "2s"
-        assert.equal(group.counted(8), g:got "bob") -- Nobody told it of the ninth.
+        assert.equal(group.sequence(8), g:got "bob") -- Nobody told it of the ninth.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
         assert.equal(6, g.ann.stack.nakack.window_stored) -- Cho is still busy with the fourth,
-        assert.equal(group.counted(9), g:got "bob")       -- and has received the ninth.
+        assert.equal(group.sequence(9), g:got "bob")       -- and has received the ninth.
         g.sim:close()
       end)
     end)
@@ -308,10 +308,10 @@ describe("stable", function()
         for i = 1, 5 do g.ann:send(tostring(i)) end
         local rounds = coordinator(g).stack.stable.rounds
         for _ = 1, 400 do
-          if g:got "cho" == group.counted(5) then break end
+          if g:got "cho" == group.sequence(5) then break end
           g.sim:run "50ms"
         end
-        assert.equal(group.counted(5), g:got "cho")
+        assert.equal(group.sequence(5), g:got "cho")
         assert(coordinator(g).stack.stable.rounds - rounds <= 2)
         g.sim:close()
       end)
@@ -350,7 +350,7 @@ describe("stable", function()
       end
       g.sim:run "20s"
       for _, name in ipairs(g.names) do
-        assert.equal(group.counted(100), g:got(name), name)
+        assert.equal(group.sequence(100), g:got(name), name)
         assert.equal(0, g[name].stack.nakack.purged_received)
       end
       g.sim:set { loss = 0 }

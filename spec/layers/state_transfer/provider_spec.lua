@@ -7,10 +7,10 @@ local ALL = { "ann", "bob", "cho" }
 
 -- ann gives and is behind; cho is ahead of her, and what has to come again from bob does not.
 local function behind(seed, mode)
-  local c = counters.new { seed = seed, names = ALL, naps = { ann = "4ms" },
+  local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
     with = { state_transfer = { mode = mode }, stable = { interval = "20ms" },
       nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
-  c:talk("bob", 40, "1ms")
+  c:start_sender("bob", 40, "1ms")
   c.sim:run "60ms"
   local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
   return c, rule
@@ -26,7 +26,7 @@ describe("a giver", function()
         assert(c.sim:hits(rule) > 0)
         assert.is_nil(result.at)
         c.sim:clear(rule)
-        c:calm "2s"
+        c:quiesce "2s"
         assert(result.ok, result.code)
         assert.equal(0, tonumber(c.members.cho.state_transfer.restarts))
         assert.equal(0, tonumber(c.members.bob.nakack.purged_sent))
@@ -66,16 +66,16 @@ describe("a giver", function()
 
   it("may be paused, and goes on where it was", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, filler = 100000, waits = "20ms",
+      local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "20ms",
         with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
-      c:talk("bob", 60, "3ms")
+      c:start_sender("bob", 60, "3ms")
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run((seed * 2) .. "ms")
       c.sim:pause "ann"
       c.sim:run "2s"
       assert.is_nil(result.at)
       c.sim:resume "ann"
-      c:calm "2s"
+      c:quiesce "2s"
       assert(result.ok, result.code)
       assert.equal("ann", result.from)
       c:check(ALL)
@@ -85,18 +85,18 @@ describe("a giver", function()
   for _, way in ipairs { "dies", "leaves", "is reborn" } do
     it(("that %s is followed by another one, and no state is mixed"):format(way), function()
       counters.each_seed(20, function(seed)
-        local c = counters.new { seed = seed, names = ALL, filler = 100000, waits = "20ms",
+        local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "20ms",
           with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" },
             fd_all = { timeout = "600ms", interval = "100ms" },
             verify_suspect = { timeout = "200ms" } } }
-        c:talk("bob", 100, "3ms")
-        c:talk("cho", 100, "3ms")
+        c:start_sender("bob", 100, "3ms")
+        c:start_sender("cho", 100, "3ms")
         local result = c:get("cho", { timeout = "1min" })
         c.sim:run((seed * 2) .. "ms")
         assert.is_nil(result.at)
         if way == "leaves" then c.members.ann:leave { wait = false } else c.sim:kill "ann" end
         if way == "is reborn" then c:join "ann" end
-        c:calm "2s"
+        c:quiesce "2s"
         assert(result.ok, result.code)
         -- Who leaves first sees to it that all has come which it sent, a state as well.
         if way ~= "leaves" then assert.equal("bob", result.from) end

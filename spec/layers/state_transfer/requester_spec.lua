@@ -20,7 +20,7 @@ local function joined_unseen(c)
 end
 
 local function new(seed, filler)
-  return counters.new { seed = seed, names = ALL, filler = filler, waits = filler and "50ms",
+  return counters.new { seed = seed, names = ALL, filler = filler, write_delay = filler and "50ms",
     with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
 end
 

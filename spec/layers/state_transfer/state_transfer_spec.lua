@@ -9,17 +9,17 @@ local ALL = { "ann", "bob", "cho" }
 -- Two members talk, a third comes and takes the state in the middle of it.
 local function story(options)
   local c = counters.new(options)
-  c:talk("ann", 20, "2ms")
-  c:talk("bob", 20, "3ms")
+  c:start_sender("ann", 20, "2ms")
+  c:start_sender("bob", 20, "3ms")
   c.sim:run "20ms"
   c:join "cho"
   c.sim:run "1s"
-  c:talk("ann", 60, "2ms")
-  c:talk("bob", 60, "3ms")
-  if options.chatty then c:talk("cho", 60, "2ms") end
+  c:start_sender("ann", 60, "2ms")
+  c:start_sender("bob", 60, "3ms")
+  if options.chatty then c:start_sender("cho", 60, "2ms") end
   c.sim:run "50ms"
   local result = c:get("cho", { timeout = "30s" })
-  c:calm "25s"
+  c:quiesce "25s"
   return c, result
 end
 
@@ -43,12 +43,12 @@ describe("state_transfer", function()
     it("sets streams back at a member that is ahead of the giver, mode " .. mode, function()
       local again = 0
       counters.each_seed(20, function(seed)
-        local c = counters.new { seed = seed, names = ALL, naps = { ann = "5ms" },
+        local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "5ms" },
           faults = { loss = 0.05 }, with = { state_transfer = { mode = mode } } }
-        for _, name in ipairs(ALL) do c:talk(name, 60, "3ms") end
+        for _, name in ipairs(ALL) do c:start_sender(name, 60, "3ms") end
         c.sim:run "100ms"
         local result = c:get("cho", { timeout = "30s" })
-        c:calm()
+        c:quiesce()
         assert(result.ok, result.code)
         c:check(ALL)
         again = again + tonumber(c.members.cho.barrier.again) +
@@ -60,14 +60,14 @@ describe("state_transfer", function()
     it("serves two at once, one after the other, mode " .. mode, function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
-          filler = 50000, waits = "5ms", with = { state_transfer = { mode = mode } } }
-        c:talk("ann", 80, "3ms")
-        c:talk("bob", 80, "3ms")
+          filler = 50000, write_delay = "5ms", with = { state_transfer = { mode = mode } } }
+        c:start_sender("ann", 80, "3ms")
+        c:start_sender("bob", 80, "3ms")
         c.sim:run "50ms"
         local first, second = c:get("cho", { timeout = "30s" }), c:get("dee", { timeout = "30s" })
         c.sim:run "10ms"
         assert.equal(1, tonumber(c.members.ann.state_transfer.queued))
-        c:calm()
+        c:quiesce()
         assert(first.ok and second.ok)
         assert(first.at < second.at)
         c:check { "ann", "bob", "cho", "dee" }
@@ -100,10 +100,10 @@ describe("state_transfer", function()
 
   it("closes a giver for as long as the callbacks at work, whatever waits behind them", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, naps = { ann = "40ms" },
+      local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "40ms" },
         with = { state_transfer = { mode = "barrier", close_timeout = "500ms" } } }
-      c:talk("bob", 100, "1ms")
-      c:talk("cho", 100, "1ms")
+      c:start_sender("bob", 100, "1ms")
+      c:start_sender("cho", 100, "1ms")
       c.sim:run "215ms"
       local backlog = tonumber(c.members.ann.check_state.busy)
       assert(backlog > 100, backlog)
@@ -114,7 +114,7 @@ describe("state_transfer", function()
         since = c.members.ann.barrier.closed and (since or c.sim:now()) or nil
         if since then closed = math.max(closed, c.sim:now() - since) end
       end
-      c:calm "10s"
+      c:quiesce "10s"
       assert(result.ok, tostring(result.code) .. " " .. tostring(result.detail))
       assert(closed > 0 and closed < 50e6, ("closed for %d ms"):format(closed / 1e6))
       c:check(ALL)
@@ -122,16 +122,16 @@ describe("state_transfer", function()
   end)
 
   it("goes on as before at a giver whose callbacks have not returned in time", function()
-    for _, naps in ipairs { "300ms", "3s" } do -- Then the taker's word that it gave up is earlier.
-      local c = counters.new { names = ALL, naps = { ann = naps }, with = {
+    for _, delivery_delay in ipairs { "300ms", "3s" } do -- Then the taker's word that it gave up is earlier.
+      local c = counters.new { names = ALL, delivery_delay = { ann = delivery_delay }, with = {
         state_transfer = { mode = "barrier", close_timeout = "1s" } } }
-      c:talk("bob", 5, "1ms")
-      c:talk("cho", 5, "1ms")
+      c:start_sender("bob", 5, "1ms")
+      c:start_sender("cho", 5, "1ms")
       c.sim:run "100ms"
       local result = c:get("cho", { from = "ann", timeout = "500ms" })
       c.sim:run "2s"
-      c:calm "1min"
-      assert.equal(naps == "300ms", result.ok == true)
+      c:quiesce "1min"
+      assert.equal(delivery_delay == "300ms", result.ok == true)
       assert.is_false(c.members.ann.barrier.closed)
       assert.equal(0, tonumber(c.members.ann.check_state.busy))
       c:check(ALL)
@@ -159,7 +159,7 @@ describe("state_transfer", function()
   end)
 
   it("carries large states in bounded memory, and says how far it is", function()
-    local c = counters.new { names = ALL, filler = 3000000, waits = "1ms" }
+    local c = counters.new { names = ALL, filler = 3000000, write_delay = "1ms" }
     local steps, most, last = 0, 0, 0
     c.sim:spawn(function()
       assert(c.members.cho:get_state { progress = function(done, total)
@@ -197,18 +197,18 @@ end)
 describe("what waits for a state", function()
   it("makes senders wait when it is too much, and all of it comes", function()
     counters.each_seed(6, function(seed)
-      local c = counters.new { seed = seed, names = ALL, filler = 400000, waits = "100ms",
+      local c = counters.new { seed = seed, names = ALL, filler = 400000, write_delay = "100ms",
         with = { state_transfer = { hold_bytes = "2kB" },
           nakack = { window_bytes = "10kB", retransmission = seed % 2 == 0 and "ack" or "nak" },
           stable = { interval = "200ms", max_bytes = "2kB" } } }
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "50ms"
-      c:talk("bob", 3000, "0ms")
+      c:start_sender("bob", 3000, "0ms")
       c.sim:run "500ms"
       local held = c.members.cho.state_transfer.held.bytes
       assert(held > 2000ULL and held < 20000ULL, tostring(held))
       assert(c.sent.bob < 2500, "bob was not held back")
-      c:calm "3s"
+      c:quiesce "3s"
       assert(result.ok)
       assert.equal(1, tonumber(c.members.cho.state_transfer.pushed_back))
       assert.equal(3000, c.sent.bob)
@@ -217,7 +217,7 @@ describe("what waits for a state", function()
   end)
 
   it("lets unicasts pass", function()
-    local c = counters.new { names = ALL, filler = 500000, waits = "50ms" }
+    local c = counters.new { names = ALL, filler = 500000, write_delay = "50ms" }
     local got
     c.members.cho:on("message", function(msg) got = msg.body end)
     c:get("cho", { timeout = "1min" })
@@ -236,7 +236,7 @@ describe("a state that does not come", function()
     local result = c:get(name, options)
     c.sim:run "20ms"
     if meanwhile then meanwhile() end
-    c:calm()
+    c:quiesce()
     return result
   end
 
@@ -265,7 +265,7 @@ describe("a state that does not come", function()
     for _, side in ipairs { "ann", "cho" } do
       local c = counters.new { names = ALL, with = { state_transfer = { mode = "barrier" } },
         stacks = { [side] = path } }
-      c:talk("bob", 50, "2ms")
+      c:start_sender("bob", 50, "2ms")
       local result = after(c, "cho", { from = "ann" })
       assert.equal("refused", result.code)
       assert.matches("no layer that closes", result.detail)
@@ -278,7 +278,7 @@ describe("a state that does not come", function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
           with = { state_transfer = { mode = mode } } }
-        for _, name in ipairs { "ann", "bob", "dee" } do c:talk(name, 40, "3ms") end
+        for _, name in ipairs { "ann", "bob", "dee" } do c:start_sender(name, 40, "3ms") end
         c.members.ann:on("state_request", nil)
         c.members.bob:on("error", function() end)
         c.members.bob:on("state_request", function(out)
@@ -300,10 +300,10 @@ describe("a state that does not come", function()
 
   it("is asked of a third where two want it of each other", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, filler = 100000, waits = "5ms" }
-      c:talk("cho", 40, "3ms")
+      local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "5ms" }
+      c:start_sender("cho", 40, "3ms")
       local first, second = c:get("ann", { timeout = "10s" }), c:get("bob", { timeout = "10s" })
-      c:calm()
+      c:quiesce()
       assert(first.ok and second.ok, tostring(first.code or second.code))
       c:check(ALL)
       assert.equal("cho", first.from)
@@ -312,7 +312,7 @@ describe("a state that does not come", function()
   end)
 
   it("is refused by a member that waits for one itself", function()
-    local c = counters.new { names = ALL, filler = 500000, waits = "20ms" }
+    local c = counters.new { names = ALL, filler = 500000, write_delay = "20ms" }
     c:get("bob", { from = "ann", timeout = "10s" })
     c.sim:run "50ms"
     local result = after(c, "cho", { from = "bob" })
@@ -323,12 +323,12 @@ describe("a state that does not come", function()
   it("times out, and everything goes on as if nobody had asked", function()
     for _, mode in ipairs { "applied", "barrier" } do
       counters.each_seed(20, function(seed)
-        local c = counters.new { seed = seed, names = ALL, filler = 500000, waits = "50ms",
-          naps = { ann = "4ms" }, with = { state_transfer = { mode = mode } } }
-        for _, name in ipairs(ALL) do c:talk(name, 40, "5ms") end
+        local c = counters.new { seed = seed, names = ALL, filler = 500000, write_delay = "50ms",
+          delivery_delay = { ann = "4ms" }, with = { state_transfer = { mode = mode } } }
+        for _, name in ipairs(ALL) do c:start_sender(name, 40, "5ms") end
         c.sim:run "60ms"
         local result = c:get("cho", { timeout = "300ms" })
-        c:calm()
+        c:quiesce()
         assert.equal("timeout", result.code)
         assert.is_nil(c.got.cho)
         c:check(ALL)
@@ -341,7 +341,7 @@ describe("a state that does not come", function()
 
   it("takes nothing of a long message of which the taker has a part", function()
     counters.each_seed(10, function(seed)
-      local c = counters.new { seed = seed, names = ALL, filler = 100000, waits = "50ms",
+      local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "50ms",
         with = { frag = { frag_size = "1KB" } }, faults = { loss = 0.1 } }
       c.sim:spawn(function()
         for _ = 1, 20 do
@@ -353,14 +353,14 @@ describe("a state that does not come", function()
         c.sim:run "10ms"
         c:get("cho", { from = "ann", timeout = "9ms" })
       end
-      c:calm()
+      c:quiesce()
       assert(c.aborts > 0)
       c:check(ALL)
     end)
   end)
 
   it("leaves nothing that waits for callbacks when it is given up", function()
-    local c = counters.new { names = ALL, naps = { cho = "300ms" } }
+    local c = counters.new { names = ALL, delivery_delay = { cho = "300ms" } }
     c.members.bob:send "x"
     c.sim:run "20ms"
     for _, mode in ipairs { "applied", "barrier" } do
@@ -406,15 +406,15 @@ describe("a state that does not come", function()
 
   it("is void when it is not stored in time, and asked for again", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, naps = { ann = "3ms" }, filler = 100000,
+      local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "3ms" }, filler = 100000,
         with = { state_transfer = { hold_timeout = "200ms" }, fd_all = { timeout = "60s" } } }
-      for _, name in ipairs(ALL) do c:talk(name, 60, "3ms") end
+      for _, name in ipairs(ALL) do c:start_sender(name, 60, "3ms") end
       c.sim:run "100ms"
       c.sim:cut { from = "bob", to = "cho" } -- What has to come again from bob does not.
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "2s"
       c.sim:heal()
-      c:calm()
+      c:quiesce()
       assert(result.ok, result.code)
       c:check(ALL)
     end)
@@ -422,11 +422,11 @@ describe("a state that does not come", function()
 
   it("is not taken before all is here that was ever reported: who promised it may die", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, naps = { ann = "4ms" },
+      local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
         with = { nakack = { retransmission = "ack" },
           fd_all = { timeout = "600ms", interval = "100ms" },
           verify_suspect = { timeout = "200ms" } } }
-      c:talk("bob", 150, "2ms")
+      c:start_sender("bob", 150, "2ms")
       c.sim:run "100ms"
       -- What has to come again from bob does not, as long as ann lives.
       local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
@@ -435,7 +435,7 @@ describe("a state that does not come", function()
       c.sim:kill "ann"
       c.sim:run "2s"
       c.sim:clear(rule)
-      c:calm "10s"
+      c:quiesce "10s"
       assert(result.ok, result.code)
       assert.equal("bob", result.from)
       c:check { "bob", "cho" }
@@ -445,9 +445,9 @@ describe("a state that does not come", function()
   it("is given up when who wanted it leaves, also in the queue", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
-        filler = 500000, waits = "300ms",
+        filler = 500000, write_delay = "300ms",
         with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
-      c:talk("ann", 60, "20ms")
+      c:start_sender("ann", 60, "20ms")
       c:get "bob"
       c:get "cho"
       local result = c:get("dee", { timeout = "1min" })
@@ -457,7 +457,7 @@ describe("a state that does not come", function()
       c.sim:run "1500ms"
       assert.equal(1, tonumber(c.members.ann.state_transfer.queued))
       c.members.bob:leave { wait = false }
-      c:calm()
+      c:quiesce()
       assert(result.ok)
       c:check { "ann", "dee" }
       assert.equal(0, tonumber(c.members.ann.nakack.holds))
@@ -465,8 +465,8 @@ describe("a state that does not come", function()
   end)
 
   it("is waited for while the giver is paused", function()
-    local c = counters.new { names = ALL, filler = 500000, waits = "5ms" }
-    c:talk("bob", 100, "3ms")
+    local c = counters.new { names = ALL, filler = 500000, write_delay = "5ms" }
+    c:start_sender("bob", 100, "3ms")
     local result = after(c, "cho", { timeout = "1min" }, function()
       c.sim:pause "ann"
       c.sim:run "3s"

@@ -3,10 +3,10 @@
 
 local group = require "support.group"
 local neap = require "neap"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
-local COUNTED = group.counted(10)
+local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local COUNTED = group.sequence(10)
 
 describe("a connection of unicast", function()
   it("is the next one when its sender loses its half, the receiver's, or both", function()
@@ -77,7 +77,7 @@ describe("a connection of unicast", function()
     assert.is_true(g.ann.stack.unicast.unacked >= unreported - 1)
     g.sim:settle()
     -- A receiver that lost table and memory gets what was not reported again, and misses nothing.
-    assert.equal(COUNTED .. " " .. group.counted(15), g:got "bob")
+    assert.equal(COUNTED .. " " .. group.sequence(15), g:got "bob")
     nothing_left(g)
   end)
 
@@ -92,7 +92,7 @@ describe("a connection of unicast", function()
       times = 1 }
     say(g, "ann", "bob", 11, 15)
     g.sim:settle()
-    assert.equal(group.counted(15), g:got "bob")
+    assert.equal(group.sequence(15), g:got "bob")
     assert.equal(1, g.ann.stack.unicast.firsts_answered)
     nothing_left(g)
   end)
@@ -319,7 +319,7 @@ describe("a connection of unicast", function()
       end
       g.sim:settle()
       g.sim:run "1s"
-      assert.equal(group.counted(sent), g:got "bob")
+      assert.equal(group.sequence(sent), g:got "bob")
       nothing_left(g)
     end)
   end)

@@ -30,7 +30,7 @@ describe("unicast towards a member that is not Neap's", function()
     g.sim:run "100ms"
     assert.equal(1, unicast.early)
     g.sim:run "5s"
-    assert.equal(5, fay.heard["unicast send_first"])
+    assert.equal(5, fay.header_counts["unicast send_first"])
     assert.equal(5, unicast.firsts_sent)
     assert.equal(0, unicast.syncs_sent)
     assert.equal(0, unicast.early)

@@ -2,9 +2,9 @@
 
 local group = require "support.group"
 local neap = require "neap"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
+local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
 
 local MS = 1e6
 
@@ -66,8 +66,8 @@ describe("a toggle of unicast", function()
         g.sim:run "4ms"
       end
       g.sim:settle()
-      assert.equal(group.counted(sent), g:got "bob")
-      assert.equal(group.counted(sent), g:got "ann")
+      assert.equal(group.sequence(sent), g:got "bob")
+      assert.equal(group.sequence(sent), g:got "ann")
       assert.equal("nak", (mode_of(g, "ann", "bob")))
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
       nothing_left(g)
@@ -204,7 +204,7 @@ describe("nak mode of unicast", function()
       end)
       g.sim:settle()
       counts[mode] = g.bob.stack.unicast.acks_sent - before
-      assert.equal(group.counted(400), g:got "bob")
+      assert.equal(group.sequence(400), g:got "bob")
       nothing_left(g)
     end
     assert.is_true(counts.nak <= 2 and counts.ack > 20, counts.nak .. " " .. counts.ack)

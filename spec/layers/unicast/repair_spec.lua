@@ -4,10 +4,10 @@
 local core = require "neap.core"
 local group = require "support.group"
 local neap = require "neap"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
-local COUNTED = group.counted(10)
+local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local COUNTED = group.sequence(10)
 local MODES = { "ack", "nak" }
 
 local function unicast(g, name) return g[name].stack.unicast end
@@ -46,7 +46,7 @@ describe("unicast", function()
           with = { udp = { max_packet = "1400B" } } })
         say(g, "ann", "bob", 1, 2000)
         g.sim:settle()
-        assert.equal(group.counted(2000), g:got "bob")
+        assert.equal(group.sequence(2000), g:got "bob")
         assert.is_true(unicast(g, "bob").requests_sent < 200)
         assert.equal(0, g.bob.stack.udp.too_big + g.bob.stack.udp.oversize)
         nothing_left(g)
@@ -251,7 +251,7 @@ describe("ids of connections", function()
     say(g, "ann", "bob", 11, 12)
     g.sim:settle()
     assert.truthy(unicast(g, "ann"):windows():find "bob to=0 ")
-    assert.equal(group.counted(12), g:got "bob")
+    assert.equal(group.sequence(12), g:got "bob")
   end)
 
   it("keep zombies out after the table is forgotten, too", function()

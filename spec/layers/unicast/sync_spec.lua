@@ -3,10 +3,10 @@
 
 local group = require "support.group"
 local random = require "support.random"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
-local COUNTED = group.counted(10)
+local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local COUNTED = group.sequence(10)
 local KINDS = { "timestamp", "handshake" }
 
 local function new(kind, options)
@@ -195,7 +195,7 @@ for _, kind in ipairs(KINDS) do
         end
         g.sim:settle()
         g.sim:run "1s"
-        assert.equal(group.counted(sent), first_of_each(g.bodies.bob))
+        assert.equal(group.sequence(sent), first_of_each(g.bodies.bob))
         nothing_left(g)
         g.sim:close()
       end)
@@ -458,8 +458,8 @@ describe("a handshake", function()
       end
       g.sim:settle()
       g.sim:run "1s"
-      assert.equal(group.counted(100), g:got "bob")
-      assert.equal(group.counted(100), g:got "ann")
+      assert.equal(group.sequence(100), g:got "bob")
+      assert.equal(group.sequence(100), g:got "ann")
       nothing_left(g)
       g.sim:close()
     end)

@@ -2,10 +2,10 @@
 -- Members that gms has brought together have connections already; `close` begins a new one.
 
 local group = require "support.group"
-local talk = require "support.unicast_pair"
+local pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = talk.pair, talk.say, talk.nothing_left, talk.until_got
-local COUNTED = group.counted(10)
+local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local COUNTED = group.sequence(10)
 
 describe("unicast", function()
   it("delivers in order and once, both ways and to oneself, whatever the network does", function()
@@ -67,7 +67,7 @@ describe("unicast", function()
         times = 1 }
       say(g, "ann", "bob", 1, count)
       assert.is_true(until_got(g, "bob", count) < 25)
-      assert.equal(group.counted(count), g:got "bob")
+      assert.equal(group.sequence(count), g:got "bob")
       g.sim:settle()
       nothing_left(g)
     end
@@ -180,7 +180,7 @@ describe("unicast", function()
         for i = 1, 500 do assert(g.ann:send(tostring(i), { to = "bob" })) end
       end)
       g.sim:settle()
-      assert.equal(group.counted(500), g:got "bob")
+      assert.equal(group.sequence(500), g:got "bob")
       far = far + g.bob.stack.unicast.far
       nothing_left(g)
     end)
@@ -216,7 +216,7 @@ describe("unicast", function()
     assert.is_true(g.bob.stack.unicast.full > 0)
     go = true
     g.sim:settle()
-    assert.equal(group.counted(30), table.concat(held, " "))
+    assert.equal(group.sequence(30), table.concat(held, " "))
     nothing_left(g)
   end)
 
@@ -226,7 +226,7 @@ describe("unicast", function()
       local g = pair { loss = 0.1, with = { unicast = { first_seqno = tonumber(first) } } }
       say(g, "ann", "bob", 1, 100)
       g.sim:settle()
-      assert.equal(group.counted(100), g:got "bob")
+      assert.equal(group.sequence(100), g:got "bob")
       nothing_left(g)
     end
   end)

@@ -1,6 +1,6 @@
 -- attrs: what is read and set through ann.stack.
 
-local agreed = require "support.settings_group"
+local settings_group = require "support.settings_group"
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
@@ -211,7 +211,7 @@ describe("stack:set", function()
   it("for all members says to who asked and leaves that it is made, or closed", function()
     local made = 0
     for step = 1, 40 do
-      local g = agreed.group {}
+      local g = settings_group.group {}
       local ok, code
       g.sim:spawn(function()
         ok, code = g.bob.stack:set({ nakack = { retransmission = "ack" } }, { all = true })

@@ -181,7 +181,7 @@ describe("neap decode", function()
   it("writes JSON that says the same", function()
     for _, name in ipairs { "tcp-state", "udp-types", "udp-merge" } do
       local _, text = run(golden.text(name .. ".pcap"), "--json")
-      local rows, n = golden.rows(name .. ".jsonl"), 0
+      local rows, n = golden.records(name .. ".jsonl"), 0
       for line in text:gmatch "[^\n]+" do
         n = n + 1
         local item = json.read(line)

@@ -2,7 +2,7 @@
 
 local follow = require "neap.debug.follow"
 local neap = require "neap"
-local reported = require "fixtures.sample_report"
+local sample = require "fixtures.sample_report"
 
 neap.layer "careless" {
   doc = "Loses what it is told to, in each way that a layer in Lua can.",
@@ -34,7 +34,7 @@ describe("what a layer drops", function()
   local sim, m, first
 
   before_each(function()
-    sim, m = reported.group(reported.options { report = true }, nil, stack)
+    sim, m = sample.group(sample.options { report = true }, nil, stack)
     follow.prepare(sim)
     m.bob.careless.left = 3
     first = m.ann.nakack.current_seqno + 1
@@ -86,9 +86,9 @@ describe("what a layer drops", function()
   it("is counted and marked in each report", function()
     sim:run "100ms"
     for _ = 1, 2 do
-      local run, html = reported.told(sim)
+      local run, html = sample.page_data(sim)
       assert.equal(3, run.dropped)
-      assert.equal(3, #reported.marks_of(run, "dropped"))
+      assert.equal(3, #sample.marks_of(run, "dropped"))
       assert.matches(("by careless: nakack msg %d from ann"):format(first), html)
     end
   end)

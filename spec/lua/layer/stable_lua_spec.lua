@@ -29,7 +29,7 @@ describe("stable and its Lua twin #once", function()
           assert.equal(60, #g.bodies[name])
           assert(g[name].stable.stabilities + g[name].stable.rounds > 5)
         end
-        assert.is_true(voting.nothing(g))
+        assert.is_true(voting.all_purged(g))
         -- Whoever is the coordinator goes, and the next one, of the other kind, takes over.
         local gone = g.ann:view().coordinator
         g:call(function() g[gone]:leave() end)
@@ -38,7 +38,7 @@ describe("stable and its Lua twin #once", function()
         end
         for i = 1, 9 do g[g.names[i % 3 + 1]]:send(tostring(i)) end
         g.sim:run "5s"
-        assert.is_true(voting.nothing(g))
+        assert.is_true(voting.all_purged(g))
         g.sim:close()
       end)
     end)

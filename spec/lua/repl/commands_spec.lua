@@ -2,11 +2,11 @@
 
 local has = require("support.expect").has
 local neap = require "neap"
-local typed = require "support.repl_session"
+local repl_session = require "support.repl_session"
 
 -- Types the lines into a new session: what the last one prints.
 local function answer(lines, options)
-  local t, text = typed.new(nil, options), nil
+  local t, text = repl_session.new(nil, options), nil
   for _, line in ipairs(lines) do text = t:ask(line) end
   t:close()
   return text
@@ -21,7 +21,7 @@ end)
 
 describe("^C", function()
   it("in a callback is told once, also behind a flood of lines", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     t.session.limit = 0.3 -- It ends a chunk as ^C does.
     t:ask "ann:on('message', function() print(('\\n'):rep(1e4)) while true do end end)"
     has(t:ask "ann:send 'x' run '1s'":sub(-200), "stopped: ")
@@ -56,7 +56,7 @@ describe("a prompt that only reads", function()
   end)
 
   it("ends its own traces, not those of others", function()
-    local t = typed.new(nil, { reading = true })
+    local t = repl_session.new(nil, { reading = true })
     local other = t.sim:trace {}
     assert.equal("true", t:ask "mine = trace(bob) trace.stop() return mine.ended")
     assert.is_nil(other.ended)
@@ -64,7 +64,7 @@ describe("a prompt that only reads", function()
   end)
 
   it("is stopped in time while it shows what has no end", function()
-    local t = typed.new({ "ann" }, { reading = true })
+    local t = repl_session.new({ "ann" }, { reading = true })
     t.session.limit = 0.01
     has(t:ask "x = {} for _ = 1, 16 do x = { x, x } end return full(x)":sub(1, 40), "stopped")
     t:close()
@@ -91,7 +91,7 @@ end)
 
 describe("what is printed", function()
   it("leaves nothing out", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     assert.equal("1\tnil", t:ask "1, nil")
     has(t:ask "{ { a = 1 }, { a = 2, b = 3 } }", "b = 3")
     has(t:ask "{ { a = 1 }, [5] = { a = 2 } }", "[5] = { a = 2 }")
@@ -142,7 +142,7 @@ describe("200 members", function()
     local names = {}
     for n = 1, 200 do names[n] = "m" .. n end
     local function stack(s) return s.extend("bare", { "Few.", s.before("udp", s.fifo {}) }) end
-    local t = typed.new(names, { stack = stack, log = 4000 })
+    local t = repl_session.new(names, { stack = stack, log = 4000 })
     t:ask "m77.fifo.window = 5 for n = 141, 150 do _G['m' .. n]:send 'x' run '20ms' end"
     local picture, differences = t:ask "ladder()", t:ask "diff()"
     assert.matches("m150 +%+193\n", picture)
@@ -156,7 +156,7 @@ end)
 
 describe("a kept file", function()
   it("that is cut in its last line is played up to there", function()
-    local replay, t = require "neap.sim.replay", typed.new { "ann" }
+    local replay, t = require "neap.sim.replay", repl_session.new { "ann" }
     local text = t.sim.world.recorder:all()
     for less = 2, 30, 7 do
       local player = replay.play(text:sub(1, -less - 1))
@@ -181,7 +181,7 @@ describe("a layer that takes self for the message", function()
     for _, verb in ipairs { "pass_up", "pass_down", "hold", "free" } do
       local layer = neap.layer "selfless" { doc = "Slips.", each_up = function(m) m[verb](m) end }
       local function stack(s) return s.extend("lan", { "Slips.", s.before("rsvp", layer {}) }) end
-      local t = typed.new({ "ann" }, { stack = stack })
+      local t = repl_session.new({ "ann" }, { stack = stack })
       has(t:ask "ann:send 'x' run '1s'", "function(self, m)")
       t:close()
     end
@@ -197,7 +197,7 @@ end)
 
 describe("a step where nobody is left", function()
   it("is played again without moving the clock", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     has(t:ask "kill(ann) run '1s' return step()", "nothing is left")
     t:ask "join 'bob' run '1s'"
     local player = require("neap.sim.replay").play(t.sim.world.recorder:all())
@@ -216,7 +216,7 @@ end)
 describe("a rule in the layers of members", function()
   it("is listed and ended when one of them has closed", function()
     local function stack(s) return s.extend("lan", { "Drops.", s.before("udp", s.drop {}) }) end
-    local t = typed.new(nil, { stack = stack })
+    local t = repl_session.new(nil, { stack = stack })
     t.session = require("neap.repl.session").new { world = t.sim.world, print = t.session.tell }
     require("neap.repl.commands").add(t.session) -- Without the sim, as in a real group.
     t:ask "drop { body = 'x' } ann:close()"

@@ -9,7 +9,7 @@ local fuzz = require "fuzz.repl"
 local guide = require "neap.repl.guide"
 local has = require("support.expect").has
 local reference = require "neap.doc.reference"
-local typed = require "support.repl_session"
+local repl_session = require "support.repl_session"
 local words = require "neap.repl.commands"
 
 local function found_at(t, text)
@@ -19,7 +19,7 @@ end
 
 describe("completion", function()
   it("calls no code of the user's, whatever a table does when it is asked", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     t:ask "called = 0"
     t:ask "trap = setmetatable({ inner = {}, seen = 1 }, { __metatable = 5, "
     t:ask("trap = setmetatable({ inner = setmetatable({ deep = 1 }, { __index = function() "
@@ -33,7 +33,7 @@ describe("completion", function()
   end)
 
   it("knows members, stacks, layers, attributes, operations, topics and files", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     assert.equal("ann", found_at(t, "an"):match "ann")
     assert.equal("ann.nakack", found_at(t, "x = ann.nak"))
     assert.equal("ann.stack.stable.interval", found_at(t, "ann.stack.stable.int"))
@@ -53,7 +53,7 @@ describe("completion", function()
   it("answers within 50 ms in a process of 200 members", function()
     local names = {}
     for index = 1, 200 do names[index] = ("m%03d"):format(index) end
-    local t = typed.new(names, { stack = "bare" })
+    local t = repl_session.new(names, { stack = "bare" })
     local begun = os.clock()
     for _, text in ipairs { "m1", "m150.", "m199.stack.", "help 'na", "x = m", "m007.udp:" } do
       assert(found_at(t, text) ~= "", text)
@@ -68,7 +68,7 @@ describe("the words of the prompt", function()
   it("have a line each, and an example that runs", function()
     for _, room in ipairs(words.rooms) do
       assert(room.title and #room.rows > 0)
-      local t = typed.new()
+      local t = repl_session.new()
       for _, row in ipairs(room.rows) do
         assert(#row[3] > 0, row[1])
         local text, state = t:ask(row.example or row[2])
@@ -83,7 +83,7 @@ describe("the words of the prompt", function()
 
   it("have topics whose lines run", function()
     for _, row in ipairs(examples.rows()) do
-      local t = typed.new()
+      local t = repl_session.new()
       for _, line in ipairs(row[3]) do
         local text = t:ask(line)
         assert(not t:failed(), ("%s: %s\n%s"):format(row[1], line, text))
@@ -93,7 +93,7 @@ describe("the words of the prompt", function()
   end)
 
   it("read and set every attribute as help says", function()
-    local t = typed.new({ "ann", "bob" }, { stack = "state" })
+    local t = repl_session.new({ "ann", "bob" }, { stack = "state" })
     for _, name in ipairs(t.members.ann.stack:layers()) do
       local layer = reference.layer(name)
       for _, attr in ipairs(layer.attrs) do
@@ -109,7 +109,7 @@ end)
 
 describe("a chunk", function()
   it("cannot end the process, take its input, or take the prompt apart", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     for _, line in ipairs(fuzz.hostile) do
       t:ask(line)
       assert.equal("2", t:ask "#view(ann).members", line)
@@ -119,7 +119,7 @@ describe("a chunk", function()
   end)
 
   it("prints no more than can be read", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     local text = t:ask "for i = 1, 30000 do print(i) end"
     has(text, "10000\n(more than 10000 lines; the rest is not shown)")
     assert(not text:find "\n10001\n")
@@ -128,7 +128,7 @@ describe("a chunk", function()
   end)
 
   it("is stopped when it takes all memory there is", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     has(t:ask "x = {} for i = 1, 1e9 do x[i] = ('x'):rep(1e6) .. i end", "not enough memory")
     t:ask "x = nil"
     assert.equal("3", t:ask "1 + 2")
@@ -150,7 +150,7 @@ return require("neap").layer "endless" {
       return s.extend("lan", { "As lan.", s.before("rsvp", require "endless" {}) })
     end)
     package.path = before
-    local t = typed.new({ "ann", "bob" }, { stack = stack })
+    local t = repl_session.new({ "ann", "bob" }, { stack = stack })
     t.session.limit = 0.1
     t:ask "bob:send('loop', { to = 'ann' })"
     has(t:ask "run '10ms'", "stopped: it held the member up for 0.1 s")
@@ -171,7 +171,7 @@ end)
 
 describe("a prompt that only reads", function()
   it("hands out nothing through which a member is reached or changed", function()
-    local t = typed.new({ "ann", "bob" }, { reading = true })
+    local t = repl_session.new({ "ann", "bob" }, { reading = true })
     local before = { unpack(t.members.ann:view().members) }
     for _, line in ipairs { "view(ann).members[1] = 'x'", "ann:view().members[1] = 'x'",
       "on('ann', function(m) m:view().members[1] = 'x' end)",
@@ -198,7 +198,7 @@ describe("a prompt that only reads", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { "As lan.", s.before("rsvp", looked {}) })
     end)
-    local t = typed.new({ "ann" }, { stack = stack, reading = true })
+    local t = repl_session.new({ "ann" }, { stack = stack, reading = true })
     assert.equal("told x", t:ask "ann.looked_at:tell 'x'")
     has(t:ask "ann.looked_at:act()", "looked_at:act() changes something")
     has(t:ask "ann.stable.interval = '5s'", "to set stable.interval changes something")
@@ -253,7 +253,7 @@ describe("reload", function()
     local stack = require("neap").stack(function(s)
       return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
     end)
-    local t = typed.new({ "ann", "bob" }, { stack = stack })
+    local t = repl_session.new({ "ann", "bob" }, { stack = stack })
     local got = {}
     t.members.bob:on("message", function(m) table.insert(got, m.body) end)
     t:ask "bob.reloaded.n = 7"
@@ -286,7 +286,7 @@ describe("reload", function()
     local stack = require("neap").stack(function(s)
       return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
     end)
-    local t = typed.new({ "ann" }, { stack = stack })
+    local t = repl_session.new({ "ann" }, { stack = stack })
     write_layer(1, 1, 'neap.gauge { "more", unit = "things", doc = "New." },')
     has(t:ask "reload 'reloaded'", "reloaded has other attributes now: that needs a new stack")
     build.write("layers/reloaded.lua", "return {")
@@ -303,7 +303,7 @@ end)
 
 describe("undo()", function()
   it("takes back the youngest change of all members, one after the other", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     t:ask "ann.stable.interval = '5s'"
     t:ask "run '1ms'"
     t:ask "bob.fd_all.timeout = '9s'"
@@ -317,7 +317,7 @@ end)
 
 describe("rules", function()
   it("are listed with their hits, and cleared", function()
-    local t = typed.new()
+    local t = repl_session.new()
     t:ask "drop { from = 'ann', to = 'bob', layer = 'nakack', type = 'msg', times = 1 }"
     t:ask "dupl { to = 'cho' }"
     t:ask "ann:send 'x'"
@@ -348,7 +348,7 @@ end)
 
 describe("loss and latency", function()
   it("take what they set", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     has(t:ask "loss()", "loss takes a chance: loss(0.1)")
     has(t:ask "latency()", "latency takes a time: latency \"5ms\"")
     assert.equal("true\ntrue", t:ask "loss(0)" .. "\n" .. t:ask 'latency "2ms"')
@@ -358,7 +358,7 @@ end)
 
 describe("a name", function()
   it("that was a local is told to be gone", function()
-    local t = typed.new { "ann" }
+    local t = repl_session.new { "ann" }
     t:ask "local y, why2 = 6, 7 local function f() end"
     for _, name in ipairs { "y", "why2", "f" } do
       has(t:ask(name), "nothing is called '" .. name .. "': a local is gone")
@@ -370,7 +370,7 @@ describe("a name", function()
   end)
 
   it("of a new member can be typed, and a member that is none is told", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     for _, name in ipairs { "bad name", "1st", "end", "run" } do
       has(t:ask(("join %q"):format(name)), "could not be typed")
     end
@@ -384,7 +384,7 @@ end)
 
 describe("a ladder", function()
   it("has words for the types of all headers", function()
-    local t = typed.new()
+    local t = repl_session.new()
     local text = t:ask "ladder { background = true, last = 100 }"
     has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings here ")
     assert.is_nil(text:find("type=", 1, true), text)
@@ -394,7 +394,7 @@ end)
 
 describe("a word", function()
   it("says what it takes, whatever it is given", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     for line, answer in pairs {
       ["ann.nakack.windows()"] = "windows is called with a colon",
       ["ann.nakack.windows(bob)"] = "windows is called with a colon",
@@ -418,7 +418,7 @@ end)
 
 describe("a look", function()
   it("only looks, whatever it is asked for", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     has(t:ask 'on("ann", "leave")', "ann:leave() changes something, and this only looks")
     has(t:ask 'all("send")', "bob:send() changes something, and this only looks")
     has(t:ask 'on("ann", "nakack.windows")', "applied=")
@@ -433,7 +433,7 @@ end)
 
 describe("members", function()
   it("that are gone are said to be, and one that is here does not join again", function()
-    local t = typed.new { "ann", "bob" }
+    local t = repl_session.new { "ann", "bob" }
     has(t:ask 'join "bob"', "bob is here already")
     has(t:ask "stack(1)", "that is no member; members() lists them")
     has(t:ask "stack(bob)", '"nakack"')

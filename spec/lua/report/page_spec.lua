@@ -3,10 +3,10 @@
 
 local build = require "support.build"
 local chromium = require "support.chromium"
-local reported = require "fixtures.sample_report"
+local sample = require "fixtures.sample_report"
 
-local group, options, story = reported.group, reported.options, reported.story
-local HOSTILE = reported.HOSTILE
+local group, options, story = sample.group, sample.options, sample.run
+local HOSTILE = sample.HOSTILE
 
 describe("the page #real", function()
   local page
@@ -54,7 +54,7 @@ describe("the page #real", function()
     local details = page:value 'document.getElementById("details").innerText'
     assert(details:find("window.broken", 1, true), details)
     assert(page:value "location.hash":find "^#packet%-%d+$")
-    assert.same({}, page:complaints())
+    assert.same({}, page:errors())
     assert(page:value "document.documentElement.scrollWidth <= innerWidth", "wider than the window")
   end)
 
@@ -93,6 +93,6 @@ describe("the page #real", function()
     local size = file:seek "end"
     file:close()
     assert(size < 4e6, size)
-    assert.same({}, page:complaints())
+    assert.same({}, page:errors())
   end)
 end)

@@ -4,13 +4,13 @@
 local build = require "support.build"
 local json = require "support.json"
 local neap = require "neap"
-local reported = require "fixtures.sample_report"
+local sample = require "fixtures.sample_report"
 local written = require "neap.base.json"
 
-local group, options, story, told = reported.group, reported.options, reported.story, reported.told
-local packets_called, marks_of = reported.packets_called, reported.marks_of
-local kind_of, label_of = reported.kind_of, reported.label_of
-local HOSTILE = reported.HOSTILE
+local group, options, story, told = sample.group, sample.options, sample.run, sample.page_data
+local packets_called, marks_of = sample.packets_labelled, sample.marks_of
+local kind_of, label_of = sample.kind_of, sample.label_of
+local HOSTILE = sample.HOSTILE
 
 describe("a witness", function()
   it("leaves the run and its hash as they are", function()
