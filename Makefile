@@ -8,7 +8,7 @@
 # make fuzz-prompt SEEDS=1..50  random and hostile lines into a prompt, 200 each, under sanitizers
 # make bench, make install PREFIX= DESTDIR=, make clean
 #
-# BUILD=folder builds elsewhere; SAN=1 with sanitizers; MUTANT=n with one fault of spec/mutants.md;
+# BUILD=folder builds elsewhere; SAN=1 with sanitizers;
 # V=1 prints the commands as they are.
 
 BUILD ?= build
@@ -22,9 +22,6 @@ CFLAGS = -std=c11 -D_GNU_SOURCE $(OPT) -fPIC -fvisibility=hidden -pthread -Wall 
 ifdef SAN
 CFLAGS += -fsanitize=address,undefined -fno-omit-frame-pointer
 LDSAN = -fsanitize=address,undefined
-endif
-ifdef MUTANT
-CFLAGS += -DNEAP_MUTANT=$(MUTANT)
 endif
 
 # "CC csrc/core/msg.c" instead of a command of many lines; nothing with make -s.
@@ -115,15 +112,15 @@ soak: deps
 	@$(MAKE) --no-print-directory -s all
 	@$(BUILD)/neap run spec/swarm/soak.lua
 
-# Every fault of spec/mutants.md, or some: make mutants N="301 302".
+# Every fault of spec/mutation/mutants.lua, or some: make mutants N="301 302".
 mutants: deps
 	@$(MAKE) --no-print-directory -s -j2 all
-	@LUA_PATH='spec/?.lua;;' luajit spec/support/mutants.lua $(BUILD) $(N)
+	@LUA_PATH='spec/?.lua;;' luajit spec/mutation/main.lua $(BUILD) $(N)
 
 # Three of them, each found by a random schedule and told in ten steps at most.
 shrunk: deps
 	@$(MAKE) --no-print-directory -s -j2 all
-	@LUA_PATH='spec/?.lua;;' luajit spec/support/shrunk.lua $(BUILD)
+	@LUA_PATH='spec/?.lua;;' luajit spec/mutation/shrink.lua $(BUILD)
 
 # One of them: the file FROM, which stands for csrc/WHERE, with the other objects of the build.
 mutant:

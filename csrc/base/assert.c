@@ -18,7 +18,7 @@ _Noreturn void neap_assert_failed(const char *belief, const char *file, int line
 {
   neap_witness *witness = witness_now;
   witness_now = NULL; /* A witness that itself breaks a belief must not come back here. */
-  fprintf(stderr, "neap: %s:%d: this was believed and is not so: %s\n", file, line, belief);
+  fprintf(stderr, "neap: %s:%d: assertion failed: %s\n", file, line, belief);
   if (witness) witness(witness_context);
   fflush(stderr);
   abort();

@@ -121,8 +121,6 @@ struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whol
     if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
       event.answered = true;
   }
-  for (uint32_t i = 0; NEAP_IS_MUTANT(541) && event.digest && i < event.digest->count; i++)
-    event.digest->rows[i].delivered = event.digest->rows[i].received;
   if (event.answered && event.digest && (event.flag || !whole)) return event.digest;
   neap_digest_unref(event.digest);
   return NULL;

@@ -140,7 +140,7 @@ static void shut(struct barrier *b, const struct neap_event *close)
   uint64_t time = close->time ? close->time : b->drain_timeout;
   b->number = close->number;
   b->hole = neap_peer_ref(close->peer);
-  b->frozen = close->flag && !NEAP_IS_MUTANT(546);
+  b->frozen = close->flag;
   b->closed = true;
   b->drained = false;
   b->closings++;

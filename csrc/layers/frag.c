@@ -147,7 +147,6 @@ static void cut(struct frag *f, struct neap_msg *m, struct neap_slab *slab, cons
     uint32_t part = last ? len - head.index * size : size;
     neap_msg_slice(piece, slab, at + (size_t)head.index * size, part);
     piece->charge = last || charge < part ? charge : part;
-    if (NEAP_IS_MUTANT(422)) piece->charge = 0;
     charge -= piece->charge;
     piece->charges = last ? m->charges : 0;
     *neap_frag_head_put(piece, &f->layer) = head;
@@ -257,7 +256,6 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
   if (whole) {
     whole->seqno = t->zero->seqno;
     whole->marks |= t->zero->marks & NEAP_REPLAYED;
-    if (NEAP_IS_MUTANT(421)) frag_pieces_free(f, t);
     whole->origin = t->last; /* Freed with it, receipts and all. */
     t->last = t->zero = NULL;
     f->joined++;

@@ -128,7 +128,7 @@ static void judge(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct trial *t;
-  bool late = neap_now(layer) - v->end > v->timeout / 2 && !NEAP_IS_MUTANT(524);
+  bool late = neap_now(layer) - v->end > v->timeout / 2;
   (void)timer;
   v->again += late;
   uint64_t now = neap_now(layer);
@@ -138,7 +138,7 @@ static void judge(struct neap_layer *layer, struct neap_timer *timer)
       ask(v, t);
       continue;
     }
-    if (now - t->since < v->timeout && !NEAP_IS_MUTANT(523)) continue; /* came within this window */
+    if (now - t->since < v->timeout) continue; /* came within this window */
     believe(v, t, "");
   }
   if (v->trials) window_start(v);
@@ -213,7 +213,7 @@ static void suspect(struct verify_suspect *v, struct neap_event *event)
 static void told_vacant(struct verify_suspect *v, const struct neap_event *event)
 {
   struct trial *t = neap_peer_state_have(&v->layer, event->peer);
-  if (!t || !t->on || !event->flag || event->none || NEAP_IS_MUTANT(525)) return;
+  if (!t || !t->on || !event->flag || event->none) return;
   v->vacant++;
   believe(v, t, ", and nobody listens at its port any more");
 }

@@ -135,7 +135,7 @@ static void lose(struct sim *sim, struct flight *flight, enum neap_lost lost)
 /* Into the socket buffer of a member that does not read. */
 static void keep(struct sim *sim, struct port *port, struct flight *flight)
 {
-  uint64_t cost = NEAP_IS_MUTANT(203) ? 0 : (uint64_t)flight->len + DATAGRAM_COST;
+  uint64_t cost = (uint64_t)flight->len + DATAGRAM_COST;
   if (port->waiting + cost > port->buffer) {
     port->port.counts.receive_overflow++;
     lose(sim, flight, NEAP_LOST_BUFFER);

@@ -127,7 +127,7 @@ static int look(struct sim *sim, const struct neap_sim_run *how)
     return NEAP_STEP_WORK;
   }
   if (!neap_link_alone(&world->ready)) return GOES_ON;
-  bool flying = sim->foreground && !NEAP_IS_MUTANT(205);
+  bool flying = sim->foreground;
   if (how->settle && !flying && !foreground_timers(sim)) return NEAP_STEP_IDLE;
 
   struct neap_timer *timer = neap_timers_first(&world->timers);

@@ -106,7 +106,7 @@ describe("h36", function()
       local channel = m.ann[require("neap.channel").own].pointer
       C.neap_bind_layer_still(C.neap_bind_layer_of(channel, "plain"))
     ]])
-    assert.truthy(text:find("this was believed and is not so: L && !l->running", 1, true), text)
+    assert.truthy(text:find("assertion failed: L && !l->running", 1, true), text)
     assert.equal(134, code)
   end)
 

@@ -47,7 +47,7 @@ static void publish_all(struct neap_flow *f)
   const struct neap_credit *c;
   bool any = false;
   neap_each_peer (&f->layer, c) {
-    if (!c->member && !NEAP_IS_MUTANT(443)) continue;
+    if (!c->member) continue;
     if (!any || (int64_t)(c->limit - f->limit) < 0) f->limit = c->limit;
     any = true;
   }
@@ -93,7 +93,6 @@ static void replenish(struct neap_flow *f, struct neap_credit *c)
   uint64_t enough = f->credits - low_mark(f), half = f->credits / 2;
   uint64_t behind = c->behind < f->credits ? c->behind : f->credits;
   int64_t due = (int64_t)(c->tally->bytes + behind - c->replenished);
-  if (NEAP_IS_MUTANT(441)) due = (int64_t)(c->arrived - c->replenished);
   if (enough > half) enough = half;
   if (c->stuck_at && enough > c->stuck_at / 2) enough = c->stuck_at / 2;
   if (c->behind) enough /= 4; /* There is more on its way: it may not stop for the last bit. */
@@ -108,7 +107,6 @@ static void requested(struct neap_flow *f, struct neap_credit *c, uint64_t lacks
   uint64_t waits = c->tally ? c->arrived - c->tally->bytes : 0;
   f->requests_received++;
   if (lacks < f->credits / 2) c->stuck_at = lacks;
-  if (NEAP_IS_MUTANT(442)) waits = 0;
   if (lacks <= waits) return;
   if (c->tally) c->replenished = c->tally->bytes;
   tell(f, c, NEAP_FC_REPLENISH, lacks - waits);
@@ -118,7 +116,7 @@ static void requested(struct neap_flow *f, struct neap_credit *c, uint64_t lacks
 static void waits_behind(struct neap_flow *f, struct neap_credit *c, uint64_t bytes)
 {
   if (!c->tally) c->tally = neap_tally_new(&f->layer, c->peer);
-  c->behind = NEAP_IS_MUTANT(446) ? 0 : bytes;
+  c->behind = bytes;
   if (bytes > c->behind_most) c->behind_most = bytes;
   replenish(f, c);
 }
@@ -138,7 +136,7 @@ static void replenished(struct neap_flow *f, struct neap_credit *c, uint64_t byt
   f->replenishes_received++;
   if (!c->member) return;
   uint64_t lacks = (uint64_t)((int64_t)f->credits - left_of(s, c->limit));
-  c->limit += bytes < lacks || NEAP_IS_MUTANT(444) ? bytes : lacks;
+  c->limit += bytes < lacks ? bytes : lacks;
   publish_credit(f, c);
   if (s->wait.armed || s->again.armed) { /* It waits for the next ones from now on. */
     neap_timer_stop(&s->again);

@@ -105,7 +105,7 @@ void gms_holds_limit(struct neap_layer *layer, struct neap_timer *timer)
 static bool all_have(struct gms *g, uint64_t number)
 {
   const struct neap_view *view = gms_view(g);
-  for (uint32_t i = 0; i < view->count && !NEAP_IS_MUTANT(501); i++) {
+  for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_of(g, view->members[i]);
     if (!view->members[i]->self && p->acked < number && p->came <= number) return false;
   }
@@ -279,9 +279,7 @@ void gms_change(struct neap_layer *layer, struct neap_timer *timer)
   *hold = (struct gms_hold){.ticket = ++g->ticket, .view = PENDING, .until = UINT64_MAX};
   g->holds_out++;
   g->gathering = true;
-  if (!NEAP_IS_MUTANT(502))
-    hold_event(
-      g, NEAP_EVENT_HOLD, g->ticket, NULL); /* Nothing moves between this and the digest. */
+  hold_event(g, NEAP_EVENT_HOLD, g->ticket, NULL); /* Nothing moves between this and the digest. */
   struct neap_event event = {.kind = NEAP_EVENT_DIGEST_GET, .number = g->ticket};
   neap_ask_down(layer, &event);
 }

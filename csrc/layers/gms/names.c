@@ -32,7 +32,7 @@ static bool all_known(const struct gms *g, const struct neap_view *view)
 
 static bool waits(const struct gms *g)
 {
-  return (!g->risen || g->naming) && !NEAP_IS_MUTANT(506);
+  return !g->risen || g->naming;
 }
 
 /* The first word that waits. */

@@ -224,13 +224,12 @@ static void newer(
   struct neap_peer *creator = neap_peer_find(g->layer.stack, &view->creator);
   if (!neap_in_view(view, gms_self(g))) {
     without_us(g, m->from, view);
-  } else if ((creator && neap_in_view(gms_view(g), creator)) || NEAP_IS_MUTANT(503)) {
+  } else if (creator && neap_in_view(gms_view(g), creator)) {
     struct neap_peer *maker = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
     gms_install(g, neap_view_ref(view), digest);
     gms_send_ack(g, m->from);
     /* A policy put another first: who made the views before may hold what it promised. */
-    if (maker && maker != m->from && neap_in_view(view, maker) && !NEAP_IS_MUTANT(509))
-      gms_send_ack(g, maker);
+    if (maker && maker != m->from && neap_in_view(view, maker)) gms_send_ack(g, maker);
   } else if (gms_is_acting(g)) { /* A member of ours follows one who is none of ours any more. */
     g->conflicts++;
     g->renumber = true;
@@ -252,7 +251,7 @@ static void older(struct gms *g, struct neap_msg *m, struct neap_view *view)
     without_us(g, m->from, view);
   } else if (!m->to && made_by(view, m->from)) {
     g->conflicts++;
-    if (!NEAP_IS_MUTANT(504)) gms_send_view(g, m->from);
+    gms_send_view(g, m->from);
   } else if (m->to && made_by(mine, gms_self(g)) && view->number == mine->number) {
     g->conflicts++;
     g->renumber = true;
@@ -265,7 +264,7 @@ bool gms_is_delta(const struct neap_view *before, const struct neap_view *view)
   uint32_t at = 0;
   for (uint32_t i = 0; i < before->count; i++)
     if (neap_in_view(view, before->members[i]) && view->members[at++] != before->members[i])
-      return NEAP_IS_MUTANT(508);
+      return false;
   return true; /* What joined stands behind, in its order. */
 }
 

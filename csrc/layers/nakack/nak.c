@@ -243,7 +243,6 @@ void nakack_notice(struct nakack *n, struct stream *s, uint64_t seqno, bool soon
   if (nakack_after(seqno, most)) seqno = most;
   measure(n, s, seqno);
   if (nakack_after(seqno, s->told)) s->told = seqno;
-  if (NEAP_IS_MUTANT(302)) return;
   /* The rule of the reference asks for the announced seqno at once; the holes before it show
    * then. */
   bool may = !s->stopped && !s->full && n->xmit_interval;
@@ -439,7 +438,7 @@ void nakack_twice(struct nakack *n, struct stream *s, uint64_t seqno, bool again
 /* Whoever asked from everybody asked for us too: ours counts as sent, as far as it goes. */
 void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  if (n->gap_delay == TICK || NEAP_IS_MUTANT(322)) return;
+  if (n->gap_delay == TICK) return;
   uint64_t next = nakack_most(s->asked, s->win.hd) + 1;
   uint64_t first = s->gap.armed ? neap_window_missing(&s->win, next, s->seen) : 0;
   if (!first || nakack_after(from, first) || nakack_after(first, to)) return;

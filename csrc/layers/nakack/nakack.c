@@ -383,7 +383,6 @@ void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint
     n->modes++;
   }
   s->report_at = nakack_most(s->report_at, seqno);
-  if (NEAP_IS_MUTANT(303)) s->report_at = 0;
   neap_receipt_done(s->run, seqno);
   neap_msg_free(m);
   nakack_applied(n, s); /* What nobody had to hear before is to be reported now. */

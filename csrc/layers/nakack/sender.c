@@ -162,7 +162,6 @@ void nakack_purge(struct nakack *n)
   struct neap_window *w = &n->own->win;
   if (!n->layer.view) return;
   uint64_t to = nakack_least(n->others, nakack_position(n, n->own));
-  if (NEAP_IS_MUTANT(301)) to = w->hd;
   if (nakack_after(to, w->hd)) to = w->hd;
   if (!nakack_after(to, w->low)) return;
 
@@ -274,8 +273,7 @@ static uint64_t received_by_all(const struct nakack *n)
   uint64_t got = UINT64_MAX;
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
-    if (s != n->own)
-      got = nakack_least(got, NEAP_IS_MUTANT(321) ? s->have : nakack_most(s->got, s->have));
+    if (s != n->own) got = nakack_least(got, nakack_most(s->got, s->have));
   }
   return got;
 }
@@ -339,7 +337,6 @@ bool nakack_tail_due(const struct nakack *n)
 /* There is reason for one more announcement. */
 static bool goes_on(const struct nakack *n)
 {
-  if (NEAP_IS_MUTANT(304)) return n->rounds < n->max_times;
   if (nakack_wants_report(n) || nakack_pressed(n)) return true;
   return n->resend_last_seqno && (n->rounds < n->max_times || !n->max_times);
 }

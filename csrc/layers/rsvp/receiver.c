@@ -114,7 +114,7 @@ static void answer(struct rsvp *r, struct neap_peer *peer, const struct asked *a
 /* Answers what is so by where the streams are; that counts only when a state is there. */
 static void answer_position(struct rsvp *r, struct neap_peer *peer, const struct asked *a)
 {
-  if (r->taking && !peer->self && !NEAP_IS_MUTANT(454))
+  if (r->taking && !peer->self)
     keep(r, peer, a, LATE);
   else
     answer(r, peer, a);
@@ -132,7 +132,7 @@ void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event)
   }
   if (!m || !asked(r, m, NEAP_RSVP_REQUEST, &a) || a.ack_on >= ON_DELIVERY) return;
   if (a.ack_on == ON_RECEPTION && neap_oob(m)) return; /* It rises in this very turn. */
-  if (a.ack_on == ON_COMPLETION && !event->flag && !NEAP_IS_MUTANT(452)) {
+  if (a.ack_on == ON_COMPLETION && !event->flag) {
     if (neap_oob(m) && event->fresh) keep(r, m->from, &a, HERE);
     return;
   }
@@ -192,7 +192,7 @@ void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m)
   struct asked a;
   if (m->from->self || !asked(r, m, NEAP_RSVP_BEACON, &a)) return;
   struct peer *p = neap_peer_state_have(&r->layer, m->from);
-  if (find(p, a.id, a.number, NEAP_IS_MUTANT(451) ? LATE : HANDED | LATE)) return;
+  if (find(p, a.id, a.number, HANDED | LATE)) return;
   struct owed *o = find(p, a.id, a.number, TOLD | RISEN);
   if (o) drop(r, p, o);
   r->reanswered++;

@@ -158,7 +158,6 @@ void neap_rsvp_credit(
   struct request *q = by_id(r, id);
   struct target *t = q && q->flies ? neap_rsvp_target(q, peer) : NULL;
   bool meant = t && (own ? number == q->number : q->plain);
-  if (NEAP_IS_MUTANT(453)) meant = t != NULL;
   if (meant)
     settle(r, q, t, ACKED);
   else

@@ -196,7 +196,7 @@ static void commit(struct settings *s)
 /* Has everybody answered? */
 static void count(struct settings *s)
 {
-  if (s->missing && !(NEAP_IS_MUTANT(651) && !s->committed)) return;
+  if (s->missing) return;
   if (s->refusal)
     give_up(s, NEAP_REFUSED, s->why_text);
   else if (!s->committed)
@@ -360,7 +360,7 @@ void settings_here(struct settings *s, struct neap_peer *from,
     settings_adopt(s, table);
     for (uint32_t i = 0; i < s->layer.view->count; i++)
       if (member(s, i)->told && s->layer.view->members[i] != from) tell_one(s, i);
-  } else if (order < 0 && !NEAP_IS_MUTANT(652)) {
+  } else if (order < 0) {
     tell(s, from, false);
   }
   if (!s->untold) all_told(s);

@@ -181,8 +181,7 @@ static void take_led(struct settings *s, const struct neap_msg *m,
   const struct neap_settings_own_head *head, const struct table *table)
 {
   struct neap_settings_own_head done = {.type = NEAP_SETTINGS_DONE, .round = head->round};
-  bool newer =
-    has_table(head->type) && (settings_compare(table, &s->now) > 0 || NEAP_IS_MUTANT(653));
+  bool newer = has_table(head->type) && settings_compare(table, &s->now) > 0;
   bool here = head->view == s->layer.view->number;
   if (head->type == NEAP_SETTINGS_ABORT || head->type == NEAP_SETTINGS_COMMIT)
     s->over = head->round > s->over ? head->round : s->over;

@@ -255,10 +255,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
     return;
   }
   state_raise(s, digest, true);
-  if (NEAP_IS_MUTANT(544))
-    release(s);
-  else
-    hold(s, digest);
+  hold(s, digest);
   struct neap_msg *m = state_message(s, s->now.peer,
     (struct neap_state_own_head){.type = NEAP_STATE_DIGEST,
       .number = s->now.number,

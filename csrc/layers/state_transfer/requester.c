@@ -255,7 +255,7 @@ static void piece(struct state_transfer *s, struct neap_msg *m)
 static void whole(struct state_transfer *s)
 {
   if (s->step != FETCH_READING || !s->ended || !s->ready) return;
-  if (!s->stored && !NEAP_IS_MUTANT(543)) return;
+  if (!s->stored) return;
   s->step = FETCH_SETTING;
   state_tell(
     s, (struct neap_event){
@@ -332,7 +332,7 @@ static void refused(
   int code = -(int)head->code;
   snprintf(why, sizeof why, "%.*s", (int)m->len, m->len ? (const char *)m->body : "");
   struct place *p = neap_peer_state(&s->layer, m->from);
-  p->declined = !NEAP_IS_MUTANT(545);
+  p->declined = true;
   if (code == NEAP_RESET || (!s->chosen && willing(s)))
     start_over(s, why, code);
   else
@@ -544,7 +544,7 @@ static void learn(struct state_transfer *s)
   }
   for (uint32_t i = 0; i < s->perhaps->count; i++)
     place_of(s, s->perhaps->rows[i].peer)->replay = s->perhaps->rows[i].delivered;
-  const struct neap_digest *sure = NEAP_IS_MUTANT(542) ? s->perhaps : s->sure;
+  const struct neap_digest *sure = s->sure;
   for (uint32_t i = 0; i < sure->count; i++)
     place_of(s, sure->rows[i].peer)->skip = sure->rows[i].delivered;
 }

@@ -143,7 +143,7 @@ static void open_in(struct unicast *u, struct peer *p, const struct start *start
   in->mode = NEAP_UNI_ACK_MODE;
   in->epoch = 0;
   if (in->remembered && neap_conn_within(start->base, start->conn, in->old_conn)) {
-    if (neap_after(in->old_applied, at) && !NEAP_IS_MUTANT(406)) at = in->old_applied;
+    if (neap_after(in->old_applied, at)) at = in->old_applied;
     in->mode = in->old_mode;
     in->epoch = in->old_epoch;
   }
@@ -177,7 +177,6 @@ static void move_in(struct unicast *u, struct peer *p, uint64_t at)
 
 bool neap_unicast_over(const struct in *in, uint16_t conn)
 {
-  if (NEAP_IS_MUTANT(402)) return false;
   if (in->open) return conn != in->conn && !neap_conn_newer(conn, in->conn);
   return in->remembered && conn != in->old_conn && !neap_conn_newer(conn, in->old_conn);
 }
@@ -192,7 +191,7 @@ void neap_unicast_begin(
     start.base = start.conn;
   }
   bool same = in->open && in->conn == start.conn, fresh = false;
-  if (in->open && neap_conn_within(start.base, start.conn, in->conn) && !NEAP_IS_MUTANT(415)) {
+  if (in->open && neap_conn_within(start.base, start.conn, in->conn)) {
     in->conn = start.conn; /* A handshake gave this window another id, or it is the same. */
     in->base = start.base;
     if (neap_after(start.at, in->window.hd)) move_in(u, p, start.at);
@@ -218,7 +217,7 @@ void neap_unicast_forget(struct unicast *u, struct peer *p)
   /* A message that comes again would be taken for a new one; one that waits may have been answered
    * for, or handed up out of order. */
   bool busy = in->run->mover.out || (in->window.stored && p->member && !in->ended);
-  if (busy && !NEAP_IS_MUTANT(405)) {
+  if (busy) {
     in->closing = true;
     in->used = neap_now(&u->layer);
     neap_unicast_plan(u, p);
@@ -454,7 +453,7 @@ static void plan(struct unicast *u, struct peer *p, uint64_t wait)
 {
   struct in *in = &p->in;
   uint64_t now = neap_now(&u->layer), next = in->asked_first + u->sync_min_interval;
-  if (in->asked_first && next > now + wait && !NEAP_IS_MUTANT(412)) wait = next - now;
+  if (in->asked_first && next > now + wait) wait = next - now;
   neap_arm(&u->layer, &in->ask, wait);
 }
 
@@ -595,7 +594,7 @@ void neap_unicast_none(struct unicast *u, struct peer *p, uint32_t stamp)
 static void renumber(struct out *o)
 {
   if ((unsigned)(o->conn - o->base) % NEAP_UNI_CONNS >= RENAMES) return;
-  if (!NEAP_IS_MUTANT(413)) o->conn = (uint16_t)((o->conn + 1u) % NEAP_UNI_CONNS);
+  o->conn = (uint16_t)((o->conn + 1u) % NEAP_UNI_CONNS);
   o->heard = false;
   o->pause = o->probe = o->answered_at = 0;
 }
@@ -615,7 +614,7 @@ void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct nea
   }
   bool ours = own->conn >= 0 && neap_conn_within(o->base, o->conn, (uint16_t)own->conn);
   if (ours && !neap_after(own->low, o->window.high)) neap_unicast_reported(u, p, own->low);
-  if (own->nonce != o->nonce || NEAP_IS_MUTANT(414)) renumber(o);
+  if (own->nonce != o->nonce) renumber(o);
   o->nonce = own->nonce;
   o->syncing = true;
   o->sync_until = neap_now(&u->layer) + u->sync_min_interval;

@@ -321,7 +321,7 @@ enum { SHARE_ACK = 8, SHARE_NAK = 4 };
 static void report(struct unicast *u, struct peer *p)
 {
   struct in *in = &p->in;
-  uint64_t done = NEAP_IS_MUTANT(403) ? in->window.hd : in->run->applied;
+  uint64_t done = in->run->applied;
   in->reported = in->run->applied;
   if (!neap_after(in->report_at, in->reported)) in->report_at = 0;
   in->risen = 0;

@@ -119,7 +119,7 @@ void neap_unicast_loop(struct unicast *u, struct peer *p, struct neap_msg *m, st
 
 bool neap_unicast_newer(struct unicast *u, struct out *o, uint32_t stamp)
 {
-  if (o->stamped && (int32_t)(stamp - o->stamp) <= 0 && !NEAP_IS_MUTANT(401)) {
+  if (o->stamped && (int32_t)(stamp - o->stamp) <= 0) {
     u->stale++;
     return false;
   }
@@ -153,7 +153,7 @@ bool neap_unicast_acked(
 {
   struct out *o = &p->out;
   u->acks_received++;
-  if (!o->open || (conn != o->conn && !NEAP_IS_MUTANT(409)) || neap_after(seqno, o->window.high)) {
+  if (!o->open || conn != o->conn || neap_after(seqno, o->window.high)) {
     u->stale++;
     return false;
   }
@@ -171,8 +171,7 @@ void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_un
   const struct out *o = &p->out;
   if (!neap_unicast_acked(u, p, (uint16_t)own->conn, own->stamp, own->low)) return;
   if (!neap_unicast_unreported(o) || !neap_after(o->window.high, own->high)) return;
-  if (neap_now(&u->layer) - o->used > neap_unicast_trip(p) && !NEAP_IS_MUTANT(410))
-    neap_unicast_resend_tail(u, p);
+  if (neap_now(&u->layer) - o->used > neap_unicast_trip(p)) neap_unicast_resend_tail(u, p);
 }
 
 /* What goes again: the end of the window by itself, the rest when it is asked for.
@@ -231,7 +230,7 @@ bool neap_unicast_pressed(const struct unicast *u, const struct out *o)
 /* The receiver finds it, if it is there at all. */
 static bool receiver_finds(const struct unicast *u, const struct out *o)
 {
-  if (o->mode == NEAP_UNI_ACK_MODE || NEAP_IS_MUTANT(411)) return o->mode != NEAP_UNI_ACK_MODE;
+  if (o->mode == NEAP_UNI_ACK_MODE) return false;
   return o->heard && !o->turn && !neap_unicast_pressed(u, o);
 }
 
@@ -264,7 +263,7 @@ static bool to_watch(const struct unicast *u, const struct peer *p)
 void neap_unicast_watch_tail(struct unicast *u, struct peer *p)
 {
   struct out *o = &p->out;
-  if (!to_watch(u, p) || p->peer->self || NEAP_IS_MUTANT(404)) return;
+  if (!to_watch(u, p) || p->peer->self) return;
   if (o->pause > longest(u, p)) o->pause = longest(u, p);
   neap_arm(&u->layer, &o->tail, o->pause ? o->pause : patience(u, p));
 }

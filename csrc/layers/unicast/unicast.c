@@ -309,7 +309,7 @@ void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8
   struct in *in = &p->in;
   if (mode > NEAP_UNI_NAK_MODE) {
     u->bad++;
-  } else if ((int32_t)(epoch - in->epoch) > 0 || NEAP_IS_MUTANT(407)) {
+  } else if ((int32_t)(epoch - in->epoch) > 0) {
     in->epoch = epoch;
     in->mode = mode;
     u->toggles_followed++;
@@ -327,7 +327,7 @@ bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m)
 void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
   const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
-  if (!NEAP_IS_MUTANT(408)) p->in.report_at = seqno;
+  p->in.report_at = seqno;
   neap_receipt_done(p->in.run, seqno); /* APPLIED comes of it, and then the report. */
   neap_unicast_adopt(u, p, own->epoch, own->mode);
   neap_msg_free(m);

@@ -53,7 +53,7 @@ local function failure_of(text)
   pipe:close()
   os.remove(path)
   os.remove(folder)
-  return said:match "(csrc/[^\n]*this was believed and is not so[^\n]*)"
+  return said:match "(csrc/[^\n]*assertion failed[^\n]*)"
     or said:match "(a checker: [^\n]*)" or said:match "(an error: [^\n]*)"
 end
 

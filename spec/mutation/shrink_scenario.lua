@@ -1,7 +1,7 @@
--- shrunk_main: a group that talks, loses messages, and takes states from each other, until a seed
--- fails; then the shortest schedule that does.  Prints "STEPS seed n steps k", or that none failed.
+-- The scenario used by shrink.lua: three members multicast, lose messages and fetch state from each
+-- other. Prints the shrunk schedule and "seed N steps K", or "no seed failed".
 --
---     neap run spec/support/shrunk_main.lua [SEEDS]
+--     neap run spec/mutation/shrink_scenario.lua [SEEDS [MAX_SHRINK_RUNS]]
 
 local neap = require "neap"
 local scenario = require "neap.scenario"
@@ -10,7 +10,7 @@ local at = scenario.at
 local NAMES = { "ann", "bob", "cho" }
 local STEPS, TIME = 60, 600 -- ms
 
--- What an application has: texts in a list, replaced by a state, whose messages may come again.
+-- The application state is a set of strings, so replaying a message after a transfer is harmless.
 local function application(name, m)
   local apps = m.apps or {}
   m.apps = apps
@@ -38,7 +38,7 @@ local function application(name, m)
   }
 end
 
-local function same(m)
+local function states_equal(m)
   local first
   for _, name in ipairs(NAMES) do
     if m[name] then
@@ -52,8 +52,8 @@ local function same(m)
   return true
 end
 
--- More transfers started over than givers said no: what was promised was not there.
-local function of_no_use(m)
+-- A restart without a refusal means that messages needed for replay were purged too early.
+local function has_unexplained_restart(m)
   local restarts, refused = 0, 0
   for _, name in ipairs(NAMES) do
     local layer = m[name] and m[name].state_transfer
@@ -81,7 +81,7 @@ local kinds = {
 local WEIGHTS = { 1, 1, 1, 1, 1, 1, 1, 2, 3, 4, 4 }
 
 local failed = scenario.try {
-  "members that take states have the same",
+  "members converge after state transfers",
   seeds = tonumber(arg[1]) or 20, members = NAMES, stack = "state", within = "20s",
   shrink = tonumber(arg[2]) or 600,
   with = { stable = { interval = "50ms" }, nakack = { xmit_interval = "50ms" } },
@@ -93,8 +93,8 @@ local failed = scenario.try {
     end
     return list
   end,
-  never = { ["a digest of no use"] = of_no_use },
-  eventually = { ["all have the same"] = same },
+  never = { ["messages purged too early"] = has_unexplained_restart },
+  eventually = { ["all states are equal"] = states_equal },
 }
 
 if failed then print(failed.text) end
