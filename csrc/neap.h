@@ -11,7 +11,7 @@
  * one `struct neap`, and all callbacks, happen on the thread that calls neap_step.  Callbacks are
  * called from inside neap_step and may call everything here but neap_step and neap_free.
  *
- * Calls that can fail return 0 or a negative NEAP_E_ code; neap_why says the rest in a sentence. */
+ * Calls that can fail return 0 or a negative NEAP_E_ code; neap_last_error says the rest in a sentence. */
 
 #ifndef NEAP_H
 #define NEAP_H
@@ -41,7 +41,7 @@ enum neap_error {
   NEAP_E_TOO_BIG = -5,
   NEAP_E_WOULD_BLOCK = -6, /* no room now: on->writable is called when there is */
   NEAP_E_REFUSED = -7,
-  NEAP_E_MISTAKE = -100, /* of type, unit, range or configuration: neap_why explains */
+  NEAP_E_INVALID = -100, /* of type, unit, range or configuration: neap_last_error explains */
 };
 
 /* A message, valid until the callback returns. */
@@ -74,12 +74,12 @@ enum neap_send_flags {
   NEAP_SEND_RSVP = 8,        /* `done` is called when every live member has answered */
 };
 
-/* NULL only when memory ran out or the library's Lua files are not there (neap_why()). */
+/* NULL only when memory ran out or the library's Lua files are not there (neap_last_error()). */
 NEAP_API struct neap *neap_new(void);
 NEAP_API void neap_free(struct neap *neap); /* closes what is open */
 
 /* Why the last call on this thread failed, in a sentence. */
-NEAP_API const char *neap_why(void);
+NEAP_API const char *neap_last_error(void);
 
 /* Joins `group` with a stack (a name or the path of a stack file).  The handle comes at once;
  * `view` is called when the first view is there, `closed` when it comes to nothing. */

@@ -9,8 +9,8 @@
 
 static int done;
 
-static void on_view(struct neap_member *m, const char *id, const char *const *members,
-  unsigned count, void *context)
+static void on_view(
+  struct neap_member *m, const char *id, const char *const *members, unsigned count, void *context)
 {
   (void)context;
   printf("view %s:", id);
@@ -26,19 +26,18 @@ static void on_message(struct neap_member *m, const struct neap_message *message
   printf("%s: %.*s\n", message->from, (int)message->len, (const char *)message->body);
 }
 
-static void on_done(
-  struct neap_member *m, int ticket, int code, const char *missing, void *context)
+static void on_done(struct neap_member *m, int ticket, int code, const char *missing, void *context)
 {
   (void)context;
   char interval[32];
   printf("%d: %s%s\n", ticket, code == 0 ? "everybody has it" : "missing ", missing);
   if (ticket == 1) { /* The send.  Now a setting, for everybody. */
-    if (neap_set_all(m, "stable.interval", "5s") < 0) printf("refused: %s\n", neap_why());
+    if (neap_set_all(m, "stable.interval", "5s") < 0) printf("refused: %s\n", neap_last_error());
     return;
   }
   if (neap_get(m, "stable.interval", interval, sizeof interval) == 0)
     printf("stable.interval is %s\n", interval);
-  if (neap_set(m, "stable.interval", "5 parsecs") < 0) printf("refused: %s\n", neap_why());
+  if (neap_set(m, "stable.interval", "5 parsecs") < 0) printf("refused: %s\n", neap_last_error());
   neap_leave(m);
 }
 
@@ -56,7 +55,7 @@ int main(int argc, char **argv)
     .view = on_view, .message = on_message, .done = on_done, .closed = on_closed};
   struct neap *neap = neap_new();
   if (!neap || !neap_join(neap, "embedded", "lan", argc > 1 ? argv[1] : "ann", &on, NULL)) {
-    fprintf(stderr, "cannot join: %s\n", neap_why());
+    fprintf(stderr, "cannot join: %s\n", neap_last_error());
     neap_free(neap);
     return 1;
   }

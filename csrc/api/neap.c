@@ -32,7 +32,7 @@ struct neap_member {
 
 static _Thread_local char why[WHY];
 
-const char *neap_why(void)
+const char *neap_last_error(void)
 {
   return why;
 }
@@ -43,7 +43,7 @@ static int mistake(lua_State *L)
   if (!text) text = "error";
   if (!strncmp(text, "?: ", 3)) text += 3; /* There is no line of Lua to point at. */
   snprintf(why, sizeof why, "%s", text);
-  return NEAP_E_MISTAKE;
+  return NEAP_E_INVALID;
 }
 
 /* Pushes embed.<name>. */

@@ -40,14 +40,14 @@
     13 * sizeof(struct neap_header) + 17 * sizeof(struct neap_field) +                             \
     19 * sizeof(struct neap_stack) + 23 * sizeof(struct neap_world) +                              \
     29 * sizeof(struct neap_peer) + 31 * sizeof(struct neap_view) + 37 * sizeof(struct neap_op) +  \
-    41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FORM_COUNT +                    \
+    41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FIELD_TYPE_COUNT +              \
     53 * sizeof(struct neap_slab))
 
 /* These have a list of arguments of any length, or do not return. */
 struct neap_core {
   void (*neap_assert_failed)(const char *belief, const char *file, int line);
-  void (*neap_trouble)(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...);
-  int (*neap_trail)(struct neap_trail *trail, int code, const char *format, ...);
+  void (*neap_warn)(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...);
+  int (*neap_error)(struct neap_error *trail, int code, const char *format, ...);
   void (*neap_text_add)(struct neap_text *text, const char *format, ...);
   void (*neap_judge_complain)(const struct neap_layer *layer, const char *format, ...);
 #define CALL(type, name, parameters, arguments) type(*name) parameters;
@@ -81,23 +81,22 @@ NEAP_JUMP void neap_assert_failed(const char *belief, const char *file, int line
 
 /* A sentence for those whose arguments cannot be handed on: as long as the longest trail. */
 #define NEAP_SAY(said)                                                                             \
-  char said[NEAP_TRAIL_MAX];                                                                       \
+  char said[NEAP_ERROR_MAX];                                                                       \
   va_list arguments;                                                                               \
   va_start(arguments, format);                                                                     \
   vsnprintf(said, sizeof said, format, arguments);                                                 \
   va_end(arguments)
 
-NEAP_JUMP void neap_trouble(
-  struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+NEAP_JUMP void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
 {
   NEAP_SAY(said);
-  neap_the_core->neap_trouble(layer, peer, "%s", said);
+  neap_the_core->neap_warn(layer, peer, "%s", said);
 }
 
-NEAP_JUMP int neap_trail(struct neap_trail *trail, int code, const char *format, ...)
+NEAP_JUMP int neap_error(struct neap_error *trail, int code, const char *format, ...)
 {
   NEAP_SAY(said);
-  return neap_the_core->neap_trail(trail, code, "%s", said);
+  return neap_the_core->neap_error(trail, code, "%s", said);
 }
 
 NEAP_JUMP void neap_text_add(struct neap_text *text, const char *format, ...)

@@ -20,9 +20,9 @@ const char *neap_code_text(int code)
   return "unknown";
 }
 
-int neap_trail(struct neap_trail *trail, int code, const char *format, ...)
+int neap_error(struct neap_error *trail, int code, const char *format, ...)
 {
-  char before[NEAP_TRAIL_MAX];
+  char before[NEAP_ERROR_MAX];
   memcpy(before, trail->text, sizeof before);
   before[sizeof before - 1] = 0;
 

@@ -33,14 +33,14 @@ enum neap_code {
 
 const char *neap_code_text(int code);
 
-enum { NEAP_TRAIL_MAX = 512 };
+enum { NEAP_ERROR_MAX = 512 };
 
-struct neap_trail {
-  char text[NEAP_TRAIL_MAX];
+struct neap_error {
+  char text[NEAP_ERROR_MAX];
 };
 
 /* Puts "what: " before the trail, cutting its end if it grows too long; returns `code`. */
-int neap_trail(struct neap_trail *trail, int code, const char *format, ...)
+int neap_error(struct neap_error *trail, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
 #endif

@@ -14,7 +14,7 @@ struct neap_link {
   struct neap_link *prev, *next;
 };
 
-#define NEAP_HOLDER(link, type, member) ((type *)((char *)(link)-offsetof(type, member)))
+#define NEAP_CONTAINER_OF(link, type, member) ((type *)((char *)(link)-offsetof(type, member)))
 
 static inline void neap_link_init(struct neap_link *link)
 {

@@ -119,10 +119,10 @@ struct neap_bind_layer {
 #define NEAP_BINDINGS(X)                                                                           \
   X(void, neap_bind_msg_free, (struct neap_msg * m))                                               \
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
-  X(struct neap_msg *, neap_bind_msg_own,                                                          \
+  X(struct neap_msg *, neap_bind_msg_new_internal,                                                 \
     (struct neap_layer * layer, struct neap_peer * to, int flags))                                 \
   X(void, neap_bind_msg_body, (struct neap_msg * m, const char *bytes, int len))                   \
-  X(void, neap_bind_put, (struct neap_batch * batch, struct neap_msg * m))                         \
+  X(void, neap_bind_batch_push, (struct neap_batch * batch, struct neap_msg * m))                  \
   X(struct neap_msg *, neap_bind_take, (struct neap_batch * batch))                                \
   X(void, neap_bind_batch_free, (struct neap_batch * batch))                                       \
   X(struct neap_channel *, neap_bind_next, (struct neap_world * world, struct neap_row * row))     \
@@ -136,7 +136,7 @@ struct neap_bind_layer {
   X(void, neap_bind_hand_free, (struct neap_hand * hand))                                          \
   X(struct neap_inbox *, neap_bind_waiting, (struct neap_channel * channel, uint32_t * slot))      \
   X(void, neap_bind_note_free, (struct neap_note * note))                                          \
-  X(struct neap_journal_row *, neap_bind_journal, (struct neap_channel * channel, int back))       \
+  X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \
   X(int, neap_bind_state,                                                                          \
     (struct neap_channel * channel, int word, const struct neap_state_do *what))                   \
@@ -190,7 +190,7 @@ struct neap_bind_layer {
   X(void, neap_bind_peer_keep, (struct neap_layer * layer, struct neap_peer * peer))               \
   X(void, neap_bind_peer_hold, (struct neap_layer * layer, struct neap_peer * peer))               \
   X(void, neap_bind_peer_release, (struct neap_layer * layer, struct neap_peer * peer))            \
-  X(double, neap_bind_chance, (struct neap_layer * layer, double bound))                           \
+  X(double, neap_bind_layer_random, (struct neap_layer * layer, double bound))                     \
   X(const char *, neap_bind_msg_text, (struct neap_msg * m, const char *bytes, int len))           \
   X(void, neap_bind_msg_turn,                                                                      \
     (struct neap_layer * layer, struct neap_msg * m, struct neap_peer * to))                       \
@@ -211,23 +211,25 @@ struct neap_bind_layer {
   X(struct neap_receipts *, neap_bind_receipts,                                                    \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t applied))                        \
   X(void, neap_bind_receipts_close, (struct neap_receipts * run))                                  \
-  X(bool, neap_bind_receipt_give,                                                                  \
+  X(bool, neap_bind_receipt_attach,                                                                \
     (struct neap_receipts * run, struct neap_msg * m, uint64_t seqno))                             \
   X(void, neap_bind_receipt_done, (struct neap_receipts * run, uint64_t seqno))                    \
   X(bool, neap_bind_receipts_reset, (struct neap_receipts * run, uint64_t applied))                \
-  X(struct neap_tally *, neap_bind_tally, (struct neap_layer * layer, struct neap_peer * peer))    \
-  X(bool, neap_bind_tally_give, (struct neap_tally * tally, struct neap_msg * m))                  \
-  X(void, neap_bind_tally_close, (struct neap_tally * tally))                                      \
-  X(void, neap_bind_gate_horizon,                                                                  \
+  X(struct neap_byte_counter *, neap_bind_byte_counter,                                            \
+    (struct neap_layer * layer, struct neap_peer * peer))                                          \
+  X(bool, neap_bind_byte_counter_attach, (struct neap_byte_counter * tally, struct neap_msg * m))  \
+  X(void, neap_bind_byte_counter_close, (struct neap_byte_counter * tally))                        \
+  X(void, neap_bind_gate_set_limit,                                                                \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t bytes, uint64_t messages))       \
-  X(uint64_t, neap_bind_gate_room,                                                                 \
+  X(uint64_t, neap_bind_gate_space,                                                                \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \
-  X(uint64_t, neap_bind_gate_at,                                                                   \
+  X(uint64_t, neap_bind_gate_admitted,                                                             \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \
   X(bool, neap_bind_gate_admit, (struct neap_layer * layer, struct neap_msg * m))                  \
-  X(void, neap_bind_gate_asks, (struct neap_layer * layer, uint64_t horizon))                      \
+  X(void, neap_bind_gate_set_rsvp_limit, (struct neap_layer * layer, uint64_t horizon))            \
   X(uint64_t, neap_bind_rx_space, (const struct neap_layer *layer))                                \
-  X(uint64_t, neap_bind_will_be, (const struct neap_layer *layer, const struct neap_attr *attr))   \
+  X(uint64_t, neap_bind_pending_value,                                                             \
+    (const struct neap_layer *layer, const struct neap_attr *attr))                                \
   X(void, neap_bind_complain, (const struct neap_layer *layer, const char *text))                  \
   X(void, neap_bind_wake, (struct neap_world * world))
 
@@ -237,20 +239,20 @@ NEAP_BINDINGS(X)
 
 /* The functions of Lua layers that a class made at run time points to. */
 #define NEAP_BIND_LAYER_FUNCTIONS(X)                                                               \
-  X(int, open, (struct neap_layer * layer, struct neap_trail * trail))                             \
+  X(int, open, (struct neap_layer * layer, struct neap_error * trail))                             \
   X(void, close, (struct neap_layer * layer))                                                      \
   X(void, up, (struct neap_layer * layer, struct neap_batch * batch))                              \
   X(void, down, (struct neap_layer * layer, struct neap_batch * batch))                            \
   X(int, event, (struct neap_layer * layer, struct neap_event * event, bool up))                   \
-  X(void, still, (struct neap_layer * layer))                                                      \
-  X(int, may,                                                                                      \
+  X(void, end_turn, (struct neap_layer * layer))                                                   \
+  X(int, validate,                                                                                 \
     (const struct neap_layer *layer, const struct neap_attr *attr, const struct neap_value *value, \
       char *why, size_t size))                                                                     \
   X(void, changed, (struct neap_layer * layer, const struct neap_attr *attr))                      \
   X(void, check, (const struct neap_layer *layer))                                                 \
   X(void, peer_gone, (struct neap_layer * layer, struct neap_peer * peer, void *state))            \
   X(int, op, (struct neap_layer * layer, const char *argument, char *out))                         \
-  X(void, ask, (struct neap_layer * layer, const struct neap_op *op))
+  X(void, prepare_op, (struct neap_layer * layer, const struct neap_op *op))
 
 #define X(result, name, arguments) NEAP_EXPORT result neap_bind_layer_##name arguments;
 NEAP_BIND_LAYER_FUNCTIONS(X)

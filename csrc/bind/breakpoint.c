@@ -176,7 +176,7 @@ static int turns_of(lua_State *L)
   const struct neap_world *world = world_of(L);
   const char *name = luaL_checkstring(L, 2);
   for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
-    const struct neap_stack *stack = NEAP_HOLDER(link, struct neap_stack, link);
+    const struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
     if (strcmp(stack->self->name, name) != 0) continue;
     lua_pushnumber(L, (lua_Number)stack->turns);
     return 1;

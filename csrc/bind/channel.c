@@ -16,7 +16,7 @@
 struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_row *row)
 {
   while (!neap_link_alone(&world->busy)) {
-    struct neap_channel *channel = NEAP_HOLDER(world->busy.next, struct neap_channel, busy);
+    struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
     if (neap_channel_next(channel, row)) return channel;
   }
   return NULL;
@@ -44,7 +44,7 @@ struct neap_msg *neap_bind_hand_take(struct neap_hand *hand, int slot)
 {
   struct neap_inbox *inbox = inbox_at(hand->channel, slot);
   struct neap_msg *m = inbox ? neap_inbox_take(hand->channel, inbox) : NULL;
-  if (m) neap_put(&hand->batch, m);
+  if (m) neap_batch_push(&hand->batch, m);
   return m;
 }
 
@@ -97,7 +97,7 @@ void neap_bind_note_free(struct neap_note *note)
 }
 
 /* The journal's last row but so many; NULL: there is none. */
-struct neap_journal_row *neap_bind_journal(struct neap_channel *channel, int back)
+struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
 {
   struct neap_journal *journal = &channel->journal;
   return neap_journal_at(journal, journal->written - 1 - (uint64_t)back);
@@ -105,7 +105,7 @@ struct neap_journal_row *neap_bind_journal(struct neap_channel *channel, int bac
 
 void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
 {
-  neap_journal_undone(&channel->journal, set);
+  neap_journal_mark_undone(&channel->journal, set);
 }
 
 /* Keeps this note as the one of the current view; NULL: none any more. */
@@ -131,7 +131,7 @@ double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, 
 bool neap_bind_room(struct neap_channel *channel, struct neap_peer *peer)
 {
   if (!channel->stack) return false;
-  struct neap_gate_position room = neap_gate_room(channel->stack, peer);
+  struct neap_gate_position room = neap_gate_space(channel->stack, peer);
   return room.bytes && room.messages;
 }
 
@@ -150,24 +150,25 @@ struct neap_msg *neap_bind_msg_clone(struct neap_msg *m)
   return neap_msg_clone(m);
 }
 
-struct neap_msg *neap_bind_msg_own(struct neap_layer *layer, struct neap_peer *to, int flags)
+struct neap_msg *neap_bind_msg_new_internal(
+  struct neap_layer *layer, struct neap_peer *to, int flags)
 {
-  return neap_msg_own(layer, to, (unsigned)flags);
+  return neap_msg_new_internal(layer, to, (unsigned)flags);
 }
 
 void neap_bind_msg_body(struct neap_msg *m, const char *bytes, int len)
 {
-  neap_msg_body(m, bytes, (uint32_t)len);
+  neap_msg_set_body(m, bytes, (uint32_t)len);
 }
 
-void neap_bind_put(struct neap_batch *batch, struct neap_msg *m)
+void neap_bind_batch_push(struct neap_batch *batch, struct neap_msg *m)
 {
-  neap_put(batch, m);
+  neap_batch_push(batch, m);
 }
 
 struct neap_msg *neap_bind_take(struct neap_batch *batch)
 {
-  return neap_take(batch);
+  return neap_batch_pop(batch);
 }
 
 void neap_bind_batch_free(struct neap_batch *batch)
@@ -310,8 +311,8 @@ const struct neap_class *neap_bind_class(int index)
 /* The promise words, one after the other; NULL at the end. */
 const char *neap_bind_word(int index, const char **doc)
 {
-  if (neap_words[index].word) *doc = neap_words[index].doc;
-  return neap_words[index].word;
+  if (neap_guarantees[index].word) *doc = neap_guarantees[index].doc;
+  return neap_guarantees[index].word;
 }
 
 /* bind_state: transfers of state, for Lua.

@@ -11,9 +11,9 @@ extern const struct neap_class *const neap_classes[];
 /* ---- values ---- */
 
 /* What is shown as a number below zero when its top bit is set. */
-static bool is_signed(enum neap_form form)
+static bool is_signed(enum neap_field_type form)
 {
-  return form != NEAP_FORM_u8 && form != NEAP_FORM_u16 && form != NEAP_FORM_u32;
+  return form != NEAP_FIELD_u8 && form != NEAP_FIELD_u16 && form != NEAP_FIELD_u32;
 }
 
 void neap_wire_show_addr(struct neap_wire_value *value, const struct neap_addr *addr)
@@ -37,48 +37,48 @@ bool neap_wire_take_addr(const struct neap_wire_value *value, struct neap_addr *
 
 static const char *const form_names[] = {
 #define FORM(name, type) #name,
-  NEAP_FORMS(FORM)
+  NEAP_FIELD_TYPES(FORM)
 #undef FORM
 };
 
-static void show(struct neap_wire_value *value, enum neap_form form, const void *at)
+static void show(struct neap_wire_value *value, enum neap_field_type form, const void *at)
 {
   value->form = form_names[form];
   value->is_signed = is_signed(form);
   value->at = NULL;
   value->number = value->second = value->len = value->kind = 0;
   switch (form) {
-  case NEAP_FORM_i8:
+  case NEAP_FIELD_i8:
     value->number = *(const int8_t *)at;
     break;
-  case NEAP_FORM_u8:
-  case NEAP_FORM_flag:
+  case NEAP_FIELD_u8:
+  case NEAP_FIELD_flag:
     value->number = *(const uint8_t *)at;
     break;
-  case NEAP_FORM_i16:
+  case NEAP_FIELD_i16:
     value->number = *(const int16_t *)at;
     break;
-  case NEAP_FORM_u16:
+  case NEAP_FIELD_u16:
     value->number = *(const uint16_t *)at;
     break;
-  case NEAP_FORM_i32:
-  case NEAP_FORM_cint:
+  case NEAP_FIELD_i32:
+  case NEAP_FIELD_cint:
     value->number = *(const int32_t *)at;
     break;
-  case NEAP_FORM_u32:
+  case NEAP_FIELD_u32:
     value->number = *(const uint32_t *)at;
     break;
-  case NEAP_FORM_i64:
-  case NEAP_FORM_clong:
+  case NEAP_FIELD_i64:
+  case NEAP_FIELD_clong:
     value->number = *(const int64_t *)at;
     break;
-  case NEAP_FORM_seq2:
+  case NEAP_FIELD_seq2:
     value->number = (int64_t)((const struct neap_seq2 *)at)->a;
     value->second = (int64_t)((const struct neap_seq2 *)at)->b;
     break;
-  case NEAP_FORM_addr:
-  case NEAP_FORM_ip:
-  case NEAP_FORM_ip_opt:
+  case NEAP_FIELD_addr:
+  case NEAP_FIELD_ip:
+  case NEAP_FIELD_ip_opt:
     neap_wire_show_addr(value, at);
     break;
   default: /* all others are slices */
@@ -87,36 +87,36 @@ static void show(struct neap_wire_value *value, enum neap_form form, const void 
   }
 }
 
-static bool take(const struct neap_wire_value *value, enum neap_form form, void *at)
+static bool take(const struct neap_wire_value *value, enum neap_field_type form, void *at)
 {
   switch (form) {
-  case NEAP_FORM_i8:
-  case NEAP_FORM_u8:
-  case NEAP_FORM_flag:
+  case NEAP_FIELD_i8:
+  case NEAP_FIELD_u8:
+  case NEAP_FIELD_flag:
     *(uint8_t *)at = (uint8_t)value->number;
-    return form != NEAP_FORM_flag || *(uint8_t *)at <= 1;
-  case NEAP_FORM_i16:
-  case NEAP_FORM_u16:
+    return form != NEAP_FIELD_flag || *(uint8_t *)at <= 1;
+  case NEAP_FIELD_i16:
+  case NEAP_FIELD_u16:
     *(uint16_t *)at = (uint16_t)value->number;
     return true;
-  case NEAP_FORM_i32:
-  case NEAP_FORM_u32:
-  case NEAP_FORM_cint:
+  case NEAP_FIELD_i32:
+  case NEAP_FIELD_u32:
+  case NEAP_FIELD_cint:
     *(uint32_t *)at = (uint32_t)value->number;
     return true;
-  case NEAP_FORM_i64:
-  case NEAP_FORM_clong:
+  case NEAP_FIELD_i64:
+  case NEAP_FIELD_clong:
     *(uint64_t *)at = (uint64_t)value->number;
     return true;
-  case NEAP_FORM_seq2:
+  case NEAP_FIELD_seq2:
     *(struct neap_seq2 *)at = (struct neap_seq2){(uint64_t)value->number, (uint64_t)value->second};
     return (uint64_t)value->number <= (uint64_t)value->second;
-  case NEAP_FORM_addr:
-  case NEAP_FORM_ip:
-  case NEAP_FORM_ip_opt:
+  case NEAP_FIELD_addr:
+  case NEAP_FIELD_ip:
+  case NEAP_FIELD_ip_opt:
     return neap_wire_take_addr(value, at) &&
-           (form == NEAP_FORM_addr || value->kind == NEAP_ADDR_IP ||
-             (form == NEAP_FORM_ip_opt && value->kind == NEAP_ADDR_NONE));
+           (form == NEAP_FIELD_addr || value->kind == NEAP_ADDR_IP ||
+             (form == NEAP_FIELD_ip_opt && value->kind == NEAP_ADDR_NONE));
   default:
     *(struct neap_slice *)at = (struct neap_slice){value->at, (uint32_t)value->len};
     return true;
@@ -170,7 +170,7 @@ void neap_wire_show_head(
 
 /* ---- tables: payloads that are lists of fields ---- */
 
-#define TABLE(name, head) NEAP_HEADER_ROW(name, 0, 0, head, "")
+#define TABLE(name, head) NEAP_HEADER_DEF(name, 0, 0, head, "")
 static const struct neap_header tables[] = {
   TABLE("record", neap_ping_record),
   TABLE("view", neap_view_parts),
@@ -253,7 +253,7 @@ union form {
 
 int neap_wire_form(const char *name)
 {
-  for (int form = 0; form < NEAP_FORM_COUNT; form++)
+  for (int form = 0; form < NEAP_FIELD_TYPE_COUNT; form++)
     if (!strcmp(form_names[form], name)) return form;
   return -1;
 }
@@ -262,16 +262,16 @@ void neap_wire_form_read(struct neap_wire_cursor *cursor, int form, struct neap_
 {
   union form read = {0};
   struct neap_reader r = reader_of(cursor);
-  neap_form_read(&r, (enum neap_form)form, &read);
+  neap_field_read(&r, (enum neap_field_type)form, &read);
   moved(cursor, &r);
-  show(value, (enum neap_form)form, &read);
+  show(value, (enum neap_field_type)form, &read);
 }
 
 int neap_wire_form_write(struct neap_wire *wire, int form, const struct neap_wire_value *value)
 {
   union form given = {0};
-  if (!take(value, (enum neap_form)form, &given)) return 0;
-  neap_form_write(&wire->w, (enum neap_form)form, &given);
+  if (!take(value, (enum neap_field_type)form, &given)) return 0;
+  neap_field_write(&wire->w, (enum neap_field_type)form, &given);
   return 1;
 }
 

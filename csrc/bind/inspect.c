@@ -80,7 +80,7 @@ static int gate(lua_State *L)
   if (stack && address && neap_addr_parse(address, &addr)) peer = neap_peer_find(stack, &addr);
   if (!stack || (address && !peer)) return 0;
   uint32_t at = peer ? peer->slot + 1 : 0;
-  const struct neap_gate_class *class = at < stack->gates_room ? stack->gates[at] : NULL;
+  const struct neap_gate_class *class = at < stack->gates_capacity ? stack->gates[at] : NULL;
   if (!class) return 0;
   lua_newtable(L);
   for (unsigned row = 0; row < NEAP_GATE_OWNERS; row++)

@@ -94,7 +94,7 @@ static void fire(struct neap_layer *layer, struct neap_timer *timer)
 /* ---- the functions of a class ---- */
 
 /* The maker gets the instance and returns up, down (or nil) and the function for all the rest. */
-int neap_bind_layer_open(struct neap_layer *layer, struct neap_trail *trail)
+int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct neap_bind_layer *l = of(layer);
   struct neap_bind *bind = layer->stack->world->host;
@@ -108,7 +108,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_trail *trail)
   lua_rawget(L, bind->env);
   lua_pushlightuserdata(L, layer);
   if (lua_pcall(L, 1, 3, -3)) {
-    neap_trail(trail, NEAP_CONFIG, "%.400s", lua_tostring(L, -1));
+    neap_error(trail, NEAP_CONFIG, "%.400s", lua_tostring(L, -1));
     lua_pop(L, 2);
     l->failed = true;
     return NEAP_CONFIG;
@@ -120,7 +120,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_trail *trail)
   if (call(l, l->call, NEAP_ERRAND_OPEN)) lua_pop(L, 1);
   if (l->failed) {
     neap_bind_layer_close(layer);
-    return neap_trail(trail, NEAP_CONFIG, "%s", l->why);
+    return neap_error(trail, NEAP_CONFIG, "%s", l->why);
   }
   flush(l);
   return 0;
@@ -144,11 +144,11 @@ void neap_bind_layer_close(struct neap_layer *layer)
 static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (m->present & l->layer.heads)
       neap_msg_free(m);
     else
-      neap_lose(&l->layer, m);
+      neap_drop(&l->layer, m);
   }
 }
 
@@ -190,7 +190,7 @@ int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bo
   return verdict;
 }
 
-void neap_bind_layer_still(struct neap_layer *layer)
+void neap_bind_layer_end_turn(struct neap_layer *layer)
 {
   errand(of(layer), NEAP_ERRAND_STILL);
 }
@@ -200,7 +200,7 @@ static uint32_t row_of(const struct neap_layer *layer, const struct neap_attr *a
   return (uint32_t)(attr - layer->class->attrs);
 }
 
-int neap_bind_layer_may(const struct neap_layer *layer, const struct neap_attr *attr,
+int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *why, size_t size)
 {
   struct neap_bind_layer *l = of(layer);
@@ -249,7 +249,7 @@ int neap_bind_layer_op(struct neap_layer *layer, const char *argument, char *out
 }
 
 /* Before an operation: its row's number. */
-void neap_bind_layer_ask(struct neap_layer *layer, const struct neap_op *op)
+void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
   of(layer)->number = (uint32_t)(op - layer->class->ops);
   errand(of(layer), NEAP_ERRAND_ASK);
@@ -269,7 +269,7 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
     last = last->next;
     bytes += last->len;
   }
-  neap_move_first(in, last, count, bytes, to);
+  neap_batch_move_first(in, last, count, bytes, to);
 }
 
 /* What was passed on and still stands in `in` goes behind what was passed on before. */
@@ -284,7 +284,7 @@ void neap_bind_runs(struct neap_bind_layer *l)
 void neap_bind_loosen(struct neap_bind_layer *l)
 {
   neap_bind_runs(l);
-  neap_take(&l->in);
+  neap_batch_pop(&l->in);
 }
 
 /* After an operation, which runs outside of a turn: what it passed goes on its way. */
@@ -303,7 +303,7 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
   if (event->msg) event->msg->refs++;
   neap_peer_ref(event->peer);
   if (event->query)
-    (up ? neap_ask_up : neap_ask_down)(&l->layer, event);
+    (up ? neap_query_up : neap_query_down)(&l->layer, event);
   else
     (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
@@ -348,7 +348,7 @@ void neap_bind_peer_release(struct neap_layer *layer, struct neap_peer *peer)
   neap_peer_release(layer, peer);
 }
 
-double neap_bind_chance(struct neap_layer *layer, double bound)
+double neap_bind_layer_random(struct neap_layer *layer, double bound)
 {
-  return (double)neap_chance_below(layer, (uint64_t)bound);
+  return (double)neap_layer_random(layer, (uint64_t)bound);
 }

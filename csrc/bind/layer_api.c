@@ -31,19 +31,19 @@ void neap_bind_msg_turn(struct neap_layer *layer, struct neap_msg *m, struct nea
   const struct neap_registry *registry = &layer->stack->registry;
   for (uint32_t i = 0; i < registry->count; i++)
     if (registry->slots[i].owner > layer->position) m->present &= ~((uint64_t)1 << i);
-  neap_msg_from(m, neap_self(layer));
-  neap_msg_to(m, to);
+  neap_msg_set_from(m, neap_self(layer));
+  neap_msg_set_to(m, to);
 }
 
 void neap_bind_msg_from(struct neap_msg *m, struct neap_peer *from)
 {
-  neap_msg_from(m, from);
+  neap_msg_set_from(m, from);
 }
 
 /* FINISHED with this number and time comes to the layer when the message is done with. */
 void neap_bind_done(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t time)
 {
-  neap_done_give(layer, m, number, time);
+  neap_done_attach(layer, m, number, time);
 }
 
 /* A known header by its ids, or NULL; its fields go to `rows`. */
@@ -100,7 +100,7 @@ void neap_bind_digest_add(
   struct neap_digest *digest, struct neap_peer *peer, uint64_t delivered, uint64_t received)
 {
   neap_digest_add(
-    digest, (struct neap_digest_row){.peer = peer, .delivered = delivered, .received = received});
+    digest, (struct neap_digest_entry){.peer = peer, .delivered = delivered, .received = received});
 }
 
 struct neap_found *neap_bind_found(int room)
@@ -127,10 +127,10 @@ void neap_bind_receipts_close(struct neap_receipts *run)
 }
 
 /* False: it has one already. */
-bool neap_bind_receipt_give(struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
+bool neap_bind_receipt_attach(struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
 {
   if (m->receipts) return false;
-  neap_receipt_give(run, m, seqno);
+  neap_receipt_attach(run, m, seqno);
   return true;
 }
 
@@ -147,44 +147,45 @@ bool neap_bind_receipts_reset(struct neap_receipts *run, uint64_t applied)
   return true;
 }
 
-struct neap_tally *neap_bind_tally(struct neap_layer *layer, struct neap_peer *peer)
+struct neap_byte_counter *neap_bind_byte_counter(struct neap_layer *layer, struct neap_peer *peer)
 {
-  return neap_tally_new(layer, peer);
+  return neap_byte_counter_new(layer, peer);
 }
 
 /* False: it is counted already. */
-bool neap_bind_tally_give(struct neap_tally *tally, struct neap_msg *m)
+bool neap_bind_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
 {
   if (m->tally) return false;
-  neap_tally_give(tally, m);
+  neap_byte_counter_attach(tally, m);
   return true;
 }
 
-void neap_bind_tally_close(struct neap_tally *tally)
+void neap_bind_byte_counter_close(struct neap_byte_counter *tally)
 {
-  neap_tally_close(tally);
+  neap_byte_counter_close(tally);
 }
 
 /* ---- admission ---- */
 
-void neap_bind_gate_horizon(
+void neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
-  neap_gate_horizon(layer, peer, bytes, messages);
+  neap_gate_set_limit(layer, peer, bytes, messages);
 }
 
 /* Bytes, and by `messages` messages, that could be admitted now. */
-uint64_t neap_bind_gate_room(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
+uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
-  struct neap_gate_position room = neap_gate_room(layer->stack, peer);
+  struct neap_gate_position room = neap_gate_space(layer->stack, peer);
   *messages = room.messages;
   return room.bytes;
 }
 
 /* How much was admitted so far: what a horizon is counted from. */
-uint64_t neap_bind_gate_at(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
+uint64_t neap_bind_gate_admitted(
+  struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
-  struct neap_gate_position at = neap_gate_at(layer, peer);
+  struct neap_gate_position at = neap_gate_admitted(layer, peer);
   *messages = at.messages;
   return at.bytes;
 }
@@ -197,9 +198,9 @@ bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
   return true;
 }
 
-void neap_bind_gate_asks(struct neap_layer *layer, uint64_t horizon)
+void neap_bind_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
 {
-  neap_gate_asks(layer, horizon);
+  neap_gate_set_rsvp_limit(layer, horizon);
 }
 
 /* ---- the rest ---- */
@@ -209,9 +210,9 @@ uint64_t neap_bind_rx_space(const struct neap_layer *layer)
   return neap_rx_space(layer);
 }
 
-uint64_t neap_bind_will_be(const struct neap_layer *layer, const struct neap_attr *attr)
+uint64_t neap_bind_pending_value(const struct neap_layer *layer, const struct neap_attr *attr)
 {
-  return neap_will_be(layer, attr->at, neap_attr_get(layer, attr).number);
+  return neap_pending_value(layer, attr->at, neap_attr_get(layer, attr).number);
 }
 
 void neap_bind_complain(const struct neap_layer *layer, const char *text)

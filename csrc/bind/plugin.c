@@ -14,8 +14,8 @@
 
 static const struct neap_core core = {
   .neap_assert_failed = neap_assert_failed,
-  .neap_trouble = neap_trouble,
-  .neap_trail = neap_trail,
+  .neap_warn = neap_warn,
+  .neap_error = neap_error,
   .neap_text_add = neap_text_add,
   .neap_judge_complain = neap_judge_complain,
 #define CALL(type, name, parameters, arguments) .name = name,

@@ -103,13 +103,13 @@ static bool push_field(
   lua_State *L, struct neap_stack *stack, const struct neap_field *field, const void *head)
 {
   const void *at = (const char *)head + field->at;
-  if (field->form == NEAP_FORM_flag) {
+  if (field->form == NEAP_FIELD_flag) {
     lua_pushboolean(L, *(const bool *)at);
   } else if (neap_field_is_number(field->form)) {
     push_number(L, neap_field_number(field, head));
-  } else if (field->form >= NEAP_FORM_addr && field->form <= NEAP_FORM_ip_opt) {
+  } else if (field->form >= NEAP_FIELD_addr && field->form <= NEAP_FIELD_ip_opt) {
     push_address(L, stack, at);
-  } else if (field->form >= NEAP_FORM_str && field->form <= NEAP_FORM_bytes) {
+  } else if (field->form >= NEAP_FIELD_str && field->form <= NEAP_FIELD_bytes) {
     const struct neap_slice *slice = at;
     lua_pushlstring(L, slice->at ? (const char *)slice->at : "", slice->len);
   } else {
@@ -120,7 +120,7 @@ static bool push_field(
 
 static void push_header(lua_State *L, const struct neap_msg *m, const struct neap_slot *slot)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   bool whole = true;
   lua_newtable(L);
@@ -177,7 +177,7 @@ static void push_message(lua_State *L, const struct neap_msg *m)
   }
   lua_pushboolean(L, neap_oob(m));
   lua_setfield(L, -2, "oob");
-  lua_pushboolean(L, (m->marks & NEAP_OWN) != 0);
+  lua_pushboolean(L, (m->marks & NEAP_INTERNAL) != 0);
   lua_setfield(L, -2, "own");
   neap_bind_put_number(L, "seqno", m->receipts ? m->seqno : 0);
   push_packet(L, m);
@@ -229,7 +229,7 @@ static const struct neap_registry *registry_of(struct neap_world *world)
 {
   if (!strcmp(world->class->name, "sim")) return neap_sim_registry(world);
   if (neap_link_alone(&world->stacks)) return NULL;
-  return &NEAP_HOLDER(world->stacks.next, struct neap_stack, link)->registry;
+  return &NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link)->registry;
 }
 
 bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct neap_filter *filter,

@@ -200,7 +200,7 @@ void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_head *head
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
   neap_wire_show_head(
-    head, slot->forms[*neap_slot_form(slot, wire->msg)], neap_slot_at(slot, wire->msg));
+    head, slot->forms[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
 }
 
 /* ---- out ---- */
@@ -239,7 +239,7 @@ int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_w
   const struct neap_slot *slot = &wire->registry.slots[number];
   if (wire->msg->present >> number & 1) return 0;
   wire->msg->present |= (uint64_t)1 << number;
-  *neap_slot_form(slot, wire->msg) = (uint8_t)form;
+  *neap_slot_variant(slot, wire->msg) = (uint8_t)form;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
   neap_wire_show_head(head, slot->forms[form], neap_slot_at(slot, wire->msg));

@@ -63,7 +63,7 @@ static int channel_open(lua_State *L)
   const struct neap_stack_spec *spec = lua_topointer(L, 2);
   const char *cluster = luaL_checkstring(L, 3), *name = luaL_checkstring(L, 4);
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   struct neap_channel *channel = neap_channel_open(bind->world, spec, cluster, name, &trail);
   neap_bind_leave(bind);
   if (!channel) {
@@ -152,7 +152,7 @@ static int stack_checks(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_channel *channel = channel_at(bind, L, 3)->channel;
-  if (channel->stack) neap_stack_checks(channel->stack);
+  if (channel->stack) neap_stack_check_invariants(channel->stack);
   neap_bind_leave(bind);
   return 0;
 }
@@ -191,8 +191,8 @@ static int spec_promises(lua_State *L)
 {
   const struct neap_stack_spec *spec = lua_topointer(L, 1);
   lua_newtable(L);
-  for (const struct neap_word *w = neap_words; w->word; w++)
-    if (neap_stack_promises(spec, w->word)) problem(L, w->word);
+  for (const struct neap_guarantee *w = neap_guarantees; w->word; w++)
+    if (neap_stack_spec_provides(spec, w->word)) problem(L, w->word);
   return 1;
 }
 
@@ -224,7 +224,7 @@ static int world_sim(lua_State *L)
 /* core.real(seed): the real world; no seed: one from the system.  Raises what is refused. */
 static int world_real(lua_State *L)
 {
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   uint64_t seed = (uint64_t)luaL_optnumber(L, 1, 0);
   if (!seed && getrandom(&seed, sizeof seed, 0) != (ssize_t)sizeof seed)
     return luaL_error(L, "the system gives no random numbers");

@@ -41,20 +41,20 @@ void neap_note_free(struct neap_note *n)
   free(n);
   if (!stack) return;
   stack->holders--;
-  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }
 
 /* ---- life ---- */
 
-static int stack_start(struct neap_channel *channel, struct neap_trail *trail)
+static int stack_start(struct neap_channel *channel, struct neap_error *trail)
 {
   channel->state = NEAP_CHANNEL_JOINING;
   channel->stack = neap_stack_open(
     channel->world, &channel->spec, channel, channel->cluster, channel->name, trail);
   if (!channel->stack) return NEAP_SYSTEM;
   neap_delivery_update_space(channel);
-  neap_stack_set_again(channel->stack);
-  channel->membership = neap_stack_gives(channel->stack, "view");
+  neap_stack_restore_settings(channel->stack);
+  channel->membership = neap_stack_provides(channel->stack, "view");
   if (channel->membership) {
     neap_channel_policy(channel, channel->policy);
     neap_stack_event_down(channel->stack, &(struct neap_event){.kind = NEAP_EVENT_CONNECT});
@@ -78,9 +78,9 @@ static void over(struct neap_channel *channel)
  * then it says so and tries again, with pauses that double. */
 static void reopen(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct neap_channel *channel = NEAP_HOLDER(timer, struct neap_channel, reopen);
+  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, reopen);
   struct neap_world *world = channel->world;
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   (void)layer;
   if (stack_start(channel, &trail) == 0) {
     channel->reopen_pause = 0;
@@ -94,7 +94,7 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  const char *cluster, const char *name, struct neap_trail *trail)
+  const char *cluster, const char *name, struct neap_error *trail)
 {
   struct neap_channel *channel = calloc(1, sizeof *channel);
   NEAP_ASSERT(channel);
@@ -169,7 +169,7 @@ static void event_view(struct neap_channel *channel, struct neap_event *event)
   struct neap_stack *stack = channel->stack;
   if (stack->view) neap_view_unref(stack->view);
   stack->view = neap_view_ref(event->view);
-  stack->gone_due = true;
+  stack->collect_due = true;
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
   note(channel, stack, NEAP_NOTE_VIEW, 0)->view = neap_view_ref(event->view);
 }
@@ -223,7 +223,7 @@ void neap_channel_event(struct neap_channel *channel, struct neap_event *event)
   neap_stack_close(channel->stack);
 }
 
-void neap_channel_room(struct neap_channel *channel, struct neap_peer *peer)
+void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer)
 {
   if (!channel || !channel->stack) return;
   note(channel, channel->stack, NEAP_NOTE_ROOM, 0)->peer = neap_peer_ref(peer);
@@ -241,7 +241,7 @@ static inline int may_send(const struct neap_channel *channel, const struct neap
     return NEAP_NOT_A_MEMBER;
   if (!send->rsvp) return 0;
   if (send->flags & NEAP_NO_RELIABILITY) return NEAP_REFUSED;
-  return neap_stack_gives(stack, "rsvp") ? 0 : NEAP_REFUSED;
+  return neap_stack_provides(stack, "rsvp") ? 0 : NEAP_REFUSED;
 }
 
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
@@ -250,24 +250,24 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (code < 0) return code;
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
-  if (send->rsvp && !neap_gate_may_ask(stack)) return NEAP_WOULD_BLOCK;
-  struct neap_gate_class *all = !send->to && stack->gates_room ? stack->gates[0] : NULL;
-  if (all && neap_gate_far(all, len)) { /* As neap_gate_admit does it in the end. */
+  if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;
+  struct neap_gate_class *all = !send->to && stack->gates_capacity ? stack->gates[0] : NULL;
+  if (all && neap_gate_fits(all, len)) { /* As neap_gate_admit does it in the end. */
     all->at.bytes += len;
     all->at.messages++;
   } else if (!neap_gate_admit(stack, send->to, len)) {
     return NEAP_WOULD_BLOCK;
   }
   struct neap_msg *m =
-    send->null_body ? neap_msg_new(stack) : neap_msg_filled(stack, send->body, len);
-  if (send->to) neap_msg_to(m, send->to);
+    send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
+  if (send->to) neap_msg_set_to(m, send->to);
   m->type = NEAP_TYPE_BYTES;
   m->charge = len;
   m->charges = 1;
   m->flags = (uint16_t)(send->flags | (send->rsvp ? NEAP_RSVP : 0u));
   if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
   if (send->rsvp) {
-    neap_gate_ask(stack);
+    neap_gate_admit_rsvp(stack);
     if (!++channel->next_ticket) channel->next_ticket = 1;
     m->ticket = channel->next_ticket;
     neap_stack_event_down(stack, &(struct neap_event){.kind = NEAP_EVENT_ASK,
@@ -284,8 +284,8 @@ int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, u
 {
   int code = may_send(channel, &(struct neap_send){.to = to, .rsvp = true});
   if (code < 0) return code;
-  if (!neap_gate_may_ask(channel->stack)) return NEAP_WOULD_BLOCK;
-  neap_gate_ask(channel->stack);
+  if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
+  neap_gate_admit_rsvp(channel->stack);
   if (!++channel->next_ticket) channel->next_ticket = 1;
   neap_stack_event_down(channel->stack, &(struct neap_event){.kind = NEAP_EVENT_FLUSH_SENT,
                                           .ticket = channel->next_ticket,

@@ -107,7 +107,7 @@ struct neap_channel {
 
 /* Opens a stack and begins to join.  NULL and a trail when a layer cannot open. */
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  const char *cluster, const char *name, struct neap_trail *trail);
+  const char *cluster, const char *name, struct neap_error *trail);
 
 /* What a send is asked for. */
 struct neap_send {
@@ -194,6 +194,6 @@ void neap_channel_check(const struct neap_channel *channel);
 /* A peer is gone: so is its (empty) inbox. */
 void neap_channel_forget(struct neap_channel *channel, struct neap_peer *peer);
 /* There is room again in a class somebody was turned away from. */
-void neap_channel_room(struct neap_channel *channel, struct neap_peer *peer);
+void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer);
 
 #endif

@@ -77,8 +77,8 @@ void neap_channel_up(struct neap_channel *channel, struct neap_batch *batch)
   struct neap_inbox *inbox = NULL;
   uint32_t count = 0;
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
-    if (m->marks & NEAP_OWN) { /* A layer's business that its layer above did not take. */
+  while ((m = neap_batch_pop(batch))) {
+    if (m->marks & NEAP_INTERNAL) { /* A layer's business that its layer above did not take. */
       neap_msg_free(m);
       continue;
     }

@@ -33,13 +33,13 @@ static int may_ask(
 {
   if (channel->state != NEAP_CHANNEL_JOINED)
     return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
-  if (!neap_stack_gives(channel->stack, "settings")) {
+  if (!neap_stack_provides(channel->stack, "settings")) {
     snprintf(why, size,
       "this stack has no layer that agrees on settings with the whole group (settings {} above gms "
       "does)");
     return NEAP_REFUSED;
   }
-  return neap_stack_may(channel->stack, set, why, size);
+  return neap_stack_validate_set(channel->stack, set, why, size);
 }
 
 int64_t neap_channel_agree(
@@ -62,7 +62,7 @@ int64_t neap_channel_agree(
                                  .ticket = channel->next_ticket,
                                  .time = set->timeout,
                                  .flag = set->undo,
-                                 .msg = neap_msg_filled(stack, rows, (uint32_t)text.len)});
+                                 .msg = neap_msg_new_bytes(stack, rows, (uint32_t)text.len)});
   return channel->next_ticket;
 }
 
@@ -98,7 +98,8 @@ int neap_channel_ordered(
   struct neap_stack *stack = channel->stack;
   if (!stack) return NEAP_CLOSED;
   struct neap_event event = {.kind = NEAP_EVENT_ORDERED, .number = number};
-  if (good && count) event.msg = neap_msg_filled(stack, places, count * (uint32_t)sizeof *places);
+  if (good && count)
+    event.msg = neap_msg_new_bytes(stack, places, count * (uint32_t)sizeof *places);
   neap_stack_event_down(stack, &event);
   return good ? 0 : NEAP_REFUSED;
 }
@@ -138,7 +139,7 @@ static uint64_t handed(const struct neap_channel *channel, const struct neap_pee
 static struct neap_digest *seen(const struct neap_channel *channel, struct neap_digest *applied)
 {
   for (uint32_t i = 0; applied && i < applied->count; i++) {
-    struct neap_digest_row *row = &applied->rows[i];
+    struct neap_digest_entry *row = &applied->rows[i];
     uint64_t at = handed(channel, row->peer);
     if ((int64_t)(at - row->delivered) > 0) row->delivered = at;
     if ((int64_t)(row->delivered - row->received) > 0) row->received = row->delivered;
@@ -153,11 +154,11 @@ int neap_channel_state(
   struct neap_event event = {
     .kind = NEAP_EVENT_STATE_DO, .number = word, .ticket = what->ticket, .time = what->time};
   if (!stack || channel->state != NEAP_CHANNEL_JOINED) return NEAP_CLOSED;
-  if (!neap_stack_gives(stack, "state")) return NEAP_REFUSED;
+  if (!neap_stack_provides(stack, "state")) return NEAP_REFUSED;
   if (word == NEAP_STATE_READ) event.digest = neap_channel_applied(channel, true);
   if (word == NEAP_STATE_WAS_READ)
     event.digest = seen(channel, neap_channel_applied(channel, false));
-  if (word == NEAP_STATE_WRITE) event.msg = neap_msg_filled(stack, what->bytes, what->len);
+  if (word == NEAP_STATE_WRITE) event.msg = neap_msg_new_bytes(stack, what->bytes, what->len);
   if (word == NEAP_STATE_REFUSE)
     snprintf(event.text, sizeof event.text, "%.*s", (int)what->len, (const char *)what->bytes);
   event.peer = neap_peer_ref(what->peer);

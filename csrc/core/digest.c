@@ -28,7 +28,7 @@ void neap_digest_unref(struct neap_digest *digest)
   free(digest);
 }
 
-void neap_digest_add(struct neap_digest *digest, struct neap_digest_row row)
+void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry row)
 {
   NEAP_ASSERT(digest->count < digest->room);
   NEAP_ASSERT((int64_t)(row.received - row.delivered) >= 0);
@@ -36,7 +36,7 @@ void neap_digest_add(struct neap_digest *digest, struct neap_digest_row row)
   digest->rows[digest->count++] = row;
 }
 
-const struct neap_digest_row *neap_digest_find(
+const struct neap_digest_entry *neap_digest_find(
   const struct neap_digest *digest, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; digest && i < digest->count; i++)
@@ -100,7 +100,7 @@ struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *s
       neap_fault(r, NEAP_FAULT_ADDRESS);
       break;
     }
-    neap_digest_add(digest, (struct neap_digest_row){.peer = peer});
+    neap_digest_add(digest, (struct neap_digest_entry){.peer = peer});
   }
   return read_pairs(r, digest);
 }
@@ -113,6 +113,6 @@ struct neap_digest *neap_read_digest_pairs(
   if (r->fault) return NULL;
   struct neap_digest *digest = neap_digest_new(count);
   for (uint32_t i = 0; i < count; i++)
-    neap_digest_add(digest, (struct neap_digest_row){.peer = members[i]});
+    neap_digest_add(digest, (struct neap_digest_entry){.peer = members[i]});
   return read_pairs(r, digest);
 }

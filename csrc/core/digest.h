@@ -7,7 +7,7 @@
 
 #include "core/view.h"
 
-struct neap_digest_row {
+struct neap_digest_entry {
   struct neap_peer *peer; /* counted */
   uint64_t delivered, received;
   uint32_t epoch;
@@ -17,7 +17,7 @@ struct neap_digest_row {
 struct neap_digest {
   uint32_t refs;
   uint32_t count, room;
-  struct neap_digest_row rows[];
+  struct neap_digest_entry rows[];
 };
 
 struct neap_digest *neap_digest_new(uint32_t room);
@@ -25,8 +25,8 @@ struct neap_digest *neap_digest_ref(struct neap_digest *digest);
 void neap_digest_unref(struct neap_digest *digest);
 
 /* Adds a row; asserts that there is room and that delivered <= received. */
-void neap_digest_add(struct neap_digest *digest, struct neap_digest_row row);
-const struct neap_digest_row *neap_digest_find(
+void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry row);
+const struct neap_digest_entry *neap_digest_find(
   const struct neap_digest *digest, const struct neap_peer *peer);
 
 /* With members (a digest), or only the pairs, for members of a view written before it. */

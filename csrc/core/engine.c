@@ -50,10 +50,10 @@ static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_stack *stack = layer->stack;
   if (up) {
-    neap_box_event(
+    neap_mailbox_push_event(
       stack, layer->position ? stack->layers[layer->position - 1]->rising : &stack->top, event);
   } else if (layer->position + 1u < stack->count) {
-    neap_box_event(stack, stack->layers[layer->position + 1]->falling, event);
+    neap_mailbox_push_event(stack, stack->layers[layer->position + 1]->falling, event);
   } else if (event->query && !event->answered) {
     event->answered = event->none = true;
     if (event->origin == layer && layer->class->event) {
@@ -83,7 +83,7 @@ static void pass_event(struct neap_layer *layer, struct neap_event *event, bool 
     struct neap_view *before = layer->view;
     layer->view = neap_view_ref(event->view);
     if (before) neap_view_unref(before);
-    layer->stack->gone_due = true;
+    layer->stack->collect_due = true;
   }
   if (layer->class->event) verdict = layer->class->event(layer, event, up);
   if (verdict == NEAP_PASS) {
@@ -122,7 +122,7 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
   bool up = s->phase == RISES;
   for (; s->n; s->n--, s->done++) {
     if (WATCHED(stack->world) && !enters(stack, layer, box, up)) return false;
-    struct neap_item *item = neap_box_take(stack, box);
+    struct neap_item *item = neap_mailbox_pop(stack, box);
     if (item->is_event)
       pass_event(layer, item->event, up);
     else if (item->batch.first)
@@ -136,11 +136,11 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 {
   for (; s->n; s->n--, s->done++) {
     if (WATCHED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
-    struct neap_item *item = neap_box_take(stack, &stack->top);
+    struct neap_item *item = neap_mailbox_pop(stack, &stack->top);
     if (item->is_event) {
       if (item->event->query && !item->event->answered) { /* Nobody above answers. */
         item->event->answered = item->event->none = true;
-        neap_box_event(stack, stack->layers[0]->falling, item->event);
+        neap_mailbox_push_event(stack, stack->layers[0]->falling, item->event);
       } else {
         neap_channel_event(stack->channel, item->event);
         neap_event_drop(item->event);
@@ -217,9 +217,9 @@ static void begin(struct neap_stack *stack)
 static bool end(struct neap_stack *stack, bool left)
 {
   struct neap_world *world = stack->world;
-  if (!left && stack->gone_due) neap_peers_collect(stack);
+  if (!left && stack->collect_due) neap_peers_collect(stack);
   /* A turn that used up its budget goes on: what layers collected has not left yet. */
-  if (world->checking && !left && !stack->closing) neap_stack_checks(stack);
+  if (world->checking && !left && !stack->closing) neap_stack_check_invariants(stack);
   stack->turning = false;
   if (left && !world->background) stack->foreground = true;
   world->background = false;
@@ -239,7 +239,7 @@ bool neap_stack_turn(struct neap_stack *stack)
   /* Until it was seen to be still: what is collected leaves only then.  A sweep comes to its end,
    * whatever it was stopped at. */
   while (stands || (left && s->done < TURN_BUDGET && !stack->closing)) {
-    if (stack->moved && !stands) neap_movers_tell(stack);
+    if (stack->moved && !stands) neap_completions_notify(stack);
     if (!stack->pending && !stands) {
       for (uint32_t left_still = stack->stills; left_still; left_still &= left_still - 1) {
         struct neap_layer *layer = stack->layers[__builtin_ctz(left_still)];
@@ -294,7 +294,7 @@ void neap_stack_resume(struct neap_stack *stack)
 void neap_stack_down(struct neap_stack *stack, struct neap_batch *batch)
 {
   stack->foreground = true;
-  neap_box_batch(stack, stack->layers[0]->falling, batch);
+  neap_mailbox_push_batch(stack, stack->layers[0]->falling, batch);
   neap_stack_ready(stack);
 }
 
@@ -302,11 +302,11 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event)
 {
   stack->foreground = true;
   event->origin = NULL;
-  neap_box_event(stack, stack->layers[0]->falling, event);
+  neap_mailbox_push_event(stack, stack->layers[0]->falling, event);
   neap_stack_ready(stack);
 }
 
-void neap_stack_checks(const struct neap_stack *stack)
+void neap_stack_check_invariants(const struct neap_stack *stack)
 {
   uint32_t pending = stack->top.count;
   for (uint32_t i = 0; i < stack->count; i++) {
@@ -315,6 +315,6 @@ void neap_stack_checks(const struct neap_stack *stack)
     if (layer->class->check) layer->class->check(layer);
   }
   NEAP_ASSERT(pending == stack->pending && pending <= stack->items_out);
-  NEAP_ASSERT(!stack->moved == !stack->moved_last);
+  NEAP_ASSERT(!stack->moved == !stack->completions_last);
   neap_channel_check(stack->channel);
 }

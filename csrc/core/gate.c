@@ -8,13 +8,13 @@
 static __attribute__((noinline)) struct neap_gate_class *class_make(
   struct neap_stack *stack, uint32_t at)
 {
-  if (at >= stack->gates_room) {
-    uint32_t room = stack->gates_room ? stack->gates_room : 8;
+  if (at >= stack->gates_capacity) {
+    uint32_t room = stack->gates_capacity ? stack->gates_capacity : 8;
     while (room <= at) room *= 2;
     stack->gates = realloc(stack->gates, room * sizeof *stack->gates);
     NEAP_ASSERT(stack->gates);
-    for (uint32_t i = stack->gates_room; i < room; i++) stack->gates[i] = NULL;
-    stack->gates_room = room;
+    for (uint32_t i = stack->gates_capacity; i < room; i++) stack->gates[i] = NULL;
+    stack->gates_capacity = room;
   }
   if (!stack->gates[at]) {
     stack->gates[at] = calloc(1, sizeof **stack->gates);
@@ -28,7 +28,7 @@ static inline struct neap_gate_class *class_of(
   struct neap_stack *stack, const struct neap_peer *peer)
 {
   uint32_t at = peer ? peer->slot + 1 : 0;
-  if (at < stack->gates_room && stack->gates[at]) return stack->gates[at];
+  if (at < stack->gates_capacity && stack->gates[at]) return stack->gates[at];
   return class_make(stack, at);
 }
 
@@ -85,10 +85,10 @@ static void tell(struct neap_stack *stack, struct neap_gate_class *class, struct
   /* A little room would be used up at once and wake the sender for every message. */
   if (!class->wanted || !half || !room.messages) return;
   class->wanted = false;
-  neap_channel_room(stack->channel, peer);
+  neap_channel_writable(stack->channel, peer);
 }
 
-void neap_gate_horizon(
+void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
   struct neap_gate_class *class = class_of(layer->stack, peer);
@@ -102,7 +102,7 @@ void neap_gate_horizon(
   tell(layer->stack, class, peer);
 }
 
-void neap_gate_open(struct neap_layer *layer, struct neap_peer *peer)
+void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
 {
   if (!layer->gate_owner) return;
   struct neap_gate_class *class = class_of(layer->stack, peer);
@@ -111,7 +111,7 @@ void neap_gate_open(struct neap_layer *layer, struct neap_peer *peer)
   tell(layer->stack, class, peer);
 }
 
-struct neap_gate_position neap_gate_at(struct neap_layer *layer, struct neap_peer *peer)
+struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer)
 {
   return class_of(layer->stack, peer)->at;
 }
@@ -140,7 +140,7 @@ static __attribute__((noinline)) bool may_pass(const struct neap_gate_class *cla
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len)
 {
   struct neap_gate_class *class = class_of(stack, to);
-  if (!neap_gate_far(class, len) && !may_pass(class, len)) {
+  if (!neap_gate_fits(class, len) && !may_pass(class, len)) {
     want(stack, class, to);
     return false;
   }
@@ -149,29 +149,29 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   return true;
 }
 
-bool neap_gate_may_ask(struct neap_stack *stack)
+bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
-  bool may = !stack->asks_bound || stack->asks < stack->asks_horizon;
-  stack->asks_wanted |= !may;
+  bool may = !stack->rsvp_limited || stack->asks < stack->rsvp_limit;
+  stack->rsvp_wanted |= !may;
   return may;
 }
 
-void neap_gate_ask(struct neap_stack *stack)
+void neap_gate_admit_rsvp(struct neap_stack *stack)
 {
   stack->asks++;
 }
 
-void neap_gate_asks(struct neap_layer *layer, uint64_t horizon)
+void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
 {
   struct neap_stack *stack = layer->stack;
-  stack->asks_horizon = horizon;
-  stack->asks_bound = true;
-  if (!stack->asks_wanted || stack->asks >= horizon) return;
-  stack->asks_wanted = false;
-  neap_channel_room(stack->channel, NULL); /* Whatever class it is for. */
+  stack->rsvp_limit = horizon;
+  stack->rsvp_limited = true;
+  if (!stack->rsvp_wanted || stack->asks >= horizon) return;
+  stack->rsvp_wanted = false;
+  neap_channel_writable(stack->channel, NULL); /* Whatever class it is for. */
 }
 
-struct neap_gate_position neap_gate_room(struct neap_stack *stack, struct neap_peer *peer)
+struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer)
 {
   bool half;
   return room_of(class_of(stack, peer), &half);

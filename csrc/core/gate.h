@@ -11,7 +11,7 @@
  *     nakack: horizon = charges purged so far + window     (m->charge tells what a message took)
  *     mfc:    horizon = min over members of what they have let through + credits
  *
- * Messages made by layers (NEAP_OWN) bypass the gate and carry no charge, so a full window can
+ * Messages made by layers (NEAP_INTERNAL) bypass the gate and carry no charge, so a full window can
  * never hold up the view that would free it.
  *
  * Synchronous sends take a place besides, until they have ended: whoever gives `rsvp` says how many
@@ -40,25 +40,25 @@ struct neap_gate_class {
 };
 
 /* Publishes this layer's horizon for multicasts (`peer` NULL) or for one peer. */
-void neap_gate_horizon(
+void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
 /* This layer no longer bounds the class (it closes, or was told to). */
-void neap_gate_open(struct neap_layer *layer, struct neap_peer *peer);
+void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Where the class stands now: what a fresh owner starts its own sums from. */
-struct neap_gate_position neap_gate_at(struct neap_layer *layer, struct neap_peer *peer);
+struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Somebody was turned away and waits; owners hear of it by the event WANTED. */
 bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer);
 
 /* So many synchronous sends may have begun since the channel did; who was turned away is told. */
-void neap_gate_asks(struct neap_layer *layer, uint64_t horizon);
+void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon);
 
 /* ---- for the channel ---- */
 
 /* Is there no doubt that so many bytes have room?  Near its end the gate takes a closer look. */
-static inline bool neap_gate_far(const struct neap_gate_class *class, uint32_t len)
+static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t len)
 {
   return class->at.bytes + len <= class->limit.bytes && class->at.messages < class->limit.messages;
 }
@@ -69,11 +69,11 @@ static inline bool neap_gate_far(const struct neap_gate_class *class, uint32_t l
  * refuses what is over the channel's limit. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
-/* Is there a place for one more synchronous send?  neap_gate_ask takes it. */
-bool neap_gate_may_ask(struct neap_stack *stack);
-void neap_gate_ask(struct neap_stack *stack);
+/* Is there a place for one more synchronous send?  neap_gate_admit_rsvp takes it. */
+bool neap_gate_rsvp_available(struct neap_stack *stack);
+void neap_gate_admit_rsvp(struct neap_stack *stack);
 
 /* Bytes and messages that could be admitted now. */
-struct neap_gate_position neap_gate_room(struct neap_stack *stack, struct neap_peer *peer);
+struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer);
 
 #endif

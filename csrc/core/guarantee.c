@@ -5,7 +5,7 @@
 
 #include <string.h>
 
-const struct neap_word neap_words[] = {
+const struct neap_guarantee neap_guarantees[] = {
   {"unicast", "a message to one member may arrive"},
   {"multicast", "a message to everybody may arrive at each"},
   {"discovery", "members can be found before there is a view"},
@@ -76,15 +76,16 @@ static bool next_condition(const char **list, struct condition *c)
   return true;
 }
 
-/* Place of the word in neap_words; -1: no such word. */
+/* Place of the word in neap_guarantees; -1: no such word. */
 static int word_index(const char *word, size_t len)
 {
-  for (int i = 0; neap_words[i].word; i++)
-    if (strlen(neap_words[i].word) == len && !strncmp(neap_words[i].word, word, len)) return i;
+  for (int i = 0; neap_guarantees[i].word; i++)
+    if (strlen(neap_guarantees[i].word) == len && !strncmp(neap_guarantees[i].word, word, len))
+      return i;
   return -1;
 }
 
-static bool met(const struct neap_promiser *layer, const struct condition *c)
+static bool met(const struct neap_layer_config *layer, const struct condition *c)
 {
   char attr[NEAP_WORD_MAX + 1];
   NEAP_ASSERT(c->attr_len < sizeof attr);
@@ -96,7 +97,7 @@ static bool met(const struct neap_promiser *layer, const struct condition *c)
   return same != c->differs;
 }
 
-static bool applies(const struct neap_promiser *layer, const struct term *t)
+static bool applies(const struct neap_layer_config *layer, const struct term *t)
 {
   const char *list = t->conditions;
   struct condition c;
@@ -106,7 +107,7 @@ static bool applies(const struct neap_promiser *layer, const struct term *t)
 }
 
 /* The words of a list that hold with the layer's attributes, a bit each. */
-static uint64_t words_of(const struct neap_promiser *layer, const char *list)
+static uint64_t words_of(const struct neap_layer_config *layer, const char *list)
 {
   uint64_t words = 0;
   struct term t;
@@ -118,7 +119,7 @@ static uint64_t words_of(const struct neap_promiser *layer, const char *list)
 }
 
 /* What holds above layer `position`: given there or below, and not broken since. */
-static uint64_t holding(const struct neap_promiser *layers, unsigned count, unsigned position)
+static uint64_t holding(const struct neap_layer_config *layers, unsigned count, unsigned position)
 {
   uint64_t words = 0;
   for (unsigned i = count; i-- > position;) {
@@ -133,8 +134,8 @@ static uint64_t holding(const struct neap_promiser *layers, unsigned count, unsi
 static void add_words(struct neap_text *text, uint64_t words)
 {
   if (!words) neap_text_add(text, " nothing");
-  for (int i = 0; neap_words[i].word; i++)
-    if (words >> i & 1) neap_text_add(text, " %s", neap_words[i].word);
+  for (int i = 0; neap_guarantees[i].word; i++)
+    if (words >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].word);
 }
 
 /* Adds "a = 1 and b is not 2". */
@@ -166,8 +167,8 @@ static void add_givers(struct neap_text *text, int word)
 }
 
 /* Why the word does not hold above `position`, although somebody in the stack gives it. */
-static bool add_reason(struct neap_text *text, const struct neap_promiser *layers, unsigned count,
-  unsigned position, int word)
+static bool add_reason(struct neap_text *text, const struct neap_layer_config *layers,
+  unsigned count, unsigned position, int word)
 {
   uint64_t bit = (uint64_t)1 << word;
   for (unsigned i = position; i < count; i++) {
@@ -186,9 +187,9 @@ static bool add_reason(struct neap_text *text, const struct neap_promiser *layer
 }
 
 struct asked {
-  const struct neap_promiser *layers;
+  const struct neap_layer_config *layers;
   unsigned count;
-  neap_problem *problem;
+  neap_problem_fn *problem;
   void *context;
   unsigned problems;
 };
@@ -199,8 +200,8 @@ static void tell(struct asked *asked, const struct neap_text *text)
   asked->problem(asked->context, text->at);
 }
 
-static void begin(
-  struct neap_text *text, const struct neap_promiser *layer, const char *verb, const struct term *t)
+static void begin(struct neap_text *text, const struct neap_layer_config *layer, const char *verb,
+  const struct term *t)
 {
   if (layer->where && *layer->where) neap_text_add(text, "%s: ", layer->where);
   neap_text_add(text, "%s %s '%.*s'", layer->name, verb, (int)t->word_len, t->word);
@@ -212,7 +213,7 @@ static void begin(
 
 static void check_needs(struct asked *asked, unsigned at)
 {
-  const struct neap_promiser *layer = &asked->layers[at];
+  const struct neap_layer_config *layer = &asked->layers[at];
   uint64_t there = holding(asked->layers, asked->count, at + 1);
   const char *list = layer->class->needs;
   struct term t;
@@ -222,7 +223,7 @@ static void check_needs(struct asked *asked, unsigned at)
     char room[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(room, sizeof room);
     begin(&text, layer, "needs", &t);
-    neap_text_add(&text, " (%s) below it; there holds:", neap_words[word].doc);
+    neap_text_add(&text, " (%s) below it; there holds:", neap_guarantees[word].doc);
     add_words(&text, there);
     if (!add_reason(&text, asked->layers, asked->count, at + 1, word)) add_givers(&text, word);
     tell(asked, &text);
@@ -231,7 +232,7 @@ static void check_needs(struct asked *asked, unsigned at)
 
 static void check_hears(struct asked *asked, unsigned at)
 {
-  const struct neap_promiser *layer = &asked->layers[at];
+  const struct neap_layer_config *layer = &asked->layers[at];
   const char *list = layer->class->hears;
   struct term t;
   while (next_term(&list, &t)) {
@@ -243,7 +244,8 @@ static void check_hears(struct asked *asked, unsigned at)
     char room[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(room, sizeof room);
     begin(&text, layer, "hears", &t);
-    neap_text_add(&text, " (%s) from above, and no layer above it gives it", neap_words[word].doc);
+    neap_text_add(
+      &text, " (%s) from above, and no layer above it gives it", neap_guarantees[word].doc);
     add_givers(&text, word);
     tell(asked, &text);
   }
@@ -252,7 +254,7 @@ static void check_hears(struct asked *asked, unsigned at)
 /* A word that does not exist, or a condition on no attribute: the author of the layer slipped. */
 static void check_list(struct asked *asked, unsigned at, const char *verb, const char *list)
 {
-  const struct neap_promiser *layer = &asked->layers[at];
+  const struct neap_layer_config *layer = &asked->layers[at];
   struct term t;
   while (next_term(&list, &t)) {
     if (word_index(t.word, t.word_len) >= 0) continue;
@@ -260,7 +262,8 @@ static void check_list(struct asked *asked, unsigned at, const char *verb, const
     struct neap_text text = neap_text_of(word, sizeof word);
     neap_text_add(&text, "%.*s", (int)t.word_len, t.word);
     struct neap_nearest nearest = neap_nearest_to(word);
-    for (int i = 0; neap_words[i].word; i++) neap_nearest_offer(&nearest, neap_words[i].word);
+    for (int i = 0; neap_guarantees[i].word; i++)
+      neap_nearest_offer(&nearest, neap_guarantees[i].word);
     text = neap_text_of(room, sizeof room);
     begin(&text, layer, verb, &t);
     neap_text_add(&text, ", which is no promise");
@@ -269,8 +272,8 @@ static void check_list(struct asked *asked, unsigned at, const char *verb, const
   }
 }
 
-unsigned neap_promises_check(
-  const struct neap_promiser *layers, unsigned count, neap_problem *problem, void *context)
+unsigned neap_guarantees_check(
+  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context)
 {
   struct asked asked = {layers, count, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
@@ -285,8 +288,8 @@ unsigned neap_promises_check(
   return asked.problems;
 }
 
-bool neap_promise_holds(
-  const struct neap_promiser *layers, unsigned count, unsigned position, const char *word)
+bool neap_guarantee_holds(
+  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *word)
 {
   int index = word_index(word, strlen(word));
   return index >= 0 && (holding(layers, count, position) >> index & 1);
@@ -305,12 +308,12 @@ static const char *running_value(const void *context, const char *attr)
   return neap_attr_text(row, &value, text, sizeof text);
 }
 
-bool neap_stack_gives(const struct neap_stack *stack, const char *word)
+bool neap_stack_provides(const struct neap_stack *stack, const char *word)
 {
-  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct neap_layer_config layers[NEAP_LAYERS_MAX];
   for (unsigned i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
-    layers[i] = (struct neap_promiser){layer->class, layer->name, "", running_value, layer};
+    layers[i] = (struct neap_layer_config){layer->class, layer->name, "", running_value, layer};
   }
-  return neap_promise_holds(layers, stack->count, 0, word);
+  return neap_guarantee_holds(layers, stack->count, 0, word);
 }

@@ -16,13 +16,13 @@
 #include "core/stack.h"
 
 /* Every word there is, ended by NULL, and what it says. */
-struct neap_word {
+struct neap_guarantee {
   const char *word, *doc;
 };
-extern const struct neap_word neap_words[];
+extern const struct neap_guarantee neap_guarantees[];
 
 /* A layer with the value its attributes will have. */
-struct neap_promiser {
+struct neap_layer_config {
   const struct neap_class *class;
   const char *name;
   const char *where; /* "stacks/mine.lua:7", or "" at run time */
@@ -33,14 +33,14 @@ struct neap_promiser {
 
 /* Checks layers, top first; tells each problem, with what holds there and which layer would
  * help. */
-unsigned neap_promises_check(
-  const struct neap_promiser *layers, unsigned count, neap_problem *problem, void *context);
+unsigned neap_guarantees_check(
+  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context);
 
 /* True if `word` holds above layer `position` (0: at the application). */
-bool neap_promise_holds(
-  const struct neap_promiser *layers, unsigned count, unsigned position, const char *word);
+bool neap_guarantee_holds(
+  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *word);
 
 /* The same of a running stack. */
-bool neap_stack_gives(const struct neap_stack *stack, const char *word);
+bool neap_stack_provides(const struct neap_stack *stack, const char *word);
 
 #endif

@@ -24,7 +24,7 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
   bool left = neap_stack_turn(stack);
   stack->holders--;
   if (stack->closed) {
-    if (!stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+    if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
     return NEAP_CLOSED;
   }
   if (left) neap_stack_ready(stack);
@@ -40,7 +40,7 @@ uint64_t neap_window_auto(const struct neap_layer *layer)
   return bytes < AUTO_LEAST ? AUTO_LEAST : bytes;
 }
 
-void neap_trouble(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
 {
   struct neap_event event = {.kind = NEAP_EVENT_TROUBLE, .peer = neap_peer_ref(peer)};
   int at = snprintf(event.text, sizeof event.text, "%s: ", layer->name);

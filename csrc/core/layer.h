@@ -18,7 +18,7 @@
 #include "core/timer.h"
 #include "core/world.h"
 
-enum { NEAP_ABI = 2, NEAP_LAYER_HEADERS = 6 };
+enum { NEAP_ABI = 3, NEAP_LAYER_HEADERS = 6 };
 
 /* A named operation for the prompt and scripts.  `out` has room for NEAP_OP_TEXT bytes of
  * answer. */
@@ -36,11 +36,11 @@ int neap_op_run(
 /* Batches that a layer has nothing to do with pass it unseen: they go straight into the next
  * mailbox, if its own is empty, so the order stays.  Rising ones only if they carry none of its
  * headers, and it does not attend.  While moves are traced every batch stops everywhere. */
-enum neap_unseen {
-  NEAP_UNSEEN_RISING_ALL = 1,  /* multicasts */
-  NEAP_UNSEEN_RISING_ONE = 2,  /* unicasts */
-  NEAP_UNSEEN_FALLING_ALL = 4, /* both also if the class has no `down` */
-  NEAP_UNSEEN_FALLING_ONE = 8,
+enum neap_bypass {
+  NEAP_BYPASS_UP_MCAST = 1,   /* multicasts */
+  NEAP_BYPASS_UP_UCAST = 2,   /* unicasts */
+  NEAP_BYPASS_DOWN_MCAST = 4, /* both also if the class has no `down` */
+  NEAP_BYPASS_DOWN_UCAST = 8,
 };
 
 struct neap_class {
@@ -53,7 +53,7 @@ struct neap_class {
   const struct neap_attr *attrs;
   const struct neap_op *ops; /* ended by a row without a name */
   const char *looks;         /* names of those that change nothing */
-  int (*open)(struct neap_layer *layer, struct neap_trail *trail); /* 0, or negative */
+  int (*open)(struct neap_layer *layer, struct neap_error *trail); /* 0, or negative */
   void (*down)(struct neap_layer *layer, struct neap_batch *batch);
   void (*up)(struct neap_layer *layer, struct neap_batch *batch);
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
@@ -67,7 +67,7 @@ struct neap_class {
   void (*changed)(struct neap_layer *layer, const struct neap_attr *attr);
   void (*close)(struct neap_layer *layer);
   void (*check)(const struct neap_layer *layer);
-  uint8_t unseen;                  /* enum neap_unseen, or'ed */
+  uint8_t unseen;                  /* enum neap_bypass, or'ed */
   const struct neap_class *sealed; /* reserved; NULL */
 };
 
@@ -87,7 +87,7 @@ struct neap_layer {
   struct neap_mailbox *rising, *falling; /* from below, from above */
   void **peers;                          /* state by slot; NULL until asked for */
   uint64_t *held;                        /* bit per slot: neap_peer_hold */
-  uint32_t peers_room;
+  uint32_t peers_capacity;
   void *host; /* for layers written in Lua */
 };
 
@@ -98,16 +98,16 @@ void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
 void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
 /* Frees a message that was meant to go on: traces, stops and reports say who dropped it. */
-void neap_lose(struct neap_layer *layer, struct neap_msg *m);
+void neap_drop(struct neap_layer *layer, struct neap_msg *m);
 
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 /* Asks: the answer comes to this layer's `event`, with answered or none set, in this turn. */
-void neap_ask_up(struct neap_layer *layer, struct neap_event *event);
-void neap_ask_down(struct neap_layer *layer, struct neap_event *event);
+void neap_query_up(struct neap_layer *layer, struct neap_event *event);
+void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Raises TROUBLE: for the application and the prompt. */
-void neap_trouble(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
 /* ---- the world, as a layer sees it ---- */
@@ -123,7 +123,7 @@ static inline uint64_t neap_now(const struct neap_layer *layer)
 }
 
 /* Evenly in 0 .. bound-1, from the stack's own stream. */
-static inline uint64_t neap_chance_below(struct neap_layer *layer, uint64_t bound)
+static inline uint64_t neap_layer_random(struct neap_layer *layer, uint64_t bound)
 {
   return neap_random_below(&layer->stack->random, bound);
 }
@@ -136,7 +136,7 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
 }
 
 /* For `may`: the number that the attribute at `at` will be, `now` unless it is set as well. */
-uint64_t neap_will_be(const struct neap_layer *layer, size_t at, uint64_t now);
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t now);
 
 /* Bytes of a window that is sized by itself.  4 MB: two to four were best on fast networks; flow
  * control paces to what applications can take.  Less where the system grants small buffers:
@@ -153,15 +153,16 @@ static inline struct neap_peer *neap_self(const struct neap_layer *layer)
 
 static inline void *neap_peer_state(struct neap_layer *layer, struct neap_peer *peer)
 {
-  if (peer->slot < layer->peers_room && layer->peers[peer->slot]) return layer->peers[peer->slot];
-  return neap_peer_state_make(layer, peer);
+  if (peer->slot < layer->peers_capacity && layer->peers[peer->slot])
+    return layer->peers[peer->slot];
+  return neap_peer_state_create(layer, peer);
 }
 
 /* The state only if there is some. */
-static inline void *neap_peer_state_have(
+static inline void *neap_peer_state_find(
   const struct neap_layer *layer, const struct neap_peer *peer)
 {
-  return peer->slot < layer->peers_room ? layer->peers[peer->slot] : NULL;
+  return peer->slot < layer->peers_capacity ? layer->peers[peer->slot] : NULL;
 }
 
 /* Walks the states that exist, in slot order:  neap_each_peer (layer, p) { ... }  with `p` a
@@ -183,8 +184,8 @@ static inline bool neap_batch_has(
 /* Gives head_put and head_get for the layer's header number `n` (0-based; rows with the same fields
  * count once).  put marks the header present in its first form and leaves its fields to the caller;
  * head_put_form says which form. */
-#define NEAP_ADOPT(head, n)                                                                        \
-  static inline struct head *head##_put_form(                                                      \
+#define NEAP_HEADER_ACCESSORS(head, n)                                                             \
+  static inline struct head *head##_put_variant(                                                   \
     struct neap_msg *m, const struct neap_layer *layer, uint8_t form)                              \
   {                                                                                                \
     m->present |= (uint64_t)1 << layer->slots[n];                                                  \
@@ -193,7 +194,7 @@ static inline bool neap_batch_has(
   }                                                                                                \
   static inline struct head *head##_put(struct neap_msg *m, const struct neap_layer *layer)        \
   {                                                                                                \
-    return head##_put_form(m, layer, 0);                                                           \
+    return head##_put_variant(m, layer, 0);                                                        \
   }                                                                                                \
   static inline const struct head *head##_get(                                                     \
     const struct neap_msg *m, const struct neap_layer *layer)                                      \
@@ -201,7 +202,7 @@ static inline bool neap_batch_has(
     if (!(m->present >> layer->slots[n] & 1)) return NULL;                                         \
     return (const struct head *)(const void *)((const uint8_t *)m + layer->at[n]);                 \
   }                                                                                                \
-  static inline uint8_t head##_form(const struct neap_msg *m, const struct neap_layer *layer)      \
+  static inline uint8_t head##_variant(const struct neap_msg *m, const struct neap_layer *layer)   \
   {                                                                                                \
     return *((const uint8_t *)m + layer->at[n] - 8);                                               \
   }                                                                                                \

@@ -46,7 +46,7 @@ void neap_item_free(struct neap_stack *stack, struct neap_item *item)
   stack->items = item;
 }
 
-struct neap_item *neap_box_take(struct neap_stack *stack, struct neap_mailbox *box)
+struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box)
 {
   struct neap_item *item = box->first;
   if (!item) return NULL;
@@ -60,7 +60,8 @@ struct neap_item *neap_box_take(struct neap_stack *stack, struct neap_mailbox *b
   return item;
 }
 
-void neap_box_batch(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
+void neap_mailbox_push_batch(
+  struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
 {
   struct neap_item *last = box->last;
   if (last && !last->is_event && last->batch.count + batch->count <= BATCH_MAX &&
@@ -88,12 +89,12 @@ void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m)
     return; /* Something lies there, so its turn comes anyway. */
   }
   struct neap_batch batch = {0};
-  neap_put(&batch, m);
-  neap_box_batch(stack, box, &batch);
+  neap_batch_push(&batch, m);
+  neap_mailbox_push_batch(stack, box, &batch);
   neap_stack_ready(stack);
 }
 
-void neap_box_event(
+void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event)
 {
   struct neap_item *item = item_new(stack, box);
@@ -134,7 +135,7 @@ static struct neap_mailbox *box_rising(
   const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
-  uint8_t unseen = batch->first->to ? NEAP_UNSEEN_RISING_ONE : NEAP_UNSEEN_RISING_ALL;
+  uint8_t unseen = batch->first->to ? NEAP_BYPASS_UP_UCAST : NEAP_BYPASS_UP_MCAST;
   if (batch->stray || NEAP_STOPS(stack->world)) return box_above(layer);
   for (uint32_t i = layer->position; i--;) {
     const struct neap_layer *next = stack->layers[i];
@@ -148,7 +149,7 @@ static struct neap_mailbox *box_falling(
   const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
-  uint8_t unseen = batch->first->to ? NEAP_UNSEEN_FALLING_ONE : NEAP_UNSEEN_FALLING_ALL;
+  uint8_t unseen = batch->first->to ? NEAP_BYPASS_DOWN_UCAST : NEAP_BYPASS_DOWN_MCAST;
   if (NEAP_STOPS(stack->world)) return box_below(layer);
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_layer *next = stack->layers[i];
@@ -163,12 +164,12 @@ static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_batch keep = {0};
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (m->marks & NEAP_STRAY && layer->position <= m->stray_below) {
       layer->stack->strays++;
       neap_msg_free(m);
     } else {
-      neap_put(&keep, m);
+      neap_batch_push(&keep, m);
     }
   }
   *batch = keep;
@@ -177,16 +178,16 @@ static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
 static void pass(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
 {
   if (!batch->mixed) {
-    neap_box_batch(stack, box, batch);
+    neap_mailbox_push_batch(stack, box, batch);
     return;
   }
   struct neap_batch run = {0};
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
-    if (run.last && !neap_same_run(run.last, m)) neap_box_batch(stack, box, &run);
-    neap_put(&run, m);
+  while ((m = neap_batch_pop(batch))) {
+    if (run.last && !neap_same_run(run.last, m)) neap_mailbox_push_batch(stack, box, &run);
+    neap_batch_push(&run, m);
   }
-  neap_box_batch(stack, box, &run);
+  neap_mailbox_push_batch(stack, box, &run);
 }
 
 void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
@@ -207,18 +208,18 @@ void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m)
 {
   struct neap_batch batch = {0};
-  neap_put(&batch, m);
+  neap_batch_push(&batch, m);
   neap_pass_up(layer, &batch);
 }
 
 void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m)
 {
   struct neap_batch batch = {0};
-  neap_put(&batch, m);
+  neap_batch_push(&batch, m);
   neap_pass_down(layer, &batch);
 }
 
-void neap_lose(struct neap_layer *layer, struct neap_msg *m)
+void neap_drop(struct neap_layer *layer, struct neap_msg *m)
 {
   if (NEAP_TRACED(layer->stack->world)) neap_trace_dropped(layer, m);
   neap_msg_free(m);
@@ -227,7 +228,7 @@ void neap_lose(struct neap_layer *layer, struct neap_msg *m)
 void neap_event_up(struct neap_layer *layer, struct neap_event *event)
 {
   event->origin = layer;
-  neap_box_event(layer->stack, box_above(layer), event);
+  neap_mailbox_push_event(layer->stack, box_above(layer), event);
   neap_stack_ready(layer->stack);
 }
 
@@ -240,19 +241,19 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
     box = layer->rising;
   }
   if (box)
-    neap_box_event(layer->stack, box, event);
+    neap_mailbox_push_event(layer->stack, box, event);
   else
     neap_event_drop(event);
   neap_stack_ready(layer->stack);
 }
 
-void neap_ask_up(struct neap_layer *layer, struct neap_event *event)
+void neap_query_up(struct neap_layer *layer, struct neap_event *event)
 {
   event->query = true;
   neap_event_up(layer, event);
 }
 
-void neap_ask_down(struct neap_layer *layer, struct neap_event *event)
+void neap_query_down(struct neap_layer *layer, struct neap_event *event)
 {
   event->query = true;
   neap_event_down(layer, event);

@@ -64,7 +64,7 @@ static struct neap_msg *fresh(struct neap_stack *stack)
   stack->msgs_out++;
   if (m) {
     stack->msgs = m->next;
-    stack->msgs_kept--;
+    stack->msgs_pooled--;
     __builtin_prefetch(m->next, 1); /* The next one will be wanted soon, and it lies anywhere. */
   } else {
     m = malloc(stack->registry.size);
@@ -105,20 +105,21 @@ struct neap_msg *neap_msg_new(struct neap_stack *stack)
   return m;
 }
 
-struct neap_msg *neap_msg_arrived(
+struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab)
 {
   struct neap_msg *m = blank(from->stack);
   m->from = neap_peer_ref(from);
   m->to = neap_peer_ref(to);
-  m->slab = neap_slab_hold(slab);
+  m->slab = neap_slab_ref(slab);
   return m;
 }
 
-struct neap_msg *neap_msg_own(struct neap_layer *layer, struct neap_peer *to, unsigned flags)
+struct neap_msg *neap_msg_new_internal(
+  struct neap_layer *layer, struct neap_peer *to, unsigned flags)
 {
   struct neap_msg *m = neap_msg_new(layer->stack);
-  m->marks |= NEAP_OWN;
+  m->marks |= NEAP_INTERNAL;
   if (layer->stack->world->background) m->marks |= NEAP_BACKGROUND;
   m->flags = (uint16_t)flags;
   m->to = neap_peer_ref(to);
@@ -137,7 +138,7 @@ static inline void slab_drop(struct neap_world *world, struct neap_slab *slab)
 static inline void peer_drop(struct neap_stack *stack, struct neap_peer *peer)
 {
   NEAP_ASSERT(peer->refs);
-  if (!--peer->refs) stack->gone_due = true;
+  if (!--peer->refs) stack->collect_due = true;
 }
 
 static inline void give_back(struct neap_msg *m)
@@ -149,16 +150,16 @@ static inline void give_back(struct neap_msg *m)
   if (m->to) peer_drop(stack, m->to);
   NEAP_ASSERT(stack->msgs_out);
   stack->msgs_out--;
-  if (stack->msgs_kept < MSGS_KEPT && !stack->closed) {
+  if (stack->msgs_pooled < MSGS_KEPT && !stack->closed) {
     m->next = stack->msgs;
     stack->msgs = m;
-    stack->msgs_kept++;
+    stack->msgs_pooled++;
   } else {
     free(m);
   }
 }
 
-void neap_msg_gone(struct neap_msg *m)
+void neap_msg_destroy(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if (!m->origin) {
@@ -176,7 +177,7 @@ void neap_msg_gone(struct neap_msg *m)
     }
     m = origin;
   }
-  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }
 
 struct neap_msg *neap_msg_clone(const struct neap_msg *m)
@@ -197,11 +198,11 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   copy->origin = NULL;
   neap_peer_ref(copy->from);
   neap_peer_ref(copy->to);
-  if (copy->slab) neap_slab_hold(copy->slab);
+  if (copy->slab) neap_slab_ref(copy->slab);
   return copy;
 }
 
-struct neap_msg *neap_msg_again(struct neap_msg *m)
+struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m)
 {
   if (m->refs > 1) return neap_msg_clone(m);
   m->refs++;
@@ -211,7 +212,7 @@ struct neap_msg *neap_msg_again(struct neap_msg *m)
 static inline void slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {
-  neap_slab_hold(slab);
+  neap_slab_ref(slab);
   if (m->slab) slab_drop(m->stack->world, m->slab);
   m->slab = slab;
   m->body = at;
@@ -220,7 +221,7 @@ static inline void slice(
   m->marks &= (uint8_t)~NEAP_NULL_BODY;
 }
 
-void neap_msg_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
+void neap_msg_set_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {
   slice(m, slab, at, len);
 }
@@ -249,7 +250,7 @@ static __attribute__((noinline)) void fill_another(
   fill(m, stack->filling, bytes, len);
 }
 
-void neap_msg_body(struct neap_msg *m, const void *bytes, uint32_t len)
+void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   struct neap_slab *slab = m->stack->filling;
   if (!slab || slab->size - slab->used < len)
@@ -258,7 +259,7 @@ void neap_msg_body(struct neap_msg *m, const void *bytes, uint32_t len)
     fill(m, slab, bytes, len);
 }
 
-struct neap_msg *neap_msg_filled(struct neap_stack *stack, const void *bytes, uint32_t len)
+struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len)
 {
   struct neap_msg *m = blank(stack);
   struct neap_slab *slab = stack->filling;
@@ -270,7 +271,7 @@ struct neap_msg *neap_msg_filled(struct neap_stack *stack, const void *bytes, ui
   uint8_t *at = slab->at + slab->used;
   if (len) memcpy(at, bytes, len);
   slab->used += len;
-  m->slab = neap_slab_hold(slab);
+  m->slab = neap_slab_ref(slab);
   m->body = at;
   m->len = len;
   m->type = NEAP_TYPE_BYTES;
@@ -278,14 +279,14 @@ struct neap_msg *neap_msg_filled(struct neap_stack *stack, const void *bytes, ui
   return m;
 }
 
-void neap_msg_from(struct neap_msg *m, struct neap_peer *from)
+void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 {
   neap_peer_ref(from);
   neap_peer_unref(m->from);
   m->from = from;
 }
 
-void neap_msg_to(struct neap_msg *m, struct neap_peer *to)
+void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to)
 {
   neap_peer_ref(to);
   if (m->to) neap_peer_unref(m->to);
@@ -314,5 +315,5 @@ void neap_batch_append(struct neap_batch *batch, struct neap_batch *more)
 void neap_batch_free(struct neap_batch *batch)
 {
   struct neap_msg *m;
-  while ((m = neap_take(batch))) neap_msg_free(m);
+  while ((m = neap_batch_pop(batch))) neap_msg_free(m);
 }

@@ -10,7 +10,7 @@
  *
  * A descriptor is counted because a retransmission window and whoever is below it can hold the same
  * one: a first send copies nothing.  A descriptor can be in one list at a time, so one that
- * somebody else still holds is not passed again but cloned (neap_msg_again).
+ * somebody else still holds is not passed again but cloned (neap_msg_ref_or_clone).
  *
  * Each branch over a message ends in exactly one of pass, keep, free. */
 
@@ -25,7 +25,7 @@ struct neap_layer;
 struct neap_peer;
 struct neap_receipts;
 struct neap_stack;
-struct neap_tally;
+struct neap_byte_counter;
 
 /* Flags that travel (i16 on the wire). */
 enum neap_flag {
@@ -48,7 +48,7 @@ enum neap_mark {
   NEAP_NO_LOOPBACK = 4, /* not to be delivered to its own sender */
   NEAP_BACKGROUND = 8,  /* heartbeats, votes and their like: the simulator settles without them */
   NEAP_STRAY = 16,      /* carries a header whose layer is not in this stack */
-  NEAP_OWN = 32,        /* made by a layer: bypasses the gate, never reaches the application */
+  NEAP_INTERNAL = 32,   /* made by a layer: bypasses the gate, never reaches the application */
   NEAP_SENT = 64,       /* has been on the wire before: this is a retransmission */
   NEAP_REPLAYED = 128,  /* may be in the state already (protocols 7) */
 };
@@ -89,9 +89,9 @@ struct neap_msg {
   uint32_t charge;          /* bytes reserved at the gate, given back when the window purges it */
   struct neap_slab *slab;   /* counted; NULL when there are no bytes */
   struct neap_stack *stack; /* whose pool it comes from */
-  struct neap_receipts *receipts; /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
-  uint64_t seqno;                 /* in that run; for the application msg.seqno */
-  struct neap_tally *tally;       /* NULL, or who counts the bytes the application is done with */
+  struct neap_receipts *receipts;  /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
+  uint64_t seqno;                  /* in that run; for the application msg.seqno */
+  struct neap_byte_counter *tally; /* NULL, or who counts the bytes the application is done with */
   struct neap_done *done;  /* NULL, or who wants to know that this very message is done with */
   struct neap_msg *origin; /* what it was made from (fragments): freed with it, receipts and all */
   uint32_t refs;
@@ -105,7 +105,7 @@ struct neap_msg {
 };
 
 /* Messages of one sender, to one kind of destination, in one mode (regular or out-of-band).  What
- * neap_put finds to be otherwise is split into such runs when the batch is passed on. */
+ * neap_batch_push finds to be otherwise is split into such runs when the batch is passed on. */
 struct neap_batch {
   struct neap_msg *first, *last;
   uint32_t count;
@@ -123,24 +123,25 @@ struct neap_batch {
  * belief that the gate bounds everything is broken. */
 struct neap_msg *neap_msg_new(struct neap_stack *stack);
 
-/* A new message of a layer: NEAP_OWN is set, to `to` (NULL: all), with these wire flags. */
-struct neap_msg *neap_msg_own(struct neap_layer *layer, struct neap_peer *to, unsigned flags);
+/* A new message of a layer: NEAP_INTERNAL is set, to `to` (NULL: all), with these wire flags. */
+struct neap_msg *neap_msg_new_internal(
+  struct neap_layer *layer, struct neap_peer *to, unsigned flags);
 
 /* A new one with this body, of type bytes. */
-struct neap_msg *neap_msg_filled(struct neap_stack *stack, const void *bytes, uint32_t len);
+struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len);
 
 /* One that came from the wire: from this peer, to this member (NULL: to all), with the slab it lies
  * in.  Its type, flags, body and head are the decoder's. */
-struct neap_msg *neap_msg_arrived(
+struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab);
 
 /* Nobody holds it any more; for neap_msg_free only. */
-void neap_msg_gone(struct neap_msg *m);
+void neap_msg_destroy(struct neap_msg *m);
 
 static inline void neap_msg_free(struct neap_msg *m)
 {
   NEAP_ASSERT(m->refs);
-  if (!--m->refs) neap_msg_gone(m);
+  if (!--m->refs) neap_msg_destroy(m);
 }
 
 /* A new descriptor with the same body and a copy of the head; no charge, receipt or origin. */
@@ -148,16 +149,17 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* For a window that sends what it holds: `m` itself, counted once more, if nobody else holds it,
  * else a clone.  Either way what comes back is the caller's to pass. */
-struct neap_msg *neap_msg_again(struct neap_msg *m);
+struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
 /* Copies `len` bytes into a slab of the stack and makes them the body (type bytes). */
-void neap_msg_body(struct neap_msg *m, const void *bytes, uint32_t len);
+void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Makes a slice of somebody's slab the body. */
-void neap_msg_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len);
+void neap_msg_set_slice(
+  struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len);
 
-void neap_msg_from(struct neap_msg *m, struct neap_peer *from);
-void neap_msg_to(struct neap_msg *m, struct neap_peer *to);
+void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from);
+void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to);
 
 static inline bool neap_oob(const struct neap_msg *m)
 {
@@ -172,7 +174,7 @@ struct neap_world;
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
 void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
 
-static inline struct neap_slab *neap_slab_hold(struct neap_slab *slab)
+static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)
 {
   slab->refs++;
   return slab;
@@ -186,7 +188,7 @@ static inline bool neap_same_run(const struct neap_msg *a, const struct neap_msg
 }
 
 /* Appends a message that the caller owns. */
-static inline void neap_put(struct neap_batch *batch, struct neap_msg *m)
+static inline void neap_batch_push(struct neap_batch *batch, struct neap_msg *m)
 {
   m->next = NULL;
   if (batch->last) {
@@ -203,7 +205,7 @@ static inline void neap_put(struct neap_batch *batch, struct neap_msg *m)
 }
 
 /* Takes the first message out; NULL, and a batch as good as new, when there is none. */
-static inline struct neap_msg *neap_take(struct neap_batch *batch)
+static inline struct neap_msg *neap_batch_pop(struct neap_batch *batch)
 {
   struct neap_msg *m = batch->first;
   if (!m) {
@@ -219,7 +221,7 @@ static inline struct neap_msg *neap_take(struct neap_batch *batch)
 }
 
 /* Frees the first `count` messages. */
-static inline void neap_drop_first(struct neap_batch *batch, uint32_t count)
+static inline void neap_batch_free_first(struct neap_batch *batch, uint32_t count)
 {
   struct neap_msg *m = batch->first, *next;
   NEAP_ASSERT(count <= batch->count);
@@ -236,8 +238,8 @@ static inline void neap_drop_first(struct neap_batch *batch, uint32_t count)
 
 /* Moves the first `count` messages, the last of which is `last` and which have `bytes` of bodies,
  * behind `to`: a run costs as much as a message. */
-static inline void neap_move_first(struct neap_batch *batch, struct neap_msg *last, uint32_t count,
-  uint32_t bytes, struct neap_batch *to)
+static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_msg *last,
+  uint32_t count, uint32_t bytes, struct neap_batch *to)
 {
   NEAP_ASSERT(count && count <= batch->count);
   to->heads |= batch->heads;

@@ -9,7 +9,7 @@
 /* A stranger nobody holds keeps its slot this long after its last packet: long enough to join. */
 #define STRANGER_TIME NEAP_S(30)
 
-enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_STRANGERS_MAX, INDEX_MIN = 64 };
+enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
 struct entry {
   struct neap_peer peer;
@@ -65,7 +65,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
     return &peers->slots[*at - 1]->peer;
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
-  if (peers->count >= NEAP_STRANGERS_MAX / 2) stack->gone_due = true; /* Make room soon. */
+  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) stack->collect_due = true; /* Make room soon. */
   uint32_t slot = 0;
   while (slot < peers->used && peers->slots[slot]) slot++;
   if (slot == PEERS_MAX) return NULL;
@@ -89,7 +89,7 @@ void neap_peer_unref(struct neap_peer *peer)
 {
   if (!peer) return;
   NEAP_ASSERT(peer->refs);
-  if (!--peer->refs) peer->stack->gone_due = true;
+  if (!--peer->refs) peer->stack->collect_due = true;
 }
 
 const char *neap_peer_text(const struct neap_peer *peer, char *text)
@@ -99,7 +99,7 @@ const char *neap_peer_text(const struct neap_peer *peer, char *text)
   return text;
 }
 
-void neap_peer_name(struct neap_peer *peer, const char *name, uint32_t len)
+void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len)
 {
   if (len >= NEAP_NAME_MAX) {
     len = NEAP_NAME_MAX - 1;
@@ -111,18 +111,19 @@ void neap_peer_name(struct neap_peer *peer, const char *name, uint32_t len)
 
 /* ---- per-member state ---- */
 
-void *neap_peer_state_make(struct neap_layer *layer, struct neap_peer *peer)
+void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer)
 {
   NEAP_ASSERT(layer->class->peer_size);
-  if (peer->slot >= layer->peers_room) {
-    uint32_t room = layer->peers_room ? layer->peers_room : 8;
+  if (peer->slot >= layer->peers_capacity) {
+    uint32_t room = layer->peers_capacity ? layer->peers_capacity : 8;
     while (room <= peer->slot) room *= 2;
     layer->peers = realloc(layer->peers, room * sizeof *layer->peers);
     layer->held = realloc(layer->held, (room + 63) / 64 * sizeof *layer->held);
     NEAP_ASSERT(layer->peers && layer->held);
-    for (uint32_t s = layer->peers_room; s < room; s++) layer->peers[s] = NULL;
-    for (uint32_t w = (layer->peers_room + 63) / 64; w < (room + 63) / 64; w++) layer->held[w] = 0;
-    layer->peers_room = room;
+    for (uint32_t s = layer->peers_capacity; s < room; s++) layer->peers[s] = NULL;
+    for (uint32_t w = (layer->peers_capacity + 63) / 64; w < (room + 63) / 64; w++)
+      layer->held[w] = 0;
+    layer->peers_capacity = room;
   }
   if (!layer->peers[peer->slot]) {
     layer->peers[peer->slot] = calloc(1, layer->class->peer_size);
@@ -133,13 +134,13 @@ void *neap_peer_state_make(struct neap_layer *layer, struct neap_peer *peer)
 
 void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot)
 {
-  while (*slot < layer->peers_room && !layer->peers[*slot]) ++*slot;
-  return *slot < layer->peers_room ? layer->peers[*slot] : NULL;
+  while (*slot < layer->peers_capacity && !layer->peers[*slot]) ++*slot;
+  return *slot < layer->peers_capacity ? layer->peers[*slot] : NULL;
 }
 
 static bool held(const struct neap_layer *layer, uint32_t slot)
 {
-  return slot < layer->peers_room && (layer->held[slot / 64] >> (slot % 64) & 1);
+  return slot < layer->peers_capacity && (layer->held[slot / 64] >> (slot % 64) & 1);
 }
 
 void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer)
@@ -152,7 +153,7 @@ void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer)
 {
   if (!held(layer, peer->slot)) return;
   layer->held[peer->slot / 64] &= ~((uint64_t)1 << (peer->slot % 64));
-  layer->stack->gone_due = true;
+  layer->stack->collect_due = true;
   neap_stack_ready(layer->stack);
 }
 
@@ -179,7 +180,7 @@ static bool in_some_view(const struct neap_stack *stack, const struct neap_peer 
 
 static void state_free(struct neap_layer *layer, struct neap_peer *peer)
 {
-  void *state = neap_peer_state_have(layer, peer);
+  void *state = neap_peer_state_find(layer, peer);
   if (!state) return;
   if (layer->class->peer_gone) layer->class->peer_gone(layer, peer, state);
   layer->peers[peer->slot] = NULL;
@@ -192,7 +193,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
   struct neap_peers *peers = stack->peers;
   peers->slots[entry->peer.slot] = NULL;
   peers->count--;
-  for (uint32_t i = 0; i < stack->gates_room; i++) {
+  for (uint32_t i = 0; i < stack->gates_capacity; i++) {
     if (i != entry->peer.slot + 1) continue;
     free(stack->gates[i]);
     stack->gates[i] = NULL;
@@ -206,7 +207,7 @@ void neap_peers_collect(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;
   uint64_t now = stack->world->now;
-  stack->gone_due = false;
+  stack->collect_due = false;
   for (uint32_t s = 0; s < peers->used; s++) {
     struct entry *entry = peers->slots[s];
     if (!entry || entry->peer.self) continue;

@@ -8,43 +8,43 @@
 enum { BITS_MIN = 256, BITS_MAX = 1 << 20 };
 
 static void mover_init(
-  struct neap_mover *mover, struct neap_layer *layer, struct neap_peer *peer, unsigned event)
+  struct neap_completion *mover, struct neap_layer *layer, struct neap_peer *peer, unsigned event)
 {
   mover->layer = layer;
   mover->peer = peer;
   mover->event = (uint8_t)event;
-  layer->stack->movers_out++;
+  layer->stack->completions_out++;
 }
 
-static void mover_free(struct neap_stack *stack, struct neap_mover *mover)
+static void mover_free(struct neap_stack *stack, struct neap_completion *mover)
 {
-  NEAP_ASSERT(stack->movers_out && !mover->queued);
-  stack->movers_out--;
+  NEAP_ASSERT(stack->completions_out && !mover->queued);
+  stack->completions_out--;
   if (mover->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)mover)->bits);
   free(mover);
 }
 
-static void mover_queue(struct neap_stack *stack, struct neap_mover *mover)
+static void mover_queue(struct neap_stack *stack, struct neap_completion *mover)
 {
   if (mover->queued) return;
   mover->queued = true;
   mover->next = NULL;
-  if (stack->moved_last)
-    stack->moved_last->next = mover;
+  if (stack->completions_last)
+    stack->completions_last->next = mover;
   else
     stack->moved = mover;
-  stack->moved_last = mover;
+  stack->completions_last = mover;
   neap_stack_ready(stack);
 }
 
 /* Neither a message nor the queue knows it, and its owner is not being told of it. */
-static bool unknown(const struct neap_mover *mover)
+static bool unknown(const struct neap_completion *mover)
 {
   return !mover->out && !mover->queued && !mover->telling;
 }
 
 /* The owner no longer cares. */
-static void mover_close(struct neap_mover *mover)
+static void mover_close(struct neap_completion *mover)
 {
   NEAP_ASSERT(!mover->closed);
   mover->closed = true;
@@ -52,7 +52,7 @@ static void mover_close(struct neap_mover *mover)
 }
 
 /* One message less knows it; tells the owner if it moved. */
-static inline void mover_back(struct neap_stack *stack, struct neap_mover *mover, bool moved)
+static inline void mover_back(struct neap_stack *stack, struct neap_completion *mover, bool moved)
 {
   NEAP_ASSERT(mover->out);
   mover->out--;
@@ -136,27 +136,27 @@ static inline bool mark(struct neap_receipts *run, uint64_t seqno)
   return true;
 }
 
-void neap_receipt_note(struct neap_receipts *run, uint64_t seqno)
+void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno)
 {
   if (mark(run, seqno)) mover_queue(run->mover.layer->stack, &run->mover);
 }
 
 /* ---- tally and done ---- */
 
-struct neap_tally *neap_tally_new(struct neap_layer *layer, struct neap_peer *peer)
+struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer)
 {
-  struct neap_tally *tally = calloc(1, sizeof *tally);
+  struct neap_byte_counter *tally = calloc(1, sizeof *tally);
   NEAP_ASSERT(tally);
   mover_init(&tally->mover, layer, peer, NEAP_EVENT_TALLIED);
   return tally;
 }
 
-void neap_tally_close(struct neap_tally *tally)
+void neap_byte_counter_close(struct neap_byte_counter *tally)
 {
   mover_close(&tally->mover);
 }
 
-void neap_done_give(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno)
+void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno)
 {
   struct neap_done *done = calloc(1, sizeof *done);
   NEAP_ASSERT(done);
@@ -190,13 +190,13 @@ void neap_receipts_release(struct neap_msg *m)
 }
 
 /* Tells the owners.  Called by the engine between sweeps. */
-void neap_movers_tell(struct neap_stack *stack)
+void neap_completions_notify(struct neap_stack *stack)
 {
-  struct neap_mover *mover;
+  struct neap_completion *mover;
   struct neap_event event = {0}; /* It is large: once for all of them. */
   while ((mover = stack->moved)) {
     stack->moved = mover->next;
-    if (!stack->moved) stack->moved_last = NULL;
+    if (!stack->moved) stack->completions_last = NULL;
     mover->queued = false;
     struct neap_layer *layer = mover->layer;
     event.kind = mover->event;
@@ -211,7 +211,7 @@ void neap_movers_tell(struct neap_stack *stack)
     } else if (mover->event == NEAP_EVENT_APPLIED) {
       event.receipts = (struct neap_receipts *)(void *)mover;
     } else {
-      event.tally = (struct neap_tally *)(void *)mover;
+      event.tally = (struct neap_byte_counter *)(void *)mover;
     }
     bool told = !mover->closed && layer->open;
     mover->telling = true; /* The owner may close it now. */

@@ -19,8 +19,8 @@
 
 /* What freed messages moved: queued at the stack until the owner's `event` is called for it, at the
  * next pause between two sweeps.  First member of the three kinds below. */
-struct neap_mover {
-  struct neap_mover *next;
+struct neap_completion {
+  struct neap_completion *next;
   struct neap_layer *layer; /* the owner */
   struct neap_peer *peer;   /* whose stream this is, for the owner's use; not counted */
   uint32_t out;             /* handed out with messages that are not freed yet */
@@ -31,7 +31,7 @@ struct neap_mover {
 };
 
 struct neap_receipts {
-  struct neap_mover mover;
+  struct neap_completion mover;
   uint64_t began;   /* where it was at first: this member has nothing up to here */
   uint64_t applied; /* everything up to here is done */
   uint64_t top;     /* highest released */
@@ -51,7 +51,8 @@ void neap_receipts_close(struct neap_receipts *run);
 void neap_receipts_reset(struct neap_receipts *run, uint64_t applied);
 
 /* Hands out the receipt for `seqno` with `m`, which must not carry one. */
-static inline void neap_receipt_give(struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
+static inline void neap_receipt_attach(
+  struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
 {
   NEAP_ASSERT(!m->receipts && !run->mover.closed);
   m->receipts = run;
@@ -61,7 +62,7 @@ static inline void neap_receipt_give(struct neap_receipts *run, struct neap_msg 
 
 /* Marks `seqno` done without a message: own messages that are not looped back, headers that ended
  * in the layer itself.  Also what freeing a message with a receipt does. */
-void neap_receipt_note(struct neap_receipts *run, uint64_t seqno);
+void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno);
 
 static inline void neap_receipt_done(struct neap_receipts *run, uint64_t seqno)
 {
@@ -69,21 +70,21 @@ static inline void neap_receipt_done(struct neap_receipts *run, uint64_t seqno)
   if (next && run->mover.queued) /* The owner hears of it anyway. */
     run->applied = run->top = seqno;
   else
-    neap_receipt_note(run, seqno);
+    neap_receipt_mark(run, seqno);
 }
 
 /* ---- tally: bytes the application is done with, for flow control ---- */
 
 /* Each message that carries it adds its body's length when it is freed; the owner gets TALLIED. */
-struct neap_tally {
-  struct neap_mover mover;
+struct neap_byte_counter {
+  struct neap_completion mover;
   uint64_t bytes; /* since the beginning */
 };
 
-struct neap_tally *neap_tally_new(struct neap_layer *layer, struct neap_peer *peer);
-void neap_tally_close(struct neap_tally *tally);
+struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer);
+void neap_byte_counter_close(struct neap_byte_counter *tally);
 
-static inline void neap_tally_give(struct neap_tally *tally, struct neap_msg *m)
+static inline void neap_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
 {
   NEAP_ASSERT(!m->tally && !tally->mover.closed);
   m->tally = tally;
@@ -95,12 +96,13 @@ static inline void neap_tally_give(struct neap_tally *tally, struct neap_msg *m)
 /* Rides on one message; when that is freed the owner gets FINISHED with its peer and number, and it
  * is gone.  A message can carry several. */
 struct neap_done {
-  struct neap_mover mover;
+  struct neap_completion mover;
   uint64_t number, seqno; /* the owner's; FINISHED brings them as number and time */
   struct neap_done *more; /* on the same message */
 };
 
-void neap_done_give(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);
+void neap_done_attach(
+  struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);
 
 /* Releases whatever `m` carries; called by neap_msg_free. */
 void neap_receipts_release(struct neap_msg *m);

@@ -43,11 +43,11 @@ static const char *planned_value(const void *context, const char *name)
 }
 
 static unsigned plan_all(const struct neap_stack *stack, const struct neap_set *set,
-  struct planned *plans, struct neap_promiser *layers)
+  struct planned *plans, struct neap_layer_config *layers)
 {
   for (uint32_t i = 0; i < stack->count; i++) {
     plans[i] = (struct planned){stack->layers[i], set, ""};
-    layers[i] = (struct neap_promiser){
+    layers[i] = (struct neap_layer_config){
       stack->layers[i]->class, stack->layers[i]->name, "", planned_value, &plans[i]};
   }
   return stack->count;
@@ -79,7 +79,7 @@ static int may_one(const struct neap_change *change, struct neap_text *why)
   return code;
 }
 
-uint64_t neap_will_be(const struct neap_layer *layer, size_t at, uint64_t now)
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t now)
 {
   const struct neap_set *set = layer->stack->considered;
   for (unsigned i = 0; set && i < set->count; i++)
@@ -88,7 +88,8 @@ uint64_t neap_will_be(const struct neap_layer *layer, size_t at, uint64_t now)
   return now;
 }
 
-int neap_stack_may(struct neap_stack *stack, const struct neap_set *set, char *text, size_t size)
+int neap_stack_validate_set(
+  struct neap_stack *stack, const struct neap_set *set, char *text, size_t size)
 {
   struct neap_text why = neap_text_of(text, size);
   int code = 0;
@@ -99,9 +100,9 @@ int neap_stack_may(struct neap_stack *stack, const struct neap_set *set, char *t
   }
   stack->considered = NULL;
   struct planned plans[NEAP_LAYERS_MAX];
-  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct neap_layer_config layers[NEAP_LAYERS_MAX];
   unsigned count = plan_all(stack, set, plans, layers);
-  if (neap_promises_check(layers, count, add_problem, &why) && !code) code = NEAP_REFUSED;
+  if (neap_guarantees_check(layers, count, add_problem, &why) && !code) code = NEAP_REFUSED;
   return code;
 }
 
@@ -115,7 +116,7 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_change *change = &set->changes[i];
     struct neap_value before = neap_attr_get(change->layer, change->attr);
-    neap_journal_add(journal, &(struct neap_journal_row){
+    neap_journal_add(journal, &(struct neap_journal_entry){
                                 .set = journal->sets,
                                 .time = stack->world->now,
                                 .epoch = set->epoch,
@@ -126,7 +127,7 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
                                 .to = neap_attr_text(change->attr, &change->value, to, sizeof to),
                                 .live = change->attr->live,
                                 .mine = !set->by || set->mine,
-                                .was_own = change->own,
+                                .was_local = change->own,
                                 .undo = set->undo,
                               });
   }
@@ -134,7 +135,7 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
 
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *why, size_t size)
 {
-  int code = neap_stack_may(stack, set, why, size);
+  int code = neap_stack_validate_set(stack, set, why, size);
   if (code < 0) return code;
   note_down(stack, set);
   stack->foreground = true;
@@ -158,7 +159,7 @@ struct again {
 /* Has this member set the attribute of row `n` for itself, and not since? */
 static bool last_own(const struct neap_journal *journal, uint64_t n)
 {
-  const struct neap_journal_row *row = neap_journal_at(journal, n), *newer;
+  const struct neap_journal_entry *row = neap_journal_at(journal, n), *newer;
   if (!row || row->epoch || !row->mine) return false;
   while ((newer = neap_journal_at(journal, ++n)))
     if (!newer->epoch && newer->mine && !strcmp(newer->layer, row->layer) &&
@@ -168,7 +169,7 @@ static bool last_own(const struct neap_journal *journal, uint64_t n)
 }
 
 static bool read_again(
-  const struct neap_stack *stack, const struct neap_journal_row *row, struct again *again)
+  const struct neap_stack *stack, const struct neap_journal_entry *row, struct again *again)
 {
   char why[TEXT];
   struct neap_change *change = &again->change;
@@ -179,14 +180,14 @@ static bool read_again(
          !neap_attr_parse(change->attr, again->text, &change->value, why, sizeof why);
 }
 
-void neap_stack_set_again(struct neap_stack *stack)
+void neap_stack_restore_settings(struct neap_stack *stack)
 {
   const struct neap_journal *journal = &stack->channel->journal;
-  uint64_t at = journal->written > NEAP_JOURNAL ? journal->written - NEAP_JOURNAL : 0;
+  uint64_t at = journal->written > NEAP_JOURNAL_SIZE ? journal->written - NEAP_JOURNAL_SIZE : 0;
   char by[NEAP_NAME_MAX + 8], why[NEAP_EVENT_TEXT];
   if (!journal->written) return;
-  struct again *list = calloc(NEAP_JOURNAL, sizeof *list);
-  struct neap_change *changes = calloc(NEAP_JOURNAL, sizeof *changes);
+  struct again *list = calloc(NEAP_JOURNAL_SIZE, sizeof *list);
+  struct neap_change *changes = calloc(NEAP_JOURNAL_SIZE, sizeof *changes);
   struct neap_set set = {.changes = changes, .by = by};
   NEAP_ASSERT(list && changes);
   snprintf(by, sizeof by, "%s, again", stack->channel->name);
@@ -196,7 +197,7 @@ void neap_stack_set_again(struct neap_stack *stack)
     changes[set.count++] = again->change;
   }
   if (set.count && neap_stack_set(stack, &set, why, sizeof why) < 0)
-    neap_trouble(stack->layers[0], NULL, "what was set cannot be set again: %s", why);
+    neap_warn(stack->layers[0], NULL, "what was set cannot be set again: %s", why);
   free(changes);
   free(list);
 }
@@ -211,11 +212,11 @@ static const char *copy(char **room, const char *text)
 }
 
 /* One piece of memory: the row, then its texts. */
-void neap_journal_add(struct neap_journal *journal, const struct neap_journal_row *row)
+void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *row)
 {
   size_t texts = strlen(row->by) + strlen(row->layer) + strlen(row->attr) + strlen(row->from) +
                  strlen(row->to) + 5;
-  struct neap_journal_row *new = malloc(sizeof *new + texts);
+  struct neap_journal_entry *new = malloc(sizeof *new + texts);
   NEAP_ASSERT(new);
   char *room = (char *)(new + 1);
   *new = *row;
@@ -224,25 +225,25 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_ro
   new->attr = copy(&room, row->attr);
   new->from = copy(&room, row->from);
   new->to = copy(&room, row->to);
-  struct neap_journal_row **at = &journal->rows[journal->written++ % NEAP_JOURNAL];
+  struct neap_journal_entry **at = &journal->rows[journal->written++ % NEAP_JOURNAL_SIZE];
   free(*at);
   *at = new;
 }
 
-struct neap_journal_row *neap_journal_at(const struct neap_journal *journal, uint64_t n)
+struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n)
 {
-  if (n >= journal->written || journal->written - n > NEAP_JOURNAL) return NULL;
-  return journal->rows[n % NEAP_JOURNAL];
+  if (n >= journal->written || journal->written - n > NEAP_JOURNAL_SIZE) return NULL;
+  return journal->rows[n % NEAP_JOURNAL_SIZE];
 }
 
-void neap_journal_undone(struct neap_journal *journal, uint64_t set)
+void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL; i++)
+  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++)
     if (journal->rows[i] && journal->rows[i]->set == set) journal->rows[i]->undone = true;
 }
 
 void neap_journal_free(struct neap_journal *journal)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL; i++) free(journal->rows[i]);
+  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free(journal->rows[i]);
   *journal = (struct neap_journal){0};
 }

@@ -18,7 +18,7 @@ _Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "a slot and its form fit an in
 
 void neap_registry_init(struct neap_registry *registry)
 {
-  *registry = (struct neap_registry){.size = sizeof(struct neap_msg) + NEAP_HEAD_ROOM};
+  *registry = (struct neap_registry){.size = sizeof(struct neap_msg) + NEAP_HDR_RESERVE};
 }
 
 static unsigned hash(uint16_t protocol, uint16_t class)
@@ -75,7 +75,7 @@ static int check(
     bool more = row > rows && neap_header_same(row - 1, row);
     in_slot = more ? in_slot + 1 : 1;
     slots += !more;
-    if (slots > NEAP_SLOTS_MAX || ++forms > INDEX / 2 || in_slot > NEAP_FORMS_MAX)
+    if (slots > NEAP_SLOTS_MAX || ++forms > INDEX / 2 || in_slot > NEAP_VARIANTS_MAX)
       return refuse(why, size, row, "has no room: too many headers in one stack");
     if (row->size > NEAP_HEADER_MAX) return refuse(why, size, row, "is too large");
   }
@@ -113,7 +113,7 @@ static struct neap_slot *open_slot(
 {
   struct neap_slot *slot = &registry->slots[registry->count];
   unsigned field_count;
-  slot->at = registry->size - NEAP_HEAD_ROOM + SLOT_PREFIX;
+  slot->at = registry->size - NEAP_HDR_RESERVE + SLOT_PREFIX;
   slot->owner = (uint8_t)owner;
   slot->row = (uint16_t)number;
   slot->size = row->size;
@@ -122,7 +122,7 @@ static struct neap_slot *open_slot(
   slot->seqno = field_called(slot, "seqno");
   slot->type = field_called(slot, "type");
   if (slot->seqno) registry->numbered |= (uint64_t)1 << registry->count;
-  registry->size = slot->at + ((row->size + 7u) & ~7u) + NEAP_HEAD_ROOM;
+  registry->size = slot->at + ((row->size + 7u) & ~7u) + NEAP_HDR_RESERVE;
   registry->order[registry->count] = (uint8_t)registry->count;
   registry->count++;
   return slot;

@@ -15,7 +15,7 @@
 #include "schema/header.h"
 #include "core/msg.h"
 
-enum { NEAP_SLOTS_MAX = 64, NEAP_FORMS_MAX = 8, NEAP_HEAD_ROOM = 128 };
+enum { NEAP_SLOTS_MAX = 64, NEAP_VARIANTS_MAX = 8, NEAP_HDR_RESERVE = 128 };
 
 struct neap_slot {
   uint32_t at;   /* bytes from the start of struct neap_msg to the header's struct */
@@ -25,12 +25,12 @@ struct neap_slot {
   uint16_t field_count, size; /* the same for all forms */
   uint8_t seqno, type;        /* which field is called that, from 1; 0 none */
   const struct neap_field *fields;
-  const struct neap_header *forms[NEAP_FORMS_MAX];
+  const struct neap_header *forms[NEAP_VARIANTS_MAX];
 };
 
 struct neap_registry {
   uint32_t count;
-  uint32_t size; /* bytes of a whole message: the head and NEAP_HEAD_ROOM for layers to come */
+  uint32_t size; /* bytes of a whole message: the head and NEAP_HDR_RESERVE for layers to come */
   struct neap_slot slots[NEAP_SLOTS_MAX];
   uint8_t order[NEAP_SLOTS_MAX]; /* slots as they are encoded: upper layers first */
   uint64_t numbered;             /* bit per slot that has a seqno */
@@ -59,7 +59,7 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
   return (char *)m + slot->at;
 }
 
-static inline uint8_t *neap_slot_form(const struct neap_slot *slot, const struct neap_msg *m)
+static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - 8;
 }

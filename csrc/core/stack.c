@@ -27,7 +27,7 @@ static const char *const reserved[] = {
 };
 
 struct report {
-  neap_problem *problem;
+  neap_problem_fn *problem;
   void *context;
   unsigned count;
 };
@@ -148,42 +148,43 @@ static const char *described_value(const void *context, const char *name)
 
 /* The layers as promisers; `values` and `places` have room for each. */
 static void describe(const struct neap_stack_spec *spec, struct described *values,
-  char (*places)[WHERE], struct neap_promiser *layers)
+  char (*places)[WHERE], struct neap_layer_config *layers)
 {
   for (uint32_t i = 0; i < spec->count; i++) {
     values[i].layer = &spec->layers[i];
     where(spec, spec->layers[i].line, places[i]);
-    layers[i] = (struct neap_promiser){
+    layers[i] = (struct neap_layer_config){
       spec->layers[i].class, name_of(&spec->layers[i]), places[i], described_value, &values[i]};
   }
 }
 
 static void check_promises(const struct neap_stack_spec *spec, struct report *report)
 {
-  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct neap_layer_config layers[NEAP_LAYERS_MAX];
   struct described *values = calloc(spec->count, sizeof *values);
   char(*places)[WHERE] = calloc(spec->count, sizeof *places);
   NEAP_ASSERT(values && places);
   describe(spec, values, places, layers);
-  report->count += neap_promises_check(layers, spec->count, report->problem, report->context);
+  report->count += neap_guarantees_check(layers, spec->count, report->problem, report->context);
   free(values);
   free(places);
 }
 
-bool neap_stack_promises(const struct neap_stack_spec *spec, const char *word)
+bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *word)
 {
-  struct neap_promiser layers[NEAP_LAYERS_MAX];
+  struct neap_layer_config layers[NEAP_LAYERS_MAX];
   struct described *values = calloc(spec->count, sizeof *values);
   char(*places)[WHERE] = calloc(spec->count, sizeof *places);
   NEAP_ASSERT(values && places && spec->count <= NEAP_LAYERS_MAX);
   describe(spec, values, places, layers);
-  bool holds = neap_promise_holds(layers, spec->count, 0, word);
+  bool holds = neap_guarantee_holds(layers, spec->count, 0, word);
   free(values);
   free(places);
   return holds;
 }
 
-unsigned neap_stack_check(const struct neap_stack_spec *spec, neap_problem *problem, void *context)
+unsigned neap_stack_check(
+  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context)
 {
   struct report report = {problem, context, 0};
   if (!spec->count || spec->count > NEAP_LAYERS_MAX) {
@@ -250,7 +251,7 @@ static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_l
 }
 
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_channel *channel, const char *cluster, const char *name, struct neap_trail *trail)
+  struct neap_channel *channel, const char *cluster, const char *name, struct neap_error *trail)
 {
   struct neap_stack *stack = calloc(1, sizeof *stack);
   NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
@@ -268,14 +269,14 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   struct neap_addr address = neap_addr_new(&stack->random);
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
-  neap_peer_name(stack->self, name, (uint32_t)strlen(name));
+  neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));
   for (uint32_t i = 0; i < spec->count; i++) layer_make(stack, i, &spec->layers[i]);
   for (uint32_t i = spec->count; i--;) { /* The wire first: the layers above may send at once. */
     struct neap_layer *layer = stack->layers[i];
     int code = layer->class->open ? layer->class->open(layer, trail) : 0;
     layer->open = code == 0;
     if (code == 0) continue;
-    neap_trail(trail, code, "%s: cannot open", layer->name);
+    neap_error(trail, code, "%s: cannot open", layer->name);
     neap_stack_close(stack);
     return NULL;
   }
@@ -287,7 +288,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
 static void box_clear(struct neap_stack *stack, struct neap_mailbox *box)
 {
   struct neap_item *item;
-  while ((item = neap_box_take(stack, box))) {
+  while ((item = neap_mailbox_pop(stack, box))) {
     if (item->is_event)
       neap_event_drop(item->event);
     else
@@ -323,7 +324,7 @@ void neap_stack_close(struct neap_stack *stack)
   neap_peers_close(stack);
   for (uint32_t i = 0; i < 2 * stack->count; i++) box_clear(stack, &stack->boxes[i]);
   box_clear(stack, &stack->top);
-  neap_movers_tell(stack);
+  neap_completions_notify(stack);
   if (stack->view) neap_view_unref(stack->view);
   stack->view = NULL;
   for (uint32_t i = 0; i < stack->count; i++) {
@@ -344,14 +345,14 @@ void neap_stack_close(struct neap_stack *stack)
   stack->channel = NULL;
   if (channel && channel->stack == stack) neap_channel_closed(channel);
   /* What the application still holds comes back later; the last one buries the stack. */
-  if (!stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+  if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }
 
-void neap_stack_bury(struct neap_stack *stack)
+void neap_stack_destroy(struct neap_stack *stack)
 {
-  neap_movers_tell(stack);
+  neap_completions_notify(stack);
   NEAP_ASSERT(!stack->msgs_out && !stack->items_out && !stack->events_out);
-  NEAP_ASSERT(!stack->movers_out && !stack->pending && !stack->parked);
+  NEAP_ASSERT(!stack->completions_out && !stack->pending && !stack->parked);
   while (stack->items) {
     struct neap_item *item = stack->items;
     stack->items = item->next;
@@ -364,7 +365,7 @@ void neap_stack_bury(struct neap_stack *stack)
   }
   for (uint32_t i = 0; i < stack->count; i++)
     if (stack->layers[i]) layer_free(stack->layers[i]);
-  for (uint32_t i = 0; i < stack->gates_room; i++) free(stack->gates[i]);
+  for (uint32_t i = 0; i < stack->gates_capacity; i++) free(stack->gates[i]);
   free(stack->gates);
   neap_peers_free(stack);
   free(stack);

@@ -73,14 +73,15 @@ void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_sp
 void neap_stack_spec_free(struct neap_stack_spec *spec);
 
 /* Takes one problem, a full sentence with file and line. */
-typedef void neap_problem(void *context, const char *text);
+typedef void neap_problem_fn(void *context, const char *text);
 
 /* Checks a description: attributes, promises, header ids.  Opens nothing.  Returns the number of
  * problems, each of which was told to `problem`. */
-unsigned neap_stack_check(const struct neap_stack_spec *spec, neap_problem *problem, void *context);
+unsigned neap_stack_check(
+  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context);
 
 /* Does this word hold above a description that passed neap_stack_check? */
-bool neap_stack_promises(const struct neap_stack_spec *spec, const char *word);
+bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *word);
 
 /* How far a turn has come, so that it can stand still in the middle and go on. */
 struct neap_sweep {
@@ -110,16 +111,16 @@ struct neap_stack {
   struct neap_view *view; /* the last that reached the channel */
   /* multicast, then by peer slot; pointers, so that they stay put */
   struct neap_gate_class **gates;
-  uint32_t gates_room;
+  uint32_t gates_capacity;
   struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
-  uint64_t asks, asks_horizon;  /* synchronous sends admitted; so many may be, if it is bound */
-  bool asks_bound, asks_wanted; /* wanted: somebody was turned away */
-  struct neap_mover *moved, *moved_last; /* receipts and their like, for their owners */
-  struct neap_slab *filling;             /* bodies of this member's small messages go here */
-  struct neap_msg *msgs;                 /* pool of descriptors */
-  struct neap_item *items;               /* pool of mailbox items */
-  struct neap_event *events;             /* pool of events */
-  uint32_t msgs_out, msgs_kept, items_out, events_out, movers_out;
+  uint64_t asks, rsvp_limit;      /* synchronous sends admitted; so many may be, if it is bound */
+  bool rsvp_limited, rsvp_wanted; /* wanted: somebody was turned away */
+  struct neap_completion *moved, *completions_last; /* receipts and their like, for their owners */
+  struct neap_slab *filling; /* bodies of this member's small messages go here */
+  struct neap_msg *msgs;     /* pool of descriptors */
+  struct neap_item *items;   /* pool of mailbox items */
+  struct neap_event *events; /* pool of events */
+  uint32_t msgs_out, msgs_pooled, items_out, events_out, completions_out;
   uint32_t stills;           /* bit per layer whose class has `still` */
   uint64_t full;             /* bit per mailbox in `boxes` that is not empty */
   uint32_t pending;          /* items in mailboxes */
@@ -130,9 +131,9 @@ struct neap_stack {
   bool stands;  /* a turn was stopped in the middle: `sweep` says where */
   bool resumes; /* what it stopped before is not stopped at again */
   struct neap_sweep sweep;
-  struct neap_late *late; /* messages that were taken out of a mailbox for a while */
-  bool gone_due;          /* peers wait for peer_gone */
-  uint64_t strays;        /* messages dropped for a header whose layer is not here */
+  struct neap_delayed_msg *late; /* messages that were taken out of a mailbox for a while */
+  bool collect_due;              /* peers wait for peer_gone */
+  uint64_t strays;               /* messages dropped for a header whose layer is not here */
   uint64_t turns;
   uint64_t rx_buffer; /* bytes the wire holds for this member until it reads them, granted;
                                * 0: not known.  Transports set it in `open`; windows follow it */
@@ -149,7 +150,7 @@ struct neap_stack {
 /* Builds and opens, bottom first.  NULL, with everything undone and the trail told, when a layer
  * cannot open.  The description must have passed neap_stack_check.  `address` NULL: a new one. */
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_channel *channel, const char *cluster, const char *name, struct neap_trail *trail);
+  struct neap_channel *channel, const char *cluster, const char *name, struct neap_error *trail);
 
 /* Closes the layers, top first, drops what is in the mailboxes and frees everything.  Inside a turn
  * it happens at the end of that turn. */
@@ -198,15 +199,16 @@ struct neap_set {
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *why, size_t size);
 /* Sets what this member last set for itself, by its journal: for a stack that starts over.  Raises
  * trouble if that cannot be. */
-void neap_stack_set_again(struct neap_stack *stack);
+void neap_stack_restore_settings(struct neap_stack *stack);
 /* Could it be set? */
-int neap_stack_may(struct neap_stack *stack, const struct neap_set *set, char *why, size_t size);
+int neap_stack_validate_set(
+  struct neap_stack *stack, const struct neap_set *set, char *why, size_t size);
 
 /* Frees what is left of a closed stack, when its last message has come back. */
-void neap_stack_bury(struct neap_stack *stack);
+void neap_stack_destroy(struct neap_stack *stack);
 
 /* Tells the owners of receipts, tallies and done marks what moved (core/receipt.h). */
-void neap_movers_tell(struct neap_stack *stack);
+void neap_completions_notify(struct neap_stack *stack);
 
 /* Peers: made with the stack; peer_gone for those that left; freed with it (core/peer.h). */
 void neap_peers_open(struct neap_stack *stack);
@@ -215,13 +217,14 @@ void neap_peers_close(struct neap_stack *stack);
 void neap_peers_free(struct neap_stack *stack);
 
 /* Mailboxes (csrc/core/layer.c). */
-void neap_box_batch(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch);
-void neap_box_event(
+void neap_mailbox_push_batch(
+  struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch);
+void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event);
-struct neap_item *neap_box_take(struct neap_stack *stack, struct neap_mailbox *box);
+struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box);
 void neap_item_free(struct neap_stack *stack, struct neap_item *item);
 
 /* Runs every layer's check, and the frame's own. */
-void neap_stack_checks(const struct neap_stack *stack);
+void neap_stack_check_invariants(const struct neap_stack *stack);
 
 #endif

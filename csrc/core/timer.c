@@ -88,13 +88,14 @@ struct neap_timer *neap_timers_first(const struct neap_timers *timers)
   return timers->count ? timers->heap[1] : NULL;
 }
 
-void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire)
+void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire)
 {
   NEAP_ASSERT(!timer->armed);
   *timer = (struct neap_timer){.layer = layer, .fire = fire, .world = layer->stack->world};
 }
 
-void neap_timer_init_background(struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire)
+void neap_timer_init_background(
+  struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire)
 {
   neap_timer_init(layer, timer, fire);
   timer->background = true;
@@ -109,7 +110,7 @@ void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64
   neap_timers_start(&world->timers, timer, at < world->now ? UINT64_MAX : at);
 }
 
-void neap_timer_sooner(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
+void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   if (!timer->armed || timer->at > neap_now(layer) + delay) neap_timer_start(layer, timer, delay);
 }

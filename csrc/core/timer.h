@@ -15,14 +15,14 @@ struct neap_world;
 struct neap_timer;
 
 /* What a timer does when it is due; it may start itself again. */
-typedef void neap_fire(struct neap_layer *layer, struct neap_timer *timer);
+typedef void neap_timer_fn(struct neap_layer *layer, struct neap_timer *timer);
 
 struct neap_timer {
   uint64_t at; /* due, on the world's clock */
   uint64_t id; /* breaks ties: in the order of starting */
   struct neap_world *world;
   struct neap_layer *layer; /* NULL for a world's own timers */
-  neap_fire *fire;
+  neap_timer_fn *fire;
   struct neap_timer *parked; /* the next one that waits for a paused member */
   uint32_t place;            /* in the heap, from 1; 0 while parked or not armed */
   bool armed;
@@ -30,14 +30,14 @@ struct neap_timer {
   bool background_now; /* this start: also what background work starts */
 };
 
-void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire);
+void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 void neap_timer_init_background(
-  struct neap_layer *layer, struct neap_timer *timer, neap_fire *fire);
+  struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
 /* Due `delay` nanoseconds from now; started again it moves.  A delay of 0 is the next turn. */
 void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 /* Starts it, or moves it earlier; never later. */
-void neap_timer_sooner(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 void neap_timer_stop(struct neap_timer *timer);
 
 /* For the world itself. */

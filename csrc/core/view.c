@@ -35,9 +35,9 @@ struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr
   view->left = view->joined + count;
   view->ranks = (int32_t *)(void *)(view->left + gone);
 
-  for (uint32_t i = 0; i < slots; i++) view->ranks[i] = NEAP_STRANGER;
+  for (uint32_t i = 0; i < slots; i++) view->ranks[i] = NEAP_NO_RANK;
   for (uint32_t i = 0; i < count; i++) {
-    NEAP_ASSERT(view->ranks[members[i]->slot] == NEAP_STRANGER); /* nobody twice */
+    NEAP_ASSERT(view->ranks[members[i]->slot] == NEAP_NO_RANK); /* nobody twice */
     view->members[i] = neap_peer_ref(members[i]);
     view->ranks[members[i]->slot] = (int32_t)i;
     if (!neap_in_view(before, members[i])) view->joined[view->joined_count++] = members[i];

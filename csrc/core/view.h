@@ -17,7 +17,7 @@ struct neap_view {
   struct neap_peer **joined, **left; /* against the view before it */
   uint32_t joined_count, left_count;
   uint32_t slots; /* size of `ranks` */
-  int32_t *ranks; /* by slot; NEAP_STRANGER outside */
+  int32_t *ranks; /* by slot; NEAP_NO_RANK outside */
   bool merged;
 };
 
@@ -28,10 +28,10 @@ struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr
 struct neap_view *neap_view_ref(struct neap_view *view);
 void neap_view_unref(struct neap_view *view);
 
-/* Place in the view, from 0; NEAP_STRANGER outside it or when there is no view. */
+/* Place in the view, from 0; NEAP_NO_RANK outside it or when there is no view. */
 static inline int neap_rank(const struct neap_view *view, const struct neap_peer *peer)
 {
-  return view && peer->slot < view->slots ? view->ranks[peer->slot] : NEAP_STRANGER;
+  return view && peer->slot < view->slots ? view->ranks[peer->slot] : NEAP_NO_RANK;
 }
 
 static inline bool neap_in_view(const struct neap_view *view, const struct neap_peer *peer)

@@ -21,7 +21,7 @@ void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max)
   *w = (struct neap_window){.low = at, .hd = at, .high = at, .max = max};
 }
 
-void neap_window_done(struct neap_window *w)
+void neap_window_deinit(struct neap_window *w)
 {
   neap_window_purge(w, w->high, true);
   NEAP_ASSERT(!w->stored && !w->waiting && !w->bytes);
@@ -66,16 +66,16 @@ static void calm_down(struct neap_window *w, uint64_t steps)
   resize(w, w->size / 4 > RING_LEAST ? w->size / 4 : RING_LEAST);
 }
 
-enum neap_add neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
+enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
 {
   NEAP_ASSERT(m);
-  if (!after(seqno, w->hd)) return NEAP_OLD;
+  if (!after(seqno, w->hd)) return NEAP_TOO_OLD;
   uint64_t distance = seqno - w->low;
-  if (distance > w->max) return NEAP_FAR;
+  if (distance > w->max) return NEAP_OUT_OF_WINDOW;
   if (distance > w->size) grow(w, distance);
 
   struct neap_msg **at = place(w, seqno);
-  if (*at) return NEAP_TWICE;
+  if (*at) return NEAP_DUPLICATE;
   *at = m;
   w->stored++;
   w->waiting++;
@@ -113,7 +113,7 @@ struct neap_msg *neap_window_next(struct neap_window *w, bool keep)
   return m;
 }
 
-void neap_window_risen(struct neap_window *w, uint64_t count)
+void neap_window_end_pop(struct neap_window *w, uint64_t count)
 {
   calm_down(w, count);
 }

@@ -30,15 +30,15 @@ struct neap_window {
   struct neap_msg **ring;
 };
 
-enum neap_add { NEAP_ADDED, NEAP_OLD, NEAP_TWICE, NEAP_FAR };
+enum neap_add_result { NEAP_ADDED, NEAP_TOO_OLD, NEAP_DUPLICATE, NEAP_OUT_OF_WINDOW };
 
 /* low = hd = high = at: the first message accepted is at + 1. */
 void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max);
 /* Frees all messages and the ring. */
-void neap_window_done(struct neap_window *w);
+void neap_window_deinit(struct neap_window *w);
 
 /* Stores `m`; on anything but NEAP_ADDED the message stays the caller's. */
-enum neap_add neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m);
+enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m);
 
 /* The message, or NULL outside (low, high] and in gaps. */
 static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint64_t seqno)
@@ -52,8 +52,8 @@ static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint
 struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
 
 /* The same for a run that rises: takes out what is next, NULL at a gap.  When the run has ended
- * neap_window_risen is told how long it was. */
-static inline struct neap_msg *neap_window_rise(struct neap_window *w)
+ * neap_window_end_pop is told how long it was. */
+static inline struct neap_msg *neap_window_pop(struct neap_window *w)
 {
   struct neap_msg *m = neap_window_get(w, w->hd + 1);
   if (!m) return NULL;
@@ -65,7 +65,7 @@ static inline struct neap_msg *neap_window_rise(struct neap_window *w)
   w->bytes -= m->len;
   return m;
 }
-void neap_window_risen(struct neap_window *w, uint64_t count);
+void neap_window_end_pop(struct neap_window *w, uint64_t count);
 
 /* Stores a run beyond everything that is here: makes places up to `last`, then takes the messages
  * one after the other. */
@@ -86,7 +86,7 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
   uint64_t seqno = w->high + 1, distance = seqno - w->low;
   NEAP_ASSERT(w->hd == w->high);
   if (distance > w->size) { /* The ring has to grow. */
-    enum neap_add added = neap_window_add(w, seqno, m);
+    enum neap_add_result added = neap_window_add(w, seqno, m);
     NEAP_ASSERT(added == NEAP_ADDED);
     neap_window_next(w, true);
     return;

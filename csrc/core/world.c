@@ -31,10 +31,10 @@ void neap_world_init(struct neap_world *world, const struct neap_world_class *cl
   neap_link_init(&world->busy);
 }
 
-void neap_world_done(struct neap_world *world)
+void neap_world_deinit(struct neap_world *world)
 {
   while (!neap_link_alone(&world->stacks))
-    neap_stack_close(NEAP_HOLDER(world->stacks.next, struct neap_stack, link));
+    neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   struct neap_capture_counts unused;
   neap_capture_stop(world, &unused);
   neap_taps_free(world);
@@ -58,7 +58,7 @@ void neap_world_free(struct neap_world *world)
 
 bool neap_world_turn(struct neap_world *world)
 {
-  struct neap_stack *stack = NEAP_HOLDER(world->ready.next, struct neap_stack, ready);
+  struct neap_stack *stack = NEAP_CONTAINER_OF(world->ready.next, struct neap_stack, ready);
   neap_link_remove(&stack->ready);
   neap_assert_witness(witness, world);
   bool left = neap_stack_turn(stack), stands = left && stack->stands;

@@ -21,7 +21,7 @@ struct neap_port;
 struct neap_stack;
 struct neap_stops;
 struct neap_taps;
-struct neap_trail;
+struct neap_error;
 struct neap_trace;
 struct neap_world;
 
@@ -74,7 +74,7 @@ struct neap_world_class {
   /* Opens a port; negative code and a trail on failure. */
   int (*port_open)(struct neap_world *world, struct neap_layer *layer,
     const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-    struct neap_trail *trail);
+    struct neap_error *trail);
   /* Sends bytes of `slab` (held by the world as long as it needs them) to a place, or to the group
    * of the port (`to` NULL).  Never fails: what cannot be sent is counted, as on any wire.
    * `background` marks what only background work sent. */
@@ -114,7 +114,7 @@ struct neap_world {
   bool direct;             /* batches pass layers unseen though moves are traced (layer.h) */
   volatile bool halt;      /* whoever drives is wanted back: a step ends as soon as it can */
   struct neap_slab *slabs; /* pool of NEAP_SLAB_BYTES */
-  uint32_t slab_count, slab_out, slab_kept_max;
+  uint32_t slab_count, slab_out, slab_pool_max;
   uint64_t allocations;         /* tries so far; see fail_at */
   uint64_t fail_at;             /* the n-th slab or message allocation fails; 0: none (for specs) */
   struct neap_trace *trace;     /* NULL: off */
@@ -130,7 +130,7 @@ struct neap_world {
 
 void neap_world_init(struct neap_world *world, const struct neap_world_class *class, uint64_t seed);
 /* Closes all stacks, frees pools, asserts that nothing is out. */
-void neap_world_done(struct neap_world *world);
+void neap_world_deinit(struct neap_world *world);
 void neap_world_free(struct neap_world *world);
 
 /* Runs the turns of all ready stacks until none is, or until `turns` have run. */

@@ -25,7 +25,7 @@ struct neap_stops *neap_stops_of(struct neap_world *world)
 static struct neap_stack *stack_called(const struct neap_world *world, const char *name)
 {
   for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
-    struct neap_stack *stack = NEAP_HOLDER(link, struct neap_stack, link);
+    struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
     if (!strcmp(stack->self->name, name)) return stack;
   }
   return NULL;
@@ -237,8 +237,8 @@ void neap_stops_forget(struct neap_stack *stack)
 }
 
 /* A message on its way back into the mailbox that it was taken out of. */
-struct neap_late {
-  struct neap_late *next;
+struct neap_delayed_msg {
+  struct neap_delayed_msg *next;
   struct neap_timer timer;
   struct neap_mailbox *box;
   struct neap_msg *msg;
@@ -287,7 +287,7 @@ static void recount(struct neap_batch *batch)
   *batch = (struct neap_batch){0};
   for (struct neap_msg *next; m; m = next) {
     next = m->next;
-    neap_put(batch, m);
+    neap_batch_push(batch, m);
   }
 }
 
@@ -315,9 +315,9 @@ int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, siz
   return 0;
 }
 
-static void late_free(struct neap_stack *stack, struct neap_late *late)
+static void late_free(struct neap_stack *stack, struct neap_delayed_msg *late)
 {
-  struct neap_late **at = &stack->late;
+  struct neap_delayed_msg **at = &stack->late;
   while (*at != late) at = &(*at)->next;
   *at = late->next;
   neap_timer_stop(&late->timer);
@@ -327,10 +327,10 @@ static void late_free(struct neap_stack *stack, struct neap_late *late)
 static void come_back(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_stack *stack = layer->stack;
-  struct neap_late *late = NEAP_HOLDER(timer, struct neap_late, timer);
+  struct neap_delayed_msg *late = NEAP_CONTAINER_OF(timer, struct neap_delayed_msg, timer);
   struct neap_batch batch = {0};
-  neap_put(&batch, late->msg);
-  neap_box_batch(stack, late->box, &batch);
+  neap_batch_push(&batch, late->msg);
+  neap_mailbox_push_batch(stack, late->box, &batch);
   late_free(stack, late);
 }
 
@@ -340,12 +340,12 @@ int neap_held_delay(struct neap_world *world, uint32_t place, uint64_t time, cha
   struct neap_halt *halt = &world->stops->halt;
   if (!m) return NEAP_REFUSED;
   struct neap_layer *layer = halt->layer ? halt->layer : halt->stack->layers[0];
-  struct neap_late *late = calloc(1, sizeof *late);
+  struct neap_delayed_msg *late = calloc(1, sizeof *late);
   NEAP_ASSERT(late);
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
-  *late = (struct neap_late){.next = halt->stack->late, .box = halt->box, .msg = m};
+  *late = (struct neap_delayed_msg){.next = halt->stack->late, .box = halt->box, .msg = m};
   halt->stack->late = late;
   neap_timer_init(layer, &late->timer, come_back);
   neap_timer_start(layer, &late->timer, time);
@@ -384,7 +384,7 @@ static uint32_t slices(struct neap_msg *m, uint8_t *to)
     const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(left)];
     for (unsigned f = 0; f < slot->field_count; f++) {
       struct neap_slice *slice = (void *)((char *)neap_slot_at(slot, m) + slot->fields[f].at);
-      if (slot->fields[f].form < NEAP_FORM_str || !slice->at || !slice->len) continue;
+      if (slot->fields[f].form < NEAP_FIELD_str || !slice->at || !slice->len) continue;
       if (to) slice->at = memcpy(to + size, slice->at, slice->len);
       size += (uint32_t)slice->len;
     }
@@ -451,21 +451,21 @@ static bool hollow(const struct neap_slot *slot, const void *before, const void 
 
 static void put_number(const struct neap_field *field, void *at, int64_t number)
 {
-  switch ((enum neap_form)field->form) {
-  case NEAP_FORM_flag:
+  switch ((enum neap_field_type)field->form) {
+  case NEAP_FIELD_flag:
     *(bool *)at = number != 0;
     return;
-  case NEAP_FORM_i8:
-  case NEAP_FORM_u8:
+  case NEAP_FIELD_i8:
+  case NEAP_FIELD_u8:
     *(uint8_t *)at = (uint8_t)number;
     return;
-  case NEAP_FORM_i16:
-  case NEAP_FORM_u16:
+  case NEAP_FIELD_i16:
+  case NEAP_FIELD_u16:
     *(uint16_t *)at = (uint16_t)number;
     return;
-  case NEAP_FORM_i32:
-  case NEAP_FORM_u32:
-  case NEAP_FORM_cint:
+  case NEAP_FIELD_i32:
+  case NEAP_FIELD_u32:
+  case NEAP_FIELD_cint:
     *(uint32_t *)at = (uint32_t)number;
     return;
   default: /* i64 and clong; other forms are no numbers. */
@@ -492,7 +492,7 @@ static bool put_text(struct neap_msg *m, const struct neap_field *field,
     put_number(field, at, number);
     return true;
   }
-  if (field->form != NEAP_FORM_addr) return false;
+  if (field->form != NEAP_FIELD_addr) return false;
   const struct neap_view *view = m->stack->view;
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (strcmp(view->members[i]->name, text) != 0) continue;
@@ -509,16 +509,16 @@ static int change(struct neap_msg *m, const struct neap_slot *slot, const struct
   const struct neap_held_field *wanted_field, char *why, size_t size)
 {
   uint64_t before[NEAP_HEADER_MAX / 8];
-  const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
   char *head = neap_slot_at(slot, m), *at = head + field->at;
   memcpy(before, head, slot->size);
   bool number = neap_field_is_number(field->form);
   bool fits = wanted_field->text ? put_text(m, field, header, at, wanted_field->text) : number;
   if (!fits) {
     snprintf(why, size, "%s.%s: %s", header->name, field->name,
-      number                          ? "a number is expected, or the word of a type"
-      : field->form == NEAP_FORM_addr ? "a member or an address is expected"
-                                      : "only numbers, types and members can be changed");
+      number                           ? "a number is expected, or the word of a type"
+      : field->form == NEAP_FIELD_addr ? "a member or an address is expected"
+                                       : "only numbers, types and members can be changed");
     return NEAP_CONFIG;
   }
   if (!wanted_field->text) put_number(field, at, (int64_t)wanted_field->number);

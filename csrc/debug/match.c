@@ -18,13 +18,13 @@ enum { TYPES_MAX = 31 }; /* numbers that a type may have a word for */
 
 static bool is_address(unsigned form)
 {
-  return form == NEAP_FORM_addr || form == NEAP_FORM_ip || form == NEAP_FORM_ip_opt;
+  return form == NEAP_FIELD_addr || form == NEAP_FIELD_ip || form == NEAP_FIELD_ip_opt;
 }
 
 static bool is_text(unsigned form)
 {
-  return form == NEAP_FORM_str || form == NEAP_FORM_utf || form == NEAP_FORM_ascii ||
-         form == NEAP_FORM_bytes;
+  return form == NEAP_FIELD_str || form == NEAP_FIELD_utf || form == NEAP_FIELD_ascii ||
+         form == NEAP_FIELD_bytes;
 }
 
 /* A member's name, or a place or member address as text. */
@@ -76,7 +76,7 @@ static const struct neap_field *field_of(
 static bool header_fits(const struct neap_rule_scene *scene, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   if (rule->layer && strcmp(rule->layer, header->name) != 0) return false;
   for (uint32_t r = 0; r < rule->field_count; r++) {

@@ -65,7 +65,7 @@ struct neap_judge *neap_judge_next(const struct neap_layer *layer, struct neap_j
 {
   struct neap_link *head = &oracle_of(neap_world_of(layer))->judges;
   for (struct neap_link *link = at ? at->link.next : head->next; link != head; link = link->next) {
-    struct neap_judge *judge = NEAP_HOLDER(link, struct neap_judge, link);
+    struct neap_judge *judge = NEAP_CONTAINER_OF(link, struct neap_judge, link);
     if (judge->layer->class == layer->class) return judge;
   }
   return NULL;

@@ -78,7 +78,7 @@ static void header_of(const struct neap_registry *registry, const struct neap_la
   if (!any) any = m->present;
   if (!any) return;
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(any)];
-  row->header = slot->forms[*neap_slot_form(slot, m)];
+  row->header = slot->forms[*neap_slot_variant(slot, m)];
   if (slot->type)
     row->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
 }

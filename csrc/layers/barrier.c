@@ -103,7 +103,7 @@ static void push_back(struct barrier *b, bool full)
 /* Regular ones are in order, and some of any sender may have overtaken before it was closed. */
 static bool is_held(const struct barrier *b, const struct neap_msg *m)
 {
-  const struct place *p = neap_peer_state_have(&b->layer, m->from);
+  const struct place *p = neap_peer_state_find(&b->layer, m->from);
   if (!neap_oob(m)) return p && p->seen && (int64_t)(m->seqno - p->first) >= 0;
   const struct neap_msg *held = b->waiting.first;
   while (held && (held->to || held->from != m->from || held->seqno != m->seqno)) held = held->next;
@@ -123,7 +123,7 @@ static void hold(struct barrier *b, struct neap_msg *m)
   b->held += m->len;
   b->held_count++;
   b->waited++;
-  neap_put(again ? &b->again : &b->waiting, m);
+  neap_batch_push(again ? &b->again : &b->waiting, m);
 }
 
 /* ---- closing and opening ---- */
@@ -189,7 +189,7 @@ static void limit_fire(struct neap_layer *layer, struct neap_timer *timer)
   (void)timer;
   b->opened_itself++;
   if (b->number & BY_HAND) {
-    neap_trouble(layer, NULL, "nobody opened it in time: it is open now");
+    neap_warn(layer, NULL, "nobody opened it in time: it is open now");
     unlock(b);
   } else {
     say(b, NEAP_TIMEOUT); /* First it undoes what nobody above may see; then it opens. */
@@ -198,7 +198,7 @@ static void limit_fire(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- life ---- */
 
-static int barrier_open(struct neap_layer *layer, struct neap_trail *trail)
+static int barrier_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)trail;
@@ -216,10 +216,10 @@ static void barrier_up(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (may_pass(b, m)) {
       b->passed++;
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
     } else {
       hold(b, m);
     }

@@ -34,10 +34,10 @@
 enum { HISTORY = 20 };
 
 static const struct neap_header fd_all_headers[] = {
-  NEAP_HEADER_ROW("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_head, "a sign of life"),
+  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_hdr, "a sign of life"),
   {0},
 };
-NEAP_ADOPT(neap_heartbeat_head, 0);
+NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
 
 struct life {
   struct neap_peer *peer;
@@ -126,7 +126,7 @@ static void tell_lasting(struct fd_all *f, struct life *l)
 {
   if (l->told || neap_now(&f->layer) - l->heard < 3 * f->timeout) return;
   l->told = true;
-  neap_trouble(&f->layer, l->peer,
+  neap_warn(&f->layer, l->peer,
     "%.32s is not heard here and stays in the view: the way from it may be cut", l->peer->name);
 }
 
@@ -143,8 +143,8 @@ static void heartbeat(struct fd_all *f)
   if (f->talked) {
     f->spared++;
   } else {
-    struct neap_msg *m = neap_msg_own(&f->layer, NULL, 0);
-    neap_heartbeat_head_put(m, &f->layer);
+    struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
+    neap_heartbeat_hdr_put(m, &f->layer);
     f->sent++;
     neap_pass_down_msg(&f->layer, m);
   }
@@ -195,7 +195,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- life ---- */
 
-static int fd_all_open(struct neap_layer *layer, struct neap_trail *trail)
+static int fd_all_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct fd_all *f = (struct fd_all *)layer;
   (void)trail;
@@ -246,9 +246,9 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
     return;
   }
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
-    if (!neap_heartbeat_head_get(m, layer)) {
-      neap_put(&out, m);
+  while ((m = neap_batch_pop(batch))) {
+    if (!neap_heartbeat_hdr_get(m, layer)) {
+      neap_batch_push(&out, m);
       continue;
     }
     f->received++;
@@ -283,7 +283,7 @@ static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_even
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_VIEW) new_view(f, event->view);
   if (event->kind == NEAP_EVENT_UNSUSPECT) {
-    struct life *l = neap_peer_state_have(layer, event->peer);
+    struct life *l = neap_peer_state_find(layer, event->peer);
     if (!l || !l->peer) return NEAP_PASS;
     l->heard = neap_now(layer);
     if (l->suspected) take_back(f, l);

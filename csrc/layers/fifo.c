@@ -16,10 +16,10 @@
 enum { SLOTS = 256 };
 
 static const struct neap_header fifo_headers[] = {
-  NEAP_HEADER_ROW("fifo", NEAP_OWN_FIFO, NEAP_OWN_FIFO, neap_fifo_head, "place in order"),
+  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "place in order"),
   {0},
 };
-NEAP_ADOPT(neap_fifo_head, 0);
+NEAP_HEADER_ACCESSORS(neap_fifo_hdr, 0);
 
 struct peer {
   uint64_t next;
@@ -52,7 +52,7 @@ static void release(struct fifo *f, struct peer *p, struct neap_batch *out)
   while ((m = p->slot[p->next % SLOTS])) {
     p->slot[p->next++ % SLOTS] = NULL;
     f->held--;
-    neap_put(out, m);
+    neap_batch_push(out, m);
   }
 }
 
@@ -83,7 +83,7 @@ static void give_up(struct fifo *f, struct peer *p, uint64_t seq, struct neap_ba
 
 static void skip_gaps(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct fifo *f = NEAP_HOLDER(timer, struct fifo, gap);
+  struct fifo *f = NEAP_CONTAINER_OF(timer, struct fifo, gap);
   struct neap_batch out = {0};
 
   struct peer *p;
@@ -98,7 +98,7 @@ static void skip_gaps(struct neap_layer *layer, struct neap_timer *timer)
   if (f->held) neap_timer_start(layer, &f->gap, f->patience);
 }
 
-static int fifo_open(struct neap_layer *layer, struct neap_trail *trail)
+static int fifo_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct fifo *f = (struct fifo *)layer;
   (void)trail;
@@ -110,7 +110,7 @@ static void fifo_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fifo *f = (struct fifo *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    if (!m->to) *neap_fifo_head_put(m, layer) = (struct neap_fifo_head){.seq = f->next_down++};
+    if (!m->to) *neap_fifo_hdr_put(m, layer) = (struct neap_fifo_hdr){.seq = f->next_down++};
   neap_pass_down(layer, batch);
 }
 
@@ -120,12 +120,12 @@ static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
 
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     struct peer *p = neap_peer_state(layer, m->from); /* also for one outside the view */
-    const struct neap_fifo_head *head = neap_fifo_head_get(m, layer);
+    const struct neap_fifo_hdr *head = neap_fifo_hdr_get(m, layer);
 
     if (!head) {
-      neap_put(&out, m); /* not one of ours: it passes */
+      neap_batch_push(&out, m); /* not one of ours: it passes */
     } else if (head->seq < p->next) {
       f->stale++;
       neap_msg_free(m);

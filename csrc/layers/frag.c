@@ -65,13 +65,13 @@ struct frag {
   struct neap_timer departed;
 };
 
-NEAP_ADOPT(neap_frag_head, 0);
+NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
 
 /* ---- partials.c ---- */
 
 /* The message that this piece belongs to, made if need be; NULL when they do not agree. */
 struct partial *frag_partial_of(
-  struct frag *f, const struct neap_msg *m, const struct neap_frag_head *head);
+  struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *head);
 /* A Neap member sends one message after the other: an older one of the stream never goes on. */
 void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg *m);
 void frag_pieces_free(struct frag *f, struct partial *t);
@@ -86,10 +86,10 @@ void frag_view(struct frag *f);
 void frag_begun(struct frag *f, struct neap_peer *peer);
 /* Nothing rises again any more. */
 void frag_replay_end(struct frag *f);
-neap_fire frag_departed;
+neap_timer_fn frag_departed;
 
 static const struct neap_header frag_headers[] = {
-  NEAP_HEADER_ROW("frag", NEAP_P_FRAG, 52, neap_frag_head, "one piece of a message"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "one piece of a message"),
   {0},
 };
 #define AT(member) offsetof(struct frag, member)
@@ -133,24 +133,24 @@ static void cut(struct frag *f, struct neap_msg *m, struct neap_slab *slab, cons
 {
   uint32_t size = (uint32_t)f->size, charge = m->charge;
   uint32_t count = (len + size - 1) / size;
-  struct neap_frag_head head = {
+  struct neap_frag_hdr head = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
   NEAP_ASSERT(count <= FRAG_PIECES_MAX);
   for (; head.index < count; head.index++) {
     bool last = head.index + 1 == count;
     struct neap_msg *piece = head.index ? neap_msg_new(m->stack) : neap_msg_clone(m);
     if (head.index) {
-      neap_msg_to(piece, m->to);
+      neap_msg_set_to(piece, m->to);
       piece->flags = m->flags;
       piece->marks = m->marks;
     }
     uint32_t part = last ? len - head.index * size : size;
-    neap_msg_slice(piece, slab, at + (size_t)head.index * size, part);
+    neap_msg_set_slice(piece, slab, at + (size_t)head.index * size, part);
     piece->charge = last || charge < part ? charge : part;
     charge -= piece->charge;
     piece->charges = last ? m->charges : 0;
-    *neap_frag_head_put(piece, &f->layer) = head;
-    neap_put(out, piece);
+    *neap_frag_hdr_put(piece, &f->layer) = head;
+    neap_batch_push(out, piece);
   }
   f->split++;
   f->pieces_sent += count;
@@ -181,9 +181,9 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (m->len <= f->size)
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
     else if (m->type == NEAP_TYPE_BYTES ||
              (m->type == NEAP_TYPE_NIO && !(m->marks & NEAP_DIRECT_BODY)))
       cut(f, m, m->slab, m->body, m->len, false, &out);
@@ -199,8 +199,8 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
 static bool insert(struct frag *f, struct partial *t, struct neap_msg *m, uint32_t index)
 {
   struct neap_msg **at = &t->last;
-  while (*at && neap_frag_head_get(*at, &f->layer)->index > index) at = &(*at)->next;
-  if (t->risen || (*at && neap_frag_head_get(*at, &f->layer)->index == index)) return false;
+  while (*at && neap_frag_hdr_get(*at, &f->layer)->index > index) at = &(*at)->next;
+  if (t->risen || (*at && neap_frag_hdr_get(*at, &f->layer)->index == index)) return false;
   m->next = *at;
   *at = m;
   if (!index) t->zero = m;
@@ -225,9 +225,9 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
     neap_msg_free(whole);
     return NULL;
   }
-  neap_msg_from(whole, t->zero->from);
-  neap_msg_to(whole, t->zero->to);
-  if (whole->body) whole->slab = neap_slab_hold(slab);
+  neap_msg_set_from(whole, t->zero->from);
+  neap_msg_set_to(whole, t->zero->to);
+  if (whole->body) whole->slab = neap_slab_ref(slab);
   return whole;
 }
 
@@ -235,7 +235,7 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
 static struct neap_msg *join(struct frag *f, struct partial *t)
 {
   struct neap_world *world = neap_world_of(&f->layer);
-  struct neap_frag_head head = *neap_frag_head_get(t->zero, &f->layer);
+  struct neap_frag_hdr head = *neap_frag_hdr_get(t->zero, &f->layer);
   struct neap_slab *slab = neap_slab_new(world, (uint32_t)t->bytes);
   struct neap_msg *whole;
   slab->used = (uint32_t)t->bytes;
@@ -248,9 +248,9 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
     whole = decode(f, t, slab);
   } else {
     whole = neap_msg_clone(t->zero);
-    neap_msg_slice(whole, slab, slab->at, slab->used);
+    neap_msg_set_slice(whole, slab, slab->at, slab->used);
     if (head.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
-    neap_frag_head_drop(whole, &f->layer);
+    neap_frag_hdr_drop(whole, &f->layer);
   }
   neap_slab_free(world, slab); /* The message holds it now. */
   if (whole) {
@@ -270,14 +270,14 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
 
 /* A digest may stand in the middle of a message, for what waits for a state counts piece by piece:
  * who begins there never gets the whole.  Pieces have consecutive numbers. */
-static bool headless(const struct neap_msg *m, const struct neap_frag_head *head)
+static bool headless(const struct neap_msg *m, const struct neap_frag_hdr *head)
 {
   return !m->to && m->receipts && (int64_t)(m->seqno - head->index - m->receipts->began) <= 0;
 }
 
 static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
 {
-  struct neap_frag_head head = *neap_frag_head_get(m, &f->layer);
+  struct neap_frag_hdr head = *neap_frag_hdr_get(m, &f->layer);
   struct partial *t = frag_partial_of(f, m, &head);
   f->pieces_received++;
   if (t && headless(m, &head)) {
@@ -311,9 +311,9 @@ static void frag_up(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    if (neap_frag_head_get(m, layer)) m = piece_up(f, m);
-    if (m) neap_put(&out, m);
+  while ((m = neap_batch_pop(batch))) {
+    if (neap_frag_hdr_get(m, layer)) m = piece_up(f, m);
+    if (m) neap_batch_push(&out, m);
   }
   neap_pass_up(layer, &out);
 }
@@ -336,7 +336,7 @@ static void tell(struct frag *f, struct partial *t, bool all)
 
 static void stored(struct frag *f, const struct neap_event *event)
 {
-  const struct neap_frag_head *head = neap_frag_head_get(event->msg, &f->layer);
+  const struct neap_frag_hdr *head = neap_frag_hdr_get(event->msg, &f->layer);
   struct partial *t = frag_partial_of(f, event->msg, head);
   if (!t) return; /* Its message will be found bad. */
   t->tagged = true;
@@ -364,7 +364,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   if (event->kind == NEAP_EVENT_REPLAY_END) frag_replay_end(f);
   if (event->kind == NEAP_EVENT_BEGUN) frag_begun(f, event->peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
-  const struct neap_frag_head *head = neap_frag_head_get(event->msg, layer);
+  const struct neap_frag_hdr *head = neap_frag_hdr_get(event->msg, layer);
   if (!head) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_SENT) return head->index ? NEAP_STOP : NEAP_PASS;
   stored(f, event);
@@ -433,11 +433,11 @@ void frag_abandon(struct frag *f, struct partial *t)
 /* Its pieces count as delivered, so nobody sends them again: that breaks a promise. */
 void frag_evict(struct frag *f, const char *bound)
 {
-  struct partial *t = NEAP_HOLDER(f->ages.next, struct partial, age);
+  struct partial *t = NEAP_CONTAINER_OF(f->ages.next, struct partial, age);
   uint64_t now = neap_now(&f->layer);
   if (!t->risen && !(t->kind & LOOSE) && now >= f->quiet_until) {
     f->quiet_until = now + NEAP_S(1);
-    neap_trouble(&f->layer, t->peer->who, "a reliable message is lost: %s is too low", bound);
+    neap_warn(&f->layer, t->peer->who, "a reliable message is lost: %s is too low", bound);
   }
   frag_abandon(f, t);
 }
@@ -464,7 +464,7 @@ void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg
 static void depart(struct frag *f, struct peer *p)
 {
   if (!p->left) p->left = neap_now(&f->layer);
-  neap_timer_sooner(&f->layer, &f->departed, f->partial_timeout);
+  neap_timer_reduce(&f->layer, &f->departed, f->partial_timeout);
 }
 
 /* A free place, if need be that of the oldest; those never used are not even touched. */
@@ -472,14 +472,14 @@ static struct partial *place(struct frag *f)
 {
   if (neap_link_alone(&f->spare) && f->begun < f->max_partials) return &f->room[f->begun++];
   if (neap_link_alone(&f->spare)) frag_evict(f, "max_partials");
-  struct partial *t = NEAP_HOLDER(f->spare.next, struct partial, age);
+  struct partial *t = NEAP_CONTAINER_OF(f->spare.next, struct partial, age);
   neap_link_remove(&t->age);
   return t;
 }
 
 /* The message that this piece belongs to, made if need be; NULL when they do not agree. */
 struct partial *frag_partial_of(
-  struct frag *f, const struct neap_msg *m, const struct neap_frag_head *head)
+  struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *head)
 {
   struct peer *p = neap_peer_state(&f->layer, m->from);
   if (!head->count || head->count > FRAG_PIECES_MAX || head->index >= head->count) return NULL;
@@ -528,7 +528,7 @@ void frag_view(struct frag *f)
 
 void frag_begun(struct frag *f, struct neap_peer *peer)
 {
-  struct peer *p = neap_peer_state_have(&f->layer, peer);
+  struct peer *p = neap_peer_state_find(&f->layer, peer);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
     next = t->next;
     if (!(t->kind & TO_ALL)) frag_abandon(f, t);
@@ -555,11 +555,11 @@ void frag_departed(struct neap_layer *layer, struct neap_timer *timer)
     if (age >= f->partial_timeout)
       abandon_kinds(f, p, true);
     else
-      neap_timer_sooner(layer, timer, f->partial_timeout - age);
+      neap_timer_reduce(layer, timer, f->partial_timeout - age);
   }
 }
 
-static int frag_open(struct neap_layer *layer, struct neap_trail *trail)
+static int frag_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct frag *f = (struct frag *)layer;
   neap_link_init(&f->ages);
@@ -567,7 +567,7 @@ static int frag_open(struct neap_layer *layer, struct neap_trail *trail)
   neap_timer_init_background(layer, &f->departed, frag_departed);
   f->room = calloc(f->max_partials, sizeof *f->room);
   if (!f->room)
-    return neap_trail(trail, NEAP_MEMORY, "%u partial messages", (unsigned)f->max_partials);
+    return neap_error(trail, NEAP_MEMORY, "%u partial messages", (unsigned)f->max_partials);
   f->below = layer->stack->max_body;
   size_set(f);
   return 0;
@@ -584,7 +584,7 @@ static void frag_close(struct neap_layer *layer)
   struct frag *f = (struct frag *)layer;
   neap_timer_stop(&f->departed);
   while (!neap_link_alone(&f->ages))
-    frag_partial_free(f, NEAP_HOLDER(f->ages.next, struct partial, age));
+    frag_partial_free(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
   free(f->room);
 }
 
@@ -594,7 +594,7 @@ static int frag_clear(struct neap_layer *layer, const char *argument, char *out)
   (void)argument;
   snprintf(out, NEAP_OP_TEXT, "%u", (unsigned)f->partials);
   while (!neap_link_alone(&f->ages))
-    frag_abandon(f, NEAP_HOLDER(f->ages.next, struct partial, age));
+    frag_abandon(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
   return 0;
 }
 
@@ -609,12 +609,12 @@ static void frag_check(const struct neap_layer *layer)
   uint64_t partials = 0, bytes = 0, places = 0;
   for (const struct neap_link *l = f->spare.next; l != &f->spare; l = l->next) places++;
   for (const struct neap_link *l = f->ages.next; l != &f->ages; l = l->next) {
-    const struct partial *t = NEAP_HOLDER(l, const struct partial, age);
+    const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, age);
     uint64_t held = 0, index = t->count;
     uint32_t have = 0;
     for (const struct neap_msg *m = t->last; m; m = m->next, have++) {
-      NEAP_ASSERT(neap_frag_head_get(m, layer)->index < index);
-      index = neap_frag_head_get(m, layer)->index;
+      NEAP_ASSERT(neap_frag_hdr_get(m, layer)->index < index);
+      index = neap_frag_hdr_get(m, layer)->index;
       held += m->len;
     }
     NEAP_ASSERT(held == t->bytes && t->peer);
@@ -640,7 +640,7 @@ const struct neap_class neap_frag = {
   .open = frag_open,
   .down = frag_down,
   .up = frag_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = frag_event,
   .changed = frag_changed,
   .close = frag_close,

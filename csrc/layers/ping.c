@@ -23,8 +23,8 @@
 #include "core/layer.h"
 #include "wire/payload.h"
 
-NEAP_ADOPT(neap_ping_head, 0);
-NEAP_ADOPT(neap_ping_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_ping_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_ping_ext_hdr, 1);
 
 /* A request with the largest list of wanted members: 17 bytes each. */
 enum { PING_SCRATCH = 32768, PING_WANTED_MAX = 800 };
@@ -82,9 +82,9 @@ void ping_locate(struct ping *p, struct neap_peer *peer);
 void ping_ask_wanted(struct neap_layer *layer, struct neap_timer *timer);
 
 static const struct neap_header ping_headers[] = {
-  NEAP_HEADER_ROW("ping", NEAP_P_PING, 53, neap_ping_head, "discovery"),
-  NEAP_HEADER_ROW(
-    "ping", NEAP_OWN_PING, NEAP_OWN_PING, neap_ping_own_head, "more about who answers"),
+  NEAP_HEADER_DEF("ping", NEAP_P_PING, 53, neap_ping_hdr, "discovery"),
+  NEAP_HEADER_DEF(
+    "ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "more about who answers"),
   {0},
 };
 
@@ -141,8 +141,8 @@ static struct neap_msg *message(struct ping *p, struct neap_peer *to, struct nea
   neap_write_u32(&w, 1);
   neap_write_record(&w, &record);
   NEAP_ASSERT(!w.full);
-  struct neap_msg *m = neap_msg_own(&p->layer, to, NEAP_OOB | NEAP_DONT_BUNDLE);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  struct neap_msg *m = neap_msg_new_internal(&p->layer, to, NEAP_OOB | NEAP_DONT_BUNDLE);
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   return m;
 }
 
@@ -150,7 +150,7 @@ void ping_send_request(struct ping *p, struct neap_slice wanted)
 {
   const char *cluster = p->layer.stack->cluster;
   struct neap_msg *m = message(p, NULL, wanted);
-  *neap_ping_head_put(m, &p->layer) = (struct neap_ping_head){
+  *neap_ping_hdr_put(m, &p->layer) = (struct neap_ping_hdr){
     .type = NEAP_PING_REQUEST,
     .cluster = {(const uint8_t *)cluster, (uint32_t)strlen(cluster)},
     .initial = !p->layer.view,
@@ -162,10 +162,10 @@ void ping_send_request(struct ping *p, struct neap_slice wanted)
 static void send_response(struct ping *p, struct neap_peer *to)
 {
   struct neap_msg *m = message(p, to, (struct neap_slice){0});
-  *neap_ping_head_put(m, &p->layer) = (struct neap_ping_head){.type = NEAP_PING_RESPONSE};
+  *neap_ping_hdr_put(m, &p->layer) = (struct neap_ping_hdr){.type = NEAP_PING_RESPONSE};
   if (to->generation && p->layer.view)
-    *neap_ping_own_head_put(m, &p->layer) =
-      (struct neap_ping_own_head){.members = p->layer.view->count};
+    *neap_ping_ext_hdr_put(m, &p->layer) =
+      (struct neap_ping_ext_hdr){.members = p->layer.view->count};
   p->responses_sent++;
   neap_pass_down_msg(&p->layer, m);
 }
@@ -201,7 +201,7 @@ static struct ping_known *learn(struct ping *p, const struct neap_ping_record *r
   struct ping_known *k = ping_known_of(p, peer);
   bool named = record->name.len && (own || !peer->name[0]);
   bool placed = record->place.kind == NEAP_ADDR_IP && (own || !k->place.kind);
-  if (named) neap_peer_name(peer, (const char *)record->name.at, record->name.len);
+  if (named) neap_peer_set_name(peer, (const char *)record->name.at, record->name.len);
   if (placed) {
     k->place = record->place;
     ping_tell_place(p, k);
@@ -231,7 +231,7 @@ static bool tells_by_asking(const struct ping *p)
   return p->searching && !p->layer.view && (again || p->led);
 }
 
-static void request(struct ping *p, struct neap_msg *m, const struct neap_ping_head *head,
+static void request(struct ping *p, struct neap_msg *m, const struct neap_ping_hdr *head,
   const struct neap_ping_record *record)
 {
   const char *cluster = p->layer.stack->cluster;
@@ -258,13 +258,13 @@ static void response(struct ping *p, struct neap_msg *m, const struct neap_ping_
     p->late++;
     return;
   }
-  const struct neap_ping_own_head *more = own ? neap_ping_own_head_get(m, &p->layer) : NULL;
+  const struct neap_ping_ext_hdr *more = own ? neap_ping_ext_hdr_get(m, &p->layer) : NULL;
   if (own || k->search != p->search) ping_found(p, k, record);
   if (more) k->members = more->members;
   if (record->bits & PING_COORDINATOR) ping_search_early(p);
 }
 
-static void read_message(struct ping *p, struct neap_msg *m, const struct neap_ping_head *head)
+static void read_message(struct ping *p, struct neap_msg *m, const struct neap_ping_hdr *head)
 {
   struct neap_records it = neap_records_of((struct neap_slice){m->body, m->len});
   struct neap_ping_record record;
@@ -364,7 +364,7 @@ void ping_search(struct ping *p)
 void ping_ask_place(struct ping *p)
 {
   struct neap_event event = {.kind = NEAP_EVENT_SELF_PLACE};
-  neap_ask_down(&p->layer, &event);
+  neap_query_down(&p->layer, &event);
 }
 
 /* A place can change, so it is asked for each time; the search begins with the answer. */
@@ -430,7 +430,7 @@ void ping_locate(struct ping *p, struct neap_peer *peer)
 
 /* ---- life ---- */
 
-static int ping_open(struct neap_layer *layer, struct neap_trail *trail)
+static int ping_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct ping *p = (struct ping *)layer;
   (void)trail;
@@ -450,10 +450,10 @@ static void ping_up(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    const struct neap_ping_head *head = neap_ping_head_get(m, layer);
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_ping_hdr *head = neap_ping_hdr_get(m, layer);
     if (!head) {
-      neap_put(&out, m); /* not ours: it passes */
+      neap_batch_push(&out, m); /* not ours: it passes */
       continue;
     }
     if (head->type == NEAP_PING_REQUEST || head->type == NEAP_PING_RESPONSE)
@@ -543,7 +543,7 @@ const struct neap_class neap_ping = {
   .looks = "known",
   .open = ping_open,
   .up = ping_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = ping_event,
   .close = ping_close,
   .check = ping_check,

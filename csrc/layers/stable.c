@@ -29,8 +29,8 @@
 #include "core/layer.h"
 #include "wire/payload.h"
 
-NEAP_ADOPT(neap_stable_head, 0);
-NEAP_ADOPT(neap_stable_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_stable_ext_hdr, 1);
 
 /* What one digest says of one sender. */
 struct row {
@@ -111,7 +111,8 @@ void neap_stable_count(struct stable *s, uint32_t rank);
 void neap_stable_conclude(struct stable *s, const struct row *rows);
 void neap_stable_want(struct stable *s, enum want want);
 
-neap_fire neap_stable_vote_due, neap_stable_tick_due, neap_stable_want_due, neap_stable_hold_due;
+neap_timer_fn neap_stable_vote_due, neap_stable_tick_due, neap_stable_want_due,
+  neap_stable_hold_due;
 
 /* ---- stable/holds.c ---- */
 
@@ -154,8 +155,8 @@ bool neap_stable_my_view(const struct stable *s, struct neap_slice id);
 bool neap_stable_read(struct stable *s, const struct neap_msg *m);
 
 static const struct neap_header stable_headers[] = {
-  NEAP_HEADER_ROW("stable", NEAP_P_STABLE, 56, neap_stable_head, "votes and stability"),
-  NEAP_HEADER_ROW("stable", NEAP_OWN_STABLE, NEAP_OWN_STABLE, neap_stable_own_head, "rounds asked"),
+  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "votes and stability"),
+  NEAP_HEADER_DEF("stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "rounds asked"),
   {0},
 };
 
@@ -270,8 +271,8 @@ static void take_stability(struct stable *s, const struct neap_msg *m, int rank)
 
 static void take(struct stable *s, const struct neap_msg *m)
 {
-  const struct neap_stable_head *head = neap_stable_head_get(m, &s->layer);
-  const struct neap_stable_own_head *own = neap_stable_own_head_get(m, &s->layer);
+  const struct neap_stable_hdr *head = neap_stable_hdr_get(m, &s->layer);
+  const struct neap_stable_ext_hdr *own = neap_stable_ext_hdr_get(m, &s->layer);
   int rank = neap_rank(s->view, m->from);
   if (!neap_stable_my_view(s, head ? head->view : own->view)) {
     s->dropped++;
@@ -304,7 +305,7 @@ static void new_view(struct stable *s, struct neap_view *view)
   neap_timer_stop(&s->vote);
   neap_timer_stop(&s->answer);
   if (again) neap_stable_vote_soon(s, &s->vote);
-  if (s->want != NOTHING) neap_timer_sooner(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
+  if (s->want != NOTHING) neap_timer_reduce(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
   neap_stable_speak_up(s); /* A member of JGroups may have left. */
 }
 
@@ -344,7 +345,7 @@ void neap_stable_arrays(struct stable *s, struct neap_view *view)
 static struct neap_msg *write_msg(struct stable *s, struct neap_peer *to, unsigned flags,
   const struct row *rows, struct neap_slice *view)
 {
-  struct neap_msg *m = neap_msg_own(&s->layer, to, flags);
+  struct neap_msg *m = neap_msg_new_internal(&s->layer, to, flags);
   struct neap_writer w = {
     s->scratch, s->scratch + VIEW_ID_MAX + neap_stable_members(s) * ROW_MAX, false};
   neap_write_view_id(&w, &s->view->creator, s->view->number);
@@ -357,7 +358,7 @@ static struct neap_msg *write_msg(struct stable *s, struct neap_peer *to, unsign
       neap_write_seq2(&w, rows[i].low, rows[i].high);
   }
   NEAP_ASSERT(!w.full);
-  neap_msg_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
+  neap_msg_set_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
   *view = (struct neap_slice){m->body, id};
   m->body += id;
   m->len -= id;
@@ -372,8 +373,7 @@ void neap_stable_send(struct stable *s, struct neap_peer *to, unsigned type, con
   unsigned flags = type == NEAP_STABLE_STABILITY ? VOTE_FLAGS | NEAP_NO_RELAY : VOTE_FLAGS;
   struct neap_msg *m = write_msg(s, to, flags, rows, &view);
   if (!to) m->marks |= NEAP_NO_LOOPBACK;
-  *neap_stable_head_put(m, &s->layer) =
-    (struct neap_stable_head){.type = (int8_t)type, .view = view};
+  *neap_stable_hdr_put(m, &s->layer) = (struct neap_stable_hdr){.type = (int8_t)type, .view = view};
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -382,8 +382,8 @@ void neap_stable_send_own(struct stable *s, struct neap_peer *to, unsigned type)
   struct neap_slice view;
   struct neap_msg *m = write_msg(s, to, VOTE_FLAGS, NULL, &view);
   if (!to) m->marks |= NEAP_NO_LOOPBACK;
-  *neap_stable_own_head_put(m, &s->layer) =
-    (struct neap_stable_own_head){.type = (uint8_t)type, .view = view};
+  *neap_stable_ext_hdr_put(m, &s->layer) =
+    (struct neap_stable_ext_hdr){.type = (uint8_t)type, .view = view};
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -417,7 +417,7 @@ bool neap_stable_read(struct stable *s, const struct neap_msg *m)
     neap_read_addr(&addrs, &addr);
     neap_read_seq2(&pairs, &low, &high);
     const struct neap_peer *peer = neap_peer_find(s->layer.stack, &addr);
-    int rank = peer ? neap_rank(s->view, peer) : NEAP_STRANGER;
+    int rank = peer ? neap_rank(s->view, peer) : NEAP_NO_RANK;
     if (rank < 0) continue;
     found += s->read[rank].low > s->read[rank].high;
     s->read[rank] = (struct row){low, high};
@@ -448,7 +448,7 @@ void neap_stable_ask(struct stable *s)
   if (s->asking || !s->view) return;
   s->asking = true;
   struct neap_event get = {.kind = NEAP_EVENT_DIGEST_GET};
-  neap_ask_down(&s->layer, &get);
+  neap_query_down(&s->layer, &get);
 }
 
 void neap_stable_reset(struct stable *s)
@@ -472,7 +472,7 @@ void neap_stable_conclude(struct stable *s, const struct row *rows)
     .kind = NEAP_EVENT_STABLE, .digest = neap_digest_new(neap_stable_members(s))};
   for (uint32_t i = 0; i < neap_stable_members(s); i++)
     neap_digest_add(stable.digest,
-      (struct neap_digest_row){
+      (struct neap_digest_entry){
         .peer = s->view->members[i], .delivered = rows[i].low, .received = rows[i].high});
   neap_event_down(&s->layer, &stable);
 
@@ -553,7 +553,7 @@ void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer)
     s->repeating = true;
     s->pause = s->spacing;
   }
-  neap_timer_sooner(&s->layer, timer, neap_stable_spaced(s, (uint64_t)rank * RANK_DELAY));
+  neap_timer_reduce(&s->layer, timer, neap_stable_spaced(s, (uint64_t)rank * RANK_DELAY));
 }
 
 void neap_stable_vote_due(struct neap_layer *layer, struct neap_timer *timer)
@@ -568,14 +568,14 @@ void neap_stable_vote_due(struct neap_layer *layer, struct neap_timer *timer)
 void neap_stable_tick_start(struct stable *s)
 {
   if (s->interval)
-    neap_timer_start(&s->layer, &s->tick, 1 + neap_chance_below(&s->layer, 2 * s->interval));
+    neap_timer_start(&s->layer, &s->tick, 1 + neap_layer_random(&s->layer, 2 * s->interval));
   else
     neap_timer_stop(&s->tick);
 }
 
 void neap_stable_tick_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_HOLDER(timer, struct stable, tick);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, tick);
   (void)layer;
   if (s->view && (!neap_stable_coordinator(s) || last_to_vote(s))) neap_stable_ask(s);
   neap_stable_tick_start(s);
@@ -586,11 +586,11 @@ static bool own_rows(struct stable *s, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < neap_stable_members(s); i++) {
     const struct neap_peer *member = s->view->members[i];
-    const struct neap_digest_row *row = neap_digest_find(digest, member);
+    const struct neap_digest_entry *row = neap_digest_find(digest, member);
     if (!row) return false;
     s->read[i] = (struct row){row->delivered, row->received};
     for (const struct hold *h = s->first; h; h = h->next) {
-      const struct neap_digest_row *cap = neap_digest_find(h->digest, member);
+      const struct neap_digest_entry *cap = neap_digest_find(h->digest, member);
       if (cap && later(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
     }
   }
@@ -607,7 +607,7 @@ void neap_stable_digest(struct stable *s, const struct neap_event *event)
   if (event->none || !own_rows(s, event->digest)) { /* A view is on its way: once more, then not. */
     s->incomplete += s->retried;
     s->retried = !s->retried;
-    if (s->retried) neap_timer_sooner(&s->layer, &s->vote, s->spacing);
+    if (s->retried) neap_timer_reduce(&s->layer, &s->vote, s->spacing);
     return;
   }
   s->retried = false;
@@ -644,7 +644,7 @@ static void collect(struct stable *s)
 
 void neap_stable_want_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_HOLDER(timer, struct stable, wanted);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, wanted);
   (void)layer;
   (void)timer;
   if (!s->view || s->want == NOTHING || neap_stable_suspended(s)) return;
@@ -724,16 +724,15 @@ static void give_up(struct stable *s, const struct hold *h)
   if (h->timed) return;
   s->expired++;
   if (h->suspends)
-    neap_trouble(
-      &s->layer, NULL, "%s suspended the votes and never resumed them: they go on", h->by);
+    neap_warn(&s->layer, NULL, "%s suspended the votes and never resumed them: they go on", h->by);
   else
-    neap_trouble(&s->layer, NULL, "hold %llu was never ended: what its digest promised may be lost",
+    neap_warn(&s->layer, NULL, "hold %llu was never ended: what its digest promised may be lost",
       (unsigned long long)h->number);
 }
 
 void neap_stable_hold_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_HOLDER(timer, struct stable, hold);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, hold);
   uint64_t now = neap_now(layer), next = UINT64_MAX;
   for (struct hold **at = &s->first; *at;) {
     if ((*at)->until <= now) {
@@ -774,7 +773,7 @@ static struct hold *hold_of(
 static void ends_after(struct stable *s, struct hold *h, uint64_t time)
 {
   h->until = neap_now(&s->layer) + time;
-  neap_timer_sooner(&s->layer, &s->hold, time);
+  neap_timer_reduce(&s->layer, &s->hold, time);
 }
 
 static void end(struct stable *s, const struct neap_layer *by, uint64_t number, bool suspends)
@@ -934,7 +933,7 @@ void neap_stable_laggards(struct stable *s, struct neap_event *event)
 
 void neap_stable_ask_others(struct neap_layer *layer)
 {
-  neap_ask_down(layer, &(struct neap_event){.kind = NEAP_EVENT_HELD_BACK});
+  neap_query_down(layer, &(struct neap_event){.kind = NEAP_EVENT_HELD_BACK});
 }
 
 int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, char *out)
@@ -958,7 +957,7 @@ int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, cha
   return 0;
 }
 
-static int stable_open(struct neap_layer *layer, struct neap_trail *trail)
+static int stable_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct stable *s = (struct stable *)layer;
   (void)trail;
@@ -995,9 +994,9 @@ static void stable_up(struct neap_layer *layer, struct neap_batch *batch)
   uint64_t bytes = batch->first && !batch->first->to ? batch->bytes : 0;
   bool ours = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
 
-  while (ours && (m = neap_take(batch))) {
-    if (!neap_stable_head_get(m, layer) && !neap_stable_own_head_get(m, layer)) {
-      neap_put(&out, m);
+  while (ours && (m = neap_batch_pop(batch))) {
+    if (!neap_stable_hdr_get(m, layer) && !neap_stable_ext_hdr_get(m, layer)) {
+      neap_batch_push(&out, m);
       continue;
     }
     take(s, m);
@@ -1102,7 +1101,7 @@ const struct neap_class neap_stable = {
   .open = stable_open,
   .down = stable_down,
   .up = stable_up,
-  .unseen = NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ONE,
+  .unseen = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = stable_event,
   .ask = stable_ask,
   .changed = stable_changed,

@@ -20,11 +20,11 @@
 #include <stdio.h>
 
 static const struct neap_header verify_suspect_headers[] = {
-  NEAP_HEADER_ROW(
-    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_head, "a question to a suspect, its answer"),
+  NEAP_HEADER_DEF(
+    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_hdr, "a question to a suspect, its answer"),
   {0},
 };
-NEAP_ADOPT(neap_verify_head, 0);
+NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 enum { ARE_YOU_DEAD = 1, NOT_DEAD = 2 };
 
@@ -65,9 +65,9 @@ static const struct neap_attr verify_suspect_attrs[] = {
 
 static void send(struct verify_suspect *v, struct neap_peer *to, int16_t type)
 {
-  struct neap_msg *m = neap_msg_own(&v->layer, to, 0);
-  *neap_verify_head_put(m, &v->layer) =
-    (struct neap_verify_head){.type = type, .from = neap_self(&v->layer)->addr};
+  struct neap_msg *m = neap_msg_new_internal(&v->layer, to, 0);
+  *neap_verify_hdr_put(m, &v->layer) =
+    (struct neap_verify_hdr){.type = type, .from = neap_self(&v->layer)->addr};
   neap_pass_down_msg(&v->layer, m);
 }
 
@@ -104,7 +104,7 @@ static bool dismiss(struct verify_suspect *v, struct trial *t)
 static bool clear(struct verify_suspect *v, const struct neap_peer *peer)
 {
   struct trial *t;
-  if (!dismiss(v, neap_peer_state_have(&v->layer, peer))) return false;
+  if (!dismiss(v, neap_peer_state_find(&v->layer, peer))) return false;
   v->cleared++;
   neap_each_peer (&v->layer, t) {
     if (!t->on || t->repeated) continue;
@@ -146,7 +146,7 @@ static void judge(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- life ---- */
 
-static int verify_suspect_open(struct neap_layer *layer, struct neap_trail *trail)
+static int verify_suspect_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   (void)trail;
@@ -174,10 +174,10 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    const struct neap_verify_head *head = neap_verify_head_get(m, layer);
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_verify_hdr *head = neap_verify_hdr_get(m, layer);
     if (!head) {
-      neap_put(&out, m); /* not ours: it passes */
+      neap_batch_push(&out, m); /* not ours: it passes */
       continue;
     }
     if (head->type == ARE_YOU_DEAD) {
@@ -206,13 +206,13 @@ static void suspect(struct verify_suspect *v, struct neap_event *event)
   ask(v, t);
   if (!v->window.armed) window_start(v);
   struct neap_event vacant = {.kind = NEAP_EVENT_VACANT, .peer = neap_peer_ref(peer)};
-  neap_ask_down(&v->layer, &vacant);
+  neap_query_down(&v->layer, &vacant);
 }
 
 /* Where its socket was is none any more: it cannot answer. */
 static void told_vacant(struct verify_suspect *v, const struct neap_event *event)
 {
-  struct trial *t = neap_peer_state_have(&v->layer, event->peer);
+  struct trial *t = neap_peer_state_find(&v->layer, event->peer);
   if (!t || !t->on || !event->flag || event->none) return;
   v->vacant++;
   believe(v, t, ", and nobody listens at its port any more");
@@ -271,7 +271,7 @@ const struct neap_class neap_verify_suspect = {
   .attrs = verify_suspect_attrs,
   .open = verify_suspect_open,
   .up = verify_suspect_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = verify_suspect_event,
   .close = verify_suspect_close,
   .check = verify_suspect_check,

@@ -156,7 +156,7 @@ void neap_real_unwatch(struct neap_watch *watch)
 static bool call_file(struct real *real)
 {
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next) {
-    struct neap_watch *watch = NEAP_HOLDER(l, struct neap_watch, link);
+    struct neap_watch *watch = NEAP_CONTAINER_OF(l, struct neap_watch, link);
     if (!watch->always) continue;
     watch_call(watch);
     return true;
@@ -273,9 +273,9 @@ static void real_free(struct neap_world *world)
 {
   struct real *real = (struct real *)world;
   while (!neap_link_alone(&world->stacks))
-    neap_stack_close(NEAP_HOLDER(world->stacks.next, struct neap_stack, link));
+    neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   while (!neap_link_alone(&real->watches))
-    neap_real_unwatch(NEAP_HOLDER(real->watches.next, struct neap_watch, link));
+    neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
   NEAP_ASSERT(neap_link_alone(&real->ports)); /* Their layers have closed them. */
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, ignore);
@@ -283,7 +283,7 @@ static void real_free(struct neap_world *world)
   close(real->clock_fd);
   NEAP_ASSERT(!uv_loop_close(&real->loop));
   neap_real_reads_free(real);
-  neap_world_done(world);
+  neap_world_deinit(world);
   free(real);
 }
 
@@ -299,7 +299,7 @@ static const struct neap_world_class real_class = {
   .wake = real_wake,
 };
 
-struct neap_world *neap_real_new(uint64_t seed, struct neap_trail *trail)
+struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail)
 {
   struct real *real = calloc(1, sizeof *real);
   int error = real ? uv_loop_init(&real->loop) : UV_ENOMEM;

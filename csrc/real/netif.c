@@ -69,7 +69,7 @@ static const char *error_text(int error)
   }
 }
 
-int neap_real_trail(struct neap_trail *trail, int error, const char *format, ...)
+int neap_real_trail(struct neap_error *trail, int error, const char *format, ...)
 {
   char what[128];
   va_list list;
@@ -78,8 +78,8 @@ int neap_real_trail(struct neap_trail *trail, int error, const char *format, ...
   va_end(list);
   bool address = error == EADDRINUSE || error == EADDRNOTAVAIL;
   int code = address ? NEAP_ADDRESS : NEAP_SYSTEM;
-  neap_trail(trail, code, "%s", error_text(error));
-  return neap_trail(trail, code, "%s", what);
+  neap_error(trail, code, "%s", error_text(error));
+  return neap_error(trail, code, "%s", what);
 }
 
 /* ---- interfaces ---- */
@@ -115,7 +115,7 @@ static uint32_t mtu_of(const char *name)
 }
 
 /* Where the system would send the group to, if nobody names an interface or an address. */
-static int by_route(struct neap_port_spec *spec, struct neap_trail *trail)
+static int by_route(struct neap_port_spec *spec, struct neap_error *trail)
 {
   struct sockaddr_storage name;
   char text[NEAP_ADDR_TEXT];
@@ -133,7 +133,7 @@ static int by_route(struct neap_port_spec *spec, struct neap_trail *trail)
 }
 
 int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_trail *trail)
+  struct neap_port_spec *spec, struct interface *interface, struct neap_error *trail)
 {
   struct ifaddrs *list, *entry;
   char text[NEAP_ADDR_TEXT];
@@ -155,11 +155,11 @@ int neap_real_interface(
   freeifaddrs(list);
   if (found && up) return 0;
   if (found) {
-    neap_trail(trail, NEAP_SYSTEM, "it is down");
-    return neap_trail(trail, NEAP_SYSTEM, "interface %s", interface->name);
+    neap_error(trail, NEAP_SYSTEM, "it is down");
+    return neap_error(trail, NEAP_SYSTEM, "interface %s", interface->name);
   }
   if (!anywhere(&spec->bind))
     return neap_real_trail(trail, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec->bind, text));
-  neap_trail(trail, NEAP_SYSTEM, "it has no address of the group's kind");
-  return neap_trail(trail, NEAP_SYSTEM, "interface %s", spec->interface);
+  neap_error(trail, NEAP_SYSTEM, "it has no address of the group's kind");
+  return neap_error(trail, NEAP_SYSTEM, "interface %s", spec->interface);
 }

@@ -87,7 +87,7 @@ struct real_port {
 socklen_t neap_real_name(const struct neap_addr *addr, struct sockaddr_storage *name);
 struct neap_addr neap_real_addr(const struct sockaddr_storage *name);
 /* Adds "address in use" and the like for `error`, and `format`; returns the code. */
-int neap_real_trail(struct neap_trail *trail, int error, const char *format, ...)
+int neap_real_trail(struct neap_error *trail, int error, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
 /* The interface that a port uses.  Completes spec->bind when it names no address. */
@@ -97,13 +97,13 @@ struct interface {
   uint32_t mtu;
 };
 int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_trail *trail);
+  struct neap_port_spec *spec, struct interface *interface, struct neap_error *trail);
 
 /* ---- open.c ---- */
 
 int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_trail *trail);
+  struct neap_error *trail);
 void neap_real_port_close(struct neap_port *port);
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at);
 /* The send buffer is full: the queue goes on when the kernel has room. */

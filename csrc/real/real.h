@@ -20,7 +20,7 @@
 
 /* A world of class "real"; NULL and a trail when the system refuses.  Free it with
  * neap_world_free. */
-struct neap_world *neap_real_new(uint64_t seed, struct neap_trail *trail);
+struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail);
 
 /* Is called inside a step while `fd` can be read (or has ended). */
 struct neap_watch;

@@ -83,7 +83,7 @@ static struct neap_slab *keep(struct real *real, int i, uint32_t len, const uint
   memcpy(real->small->at + used, slab->at, len);
   *at = real->small->at + used;
   real->small->used = used + len;
-  return neap_slab_hold(real->small);
+  return neap_slab_ref(real->small);
 }
 
 /* Hands up what one buffer holds. */

@@ -175,7 +175,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
     return;
   }
   struct outgoing *out = &p->queue[p->queued++];
-  *out = (struct outgoing){neap_slab_hold(slab), at, len, !to, to ? *to : (struct neap_addr){0}};
+  *out = (struct outgoing){neap_slab_ref(slab), at, len, !to, to ? *to : (struct neap_addr){0}};
   out->to.scope = port->local.scope; /* Interface numbers mean nothing on another host. */
   p->queued_bytes += len;
   if (p->queued_bytes >= PUSH) neap_real_port_flush(port);

@@ -35,7 +35,7 @@ static uint32_t buffer(int fd, int force, int plain, uint32_t bytes)
   return (uint32_t)granted;
 }
 
-static int bound(const struct neap_addr *addr, bool shared, int *fd, struct neap_trail *trail)
+static int bound(const struct neap_addr *addr, bool shared, int *fd, struct neap_error *trail)
 {
   struct sockaddr_storage name;
   char text[NEAP_ADDR_TEXT];
@@ -50,7 +50,7 @@ static int bound(const struct neap_addr *addr, bool shared, int *fd, struct neap
 }
 
 /* The group socket hears the group on this interface, and no other group that somebody joined. */
-static int join(struct real_port *p, const struct interface *interface, struct neap_trail *trail)
+static int join(struct real_port *p, const struct interface *interface, struct neap_error *trail)
 {
   const struct neap_addr *group = &p->port.spec.group;
   char text[NEAP_ADDR_TEXT];
@@ -71,7 +71,7 @@ static int join(struct real_port *p, const struct interface *interface, struct n
 }
 
 /* What the own socket sends to the group goes out there. */
-static int aim(struct real_port *p, const struct interface *interface, struct neap_trail *trail)
+static int aim(struct real_port *p, const struct interface *interface, struct neap_error *trail)
 {
   const struct neap_port_spec *spec = &p->port.spec;
   int fd = p->own.fd, failed;
@@ -139,7 +139,7 @@ static void measure(struct real_port *p, const struct interface *interface)
   if (port->mtu > DATAGRAM_MOST) port->mtu = DATAGRAM_MOST;
 }
 
-static int sockets(struct real_port *p, struct neap_trail *trail)
+static int sockets(struct real_port *p, struct neap_error *trail)
 {
   struct neap_port_spec *spec = &p->port.spec;
   struct interface interface;
@@ -192,7 +192,7 @@ static void forgotten(uv_handle_t *handle)
   if (!--p->handles) free(p);
 }
 
-static int watch(struct real_port *p, struct half *half, struct neap_trail *trail)
+static int watch(struct real_port *p, struct half *half, struct neap_error *trail)
 {
   int error = uv_poll_init(&p->real->loop, &half->poll, half->fd);
   if (error) return neap_real_trail(trail, -error, "watch");
@@ -222,7 +222,7 @@ static void undo(struct real_port *p)
 
 int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_trail *trail)
+  struct neap_error *trail)
 {
   struct real_port *p = calloc(1, sizeof *p);
   if (!p) return neap_real_trail(trail, ENOMEM, "port");
@@ -254,7 +254,7 @@ void neap_real_port_close(struct neap_port *port)
 /* Only one socket can be bound there: if ours can, no other is. */
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at)
 {
-  struct neap_trail why = {""};
+  struct neap_error why = {""};
   int fd;
   if (at->size != port->local.size || memcmp(at->bytes, port->local.bytes, at->size)) return false;
   int code = bound(at, false, &fd, &why);

@@ -175,44 +175,44 @@ struct form {
   void (*skip)(struct neap_reader *r);
 };
 
-static const struct form forms[NEAP_FORM_COUNT] = {
-  [NEAP_FORM_i8] = {BIG, 1, NULL},
-  [NEAP_FORM_u8] = {BIG, 1, NULL},
-  [NEAP_FORM_i16] = {BIG, 2, NULL},
-  [NEAP_FORM_u16] = {BIG, 2, NULL},
-  [NEAP_FORM_i32] = {BIG, 4, NULL},
-  [NEAP_FORM_u32] = {BIG, 4, NULL},
-  [NEAP_FORM_i64] = {BIG, 8, NULL},
-  [NEAP_FORM_flag] = {FLAG, 1, NULL},
-  [NEAP_FORM_cint] = {COMPRESSED, 4, NULL},
-  [NEAP_FORM_clong] = {COMPRESSED, 8, NULL},
-  [NEAP_FORM_seq2] = {PAIR, 0, NULL},
-  [NEAP_FORM_addr] = {ADDR, 0, NULL},
-  [NEAP_FORM_ip] = {PLACE, 0, NULL},
-  [NEAP_FORM_ip_opt] = {PLACE_OPT, 0, NULL},
-  [NEAP_FORM_str] = {STR, 2, NULL},
-  [NEAP_FORM_utf] = {TEXT, 2, NULL},
-  [NEAP_FORM_ascii] = {TEXT_OPT, 2, NULL},
-  [NEAP_FORM_bytes] = {TEXT_OPT, 4, NULL},
-  [NEAP_FORM_addrs] = {LISTED, 2, skip_addrs},
-  [NEAP_FORM_addrs32] = {LISTED, 4, skip_addrs32},
-  [NEAP_FORM_view_id] = {BARE, 0, skip_view_id},
-  [NEAP_FORM_view_id_opt] = {FLAGGED, 0, skip_view_id},
-  [NEAP_FORM_view] = {BARE, 0, skip_view},
-  [NEAP_FORM_view_opt] = {FLAGGED, 0, skip_any_view},
-  [NEAP_FORM_merge_view] = {BARE, 0, skip_merge_view},
-  [NEAP_FORM_subviews] = {BARE, 0, skip_subviews},
-  [NEAP_FORM_delta_view] = {BARE, 0, skip_delta_view},
-  [NEAP_FORM_digest] = {BARE, 0, skip_digest},
-  [NEAP_FORM_digest_opt] = {FLAGGED, 0, skip_digest},
-  [NEAP_FORM_seq2s] = {BARE, 0, skip_pairs},
-  [NEAP_FORM_seqnos] = {BARE, 0, skip_seqnos},
-  [NEAP_FORM_frames] = {BARE, 0, skip_frames},
+static const struct form forms[NEAP_FIELD_TYPE_COUNT] = {
+  [NEAP_FIELD_i8] = {BIG, 1, NULL},
+  [NEAP_FIELD_u8] = {BIG, 1, NULL},
+  [NEAP_FIELD_i16] = {BIG, 2, NULL},
+  [NEAP_FIELD_u16] = {BIG, 2, NULL},
+  [NEAP_FIELD_i32] = {BIG, 4, NULL},
+  [NEAP_FIELD_u32] = {BIG, 4, NULL},
+  [NEAP_FIELD_i64] = {BIG, 8, NULL},
+  [NEAP_FIELD_flag] = {FLAG, 1, NULL},
+  [NEAP_FIELD_cint] = {COMPRESSED, 4, NULL},
+  [NEAP_FIELD_clong] = {COMPRESSED, 8, NULL},
+  [NEAP_FIELD_seq2] = {PAIR, 0, NULL},
+  [NEAP_FIELD_addr] = {ADDR, 0, NULL},
+  [NEAP_FIELD_ip] = {PLACE, 0, NULL},
+  [NEAP_FIELD_ip_opt] = {PLACE_OPT, 0, NULL},
+  [NEAP_FIELD_str] = {STR, 2, NULL},
+  [NEAP_FIELD_utf] = {TEXT, 2, NULL},
+  [NEAP_FIELD_ascii] = {TEXT_OPT, 2, NULL},
+  [NEAP_FIELD_bytes] = {TEXT_OPT, 4, NULL},
+  [NEAP_FIELD_addrs] = {LISTED, 2, skip_addrs},
+  [NEAP_FIELD_addrs32] = {LISTED, 4, skip_addrs32},
+  [NEAP_FIELD_view_id] = {BARE, 0, skip_view_id},
+  [NEAP_FIELD_view_id_opt] = {FLAGGED, 0, skip_view_id},
+  [NEAP_FIELD_view] = {BARE, 0, skip_view},
+  [NEAP_FIELD_view_opt] = {FLAGGED, 0, skip_any_view},
+  [NEAP_FIELD_merge_view] = {BARE, 0, skip_merge_view},
+  [NEAP_FIELD_subviews] = {BARE, 0, skip_subviews},
+  [NEAP_FIELD_delta_view] = {BARE, 0, skip_delta_view},
+  [NEAP_FIELD_digest] = {BARE, 0, skip_digest},
+  [NEAP_FIELD_digest_opt] = {FLAGGED, 0, skip_digest},
+  [NEAP_FIELD_seq2s] = {BARE, 0, skip_pairs},
+  [NEAP_FIELD_seqnos] = {BARE, 0, skip_seqnos},
+  [NEAP_FIELD_frames] = {BARE, 0, skip_frames},
 };
 
-static const struct form *form_of(enum neap_form form)
+static const struct form *form_of(enum neap_field_type form)
 {
-  NEAP_ASSERT(form < NEAP_FORM_COUNT);
+  NEAP_ASSERT(form < NEAP_FIELD_TYPE_COUNT);
   return &forms[form];
 }
 
@@ -283,7 +283,7 @@ static void write_parts(struct neap_writer *w, const struct form *form, struct n
 
 /* ---- one field ---- */
 
-void neap_form_read(struct neap_reader *r, enum neap_form which, void *at)
+void neap_field_read(struct neap_reader *r, enum neap_field_type which, void *at)
 {
   const struct form *form = form_of(which);
   struct neap_slice *slice = at;
@@ -327,7 +327,7 @@ void neap_form_read(struct neap_reader *r, enum neap_form which, void *at)
   }
 }
 
-void neap_form_write(struct neap_writer *w, enum neap_form which, const void *at)
+void neap_field_write(struct neap_writer *w, enum neap_field_type which, const void *at)
 {
   const struct form *form = form_of(which);
   const struct neap_slice *slice = at;
@@ -384,7 +384,7 @@ static uint32_t addr_size(const struct neap_addr *addr)
   return 1 + addr->raw.len;
 }
 
-uint32_t neap_form_size(enum neap_form which, const void *at)
+uint32_t neap_field_size(enum neap_field_type which, const void *at)
 {
   const struct form *form = form_of(which);
   const struct neap_slice *slice = at;

@@ -62,7 +62,7 @@ void neap_fields_read(
 {
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      neap_form_read(r, fields[n].form, (uint8_t *)head + fields[n].at);
+      neap_field_read(r, fields[n].form, (uint8_t *)head + fields[n].at);
 }
 
 void neap_fields_write(
@@ -70,7 +70,7 @@ void neap_fields_write(
 {
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      neap_form_write(w, fields[n].form, (const uint8_t *)head + fields[n].at);
+      neap_field_write(w, fields[n].form, (const uint8_t *)head + fields[n].at);
 }
 
 uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *head)
@@ -78,7 +78,7 @@ uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const
   uint32_t size = 0;
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      size += neap_form_size(fields[n].form, (const uint8_t *)head + fields[n].at);
+      size += neap_field_size(fields[n].form, (const uint8_t *)head + fields[n].at);
   return size;
 }
 
@@ -88,17 +88,17 @@ uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const
 static const struct {
   uint8_t size;
   bool sign;
-} numbers[NEAP_FORM_COUNT] = {
-  [NEAP_FORM_i8] = {1, true},
-  [NEAP_FORM_u8] = {1, false},
-  [NEAP_FORM_i16] = {2, true},
-  [NEAP_FORM_u16] = {2, false},
-  [NEAP_FORM_i32] = {4, true},
-  [NEAP_FORM_u32] = {4, false},
-  [NEAP_FORM_i64] = {8, true},
-  [NEAP_FORM_flag] = {1, false},
-  [NEAP_FORM_cint] = {4, false},
-  [NEAP_FORM_clong] = {8, false},
+} numbers[NEAP_FIELD_TYPE_COUNT] = {
+  [NEAP_FIELD_i8] = {1, true},
+  [NEAP_FIELD_u8] = {1, false},
+  [NEAP_FIELD_i16] = {2, true},
+  [NEAP_FIELD_u16] = {2, false},
+  [NEAP_FIELD_i32] = {4, true},
+  [NEAP_FIELD_u32] = {4, false},
+  [NEAP_FIELD_i64] = {8, true},
+  [NEAP_FIELD_flag] = {1, false},
+  [NEAP_FIELD_cint] = {4, false},
+  [NEAP_FIELD_clong] = {8, false},
 };
 
 bool neap_field_is_number(unsigned form)

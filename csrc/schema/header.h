@@ -2,22 +2,22 @@
  *
  * A header is declared once, as a list of fields with forms:
  *
- *     #define FIFO_HEAD(FIELD, WHEN) FIELD(clong, seq, "place in the sender's sequence")
- *     NEAP_HEADER(fifo_head, FIFO_HEAD)                  gives  struct fifo_head { uint64_t seq; }
- *                                                        and    fifo_head_fields[]
+ *     #define FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "place in the sender's sequence")
+ *     NEAP_HEADER(fifo_hdr, FIFO_HDR)                  gives  struct fifo_hdr { uint64_t seq; }
+ *                                                        and    fifo_hdr_fields[]
  *
- * The rows in fifo_head_fields drive encoder, decoder, pretty printer, dissector and fuzzer.  A
+ * The rows in fifo_hdr_fields drive encoder, decoder, pretty printer, dissector and fuzzer.  A
  * field that is there only sometimes says when, by an earlier field of the same header:
  *
  *     WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3), "...")   type is 1 or 3
  *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")               bits & 4
  *
- * A layer adopts headers by rows of `struct neap_header`, and gets `put` and `get` by NEAP_ADOPT
+ * A layer adopts headers by rows of `struct neap_header`, and gets `put` and `get` by NEAP_HEADER_ACCESSORS
  * (core/layer.h), whose number counts the layer's headers, not the rows:
  *
  *     static const struct neap_header fifo_headers[] = {
- *       NEAP_HEADER_ROW("fifo", 1101, 1101, fifo_head, "one message's place"), {0}};
- *     NEAP_ADOPT(fifo_head, 0)            fifo_head_put(m, layer)  fifo_head_get(m, layer)
+ *       NEAP_HEADER_DEF("fifo", 1101, 1101, fifo_hdr, "one message's place"), {0}};
+ *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0)            fifo_hdr_put(m, layer)  fifo_hdr_get(m, layer)
  *
  * Forms that vary in length arrive as slices of the packet, checked once by the decoder; iterators
  * in core/view.h, core/digest.h and below walk them without allocating.
@@ -55,7 +55,7 @@ struct neap_seq2 {
 };
 
 /* FORM(name, C type): the forms and the C types they read into. */
-#define NEAP_FORMS(FORM)                                                                           \
+#define NEAP_FIELD_TYPES(FORM)                                                                     \
   FORM(i8, int8_t)                                                                                 \
   FORM(u8, uint8_t)                                                                                \
   FORM(i16, int16_t)                                                                               \
@@ -89,15 +89,15 @@ struct neap_seq2 {
   FORM(seqnos, struct neap_slice)                                                                  \
   FORM(frames, struct neap_slice)
 
-enum neap_form {
-#define FORM(name, type) NEAP_FORM_##name,
-  NEAP_FORMS(FORM)
+enum neap_field_type {
+#define FORM(name, type) NEAP_FIELD_##name,
+  NEAP_FIELD_TYPES(FORM)
 #undef FORM
-    NEAP_FORM_COUNT
+    NEAP_FIELD_TYPE_COUNT
 };
 
-#define FORM(name, type) typedef type neap_form_##name;
-NEAP_FORMS(FORM)
+#define FORM(name, type) typedef type neap_ctype_##name;
+NEAP_FIELD_TYPES(FORM)
 #undef FORM
 
 /* When a field is there: always (0); if bit v of the mask is set for the value v of the earlier
@@ -108,7 +108,7 @@ NEAP_FORMS(FORM)
 struct neap_field {
   const char *name, *doc;
   uint16_t at;        /* offset in the header's struct */
-  uint8_t form;       /* enum neap_form */
+  uint8_t form;       /* enum neap_field_type */
   uint8_t when_size;  /* of the earlier field: 1, 2 or 4 bytes */
   uint16_t when_at;   /* its offset */
   uint32_t when_mask; /* see above */
@@ -135,22 +135,22 @@ const struct neap_field *neap_header_fields(const struct neap_header *header, un
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 
 /* Own headers carry a u16 body length behind the class id, so that strangers can skip them. */
-enum { NEAP_OWN_HEADERS = 1024, NEAP_USER_HEADERS = 2048 };
+enum { NEAP_EXT_HEADERS = 1024, NEAP_USER_HEADERS = 2048 };
 
-static inline bool neap_header_own(uint16_t protocol, uint16_t class)
+static inline bool neap_header_is_ext(uint16_t protocol, uint16_t class)
 {
-  return protocol >= NEAP_OWN_HEADERS && class >= NEAP_OWN_HEADERS;
+  return protocol >= NEAP_EXT_HEADERS && class >= NEAP_EXT_HEADERS;
 }
 
 /* Bytes of the largest header's struct: a header that is only skipped is read into as many. */
 enum { NEAP_HEADER_MAX = 512 };
 
-#define NEAP_MEMBER(form, name, doc) neap_form_##form name;
-#define NEAP_MEMBER_WHEN(form, name, on, when, doc) neap_form_##form name;
-#define NEAP_ROW(form, name, doc)                                                                  \
-  {#name, doc, offsetof(neap_here, name), NEAP_FORM_##form, 0, 0, 0},
-#define NEAP_ROW_WHEN(form, name, on, when, doc)                                                   \
-  {#name, doc, offsetof(neap_here, name), NEAP_FORM_##form, sizeof(((neap_here *)0)->on),          \
+#define NEAP_MEMBER(form, name, doc) neap_ctype_##form name;
+#define NEAP_MEMBER_WHEN(form, name, on, when, doc) neap_ctype_##form name;
+#define NEAP_FIELD_DEF(form, name, doc)                                                            \
+  {#name, doc, offsetof(neap_here, name), NEAP_FIELD_##form, 0, 0, 0},
+#define NEAP_FIELD_DEF_WHEN(form, name, on, when, doc)                                             \
+  {#name, doc, offsetof(neap_here, name), NEAP_FIELD_##form, sizeof(((neap_here *)0)->on),         \
     offsetof(neap_here, on), when},
 
 /* Gives `struct head` and `head_fields`. */
@@ -161,7 +161,7 @@ enum { NEAP_HEADER_MAX = 512 };
   static inline const struct neap_field *head##_fields(unsigned *count)                            \
   {                                                                                                \
     typedef struct head neap_here;                                                                 \
-    static const struct neap_field rows[] = {LIST(NEAP_ROW, NEAP_ROW_WHEN)};                       \
+    static const struct neap_field rows[] = {LIST(NEAP_FIELD_DEF, NEAP_FIELD_DEF_WHEN)};           \
     *count = sizeof rows / sizeof *rows;                                                           \
     return rows;                                                                                   \
   }
@@ -177,7 +177,7 @@ enum { NEAP_HEADER_MAX = 512 };
     return NULL;                                                                                   \
   }
 
-#define NEAP_HEADER_ROW(owner, protocol, class, head, doc)                                         \
+#define NEAP_HEADER_DEF(owner, protocol, class, head, doc)                                         \
   {                                                                                                \
     owner, protocol, class, sizeof(struct head), head##_fields, doc, NULL, 0                       \
   }
@@ -200,8 +200,8 @@ void neap_fields_write(
 uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *head);
 
 /* One field alone: csrc/schema/field.c. */
-void neap_form_read(struct neap_reader *r, enum neap_form form, void *at);
-void neap_form_write(struct neap_writer *w, enum neap_form form, const void *at);
-uint32_t neap_form_size(enum neap_form form, const void *at);
+void neap_field_read(struct neap_reader *r, enum neap_field_type form, void *at);
+void neap_field_write(struct neap_writer *w, enum neap_field_type form, const void *at);
+uint32_t neap_field_size(enum neap_field_type form, const void *at);
 
 #endif

@@ -101,7 +101,7 @@ static void add_message(struct sim *sim, struct neap_text *text, const struct re
   bool any = false;
   for (unsigned i = 0; i < reading->arrival.order_count; i++) {
     const struct neap_slot *slot = &sim->registry.slots[reading->arrival.order[i]];
-    const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+    const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
     const void *head = neap_slot_at(slot, m);
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);

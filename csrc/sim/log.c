@@ -39,7 +39,7 @@ uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const st
     .arrives = arrives,
     .from = packet->from,
     .to = to,
-    .slab = neap_slab_hold(packet->slab),
+    .slab = neap_slab_ref(packet->slab),
     .bytes = packet->bytes,
     .len = packet->len,
     .lost = (uint8_t)lost,

@@ -14,7 +14,7 @@ static struct neap_stack *stack_of(
   const struct neap_world *world, const struct neap_link *link, const char *name)
 {
   for (; link != &world->stacks; link = link->next) {
-    struct neap_stack *stack = NEAP_HOLDER(link, struct neap_stack, link);
+    struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
     if (!strcmp(stack->self->name, name)) return stack;
   }
   return NULL;
@@ -94,7 +94,7 @@ int neap_sim_step(struct neap_world *world, const char *name)
     neap_stack_turn(stack);
     stack->holders--;
     closed = stack->closed;
-    if (closed && !stack->msgs_out && !stack->holders) neap_stack_bury(stack);
+    if (closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
   }
   if (!closed) neap_stack_pause(stack);
   return done;
@@ -120,7 +120,7 @@ int neap_sim_kill(struct neap_world *world, const char *name)
   struct host *host = neap_sim_host(sim, name);
   neap_sim_event(sim, SIM_KILLED, host, 0);
   for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next)
-    NEAP_HOLDER(link, struct port, link)->dead = true;
+    NEAP_CONTAINER_OF(link, struct port, link)->dead = true;
   for (; stack; stack = next) {
     next = next_of(stack, name);
     if (stack->channel)

@@ -144,7 +144,7 @@ static struct neap_addr own_address(const struct host *host, const struct neap_p
 
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_trail *trail)
+  struct neap_error *trail)
 {
   struct sim *sim = neap_sim_of(world);
   struct host *host = neap_sim_host(sim, layer->stack->self->name);
@@ -156,8 +156,8 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   struct place *place = place_make(sim, &addr);
   if (place->port) {
     char text[NEAP_ADDR_TEXT];
-    neap_trail(trail, NEAP_ADDRESS, "address in use");
-    return neap_trail(trail, NEAP_ADDRESS, "bind %s", neap_addr_text(&addr, text));
+    neap_error(trail, NEAP_ADDRESS, "address in use");
+    return neap_error(trail, NEAP_ADDRESS, "bind %s", neap_addr_text(&addr, text));
   }
   struct port *made = calloc(1, sizeof *made);
   NEAP_ASSERT(made);
@@ -192,7 +192,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
 void neap_sim_port_close(struct neap_port *port)
 {
   struct sim *sim = neap_sim_of(port->world);
-  struct port *p = NEAP_HOLDER(port, struct port, port);
+  struct port *p = NEAP_CONTAINER_OF(port, struct port, port);
   for (struct flight *flight = p->first, *next; flight; flight = next) {
     next = flight->next;
     neap_sim_flight_free(sim, flight);
@@ -276,7 +276,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   const uint8_t *at, uint32_t len, bool background)
 {
   struct sim *sim = neap_sim_of(port->world);
-  struct port *p = NEAP_HOLDER(port, struct port, port);
+  struct port *p = NEAP_CONTAINER_OF(port, struct port, port);
   if (sim->closing || p->dead) return;
   struct packet packet = {.from = p->host,
     .src = &port->local,
@@ -319,7 +319,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
 static struct place *place_of(struct sim *sim, struct host *host)
 {
   if (host->ports.next != &host->ports)
-    return NEAP_HOLDER(host->ports.next, struct port, link)->place;
+    return NEAP_CONTAINER_OF(host->ports.next, struct port, link)->place;
   struct neap_port_spec spec = {.bind = {.port = OUTSIDE_PORT}};
   struct neap_addr addr = own_address(host, &spec);
   struct place *place = place_make(sim, &addr);
@@ -347,7 +347,7 @@ const struct neap_addr *neap_sim_inject(
     struct neap_link *ports = &sim->hosts[h]->ports;
     if (to ? strcmp(sim->hosts[h]->name, to) != 0 : sim->hosts[h] == host) continue;
     for (struct neap_link *link = ports->next; link != ports; link = link->next) {
-      const struct port *port = NEAP_HOLDER(link, struct port, link);
+      const struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
       neap_capture_left(world, &place->addr, &port->port.local, at, len);
       carry(sim, packet, port->place);
     }

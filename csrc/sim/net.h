@@ -212,7 +212,7 @@ struct line *neap_sim_line(struct sim *sim, struct host *from, struct host *to);
 
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_trail *trail);
+  struct neap_error *trail);
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
 void neap_sim_port_close(struct neap_port *port);

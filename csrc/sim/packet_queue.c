@@ -106,7 +106,7 @@ void neap_sim_fly(struct sim *sim, const struct packet *packet, struct place *to
     .to = to,
     .from = *packet->src,
     .sender = packet->from,
-    .slab = neap_slab_hold(packet->slab),
+    .slab = neap_slab_ref(packet->slab),
     .bytes = packet->bytes,
     .len = packet->len,
     .background = packet->background};
@@ -190,7 +190,7 @@ bool neap_sim_arrive(struct sim *sim, uint64_t last)
 bool neap_sim_read_buffer(struct sim *sim, struct host *host)
 {
   for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
-    struct port *port = NEAP_HOLDER(link, struct port, link);
+    struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
     struct flight *flight = port->first;
     if (!flight) continue;
     port->first = flight->next;
@@ -219,7 +219,7 @@ static void drain(struct sim *sim, struct port *port)
 void neap_sim_drain(struct sim *sim, struct host *host)
 {
   for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next)
-    drain(sim, NEAP_HOLDER(link, struct port, link));
+    drain(sim, NEAP_CONTAINER_OF(link, struct port, link));
 }
 
 void neap_sim_flights_drop(struct sim *sim)

@@ -232,7 +232,7 @@ static void sim_free(struct neap_world *world)
   sim->closing = true;
   neap_sim_flights_drop(sim);
   neap_sim_log_start(world, 0);
-  neap_world_done(world);
+  neap_world_deinit(world);
   neap_sim_flights_done(sim);
   neap_sim_rules_done(sim);
   neap_sim_net_done(sim);

@@ -110,11 +110,11 @@ uint32_t neap_patterns_run(struct neap_patterns *patterns, struct neap_reader *r
   struct found found;
   uint32_t count = 0, bytes = 0;
   while (count < most && fits(p, r, &found)) {
-    struct neap_msg *m = neap_msg_arrived(a->from, a->to, a->slab);
+    struct neap_msg *m = neap_msg_new_received(a->from, a->to, a->slab);
     take(p, r, m, r->at, &found);
     count++;
     if (!last) {
-      neap_put(batch, m);
+      neap_batch_push(batch, m);
     } else { /* They are all of one run. */
       last->next = m;
       bytes += m->len;
@@ -248,14 +248,15 @@ bool neap_patterns_write(
 
 /* ---- learning ---- */
 
-#define FORM(name, type) [NEAP_FORM_##name] = sizeof(type),
-static const uint8_t form_size[] = {NEAP_FORMS(FORM)};
+#define FORM(name, type) [NEAP_FIELD_##name] = sizeof(type),
+static const uint8_t form_size[] = {NEAP_FIELD_TYPES(FORM)};
 #undef FORM
-#define FORM(name, type) [NEAP_FORM_##name] = __builtin_types_compatible_p(type, struct neap_slice),
-static const bool form_slice[] = {NEAP_FORMS(FORM)};
+#define FORM(name, type)                                                                           \
+  [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_slice),
+static const bool form_slice[] = {NEAP_FIELD_TYPES(FORM)};
 #undef FORM
-#define FORM(name, type) [NEAP_FORM_##name] = __builtin_types_compatible_p(type, struct neap_addr),
-static const bool form_addr[] = {NEAP_FORMS(FORM)};
+#define FORM(name, type) [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_addr),
+static const bool form_addr[] = {NEAP_FIELD_TYPES(FORM)};
 #undef FORM
 
 /* A walk over a message that is known to be good. */
@@ -297,9 +298,9 @@ static bool learn_field(
   const uint8_t *in_head = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
   _Alignas(8) uint8_t scratch[sizeof(struct neap_addr)];
   const uint8_t *at = l->r.at;
-  neap_form_read(&l->r, field->form, scratch);
+  neap_field_read(&l->r, field->form, scratch);
   if (l->r.fault) return false;
-  if (field->form == NEAP_FORM_clong) {
+  if (field->form == NEAP_FIELD_clong) {
     if (l->number) return false;
     l->number = at;
     l->p->number_at = slot->at + field->at;
@@ -322,7 +323,7 @@ static bool learn_header(struct lesson *l, const struct neap_registry *registry)
   uint16_t protocol = neap_read_u16(&l->r), class = neap_read_u16(&l->r);
   unsigned number, form;
   if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &form)) return false;
-  if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_own(protocol, class)) return false;
+  if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_is_ext(protocol, class)) return false;
   const struct neap_slot *slot = &registry->slots[number];
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;

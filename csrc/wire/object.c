@@ -171,13 +171,13 @@ double neap_object_real(const struct neap_object *object)
 
 /* ---- passing over ---- */
 
-static void skip_form(struct neap_reader *r, enum neap_form form)
+static void skip_form(struct neap_reader *r, enum neap_field_type form)
 {
   union {
     struct neap_addr addr;
     struct neap_slice slice;
   } unused;
-  neap_form_read(r, form, &unused);
+  neap_field_read(r, form, &unused);
 }
 
 static void skip_fields(struct neap_reader *r, neap_fields *rows, size_t size)
@@ -192,7 +192,7 @@ static void skip_fields(struct neap_reader *r, neap_fields *rows, size_t size)
 
 void neap_skip_header(struct neap_reader *r, uint16_t protocol, uint16_t class)
 {
-  if (neap_header_own(protocol, class)) {
+  if (neap_header_is_ext(protocol, class)) {
     neap_read_slice(r, neap_read_u16(r));
     return;
   }
@@ -209,8 +209,8 @@ static void skip_message(struct neap_reader *r, unsigned type, unsigned depth)
   uint8_t lead = neap_read_u8(r);
   if (lead & ~3) neap_fault(r, NEAP_FAULT_VALUE);
   neap_read_u16(r); /* flags */
-  if (lead & 1) skip_form(r, NEAP_FORM_addr);
-  if (lead & 2) skip_form(r, NEAP_FORM_addr);
+  if (lead & 1) skip_form(r, NEAP_FIELD_addr);
+  if (lead & 2) skip_form(r, NEAP_FIELD_addr);
   int16_t headers = (int16_t)neap_read_u16(r);
   if (headers < 0) neap_fault(r, NEAP_FAULT_LENGTH);
   for (; headers > 0 && !r->fault; headers--) {
@@ -238,19 +238,19 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
   struct neap_object unused;
   switch (class) {
   case NEAP_CLASS_IP:
-    skip_form(r, NEAP_FORM_ip);
+    skip_form(r, NEAP_FIELD_ip);
     break;
   case NEAP_CLASS_MESSAGE:
     skip_message(r, NEAP_TYPE_BYTES, depth + 1);
     break;
   case NEAP_CLASS_VIEW:
-    skip_form(r, NEAP_FORM_view);
+    skip_form(r, NEAP_FIELD_view);
     break;
   case NEAP_CLASS_VIEW_ID:
-    skip_form(r, NEAP_FORM_view_id);
+    skip_form(r, NEAP_FIELD_view_id);
     break;
   case NEAP_CLASS_MERGE_VIEW:
-    skip_form(r, NEAP_FORM_merge_view);
+    skip_form(r, NEAP_FIELD_merge_view);
     break;
   case NEAP_CLASS_RECORD:
     skip_fields(r, neap_ping_record_fields, sizeof(struct neap_ping_record));
@@ -260,7 +260,7 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
     break;
   case NEAP_CLASS_DIGEST:
   case NEAP_CLASS_MUTABLE_DIGEST:
-    skip_form(r, NEAP_FORM_digest);
+    skip_form(r, NEAP_FIELD_digest);
     break;
   case NEAP_CLASS_UUID:
   case NEAP_CLASS_EXTENDED_UUID:
@@ -271,7 +271,7 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
     neap_skip_addr_class(r, class);
     break;
   case NEAP_CLASS_SEQNOS:
-    skip_form(r, NEAP_FORM_seqnos);
+    skip_form(r, NEAP_FIELD_seqnos);
     break;
   case NEAP_CLASS_PRIMITIVE:
     read_value(r, NEAP_STREAM, &unused, depth);
@@ -299,12 +299,12 @@ void neap_skip_payload(struct neap_reader *r, unsigned type, unsigned depth)
   }
   switch (type) {
   case NEAP_TYPE_NIO:
-    skip_form(r, NEAP_FORM_flag);
-    skip_form(r, NEAP_FORM_bytes);
+    skip_form(r, NEAP_FIELD_flag);
+    skip_form(r, NEAP_FIELD_bytes);
     break;
   case NEAP_TYPE_BYTES:
   case NEAP_TYPE_FRAGMENT:
-    skip_form(r, NEAP_FORM_bytes);
+    skip_form(r, NEAP_FIELD_bytes);
     break;
   case NEAP_TYPE_EMPTY:
     break;
@@ -319,7 +319,7 @@ void neap_skip_payload(struct neap_reader *r, unsigned type, unsigned depth)
     break;
   case NEAP_TYPE_EARLY_BATCH: {
     int32_t count = (int32_t)neap_read_u32(r);
-    skip_form(r, NEAP_FORM_addr);
+    skip_form(r, NEAP_FIELD_addr);
     skip_messages(r, count, depth + 1);
     break;
   }

@@ -86,13 +86,13 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
     return;
   }
   m->present |= bit;
-  *neap_slot_form(slot, m) = (uint8_t)form;
+  *neap_slot_variant(slot, m) = (uint8_t)form;
   arrival->order[arrival->order_count++] = (uint8_t)number;
   if ((m->marks & NEAP_STRAY) && m->stray_below == UINT8_MAX) m->stray_below = slot->owner;
 
   void *head = neap_slot_at(slot, m);
   memset(head, 0, slot->size);
-  if (!neap_header_own(protocol, class)) {
+  if (!neap_header_is_ext(protocol, class)) {
     neap_fields_read(r, slot->fields, slot->field_count, head);
     return;
   }
@@ -222,11 +222,11 @@ void neap_packet_close(uint8_t *count_at, uint32_t count)
 static void write_header(
   struct neap_writer *w, const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_form(slot, m)];
+  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   neap_write_u16(w, header->protocol);
   neap_write_u16(w, header->class);
-  if (!neap_header_own(header->protocol, header->class)) {
+  if (!neap_header_is_ext(header->protocol, header->class)) {
     neap_fields_write(w, slot->fields, slot->field_count, head);
     return;
   }

@@ -9,14 +9,14 @@
 #include "core/layer.h"
 
 /* What goes on the wire.  Ids from 2048 on are yours. */
-#define TEMPLATE_HEAD(FIELD, WHEN) FIELD(clong, number, "of this message, per sender")
-NEAP_HEADER(template_head, TEMPLATE_HEAD)
+#define TEMPLATE_HDR(FIELD, WHEN) FIELD(clong, number, "of this message, per sender")
+NEAP_HEADER(template_hdr, TEMPLATE_HDR)
 
 static const struct neap_header template_headers[] = {
-  NEAP_HEADER_ROW("template", NEAP_USER_HEADERS, NEAP_USER_HEADERS, template_head, "a number"),
+  NEAP_HEADER_DEF("template", NEAP_USER_HEADERS, NEAP_USER_HEADERS, template_hdr, "a number"),
   {0},
 };
-NEAP_ADOPT(template_head, 0);
+NEAP_HEADER_ACCESSORS(template_hdr, 0);
 
 /* Per member, zeroed; comes with its first message and goes when it has left. */
 struct peer {
@@ -51,7 +51,7 @@ static void schedule(struct template *t)
 
 static void hold_round(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct template *t = NEAP_HOLDER(timer, struct template, tick);
+  struct template *t = NEAP_CONTAINER_OF(timer, struct template, tick);
   (void)layer;
   t->rounds++;
   schedule(t);
@@ -61,7 +61,7 @@ static int again(struct neap_layer *layer, const char *argument, char *out)
 {
   (void)argument;
   *out = 0;
-  neap_timer_sooner(layer, &((struct template *)layer)->tick, 0);
+  neap_timer_reduce(layer, &((struct template *)layer)->tick, 0);
   return 0;
 }
 
@@ -70,10 +70,10 @@ static const struct neap_op template_ops[] = {
   {0},
 };
 
-static int template_open(struct neap_layer *layer, struct neap_trail *trail)
+static int template_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct template *t = (struct template *)layer;
-  (void)trail; /* neap_trail(trail, NEAP_SYSTEM, "why") and return it when it cannot open. */
+  (void)trail; /* neap_error(trail, NEAP_SYSTEM, "why") and return it when it cannot open. */
   neap_timer_init_background(layer, &t->tick, hold_round);
   schedule(t);
   return 0;
@@ -83,7 +83,7 @@ static void template_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct template *t = (struct template *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    if (!m->to) *template_head_put(m, layer) = (struct template_head){.number = ++t->next_down};
+    if (!m->to) *template_hdr_put(m, layer) = (struct template_hdr){.number = ++t->next_down};
   neap_pass_down(layer, batch);
 }
 
@@ -94,14 +94,14 @@ static void template_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
 
-  while ((m = neap_take(batch))) {
-    const struct template_head *head = template_head_get(m, layer);
+  while ((m = neap_batch_pop(batch))) {
+    const struct template_hdr *head = template_hdr_get(m, layer);
     if (head) {
       struct peer *p = neap_peer_state(layer, m->from);
       p->seen++;
       t->passed++;
     }
-    neap_put(&out, m);
+    neap_batch_push(&out, m);
   }
   neap_pass_up(layer, &out);
 }

@@ -6,12 +6,12 @@
 #define NEAP_LAYER
 #include <neap.h>
 
-#define TRANSIT_HEAD(FIELD, WHEN) FIELD(i64, sent, "its sender's clock, in nanoseconds")
-NEAP_HEADER(transit_head, TRANSIT_HEAD)
+#define TRANSIT_HDR(FIELD, WHEN) FIELD(i64, sent, "its sender's clock, in nanoseconds")
+NEAP_HEADER(transit_hdr, TRANSIT_HDR)
 
 static const struct neap_header transit_headers[] = {
-  NEAP_HEADER_ROW("transit", 2311, 2311, transit_head, "when it was sent"), {0}};
-NEAP_ADOPT(transit_head, 0);
+  NEAP_HEADER_DEF("transit", 2311, 2311, transit_hdr, "when it was sent"), {0}};
+NEAP_HEADER_ACCESSORS(transit_hdr, 0);
 
 struct transit {
   struct neap_layer layer;
@@ -29,7 +29,7 @@ static const struct neap_attr transit_attrs[] = {
 static void transit_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    *transit_head_put(m, layer) = (struct transit_head){.sent = (int64_t)neap_now(layer)};
+    *transit_hdr_put(m, layer) = (struct transit_hdr){.sent = (int64_t)neap_now(layer)};
   neap_pass_down(layer, batch);
 }
 
@@ -37,7 +37,7 @@ static void transit_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct transit *t = (struct transit *)layer;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct transit_head *head = transit_head_get(m, layer);
+    const struct transit_hdr *head = transit_hdr_get(m, layer);
     if (!head || m->from == neap_self(layer)) continue;
     t->messages++;
     t->last = neap_now(layer) - (uint64_t)head->sent;

@@ -74,7 +74,7 @@ bool bench_crowd_form(struct bench_crowd *c)
 
 bool bench_crowd_join(struct bench_crowd *c)
 {
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   char name[16];
   if (c->count == BENCH_CROWD) return false;
   snprintf(name, sizeof name, "m%u", c->count);
@@ -114,7 +114,7 @@ struct told {
  * same time, the first with them. */
 static void live(const struct bench_load *load, bool in_turn, struct told *told)
 {
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   struct bench_crowd c = {.world = neap_real_new(bench_now(), &trail), .plan = bench_plan(load)};
   uint64_t begun = bench_now();
   bool good = c.world != NULL;

@@ -189,7 +189,7 @@ double bench_told(const struct neap_channel *channel, const char *layer, const c
 
 void member_join(struct member *m, unsigned me)
 {
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   char name[16];
   snprintf(name, sizeof name, "m%u", me);
   m->mine = &m->shared->member[me];

@@ -39,7 +39,7 @@ struct wire {
 
 static int wire_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_trail *trail)
+  struct neap_error *trail)
 {
   struct wire *wire = (struct wire *)world;
   struct neap_port *p = calloc(1, sizeof *p);
@@ -71,7 +71,7 @@ static void wire_send(struct neap_port *port, const struct neap_addr *to, struct
   else
     p = malloc(sizeof *p);
   NEAP_ASSERT(p);
-  *p = (struct parcel){NULL, port, {.kind = NEAP_ADDR_NONE}, neap_slab_hold(slab), at, len};
+  *p = (struct parcel){NULL, port, {.kind = NEAP_ADDR_NONE}, neap_slab_ref(slab), at, len};
   if (to) p->to = *to;
   if (wire->last)
     wire->last->next = p;
@@ -128,7 +128,7 @@ static void wire_done(struct wire *wire)
     wire->pool = p->next;
     free(p);
   }
-  neap_world_done(&wire->world);
+  neap_world_deinit(&wire->world);
 }
 
 /* ---- sides ---- */
@@ -211,7 +211,7 @@ uint64_t bench_path(const struct bench_load *load, unsigned batch, unsigned roun
 {
   struct wire wire = {0};
   struct side ann = {.room = true}, bob = {.room = true};
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   uint8_t *body = calloc(1, load->size + 1u);
   struct neap_send send = {
     .body = body, .len = load->size, .timeout = UINT64_MAX, .no_loopback = true};

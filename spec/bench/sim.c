@@ -56,7 +56,7 @@ static void run(struct group *g, uint64_t virtual_ns)
 static bool form(struct group *g, const struct bench_load *load, unsigned members)
 {
   struct neap_sim_options options = {.seed = 1};
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   *g = (struct group){.world = neap_sim_new(&options), .members = members};
   for (unsigned i = 0; i < members; i++) {
     char name[16];

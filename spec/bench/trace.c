@@ -14,7 +14,7 @@ void bench_trace(struct neap_world *world)
     {.name = "layer", .text = "nakack", .len = 6},
     {.name = "seqno", .text = "1000000000000..1000000000001", .len = 28},
   };
-  struct neap_stack *stack = NEAP_HOLDER(world->stacks.next, struct neap_stack, link);
+  struct neap_stack *stack = NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link);
   struct neap_filter filter;
   char why[200];
   int code = neap_filter_make(&filter, &stack->registry, rows, 2, why, sizeof why);

@@ -89,7 +89,7 @@ static bool settle_cluster(const struct neap_registry *registry)
   static const uint8_t name[] = "gold";
   unsigned slot, form;
   if (!neap_registry_find(registry, NEAP_P_TP, 60, &slot, &form)) return true;
-  struct neap_tp_head *head = neap_slot_at(&registry->slots[slot], first);
+  struct neap_tp_hdr *head = neap_slot_at(&registry->slots[slot], first);
   if (!(first->present >> slot & 1) || !head->cluster.at) return true;
   if (head->cluster.len != 4 || memcmp(head->cluster.at, name, 4)) return false;
   stable = head->cluster.at = name;

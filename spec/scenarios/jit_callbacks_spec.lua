@@ -104,7 +104,7 @@ describe("h36", function()
       local stack = neap.stack(function(s) return s.stack "h36" { "S.", plain {}, s.udp {} } end)
       local sim, m = members.new({ "ann" }, { seed = 1 }, stack)
       local channel = m.ann[require("neap.channel").own].pointer
-      C.neap_bind_layer_still(C.neap_bind_layer_of(channel, "plain"))
+      C.neap_bind_layer_end_turn(C.neap_bind_layer_of(channel, "plain"))
     ]])
     assert.truthy(text:find("assertion failed: L && !l->running", 1, true), text)
     assert.equal(134, code)

@@ -44,7 +44,7 @@ void proof_open(struct proof *proof, uint64_t seed)
 {
   static const struct neap_layer_spec layer = {.class = &hole_class};
   struct neap_stack_spec spec = {.name = "proof", .file = "proof", .layers = &layer, .count = 1};
-  struct neap_trail trail = {""};
+  struct neap_error trail = {""};
   *proof = (struct proof){.applied = 0};
   neap_world_init(&proof->world, &proof_world, seed);
   proof->channel = neap_channel_open(&proof->world, &spec, "proof", "ann", &trail);
@@ -57,7 +57,7 @@ void proof_open(struct proof *proof, uint64_t seed)
 void proof_close(struct proof *proof)
 {
   neap_channel_free(proof->channel);
-  neap_world_done(&proof->world);
+  neap_world_deinit(&proof->world);
 }
 
 void proof_turn(struct proof *proof)

@@ -36,16 +36,16 @@ static void problem(void *context, const char *text)
 
 static unsigned check(const struct neap_class *const *classes, const char *mode)
 {
-  struct neap_promiser layers[8];
+  struct neap_layer_config layers[8];
   static char where[8][16];
   unsigned count = 0;
   for (; classes[count]; count++) {
     snprintf(where[count], sizeof where[count], "my.lua:%u", count + 2);
     layers[count] =
-      (struct neap_promiser){classes[count], classes[count]->name, where[count], mode_of, mode};
+      (struct neap_layer_config){classes[count], classes[count]->name, where[count], mode_of, mode};
   }
   told[0] = 0;
-  return neap_promises_check(layers, count, problem, NULL);
+  return neap_guarantees_check(layers, count, problem, NULL);
 }
 
 #define STACK(...) ((const struct neap_class *const[]){__VA_ARGS__, NULL})
@@ -74,5 +74,5 @@ void proof_promise(void)
   NEAP_ASSERT(check(STACK(&slips), "") == 1);
   NEAP_ASSERT(strstr(told, "'unicsat', which is no promise (did you mean 'unicast'?)"));
 
-  for (const struct neap_word *w = neap_words; w->word; w++) NEAP_ASSERT(*w->doc);
+  for (const struct neap_guarantee *w = neap_guarantees; w->word; w++) NEAP_ASSERT(*w->doc);
 }

@@ -14,7 +14,7 @@ static void any_order(uint64_t seed)
   struct neap_receipts *run = neap_receipts_new(p.layer, p.stack->self, 0);
   for (unsigned i = 0; i < OUT; i++) {
     out[i] = neap_msg_new(p.stack);
-    neap_receipt_give(run, out[i], i + 1);
+    neap_receipt_attach(run, out[i], i + 1);
   }
   for (unsigned left = OUT; left; left--) {
     /* Near the front, so that runs form and break. */
@@ -42,7 +42,7 @@ void proof_receipt(void)
   proof_open(&p, 1);
   struct neap_receipts *run = neap_receipts_new(p.layer, p.stack->self, 7);
   struct neap_msg *m = neap_msg_new(p.stack), *whole = neap_msg_new(p.stack);
-  neap_receipt_give(run, m, 8);
+  neap_receipt_attach(run, m, 8);
   whole->origin = m;
   m->refs++;
   neap_msg_free(m);
@@ -53,7 +53,7 @@ void proof_receipt(void)
   NEAP_ASSERT(run->applied == 9);
 
   struct neap_msg *late = neap_msg_new(p.stack); /* A stream that is gone waits for nobody. */
-  neap_receipt_give(run, late, 10);
+  neap_receipt_attach(run, late, 10);
   neap_receipts_close(run);
   neap_msg_free(late);
   proof_turn(&p);
@@ -61,6 +61,6 @@ void proof_receipt(void)
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0); /* Closed while its owner is told. */
   neap_receipt_done(p.closes, 1);
   proof_turn(&p);
-  NEAP_ASSERT(!p.stack->movers_out);
+  NEAP_ASSERT(!p.stack->completions_out);
   proof_close(&p);
 }

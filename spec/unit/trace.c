@@ -44,13 +44,13 @@ void proof_events(void)
   for (unsigned kind = 0; kind < NEAP_EVENTS; kind++)
     NEAP_ASSERT(*neap_event_name(kind) && strlen(neap_event_name(kind)) < 23);
 
-  struct neap_trail trail = {""};
-  neap_trail(&trail, NEAP_ADDRESS, "bind %s: address in use", "239.7.7.7:7600");
-  neap_trail(&trail, NEAP_ADDRESS, "udp");
-  NEAP_ASSERT(neap_trail(&trail, NEAP_ADDRESS, "nakack: cannot open") == NEAP_ADDRESS);
+  struct neap_error trail = {""};
+  neap_error(&trail, NEAP_ADDRESS, "bind %s: address in use", "239.7.7.7:7600");
+  neap_error(&trail, NEAP_ADDRESS, "udp");
+  NEAP_ASSERT(neap_error(&trail, NEAP_ADDRESS, "nakack: cannot open") == NEAP_ADDRESS);
   NEAP_ASSERT(!strcmp(trail.text, "nakack: cannot open: udp: bind 239.7.7.7:7600: address in use"));
-  for (int i = 0; i < 100; i++) neap_trail(&trail, NEAP_ADDRESS, "again and again");
-  NEAP_ASSERT(strlen(trail.text) == NEAP_TRAIL_MAX - 1);
+  for (int i = 0; i < 100; i++) neap_error(&trail, NEAP_ADDRESS, "again and again");
+  NEAP_ASSERT(strlen(trail.text) == NEAP_ERROR_MAX - 1);
   NEAP_ASSERT(!strcmp(neap_code_text(NEAP_WOULD_BLOCK), "would block"));
 
   struct proof p; /* An event gives up what it holds. */

@@ -53,7 +53,7 @@ void proof_view(void)
   for (uint64_t number = 1; number <= 300; number++) view = next_view(&p, view, number);
   NEAP_ASSERT(neap_view_all_neap(view));
   neap_view_unref(view);
-  NEAP_ASSERT(neap_rank(NULL, p.stack->self) == NEAP_STRANGER);
+  NEAP_ASSERT(neap_rank(NULL, p.stack->self) == NEAP_NO_RANK);
   proof_close(&p);
 }
 
@@ -61,7 +61,7 @@ static void compare(const struct neap_digest *a, const struct neap_digest *b)
 {
   NEAP_ASSERT(b && a->count == b->count);
   for (uint32_t i = 0; i < a->count; i++) {
-    const struct neap_digest_row *row = neap_digest_find(b, a->rows[i].peer);
+    const struct neap_digest_entry *row = neap_digest_find(b, a->rows[i].peer);
     NEAP_ASSERT(row && row->delivered == a->rows[i].delivered);
     NEAP_ASSERT(row->received == a->rows[i].received);
   }
@@ -78,7 +78,7 @@ void proof_digest(void)
     struct neap_digest *digest = neap_digest_new(count), *back;
     for (uint32_t m = 0; m < count; m++) {
       uint64_t delivered = neap_random_next(r) >> (1 + neap_random_below(r, 63));
-      neap_digest_add(digest, (struct neap_digest_row){.peer = members[m],
+      neap_digest_add(digest, (struct neap_digest_entry){.peer = members[m],
                                 .delivered = delivered,
                                 .received = delivered + neap_random_below(r, 1000)});
     }

@@ -23,17 +23,17 @@ static struct neap_msg *msg(struct proof *p, uint64_t len)
 {
   static const uint8_t body[128];
   struct neap_msg *m = neap_msg_new(p->stack);
-  neap_msg_body(m, body, (uint32_t)len);
+  neap_msg_set_body(m, body, (uint32_t)len);
   return m;
 }
 
 static void add(struct proof *p, struct neap_window *w, struct model *model, uint64_t seqno)
 {
   struct neap_msg *m = msg(p, neap_random_below(&p->world.random, 100));
-  enum neap_add expected = seqno - model->at <= model->hd - model->at ? NEAP_OLD
-                           : seqno - model->low > w->max              ? NEAP_FAR
-                           : *place(model, seqno)                     ? NEAP_TWICE
-                                                                      : NEAP_ADDED;
+  enum neap_add_result expected = seqno - model->at <= model->hd - model->at ? NEAP_TOO_OLD
+                                  : seqno - model->low > w->max              ? NEAP_OUT_OF_WINDOW
+                                  : *place(model, seqno)                     ? NEAP_DUPLICATE
+                                                                             : NEAP_ADDED;
   NEAP_ASSERT(neap_window_add(w, seqno, m) == expected);
   if (expected != NEAP_ADDED) {
     neap_msg_free(m);
@@ -112,7 +112,7 @@ static void walk(uint64_t seed, uint64_t at)
       purge(&w, model, w.low + neap_random_below(r, 30), true);
     compare(&w, model);
   }
-  neap_window_done(&w);
+  neap_window_deinit(&w);
   free(model);
   proof_close(&p);
 }
@@ -127,7 +127,7 @@ static void burst(void)
   for (uint64_t s = 4096; s; s--) NEAP_ASSERT(neap_window_add(&w, s, msg(&p, 10)) == NEAP_ADDED);
   NEAP_ASSERT(w.size == 4096 && w.bytes == 40960);
   struct neap_msg *extra = msg(&p, 1);
-  NEAP_ASSERT(neap_window_add(&w, 4097, extra) == NEAP_FAR);
+  NEAP_ASSERT(neap_window_add(&w, 4097, extra) == NEAP_OUT_OF_WINDOW);
   neap_msg_free(neap_window_next(&w, false));
   NEAP_ASSERT(neap_window_add(&w, 4097, extra) == NEAP_ADDED);
   for (struct neap_msg *m; (m = neap_window_next(&w, false));) neap_msg_free(m);
@@ -137,7 +137,7 @@ static void burst(void)
     neap_msg_free(neap_window_next(&w, false));
   }
   NEAP_ASSERT(w.size <= 32);
-  neap_window_done(&w);
+  neap_window_deinit(&w);
   proof_close(&p);
 }
 
@@ -155,6 +155,6 @@ void proof_window(void)
   for (uint64_t s = 2; s <= 30; s += 2) neap_window_add(&w, s, msg(&p, 1));
   neap_window_purge(&w, 15, true);
   NEAP_ASSERT(w.low == 15 && w.hd == 15 && w.high == 30 && w.stored == 8);
-  neap_window_done(&w);
+  neap_window_deinit(&w);
   proof_close(&p);
 }

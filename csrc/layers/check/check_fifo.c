@@ -17,11 +17,11 @@
 #include "debug/oracle.h"
 
 static const struct neap_header check_fifo_headers[] = {
-  NEAP_HEADER_ROW(
-    "check_fifo", NEAP_OWN_CHECK_FIFO, NEAP_OWN_CHECK_FIFO, neap_check_fifo_head, "place"),
+  NEAP_HEADER_DEF(
+    "check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr, "place"),
   {0},
 };
-NEAP_ADOPT(neap_check_fifo_head, 0);
+NEAP_HEADER_ACCESSORS(neap_check_fifo_hdr, 0);
 
 /* How far apart messages out of band may come and still be told apart. */
 enum { SEEN_MAX = 4096 };
@@ -56,7 +56,7 @@ static const struct neap_attr check_fifo_attrs[] = {
   {NEAP_END},
 };
 
-static int check_fifo_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_fifo_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
   neap_judge_open(&((struct check_fifo *)layer)->judge, layer);
@@ -72,15 +72,15 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
     struct peer *p = m->to ? neap_peer_state(layer, m->to) : NULL;
     uint64_t *at = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
     if (p && !p->life) p->life = neap_now(layer) + 1;
-    *neap_check_fifo_head_put(m, layer) =
-      (struct neap_check_fifo_head){.place = (*at)++, .life = p ? p->life : 1};
+    *neap_check_fifo_hdr_put(m, layer) =
+      (struct neap_check_fifo_hdr){.place = (*at)++, .life = p ? p->life : 1};
     c->marked++;
   }
   neap_pass_down(layer, batch);
 }
 
 static void compare(struct neap_layer *layer, struct got *got, const struct neap_msg *m,
-  const struct neap_check_fifo_head *head)
+  const struct neap_check_fifo_hdr *head)
 {
   char who[NEAP_ADDR_TEXT];
   const char *what = m->to ? "unicasts" : "multicasts";
@@ -105,7 +105,7 @@ static void compare(struct neap_layer *layer, struct got *got, const struct neap
 
 /* An old life's may come after a new one's: they are not told apart any more. */
 static void compare_oob(struct neap_layer *layer, struct got *got, const struct neap_msg *m,
-  const struct neap_check_fifo_head *head)
+  const struct neap_check_fifo_hdr *head)
 {
   char who[NEAP_ADDR_TEXT];
   uint64_t place = head->place;
@@ -133,7 +133,7 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_check_fifo_head *head = neap_check_fifo_head_get(m, layer);
+    const struct neap_check_fifo_hdr *head = neap_check_fifo_hdr_get(m, layer);
     if (!head) continue;
     struct peer *p = neap_peer_state(layer, m->from);
     struct got *got = &p->got[m->to ? UCAST : MCAST];
@@ -158,8 +158,8 @@ static int settled(struct neap_layer *layer, const char *argument, char *out)
     if (!me || !it || it->self || !neap_in_view(layer->view, it) ||
         !neap_in_view(j->layer->view, me))
       continue;
-    const struct peer *there = neap_peer_state_have(j->layer, me);
-    const struct peer *here = neap_peer_state_have(layer, it);
+    const struct peer *there = neap_peer_state_find(j->layer, me);
+    const struct peer *here = neap_peer_state_find(layer, it);
     if (there && there->got[MCAST].begun && there->got[MCAST].next != c->sent)
       neap_judge_complain(j->layer, "of %s's %llu multicasts #%llu never came",
         neap_self(layer)->name, (unsigned long long)c->sent,

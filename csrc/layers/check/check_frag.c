@@ -7,11 +7,11 @@
 #include "debug/oracle.h"
 
 static const struct neap_header check_frag_headers[] = {
-  NEAP_HEADER_ROW(
-    "check_frag", NEAP_OWN_CHECK_FRAG, NEAP_OWN_CHECK_FRAG, neap_check_frag_head, "length, sum"),
+  NEAP_HEADER_DEF(
+    "check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr, "length, sum"),
   {0},
 };
-NEAP_ADOPT(neap_check_frag_head, 0);
+NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 
 struct check_frag {
   struct neap_layer layer;
@@ -39,7 +39,7 @@ static bool bare(const struct neap_msg *m)
   return m->type == NEAP_TYPE_BYTES && m->marks & NEAP_NULL_BODY;
 }
 
-static int check_frag_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_frag_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
   neap_judge_open(&((struct check_frag *)layer)->judge, layer);
@@ -52,8 +52,8 @@ static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to ? !m->to->generation : !all_neap) continue; /* It could not be read there. */
-    *neap_check_frag_head_put(m, layer) =
-      (struct neap_check_frag_head){.len = m->len, .sum = sum_of(m), .bare = bare(m)};
+    *neap_check_frag_hdr_put(m, layer) =
+      (struct neap_check_frag_hdr){.len = m->len, .sum = sum_of(m), .bare = bare(m)};
     c->marked++;
   }
   neap_pass_down(layer, batch);
@@ -64,7 +64,7 @@ static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
   struct check_frag *c = (struct check_frag *)layer;
   char who[NEAP_ADDR_TEXT];
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_check_frag_head *head = neap_check_frag_head_get(m, layer);
+    const struct neap_check_frag_hdr *head = neap_check_frag_hdr_get(m, layer);
     if (!head) continue;
     c->compared++;
     neap_peer_text(m->from, who);

@@ -19,11 +19,11 @@
 #include <stdlib.h>
 
 static const struct neap_header check_rsvp_headers[] = {
-  NEAP_HEADER_ROW(
-    "check_rsvp", NEAP_OWN_CHECK_RSVP, NEAP_OWN_CHECK_RSVP, neap_check_rsvp_head, "ticket"),
+  NEAP_HEADER_DEF(
+    "check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr, "ticket"),
   {0},
 };
-NEAP_ADOPT(neap_check_rsvp_head, 0);
+NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
 enum ack_on { ON_RECEPTION, ON_COMPLETION, ON_DELIVERY };
 
@@ -199,7 +199,7 @@ static void ends(struct check_rsvp *c, const struct neap_event *event)
     if (a->excuses) a->excuses->refs++;
     if (!look_at_all(c, a)) {
       a->ended = true;
-      neap_timer_sooner(&c->layer, &c->again, SOON);
+      neap_timer_reduce(&c->layer, &c->again, SOON);
       return;
     }
   }
@@ -237,7 +237,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
     }
     (*at)->to = neap_peer_ref(m->to);
     (*at)->without_self = (m->marks & NEAP_NO_LOOPBACK) != 0;
-    *neap_check_rsvp_head_put(m, layer) = (struct neap_check_rsvp_head){.ticket = m->ticket};
+    *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.ticket = m->ticket};
   }
   neap_pass_down(layer, batch);
 }
@@ -246,13 +246,13 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
 
 static struct seen *recall(struct check_rsvp *c, const struct neap_msg *m)
 {
-  const struct neap_check_rsvp_head *head = neap_check_rsvp_head_get(m, &c->layer);
+  const struct neap_check_rsvp_hdr *head = neap_check_rsvp_hdr_get(m, &c->layer);
   return head ? *seen_at(c, &m->from->addr, head->ticket) : NULL;
 }
 
 static struct seen *remember(struct check_rsvp *c, const struct neap_msg *m)
 {
-  const struct neap_check_rsvp_head *head = neap_check_rsvp_head_get(m, &c->layer);
+  const struct neap_check_rsvp_hdr *head = neap_check_rsvp_hdr_get(m, &c->layer);
   struct seen *s = recall(c, m);
   if (s || !head) return s;
   s = calloc(1, sizeof *s);
@@ -274,7 +274,7 @@ static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
     struct seen *s = remember(c, m);
     if (!s) continue;
     s->risen = true;
-    neap_done_give(layer, m, s->ticket, 0);
+    neap_done_attach(layer, m, s->ticket, 0);
   }
   neap_pass_up(layer, batch);
 }
@@ -301,7 +301,7 @@ static enum neap_verdict check_rsvp_event(
 
 /* ---- life ---- */
 
-static int check_rsvp_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_rsvp_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
   struct check_rsvp *c = (struct check_rsvp *)layer;

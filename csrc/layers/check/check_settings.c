@@ -81,7 +81,7 @@ static void look_end(struct check_settings *c, const struct neap_event *event)
   }
 }
 
-static int check_settings_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_settings_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct check_settings *c = (struct check_settings *)layer;
   (void)trail;
@@ -114,8 +114,8 @@ const struct neap_class neap_check_settings = {
   .size = sizeof(struct check_settings),
   .attrs = check_settings_attrs,
   .open = check_settings_open,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ALL |
-            NEAP_UNSEEN_FALLING_ONE,
+  .unseen =
+    NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = check_settings_event,
   .close = check_settings_close,
 };

@@ -60,7 +60,7 @@ static const struct neap_attr check_stable_attrs[] = {
   {NEAP_END},
 };
 
-static int check_stable_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_stable_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct check_stable *c = (struct check_stable *)layer;
   (void)trail;
@@ -84,14 +84,14 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
     p->busy = b;
     c->busy++;
     c->watched++;
-    neap_done_give(layer, m, m->seqno, 0);
+    neap_done_attach(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }
 
 static void done(struct check_stable *c, const struct neap_event *event)
 {
-  struct peer *p = neap_peer_state_have(&c->layer, event->peer);
+  struct peer *p = neap_peer_state_find(&c->layer, event->peer);
   for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
     if ((*at)->seqno != event->number) continue;
     struct busy *b = *at;
@@ -111,7 +111,7 @@ static void promised(struct check_stable *c, const struct neap_layer *giver,
   char who[NEAP_ADDR_TEXT], by[NEAP_ADDR_TEXT];
   for (const struct promise *p = ((const struct check_stable *)giver)->first; p; p = p->next) {
     const struct neap_peer *there = neap_peer_find(giver->stack, &sender->addr);
-    const struct neap_digest_row *row =
+    const struct neap_digest_entry *row =
       p->digest && there ? neap_digest_find(p->digest, there) : NULL;
     if (row && low > row->delivered)
       neap_judge_complain(&c->layer, "%s's #%llu goes, and %s has promised it from #%llu on",
@@ -172,10 +172,10 @@ static void take_promise(struct check_stable *c, const struct neap_event *event)
 
 /* Is this member still busy with something of `sender` up to `seqno`? */
 static void look(
-  struct check_stable *c, const struct neap_judge *there, const struct neap_digest_row *row)
+  struct check_stable *c, const struct neap_judge *there, const struct neap_digest_entry *row)
 {
   const struct neap_peer *sender = neap_peer_find(there->layer->stack, &row->peer->addr);
-  const struct peer *p = sender ? neap_peer_state_have(there->layer, sender) : NULL;
+  const struct peer *p = sender ? neap_peer_state_find(there->layer, sender) : NULL;
   char who[NEAP_ADDR_TEXT], busy[NEAP_ADDR_TEXT];
   c->compared++;
   promised(c, there->layer, row->peer, row->delivered);

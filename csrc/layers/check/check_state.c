@@ -56,8 +56,8 @@ static void replace(struct neap_digest **at, struct neap_digest *digest)
 static void look(struct check_state *c, const struct neap_msg *m)
 {
   char who[NEAP_ADDR_TEXT];
-  const struct neap_digest_row *sure = neap_digest_find(c->sure, m->from);
-  const struct neap_digest_row *perhaps = neap_digest_find(c->perhaps, m->from);
+  const struct neap_digest_entry *sure = neap_digest_find(c->sure, m->from);
+  const struct neap_digest_entry *perhaps = neap_digest_find(c->perhaps, m->from);
   bool replayed = m->marks & NEAP_REPLAYED;
   bool may_be = perhaps && m->seqno <= perhaps->delivered;
   const char *wrong = c->fetching                           ? "rose while a state was on its way"
@@ -89,8 +89,8 @@ static void given(struct check_state *c, const struct neap_digest *digest, bool 
   char who[NEAP_ADDR_TEXT];
   c->given++;
   for (uint32_t i = 0; digest && i < digest->count; i++) {
-    const struct neap_digest_row *row = &digest->rows[i];
-    const struct peer *p = neap_peer_state_have(&c->layer, row->peer);
+    const struct neap_digest_entry *row = &digest->rows[i];
+    const struct peer *p = neap_peer_state_find(&c->layer, row->peer);
     if (p && !sure && p->before > row->delivered)
       neap_judge_complain(&c->layer, "a state that has %s's #%llu is said to end at #%llu",
         neap_peer_text(row->peer, who), (unsigned long long)p->before,
@@ -116,7 +116,7 @@ static void asked(struct check_state *c, const struct neap_event *event)
 
 /* ---- life ---- */
 
-static int check_state_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_state_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
   neap_judge_open(&((struct check_state *)layer)->judge, layer);
@@ -136,14 +136,14 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
     p->busy = b;
     c->busy++;
     c->watched++;
-    neap_done_give(layer, m, m->seqno, 0);
+    neap_done_attach(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }
 
 static void done(struct check_state *c, const struct neap_event *event)
 {
-  struct peer *p = neap_peer_state_have(&c->layer, event->peer);
+  struct peer *p = neap_peer_state_find(&c->layer, event->peer);
   for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
     if ((*at)->seqno != event->number) continue;
     struct busy *b = *at;

@@ -56,7 +56,7 @@ static void look(struct check_view *c, struct neap_view *view)
   c->before = neap_view_ref(view);
 }
 
-static int check_view_open(struct neap_layer *layer, struct neap_trail *trail)
+static int check_view_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct check_view *c = (struct check_view *)layer;
   (void)trail;

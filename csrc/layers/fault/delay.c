@@ -63,12 +63,12 @@ static void due(struct delay *d, struct neap_held *held)
 
 static void loud_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  due((struct delay *)layer, NEAP_HOLDER(timer, struct neap_held, timer));
+  due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, timer));
 }
 
 static void quiet_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  due((struct delay *)layer, NEAP_HOLDER(timer, struct neap_held, quiet));
+  due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, quiet));
 }
 
 static void resize(struct delay *d, struct neap_held *held)
@@ -77,7 +77,7 @@ static void resize(struct delay *d, struct neap_held *held)
   neap_held_room(held, (uint32_t)d->queue);
 }
 
-static int delay_open(struct neap_layer *layer, struct neap_trail *trail)
+static int delay_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct delay *d = (struct delay *)layer;
   neap_held_open(&d->rising, layer, true, loud_due, quiet_due);
@@ -108,12 +108,12 @@ static void pass(struct delay *d, struct neap_held *held, struct neap_batch *bat
     neap_held_pass(held, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     uint64_t length = most && neap_chosen_hit(&d->layer, &d->chosen, m, held->up) ? most : 0;
     d->delayed += length != 0;
-    if (length && d->drawn) length = neap_chance_below(&d->layer, most + 1);
+    if (length && d->drawn) length = neap_layer_random(&d->layer, most + 1);
     if (!length && (!d->ordered || !held->count)) {
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
       continue;
     }
     neap_held_pass(held, &out); /* It came before, and leaves before. */

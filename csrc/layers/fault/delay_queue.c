@@ -40,8 +40,8 @@ static struct neap_msg *take(struct neap_held *held)
   return m;
 }
 
-void neap_held_open(
-  struct neap_held *held, struct neap_layer *layer, bool up, neap_fire *fire, neap_fire *quiet)
+void neap_held_open(struct neap_held *held, struct neap_layer *layer, bool up, neap_timer_fn *fire,
+  neap_timer_fn *quiet)
 {
   *held = (struct neap_held){.layer = layer, .up = up};
   neap_timer_init(layer, &held->timer, fire);
@@ -61,7 +61,7 @@ void neap_held_room(struct neap_held *held, uint32_t room)
 
 static void arm(struct neap_held *held, struct neap_timer *timer, uint64_t delay)
 {
-  neap_timer_sooner(held->layer, timer, delay);
+  neap_timer_reduce(held->layer, timer, delay);
 }
 
 void neap_held_put(struct neap_held *held, struct neap_msg *m, uint64_t key, uint64_t delay)
@@ -82,7 +82,8 @@ uint64_t neap_held_first(const struct neap_held *held)
 
 void neap_held_out(struct neap_held *held, uint64_t until, uint32_t most, struct neap_batch *out)
 {
-  for (; most && held->count && held->heap[1].key <= until; most--) neap_put(out, take(held));
+  for (; most && held->count && held->heap[1].key <= until; most--)
+    neap_batch_push(out, take(held));
 }
 
 void neap_held_pass(struct neap_held *held, struct neap_batch *out)

@@ -116,12 +116,12 @@ static const struct neap_op drop_ops[] = {
 
 /* ---- life ---- */
 
-static int drop_open(struct neap_layer *layer, struct neap_trail *trail)
+static int drop_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct drop *d = (struct drop *)layer;
   char why[256] = "";
   int code = *d->when ? add(d, d->when, why, sizeof why) : 0;
-  return code < 0 ? neap_trail(trail, code, "when: %s", why) : 0;
+  return code < 0 ? neap_error(trail, code, "when: %s", why) : 0;
 }
 
 static bool lost(struct drop *d, const struct neap_msg *m, bool up)
@@ -138,11 +138,11 @@ static bool lost(struct drop *d, const struct neap_msg *m, bool up)
 static void sieve(struct drop *d, struct neap_batch *batch, bool up, struct neap_batch *out)
 {
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (lost(d, m, up))
-      neap_lose(&d->layer, m);
+      neap_drop(&d->layer, m);
     else
-      neap_put(out, m);
+      neap_batch_push(out, m);
   }
 }
 

@@ -38,7 +38,7 @@ static const struct neap_attr dupl_attrs[] = {
   {NEAP_END},
 };
 
-static int dupl_open(struct neap_layer *layer, struct neap_trail *trail)
+static int dupl_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct dupl *d = (struct dupl *)layer;
   return neap_chosen_open(layer, &d->chosen, d->when, trail);
@@ -49,14 +49,14 @@ static void double_all(struct dupl *d, struct neap_batch *batch, bool up, struct
 {
   struct neap_msg *m;
   double chance = up ? d->up : d->down;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     bool twice = neap_random_chance(&d->layer.stack->random, chance) &&
                  neap_chosen_hit(&d->layer, &d->chosen, m, up);
-    neap_put(out, m);
+    neap_batch_push(out, m);
     for (uint64_t c = 0; twice && c < d->copies; c++) {
       struct neap_msg *copy = neap_msg_clone(m);
       copy->ticket = 0;
-      neap_put(out, copy);
+      neap_batch_push(out, copy);
       ++*(up ? &d->doubled_up : &d->doubled_down);
     }
   }

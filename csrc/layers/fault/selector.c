@@ -89,11 +89,11 @@ void neap_chosen_free(struct neap_chosen *chosen)
 }
 
 int neap_chosen_open(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_trail *trail)
+  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_error *trail)
 {
   char why[WHY] = "";
   int code = neap_chosen_read(layer, chosen, when, why, sizeof why);
-  return code < 0 ? neap_trail(trail, code, "when: %s", why) : 0;
+  return code < 0 ? neap_error(trail, code, "when: %s", why) : 0;
 }
 
 void neap_chosen_set(struct neap_layer *layer, struct neap_chosen *chosen, const char *when)

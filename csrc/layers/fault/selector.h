@@ -41,7 +41,7 @@ bool neap_chosen_hit(
 /* For layers with one rule, in an attribute `when`: reads it as the layer opens, and when it is
  * set; says whether it may be. */
 int neap_chosen_open(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_trail *trail);
+  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_error *trail);
 void neap_chosen_set(struct neap_layer *layer, struct neap_chosen *chosen, const char *when);
 int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *why, size_t size);
@@ -75,8 +75,8 @@ struct neap_held {
   struct neap_timer timer, quiet;
 };
 
-void neap_held_open(
-  struct neap_held *held, struct neap_layer *layer, bool up, neap_fire *fire, neap_fire *quiet);
+void neap_held_open(struct neap_held *held, struct neap_layer *layer, bool up, neap_timer_fn *fire,
+  neap_timer_fn *quiet);
 /* Room for so many; what is beyond it passes first. */
 void neap_held_room(struct neap_held *held, uint32_t room);
 /* Takes the message, for which there must be room, and sees that its owner is called by then. */

@@ -54,12 +54,12 @@ static void go_on(struct shuffle *s, struct neap_held *held)
 
 static void loud_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  go_on((struct shuffle *)layer, NEAP_HOLDER(timer, struct neap_held, timer));
+  go_on((struct shuffle *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, timer));
 }
 
 static void quiet_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  go_on((struct shuffle *)layer, NEAP_HOLDER(timer, struct neap_held, quiet));
+  go_on((struct shuffle *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, quiet));
 }
 
 /* A smaller collection that is full already goes on. */
@@ -69,7 +69,7 @@ static void resize(struct shuffle *s, struct neap_held *held, uint64_t size)
   neap_held_room(held, size ? (uint32_t)size : 1);
 }
 
-static int shuffle_open(struct neap_layer *layer, struct neap_trail *trail)
+static int shuffle_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct shuffle *s = (struct shuffle *)layer;
   neap_held_open(&s->rising, layer, true, loud_due, quiet_due);
@@ -87,9 +87,9 @@ static void pass(struct shuffle *s, struct neap_held *held, struct neap_batch *b
     neap_held_pass(held, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (!neap_chosen_hit(&s->layer, &s->chosen, m, held->up)) {
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
       continue;
     }
     neap_held_put(held, m, neap_random_next(&s->layer.stack->random), s->wait);

@@ -4,7 +4,7 @@
 #include "base/text.h"
 #include "layers/flow/flow.h"
 
-NEAP_ADOPT(neap_fc_head, 0);
+NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 
 /* Longer than it takes to put out the dead, with the timeouts that are shipped. */
 #define STANDSTILL NEAP_S(60)
@@ -38,7 +38,7 @@ static void publish(struct neap_flow *f, struct neap_stream *s, uint64_t limit)
   if (left < 0 && s->passed < (uint64_t)-left) horizon = 0;
   if (horizon == s->horizon) return;
   s->horizon = horizon;
-  neap_gate_horizon(&f->layer, s->peer, horizon, UINT64_MAX);
+  neap_gate_set_limit(&f->layer, s->peer, horizon, UINT64_MAX);
 }
 
 /* The lowest limit of all members bounds the multicasts; with nobody else there is none. */
@@ -56,7 +56,7 @@ static void publish_all(struct neap_flow *f)
   } else {
     f->all.horizon = UINT64_MAX;
     f->limit = f->all.spent + f->credits;
-    neap_gate_open(&f->layer, NULL);
+    neap_gate_clear_limit(&f->layer, NULL);
   }
 }
 
@@ -74,11 +74,12 @@ static void tell(struct neap_flow *f, struct neap_credit *c, unsigned type, uint
 {
   uint8_t number[9];
   struct neap_writer w = {number, number + sizeof number, false};
-  struct neap_msg *m = neap_msg_own(&f->layer, c->peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC);
+  struct neap_msg *m =
+    neap_msg_new_internal(&f->layer, c->peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC);
   neap_write_clong(&w, bytes);
-  neap_msg_body(m, number, (uint32_t)(w.at - number));
+  neap_msg_set_body(m, number, (uint32_t)(w.at - number));
   m->type = NEAP_TYPE_LONG;
-  *neap_fc_head_put(m, &f->layer) = (struct neap_fc_head){.type = (int8_t)type};
+  *neap_fc_hdr_put(m, &f->layer) = (struct neap_fc_hdr){.type = (int8_t)type};
   ++*(type == NEAP_FC_REPLENISH ? &f->replenishes_sent : &f->requests_sent);
   neap_pass_down_msg(&f->layer, m);
 }
@@ -115,7 +116,7 @@ static void requested(struct neap_flow *f, struct neap_credit *c, uint64_t lacks
 /* So many bytes wait below for a message that was lost. */
 static void waits_behind(struct neap_flow *f, struct neap_credit *c, uint64_t bytes)
 {
-  if (!c->tally) c->tally = neap_tally_new(&f->layer, c->peer);
+  if (!c->tally) c->tally = neap_byte_counter_new(&f->layer, c->peer);
   c->behind = bytes;
   if (bytes > c->behind_most) c->behind_most = bytes;
   replenish(f, c);
@@ -162,7 +163,7 @@ static void tell_standstill(struct neap_flow *f, struct neap_stream *s)
 {
   if (neap_now(&f->layer) < s->tell_at) return;
   s->tell_at = UINT64_MAX;
-  neap_trouble(&f->layer, s->peer,
+  neap_warn(&f->layer, s->peer,
     "no room for a minute to send to %.32s: a member is slow or cut off one way; `why` says more",
     s->peer ? s->peer->name : "all");
 }
@@ -172,7 +173,7 @@ static void tell_standstill(struct neap_flow *f, struct neap_stream *s)
 static void wait_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  struct neap_stream *s = NEAP_HOLDER(timer, struct neap_stream, wait);
+  struct neap_stream *s = NEAP_CONTAINER_OF(timer, struct neap_stream, wait);
   if (!neap_gate_wanted(layer, s->peer)) return;
   request(f, s);
   tell_standstill(f, s);
@@ -181,7 +182,7 @@ static void wait_due(struct neap_layer *layer, struct neap_timer *timer)
 
 static void again_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  wait_due(layer, &NEAP_HOLDER(timer, struct neap_stream, again)->wait);
+  wait_due(layer, &NEAP_CONTAINER_OF(timer, struct neap_stream, again)->wait);
 }
 
 /* A send was turned away, perhaps because of credits. */
@@ -198,7 +199,7 @@ static void stream_begin(struct neap_flow *f, struct neap_stream *s, struct neap
 {
   s->layer = &f->layer;
   s->peer = peer;
-  s->passed = neap_gate_at(&f->layer, peer).bytes;
+  s->passed = neap_gate_admitted(&f->layer, peer).bytes;
   s->horizon = UINT64_MAX;
   neap_timer_init(&f->layer, &s->wait, wait_due);
   neap_timer_init_background(&f->layer, &s->again, again_due);
@@ -230,7 +231,7 @@ static void set_member(struct neap_flow *f, struct neap_credit *c, bool member)
   } else if (!f->multicast) {
     stream_end(&c->stream);
     c->stream.horizon = UINT64_MAX;
-    neap_gate_open(&f->layer, c->peer);
+    neap_gate_clear_limit(&f->layer, c->peer);
   }
   if (!f->multicast) publish_credit(f, c);
 }
@@ -247,7 +248,7 @@ static void view(struct neap_flow *f)
 
 /* ---- life ---- */
 
-int neap_flow_open(struct neap_layer *layer, struct neap_trail *trail)
+int neap_flow_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   (void)trail;
@@ -305,7 +306,7 @@ static void credits_up(struct neap_flow *f, struct neap_msg *m)
 {
   struct neap_credit *c = credit_of(f, m->from);
   struct neap_reader r = neap_reader_of(m->body, m->len);
-  unsigned type = (unsigned)neap_fc_head_get(m, &f->layer)->type;
+  unsigned type = (unsigned)neap_fc_hdr_get(m, &f->layer)->type;
   uint64_t bytes = neap_read_clong(&r);
   if (m->type != NEAP_TYPE_LONG || r.fault || c->peer->self)
     f->bad++;
@@ -324,10 +325,10 @@ static struct neap_msg *count_up(struct neap_flow *f, struct neap_msg *m)
   struct neap_layer *layer = &f->layer;
   bool ours = !m->to == f->multicast && !m->from->self;
   struct neap_credit *c = ours ? credit_of(f, m->from) : NULL;
-  for (; m && !neap_fc_head_get(m, layer); m = m->next) {
+  for (; m && !neap_fc_hdr_get(m, layer); m = m->next) {
     if (!ours || !counts(m)) continue;
-    if (!c->tally) c->tally = neap_tally_new(layer, c->peer);
-    neap_tally_give(c->tally, m);
+    if (!c->tally) c->tally = neap_byte_counter_new(layer, c->peer);
+    neap_byte_counter_attach(c->tally, m);
     c->arrived += m->len;
     f->waiting += m->len;
   }
@@ -345,12 +346,12 @@ void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    if (neap_fc_head_get(m, layer)) {
+  while ((m = neap_batch_pop(batch))) {
+    if (neap_fc_hdr_get(m, layer)) {
       credits_up(f, m);
       if (batch->first) count_up(f, batch->first);
     } else {
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
     }
   }
   neap_pass_up(layer, &out);
@@ -406,7 +407,7 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   if (!c->peer) return;
   stream_end(&c->stream);
   f->waiting -= c->arrived - c->done;
-  if (c->tally) neap_tally_close(c->tally);
+  if (c->tally) neap_byte_counter_close(c->tally);
 }
 
 void neap_flow_close(struct neap_layer *layer)

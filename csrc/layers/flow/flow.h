@@ -49,7 +49,7 @@ struct neap_credit {
   bool asked;                /* it may think that this member has few credits */
   struct neap_stream stream; /* ufc: to this peer */
   /* as a receiver */
-  struct neap_tally *tally;            /* bytes that are done with; NULL until something came */
+  struct neap_byte_counter *tally;     /* bytes that are done with; NULL until something came */
   uint64_t arrived, done, replenished; /* done: of the tally, as last heard */
   uint64_t behind, behind_most;        /* mfc: bytes that wait for a lost one; ever did, at once */
   uint64_t stuck_at;                   /* it had to ask though it lacked only so much; 0: never */
@@ -68,7 +68,7 @@ struct neap_flow {
 };
 
 extern const struct neap_attr neap_flow_attrs[];
-int neap_flow_open(struct neap_layer *layer, struct neap_trail *trail);
+int neap_flow_open(struct neap_layer *layer, struct neap_error *trail);
 void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);

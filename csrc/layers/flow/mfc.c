@@ -15,11 +15,11 @@
 #include "layers/flow/flow.h"
 
 static const struct neap_header mfc_headers[] = {
-  NEAP_HEADER_ROW("mfc", NEAP_P_MFC, 59, neap_fc_head, "credits, given or asked for"),
+  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits, given or asked for"),
   {0},
 };
 
-static int mfc_open(struct neap_layer *layer, struct neap_trail *trail)
+static int mfc_open(struct neap_layer *layer, struct neap_error *trail)
 {
   ((struct neap_flow *)layer)->multicast = true;
   return neap_flow_open(layer, trail);
@@ -40,7 +40,7 @@ const struct neap_class neap_mfc = {
   .open = mfc_open,
   .down = neap_flow_down,
   .up = neap_flow_up,
-  .unseen = NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ONE,
+  .unseen = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = neap_flow_event,
   .changed = neap_flow_changed,
   .close = neap_flow_close,

@@ -15,7 +15,7 @@
 #include "layers/flow/flow.h"
 
 static const struct neap_header ufc_headers[] = {
-  NEAP_HEADER_ROW("ufc", NEAP_P_UFC, 59, neap_fc_head, "credits, given or asked for"),
+  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits, given or asked for"),
   {0},
 };
 
@@ -34,7 +34,7 @@ const struct neap_class neap_ufc = {
   .open = neap_flow_open,
   .down = neap_flow_down,
   .up = neap_flow_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_FALLING_ALL,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = neap_flow_event,
   .changed = neap_flow_changed,
   .close = neap_flow_close,

@@ -174,7 +174,7 @@ void gms_acks_timeout(struct neap_layer *layer, struct neap_timer *timer)
 
 void gms_view_ack(struct gms *g, struct neap_msg *m)
 {
-  const struct neap_gms_own_head *own = neap_gms_own_head_get(m, &g->layer);
+  const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, &g->layer);
   if (!gms_view(g) || !neap_in_view(gms_view(g), m->from)) return;
   struct gms_peer *p = gms_peer_of(g, m->from);
   /* JGroups members do not say which view they mean: the one that they were told last. */
@@ -203,7 +203,7 @@ void gms_joiner_forget(struct gms *g, struct gms_peer *p)
 void gms_joiners_forget(struct gms *g)
 {
   while (!neap_link_alone(&g->joiners))
-    gms_joiner_forget(g, NEAP_HOLDER(g->joiners.next, struct gms_peer, asks));
+    gms_joiner_forget(g, NEAP_CONTAINER_OF(g->joiners.next, struct gms_peer, asks));
 }
 
 static void refuse(struct gms *g, struct neap_peer *to, const char *why)
@@ -212,11 +212,11 @@ static void refuse(struct gms *g, struct neap_peer *to, const char *why)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_refused(&w, why);
   struct neap_msg *m = gms_message(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
-void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head *head)
+void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
 {
   if (!neap_addr_equal(&head->member, &m->from->addr)) {
     g->malformed++;
@@ -246,7 +246,7 @@ void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head 
 
 void gms_kick(struct gms *g)
 {
-  if (g->state == GMS_MEMBER && gms_is_acting(g)) neap_timer_sooner(&g->layer, &g->kick, 0);
+  if (g->state == GMS_MEMBER && gms_is_acting(g)) neap_timer_reduce(&g->layer, &g->kick, 0);
 }
 
 /* ---- the change ---- */
@@ -281,7 +281,7 @@ void gms_change(struct neap_layer *layer, struct neap_timer *timer)
   g->gathering = true;
   hold_event(g, NEAP_EVENT_HOLD, g->ticket, NULL); /* Nothing moves between this and the digest. */
   struct neap_event event = {.kind = NEAP_EVENT_DIGEST_GET, .number = g->ticket};
-  neap_ask_down(layer, &event);
+  neap_query_down(layer, &event);
 }
 
 static bool lacks_nobody(const struct gms *g, const struct neap_digest *digest)
@@ -301,7 +301,7 @@ void gms_digest(struct gms *g, struct neap_digest *digest)
   if (g->state != GMS_MEMBER || !gms_is_acting(g) || !lacks_nobody(g, digest)) {
     hold_end(g, hold_find(g, g->ticket));
     if (g->state == GMS_MEMBER && gms_is_acting(g))
-      neap_timer_sooner(&g->layer, &g->kick, DIGEST_RETRY);
+      neap_timer_reduce(&g->layer, &g->kick, DIGEST_RETRY);
     gms_leave_ask(g);
     return;
   }
@@ -316,8 +316,8 @@ static struct neap_digest *digest_of(const struct neap_view *view, const struct 
 {
   struct neap_digest *ordered = neap_digest_new(view->count);
   for (uint32_t i = 0; i < view->count; i++) {
-    const struct neap_digest_row *row = neap_digest_find(digest, view->members[i]);
-    neap_digest_add(ordered, row ? *row : (struct neap_digest_row){.peer = view->members[i]});
+    const struct neap_digest_entry *row = neap_digest_find(digest, view->members[i]);
+    neap_digest_add(ordered, row ? *row : (struct neap_digest_entry){.peer = view->members[i]});
   }
   return ordered;
 }
@@ -358,10 +358,10 @@ static void send_join_rsp(
   NEAP_ASSERT(!w.full);
   uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
   struct neap_msg *m = gms_message(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   m->len = len;
   if (to->generation) /* Its bytes stand behind the body, in the same slab. */
-    *neap_gms_own_head_put(m, &g->layer) = (struct neap_gms_own_head){
+    *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
       .type = NEAP_GMS_EPOCHS,
       .epochs = {m->body + len, epochs_len},
       .names = {m->body + len + epochs_len, names_len},
@@ -401,7 +401,7 @@ static void multicast_view(struct gms *g, const struct neap_view *before)
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_message(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
   m->marks |= NEAP_NO_LOOPBACK;
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   g->views_sent++;
   gms_send(g, m);
 }
@@ -411,7 +411,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
   const struct neap_view *view = gms_view(g);
   struct neap_digest *ordered = digest_of(view, digest);
   for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_have(&g->layer, view->members[i]);
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->joining) continue;
     send_join_rsp(g, p->peer, 0, ordered);
     p->came = view->number;
@@ -428,7 +428,7 @@ static void answer_again(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
   for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_have(&g->layer, view->members[i]);
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->answer) continue;
     p->answer = false;
     if (p->acked) continue; /* It has come in meanwhile. */
@@ -447,7 +447,7 @@ static void answer_again(struct gms *g)
 
 static void take_over(struct gms *g, struct neap_peer *from)
 {
-  const struct gms_peer *p = neap_peer_state_have(&g->layer, from);
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
   g->takeovers++;
   gms_decide(g, from, "took over from it: %s", p ? gms_why_going(p) : "it goes");
 }
@@ -517,7 +517,8 @@ static uint32_t plain(struct gms *g, bool with_joiners, struct neap_peer **membe
     if (!gms_peer_going(g, view->members[i])) members[count++] = view->members[i];
   if (!with_joiners) return count;
   for (struct neap_link *l = g->joiners.next; l != &g->joiners; l = l->next)
-    if (count < NEAP_MEMBERS_MAX) members[count++] = NEAP_HOLDER(l, struct gms_peer, asks)->peer;
+    if (count < NEAP_MEMBERS_MAX)
+      members[count++] = NEAP_CONTAINER_OF(l, struct gms_peer, asks)->peer;
   return count;
 }
 
@@ -531,7 +532,7 @@ static bool all_neap(struct neap_peer *const *members, uint32_t count)
 /* Whoever has no place stands last. */
 static uint32_t place_of(const struct gms *g, const struct neap_peer *peer)
 {
-  const struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   return p && p->place ? p->place : UINT32_MAX;
 }
 

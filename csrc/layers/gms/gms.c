@@ -28,8 +28,8 @@
 #include "layers/gms/gms.h"
 
 static const struct neap_header gms_headers[] = {
-  NEAP_HEADER_ROW("gms", NEAP_P_GMS, 55, neap_gms_head, "membership"),
-  NEAP_HEADER_ROW("gms", NEAP_OWN_GMS, NEAP_OWN_GMS, neap_gms_own_head,
+  NEAP_HEADER_DEF("gms", NEAP_P_GMS, 55, neap_gms_hdr, "membership"),
+  NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
     "epochs of a digest, numbered acks, a word to the excluded"),
   {0},
 };
@@ -156,7 +156,7 @@ struct gms_peer *gms_peer_of(struct gms *g, struct neap_peer *peer)
 
 bool gms_peer_going(const struct gms *g, const struct neap_peer *peer)
 {
-  return gms_going(neap_peer_state_have(&g->layer, peer));
+  return gms_going(neap_peer_state_find(&g->layer, peer));
 }
 
 struct neap_peer *gms_acting(const struct gms *g)
@@ -169,8 +169,8 @@ struct neap_peer *gms_acting(const struct gms *g)
 struct neap_msg *gms_message(
   struct gms *g, struct neap_peer *to, unsigned flags, int type, const struct neap_addr *member)
 {
-  struct neap_msg *m = neap_msg_own(&g->layer, to, flags);
-  *neap_gms_head_put(m, &g->layer) = (struct neap_gms_head){
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, to, flags);
+  *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){
     .type = (int8_t)type, .member = member ? *member : (struct neap_addr){.kind = NEAP_ADDR_NONE}};
   return m;
 }
@@ -218,7 +218,7 @@ void gms_suspect(struct gms *g, struct neap_peer *peer, const char *why)
 
 static void unsuspect(struct gms *g, struct neap_peer *peer, const char *why)
 {
-  struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+  struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   if (!gms_view(g)) return;
   if (p && neap_in_view(gms_view(g), peer)) {
     if (p->suspected) gms_decide(g, peer, "not suspected any more: %s", why);
@@ -377,7 +377,7 @@ const struct neap_op gms_ops[] = {
 
 /* ---- life ---- */
 
-static int gms_open(struct neap_layer *layer, struct neap_trail *trail)
+static int gms_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct gms *g = (struct gms *)layer;
   (void)trail;
@@ -397,7 +397,7 @@ static int gms_open(struct neap_layer *layer, struct neap_trail *trail)
   return 0;
 }
 
-static void take(struct gms *g, struct neap_msg *m, const struct neap_gms_head *head)
+static void take(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
 {
   switch (head->type) {
   case NEAP_GMS_JOIN_REQ:
@@ -444,16 +444,16 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
     gms_rise(g, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    const struct neap_gms_head *head = neap_gms_head_get(m, layer);
-    const struct neap_gms_own_head *own = neap_gms_own_head_get(m, layer);
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_gms_hdr *head = neap_gms_hdr_get(m, layer);
+    const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, layer);
     if (!head && !own && outside(g, m)) {
       g->outside++;
       neap_msg_free(m);
       continue;
     }
     if (!head && !own) {
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
       continue;
     }
     gms_rise(g, &out); /* A view goes up behind what came before it. */
@@ -612,7 +612,7 @@ const struct neap_class neap_gms = {
   .looks = "decisions doing history",
   .open = gms_open,
   .up = gms_up,
-  .unseen = NEAP_UNSEEN_RISING_ONE, /* Multicasts may be of somebody outside. */
+  .unseen = NEAP_BYPASS_UP_UCAST, /* Multicasts may be of somebody outside. */
   .event = gms_event,
   .close = gms_close,
   .check = gms_check,

@@ -15,8 +15,8 @@
 #include "core/layer.h"
 #include "wire/payload.h"
 
-NEAP_ADOPT(neap_gms_head, 0);
-NEAP_ADOPT(neap_gms_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_gms_ext_hdr, 1);
 
 enum {
   GMS_HOLDS = 8,    /* join digests that wait for acks at the same time */
@@ -198,7 +198,7 @@ void gms_lone_update(struct gms *g);
 
 /* ---- coord.c ---- */
 
-void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head *head);
+void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head);
 void gms_view_ack(struct gms *g, struct neap_msg *m);
 /* Something waits for a view change: it is made in the next turn, if it is mine to make. */
 void gms_kick(struct gms *g);
@@ -226,7 +226,7 @@ void gms_policy_drop(struct gms *g);
 /* ---- leave.c ---- */
 
 void gms_leave(struct gms *g);
-void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head *head);
+void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head);
 void gms_leave_rsp(struct gms *g, struct neap_msg *m);
 /* Finds whom to ask, when that may have changed. */
 void gms_leave_ask(struct gms *g);
@@ -243,7 +243,7 @@ void gms_view_msg(struct gms *g, struct neap_msg *m);
 /* "Show me your view, unless it is this one." */
 void gms_ask_view(struct gms *g, struct neap_peer *to);
 void gms_get_view(struct gms *g, struct neap_msg *m);
-void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_own_head *head);
+void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *head);
 /* Takes over one reference.  `digest` (not counted for) may be NULL. */
 void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *digest);
 /* The view and its coordinator, as texts, once names are known or have changed. */

@@ -44,7 +44,7 @@ static void begin_alone(struct gms *g, const char *why)
 {
   struct neap_peer *self = gms_self(g);
   struct neap_digest *digest = neap_digest_new(1);
-  neap_digest_add(digest, (struct neap_digest_row){.peer = self});
+  neap_digest_add(digest, (struct neap_digest_entry){.peer = self});
   g->state = GMS_MEMBER;
   neap_timer_stop(&g->step);
   gms_decide(g, self, "begins alone: %s", why);
@@ -197,16 +197,17 @@ void gms_found(struct gms *g, const struct neap_found *found)
 /* (epoch, mode) of each stream, as the giver consumed it; and what the members are called. */
 static void read_own(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
 {
-  const struct neap_gms_own_head *own = neap_gms_own_head_get(m, &g->layer);
+  const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, &g->layer);
   if (!own || own->type != NEAP_GMS_EPOCHS || own->epochs.len != digest->count * 5) return;
   struct neap_reader r = neap_reader_of(own->epochs.at, own->epochs.len);
   struct neap_reader names = neap_reader_of(own->names.at, own->names.len);
   for (uint32_t i = 0; i < digest->count; i++) {
-    struct neap_digest_row *row = &digest->rows[i];
+    struct neap_digest_entry *row = &digest->rows[i];
     row->epoch = neap_read_u32(&r);
     row->mode = neap_read_u8(&r);
     struct neap_slice name = neap_read_slice(&names, neap_read_u8(&names));
-    if (name.len && !row->peer->name[0]) neap_peer_name(row->peer, (const char *)name.at, name.len);
+    if (name.len && !row->peer->name[0])
+      neap_peer_set_name(row->peer, (const char *)name.at, name.len);
   }
 }
 

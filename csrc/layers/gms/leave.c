@@ -39,7 +39,7 @@ static void dissolve(struct gms *g)
 {
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     struct neap_peer *peer = gms_view(g)->members[i];
-    const struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
     if (p && p->leaving && !peer->self) send_rsp(g, peer);
   }
   gms_left(g);
@@ -61,7 +61,7 @@ void gms_leave_ask(struct gms *g)
   g->heir = heir;
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     const struct neap_peer *peer = gms_view(g)->members[i];
-    const struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
     if (p && p->leaving) send_req(g, heir, peer); /* this member itself is one of them */
   }
 }
@@ -111,7 +111,7 @@ void gms_leave(struct gms *g)
   gms_leave_ask(g);
 }
 
-void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_head *head)
+void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
 {
   struct neap_view *view = gms_view(g);
   struct neap_peer *leaver = neap_peer_find(g->layer.stack, &head->member);
@@ -158,7 +158,7 @@ void gms_answer_leavers(struct gms *g, uint64_t number)
   const struct neap_view *view = gms_view(g);
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    const struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
     if (!gms_going(p) || peer->self) continue;
     if (p->leaving) {
       g->leaves++;

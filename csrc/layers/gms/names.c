@@ -18,7 +18,7 @@ enum { TRIES = 4 };
 
 static bool is_known(const struct gms *g, const struct neap_peer *peer)
 {
-  const struct gms_peer *p = neap_peer_state_have(&g->layer, peer);
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   return peer->self || (peer->name[0] && p && p->located);
 }
 
@@ -148,12 +148,12 @@ void gms_rise(struct gms *g, struct neap_batch *batch)
     return;
   }
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (!m->receipts && g->early.count >= GMS_EARLY) {
       g->early_dropped++;
       neap_msg_free(m);
     } else {
-      neap_put(&g->early, m);
+      neap_batch_push(&g->early, m);
     }
   }
 }

@@ -59,8 +59,8 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
   if (to->self) return;
   struct neap_msg *m = gms_message(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW_ACK, NULL);
   if (to->generation)
-    *neap_gms_own_head_put(m, &g->layer) =
-      (struct neap_gms_own_head){.type = NEAP_GMS_INSTALLED, .number = gms_view(g)->number};
+    *neap_gms_ext_hdr_put(m, &g->layer) =
+      (struct neap_gms_ext_hdr){.type = NEAP_GMS_INSTALLED, .number = gms_view(g)->number};
   gms_send(g, m);
 }
 
@@ -71,7 +71,7 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
   neap_write_view_digest(&w, gms_view(g), NULL);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_message(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW, NULL);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
@@ -95,7 +95,7 @@ void gms_ask_view(struct gms *g, struct neap_peer *to)
   neap_write_view_id(&w, &gms_view(g)->creator, gms_view(g)->number);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_message(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_GET_VIEW, NULL);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
@@ -137,9 +137,9 @@ void gms_tell_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number)
 {
   if (!peer->generation) return; /* JGroups members find out by merging. */
-  struct neap_msg *m = neap_msg_own(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
-  *neap_gms_own_head_put(m, &g->layer) =
-    (struct neap_gms_own_head){.type = NEAP_GMS_EXCLUDED, .number = number, .creator = *creator};
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
+  *neap_gms_ext_hdr_put(m, &g->layer) =
+    (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED, .number = number, .creator = *creator};
   g->told++;
   gms_send(g, m);
 }
@@ -172,7 +172,7 @@ static bool has_authority(const struct gms *g, const struct neap_addr *creator, 
          number > g->before_number;
 }
 
-void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_own_head *head)
+void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *head)
 {
   char name[NEAP_ADDR_TEXT];
   if (g->state == GMS_ASKED && m->from == g->asked) { /* It took us in, and we never knew. */
@@ -409,7 +409,7 @@ static void heard_ahead(struct gms *g)
   for (uint32_t i = 0; i < view->joined_count; i++)
     gms_peer_of(g, view->joined[i])->came = view->number;
   for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_have(&g->layer, view->members[i]);
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->ahead || p->ahead > view->number) continue;
     if (p->ahead > p->acked) p->acked = p->ahead;
     p->ahead = 0;
@@ -429,7 +429,7 @@ void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *dige
   }
   gms_policy_drop(g);
   g->layer.view = view;
-  g->layer.stack->gone_due = true;
+  g->layer.stack->collect_due = true;
   if (view->number > g->seen) g->seen = view->number;
   if (!before) g->first = view->number;
   g->members = view->count;

@@ -25,11 +25,11 @@
  * would promise what senders may have freed. */
 static void add_row(struct nakack *n, struct neap_digest *digest, struct neap_peer *peer)
 {
-  struct stream *s = neap_peer_state_have(&n->layer, peer);
+  struct stream *s = neap_peer_state_find(&n->layer, peer);
   if (!s || !s->known) return;
   bool own = s == n->own;
   s->said = nakack_most(s->said, nakack_reached(n, s));
-  neap_digest_add(digest, (struct neap_digest_row){
+  neap_digest_add(digest, (struct neap_digest_entry){
                             .peer = peer,
                             .delivered = s->said,
                             .received = nakack_most(s->said, s->win.high),
@@ -100,19 +100,20 @@ static void rewind_own(struct nakack *n, uint64_t at)
   s->run = neap_receipts_new(&n->layer, s->peer, at);
   for (uint64_t seqno = at + 1; !nakack_after(seqno, s->win.high); seqno++) {
     struct neap_msg *m = neap_window_get(&s->win, seqno);
-    if (m->marks & (NEAP_OWN | NEAP_NO_LOOPBACK)) {
+    if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
       neap_receipt_done(s->run, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);
     copy->marks |= NEAP_REPLAYED;
-    neap_receipt_give(s->run, copy, seqno);
-    neap_put(&again, copy);
+    neap_receipt_attach(s->run, copy, seqno);
+    neap_batch_push(&again, copy);
   }
   neap_pass_up(&n->layer, &again);
 }
 
-static void set_row(struct nakack *n, const struct neap_digest_row *row, unsigned kind, bool state)
+static void set_row(
+  struct nakack *n, const struct neap_digest_entry *row, unsigned kind, bool state)
 {
   struct stream *s = neap_peer_state(&n->layer, row->peer);
   bool overwrite = kind == NEAP_EVENT_DIGEST_OVERWRITE;
@@ -195,7 +196,7 @@ uint64_t nakack_cap(const struct nakack *n, const struct neap_peer *peer)
   uint64_t cap = UINT64_MAX;
   for (unsigned i = 0; i < NAKACK_HOLDS; i++) {
     if (!n->holds[i].digest) continue;
-    const struct neap_digest_row *row = neap_digest_find(n->holds[i].digest, peer);
+    const struct neap_digest_entry *row = neap_digest_find(n->holds[i].digest, peer);
     if (row && row->delivered < cap) cap = row->delivered;
   }
   return cap;
@@ -278,8 +279,8 @@ static uint64_t last_risen(const struct nakack *n, const struct stream *s)
 static void rise(struct stream *r, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   m->marks |= NEAP_REPLAYED;
-  neap_receipt_give(r->run, m, seqno);
-  neap_put(out, m);
+  neap_receipt_attach(r->run, m, seqno);
+  neap_batch_push(out, m);
 }
 
 /* Of what is beyond `from` a copy is here, or it has not risen. */
@@ -289,14 +290,15 @@ static void rise_copies(struct nakack *n, struct stream *s, uint64_t from)
   struct neap_batch out = {0};
   for (uint64_t seqno = from + 1; !nakack_after(seqno, r->top); seqno++) {
     const struct neap_msg *m = neap_window_get(&s->win, seqno);
-    bool again = s == n->own ? !(m->marks & (NEAP_OWN | NEAP_NO_LOOPBACK))
+    bool again = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
                              : nakack_overtook(n, &s->win, seqno);
     if (!again) {
       neap_receipt_done(r->run, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);
-    neap_nak_head_put_form(copy, &n->layer, neap_nak_head_form(m, &n->layer))->type = NEAP_NAK_MSG;
+    neap_nak_hdr_put_variant(copy, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
+      NEAP_NAK_MSG;
     rise(r, copy, seqno, &out);
   }
   neap_pass_up(&n->layer, &out);
@@ -323,24 +325,24 @@ bool nakack_replayed(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool again, struct neap_batch *out)
 {
   struct stream *r = s->replay;
-  uint64_t seqno = neap_nak_head_get(m, &n->layer)->seqno, before = r ? r->win.hd : 0;
+  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = r ? r->win.hd : 0;
   if (!r || !nakack_after(seqno, before) || nakack_after(seqno, r->told)) return false;
   if (neap_window_get(&r->win, seqno)) return false;
-  enum neap_add added = neap_window_add(&r->win, seqno, m);
+  enum neap_add_result added = neap_window_add(&r->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
   n->waiting++;
   if (r->open && !nakack_after(seqno, r->asked)) r->open--;
   if (again) nakack_mended(n, r, seqno);
-  while ((m = neap_window_rise(&r->win))) {
+  while ((m = neap_window_pop(&r->win))) {
     n->waiting--;
-    if (neap_nak_own_head_get(m, &n->layer)) { /* A toggle is no news. */
+    if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A toggle is no news. */
       neap_receipt_done(r->run, r->win.hd);
       neap_msg_free(m);
     } else {
       rise(r, m, r->win.hd, out);
     }
   }
-  neap_window_risen(&r->win, r->win.hd - before);
+  neap_window_end_pop(&r->win, r->win.hd - before);
   nakack_moved(n, r);
   return true;
 }

@@ -59,16 +59,16 @@ static struct neap_peer *whom(struct nakack *n, const struct stream *s)
 {
   const struct neap_view *view = n->layer.view;
   if (!n->xmit_from_random_member || !view || !grows(n, s->peer)) return s->peer;
-  struct neap_peer *any = view->members[neap_chance_below(&n->layer, view->count)];
+  struct neap_peer *any = view->members[neap_layer_random(&n->layer, view->count)];
   return any->self || !any->generation ? s->peer : any;
 }
 
 static uint64_t request(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
   struct neap_peer *to_whom = ask_all(n) ? NULL : whom(n, s);
-  struct neap_msg *m = neap_msg_own(&n->layer, to_whom, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_head_put_form(m, &n->layer, nakack_form(s->mode)) =
-    (struct neap_nak_head){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, to_whom, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_hdr_put_variant(m, &n->layer, nakack_form(s->mode)) =
+    (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
   uint64_t last = neap_seqnos_ask(m, &s->win, from, to, (uint32_t)n->list_max);
   struct neap_seqnos it;
   uint64_t seqno;
@@ -119,12 +119,12 @@ static uint64_t spread_of(struct nakack *n, const struct stream *s)
 {
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
   uint64_t most = nakack_least(n->gap_delay / 8 * members, SPREAD_MOST);
-  if (!ask_all(n)) return neap_chance_below(&n->layer, most);
+  if (!ask_all(n)) return neap_layer_random(&n->layer, most);
   most = nakack_most(most, nakack_least(SPREAD_TRIPS * s->rtt, n->xmit_interval));
   while (members >> slots) slots++;
-  uint64_t late = neap_chance_below(&n->layer, (1u << slots) - 1) + 1, slot = 0;
+  uint64_t late = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (late >> (slot + 1)) slot++;
-  return most * slot / slots + neap_chance_below(&n->layer, most / slots + 1);
+  return most * slot / slots + neap_layer_random(&n->layer, most / slots + 1);
 }
 
 static uint64_t first_delay(struct nakack *n, const struct stream *s, bool soon)
@@ -211,7 +211,7 @@ void nakack_watch(struct nakack *n, struct stream *s, bool soon)
   } else if (nakack_after(reach, s->asked) && s->open < s->most) {
     if (s->gap.armed && !soon) return; /* What is new waits for the next round. */
     s->seen = reach;
-    neap_timer_sooner(&n->layer, &s->gap, first_delay(n, s, soon));
+    neap_timer_reduce(&n->layer, &s->gap, first_delay(n, s, soon));
   } else if (!s->again.armed && !s->gap.armed) {
     struct round r = {
       s->win.hd + 1, nakack_most(s->asked, s->win.hd + 1), repeat_delay(n, s), 0, 0};
@@ -297,7 +297,7 @@ static void first_round(struct nakack *n, struct stream *s)
 void nakack_gap_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_HOLDER(timer, struct stream, gap);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, gap);
   if (n->gap_delay == TICK)
     tick(n, s);
   else
@@ -338,7 +338,7 @@ static void repeat(struct nakack *n, struct stream *s, struct round r)
 void nakack_again_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_HOLDER(timer, struct stream, again);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, again);
   if (!n->xmit_interval) return;
   struct round *next = round_next(s);
   if (n->gap_delay != TICK && next) { /* It could be set meanwhile, and has its own rounds. */
@@ -473,6 +473,6 @@ void nakack_gone(struct nakack *n, struct stream *s, uint64_t low)
   if (!stop(s, low)) return;
   if (n->awaits) return; /* Another state may bring it. */
   char name[NEAP_ADDR_TEXT];
-  neap_trouble(&n->layer, s->peer, "%.32s no longer has %llu..%llu of its stream",
+  neap_warn(&n->layer, s->peer, "%.32s no longer has %llu..%llu of its stream",
     neap_peer_text(s->peer, name), (unsigned long long)(s->win.hd + 1), (unsigned long long)low);
 }

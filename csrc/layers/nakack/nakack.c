@@ -24,10 +24,10 @@
 #include "layers/nakack/nakack.h"
 
 static const struct neap_header nakack_headers[] = {
-  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK2, 78, neap_nak_head, "nak mode: message, request, end"),
-  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK3, 99, neap_nak_head, "the same, understood only"),
-  NEAP_HEADER_ROW("nakack", NEAP_P_NAKACK4, 99, neap_nak_head, "ack mode: the same, and reports"),
-  NEAP_HEADER_ROW("nakack", NEAP_OWN_NAKACK, NEAP_OWN_NAKACK, neap_nak_own_head, "toggle, purged"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "nak mode: message, request, end"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr, "the same, understood only"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr, "ack mode: the same, and reports"),
+  NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr, "toggle, purged"),
   {0},
 };
 
@@ -235,7 +235,7 @@ void nakack_forget(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->gap);
   neap_timer_stop(&s->again);
   neap_timer_stop(&s->report);
-  neap_window_done(&s->win);
+  neap_window_deinit(&s->win);
   if (s->run) neap_receipts_close(s->run); /* Else somebody took it over. */
   if (s->redone) neap_receipts_close(s->redone);
   *s = (struct stream){0};
@@ -302,7 +302,7 @@ static struct neap_found *missing(const struct nakack *n)
   struct neap_found *found = neap_found_new(view ? view->count : 0);
   for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    const struct stream *s = neap_peer_state_have(&n->layer, peer);
+    const struct stream *s = neap_peer_state_find(&n->layer, peer);
     if (peer->self || !nakack_after(n->turn, s->have)) continue;
     neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(peer)});
   }
@@ -332,7 +332,7 @@ void nakack_follow(struct nakack *n)
   const struct neap_view *view = n->layer.view;
   uint64_t pending = 0;
   for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s != n->own && nakack_after(n->turn, s->have)) pending++;
   }
   n->mode_pending = pending;
@@ -344,9 +344,9 @@ void nakack_follow(struct nakack *n)
 void nakack_mode_due(struct nakack *n)
 {
   if (!n->mode_due || !n->layer.view || !n->all_ours) return;
-  struct neap_msg *m = neap_msg_own(&n->layer, NULL, 0);
-  *neap_nak_own_head_put(m, &n->layer) =
-    (struct neap_nak_own_head){.type = NEAP_NAK_MODE, .epoch = n->epoch, .mode = n->mode};
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, 0);
+  *neap_nak_ext_hdr_put(m, &n->layer) =
+    (struct neap_nak_ext_hdr){.type = NEAP_NAK_MODE, .epoch = n->epoch, .mode = n->mode};
   n->mode_due = false;
   nakack_number(n, m, NULL);
   n->turn = n->current_seqno = n->own->win.high;
@@ -374,7 +374,7 @@ void nakack_toggle(struct nakack *n)
 
 void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_nak_own_head *own = neap_nak_own_head_get(m, &n->layer);
+  const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
   if (own->type != NEAP_NAK_MODE || own->mode > NAKACK_ACK) {
     n->malformed++;
   } else if ((int32_t)(own->epoch - s->epoch) > 0) {
@@ -465,7 +465,7 @@ void nakack_held_back(const struct nakack *n, struct neap_event *event)
   event->number = n->own->win.high;
   event->found = neap_found_new(view ? view->count : 0);
   for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s && s->known) laggard(n, event, s);
   }
 }
@@ -547,7 +547,7 @@ void nakack_check(const struct neap_layer *layer)
 
 /* ---- life ---- */
 
-static int nakack_open(struct neap_layer *layer, struct neap_trail *trail)
+static int nakack_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct nakack *n = (struct nakack *)layer;
   (void)trail;
@@ -556,7 +556,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_trail *trail)
   n->others = UINT64_MAX;
   n->mode = (uint8_t)n->retransmission;
   n->epoch = n->mode_due = n->mode != NAKACK_NAK; /* A stream begins in nak mode. */
-  n->freed = neap_gate_at(layer, NULL);
+  n->freed = neap_gate_admitted(layer, NULL);
   neap_timer_init(layer, &n->tail, nakack_tail_fire);
   neap_timer_init(layer, &n->hearsay, nakack_hearsay_fire);
   neap_timer_init(layer, &n->mode_timer, nakack_mode_fire);
@@ -627,11 +627,11 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
  * have everybody keep what is sent in nak mode, as far as it knows. */
 static const char *cannot(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
 {
-  const struct stream *s = neap_peer_state_have(&n->layer, peer);
+  const struct stream *s = neap_peer_state_find(&n->layer, peer);
   if (!peer->generation) return "is not a Neap member and could not follow";
   if (mode != NAKACK_NAK || !s || !s->mute) return NULL;
-  if (neap_will_be(&n->layer, AT(force), n->force)) return NULL;
-  if (!neap_will_be(&n->layer, AT(max_times), n->max_times)) return NULL;
+  if (neap_pending_value(&n->layer, AT(force), n->force)) return NULL;
+  if (!neap_pending_value(&n->layer, AT(max_times), n->max_times)) return NULL;
   return "takes no part in stability rounds, so that nothing would be freed; see `force`";
 }
 
@@ -678,7 +678,7 @@ static void nakack_close(struct neap_layer *layer)
   neap_timer_stop(&n->hearsay);
   neap_timer_stop(&n->mode_timer);
   neap_timer_stop(&n->room);
-  neap_gate_open(layer, NULL);
+  neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->early);
   for (unsigned i = 0; i < NAKACK_HOLDS; i++)
     if (n->holds[i].digest) neap_digest_unref(n->holds[i].digest);
@@ -707,7 +707,7 @@ const struct neap_class neap_nakack = {
   .open = nakack_open,
   .down = nakack_down,
   .up = nakack_up,
-  .unseen = NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ONE,
+  .unseen = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = nakack_event,
   .may = nakack_may,
   .changed = nakack_changed,

@@ -193,8 +193,8 @@ struct nakack {
   struct answer recent[NAKACK_RECENT];
 };
 
-NEAP_ADOPT(neap_nak_head, 0);
-NEAP_ADOPT(neap_nak_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_nak_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, 1);
 
 static inline bool nakack_after(uint64_t a, uint64_t b)
 {
@@ -214,7 +214,7 @@ static inline uint64_t nakack_most(uint64_t a, uint64_t b)
 /* The form that data, requests and reports of a stream in this mode have. */
 static inline uint8_t nakack_form(uint8_t mode)
 {
-  return mode == NAKACK_ACK ? NEAP_NAK_FORM_4 : NEAP_NAK_FORM_2;
+  return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
 }
 
 /* So far the application has applied it: on top of a state a second time, too. */
@@ -278,7 +278,7 @@ void nakack_caught_up(struct nakack *n); /* the application has taken something 
 bool nakack_overtook(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
 /* Copies up to `to` are needed no more. */
 void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to);
-neap_fire nakack_room_fire;
+neap_timer_fn nakack_room_fire;
 
 /* gaps.c */
 /* There is a message of this seqno at least; `soon`: its delay is over, only the spread remains. */
@@ -301,10 +301,10 @@ void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_
 void nakack_gone(struct nakack *n, struct stream *s, uint64_t low);
 /* xmit_interval was set: repair stops, or goes on. */
 void nakack_resume(struct nakack *n);
-neap_fire nakack_gap_fire, nakack_again_fire;
+neap_timer_fn nakack_gap_fire, nakack_again_fire;
 
 /* resend.c */
-void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_head *head);
+void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *head);
 
 /* tail.c */
 void nakack_tail_sent(struct nakack *n, uint64_t bytes);
@@ -315,18 +315,18 @@ bool nakack_wants_report(const struct nakack *n);
 void nakack_announce(struct nakack *n);
 void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool wants);
 bool nakack_tail_due(const struct nakack *n);
-neap_fire nakack_tail_fire;
+neap_timer_fn nakack_tail_fire;
 
 /* report.c */
 void nakack_applied(struct nakack *n, struct stream *s);
 void nakack_report(struct nakack *n, struct stream *s);
-void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_own_head *own);
+void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *own);
 /* Member `s` has our stream up to `seqno`. */
 void nakack_heard(struct nakack *n, struct stream *s, uint64_t seqno);
 void nakack_stable(struct nakack *n, const struct neap_digest *digest);
 /* The least that the others have, and who has not spoken. */
 void nakack_survey(struct nakack *n);
-neap_fire nakack_report_fire, nakack_hearsay_fire;
+neap_timer_fn nakack_report_fire, nakack_hearsay_fire;
 
 /* mode.c */
 void nakack_toggle(struct nakack *n);
@@ -335,7 +335,7 @@ void nakack_mode_due(struct nakack *n);
 void nakack_follow(struct nakack *n);
 /* A MODE was reached in order. */
 void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
-neap_fire nakack_mode_fire;
+neap_timer_fn nakack_mode_fire;
 
 /* digest.c */
 struct neap_digest *nakack_digest(struct nakack *n, struct neap_peer *one);

@@ -17,7 +17,7 @@ enum { RISEN = 0 };
 
 static struct stream *stream_of(struct nakack *n, const struct neap_peer *peer)
 {
-  return neap_peer_state_have(&n->layer, peer);
+  return neap_peer_state_find(&n->layer, peer);
 }
 
 static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigned header)
@@ -28,7 +28,7 @@ static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigne
 bool nakack_overtook(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
 {
   const struct neap_msg *m = neap_window_get(w, seqno);
-  return m && neap_nak_head_get(m, &n->layer)->type == RISEN;
+  return m && neap_nak_hdr_get(m, &n->layer)->type == RISEN;
 }
 
 /* ---- room ---- */
@@ -81,7 +81,7 @@ static void stored(struct nakack *n, struct neap_msg *m, bool whole, bool fresh)
   nakack_tell(n, m,
     (struct neap_event){
       .kind = NEAP_EVENT_STORED,
-      .number = neap_nak_head_get(m, &n->layer)->seqno,
+      .number = neap_nak_hdr_get(m, &n->layer)->seqno,
       .flag = whole,
       .fresh = fresh,
     });
@@ -90,7 +90,7 @@ static void stored(struct nakack *n, struct neap_msg *m, bool whole, bool fresh)
 /* Hands up what is next; the receipt comes back when everything made from it is done. */
 static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, struct neap_batch *out)
 {
-  const struct neap_nak_head *head = neap_nak_head_get(m, &n->layer);
+  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
   uint64_t seqno = head->seqno;
   if (head->type == RISEN) {
     neap_msg_free(m);
@@ -100,18 +100,18 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
     nakack_consume(n, s, m, seqno);
     return;
   }
-  neap_receipt_give(s->run, m, seqno);
+  neap_receipt_attach(s->run, m, seqno);
   s->fresh += m->len;
   n->handed += m->len;
-  neap_put(out, m);
+  neap_batch_push(out, m);
 }
 
 /* It stays for others who ask; what rises is another descriptor of it. */
 static struct neap_msg *copied(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   struct neap_msg *up = neap_msg_clone(m);
-  uint8_t form = neap_nak_head_form(m, &n->layer);
-  neap_nak_head_put_form(m, &n->layer, form)->type = NEAP_NAK_MSG; /* It may have risen before. */
+  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
+  neap_nak_hdr_put_variant(m, &n->layer, form)->type = NEAP_NAK_MSG; /* It may have risen before. */
   s->kept += m->len;
   n->copies++;
   return up;
@@ -141,21 +141,21 @@ static void run_on(struct nakack *n, struct stream *s, struct neap_batch *out)
   struct neap_msg *m;
   bool keep = n->xmit_from_random_member;
   uint64_t before = w->hd;
-  while ((m = keep ? neap_window_next(w, true) : neap_window_rise(w))) {
+  while ((m = keep ? neap_window_next(w, true) : neap_window_pop(w))) {
     n->waiting--;
     if (keep) m = copied(n, s, m);
     stored(n, m, true, w->hd == before + 1);
     deliver(n, s, m, out);
   }
   if (keep) trim(n, s);
-  if (!keep) neap_window_risen(w, w->hd - before);
+  if (!keep) neap_window_end_pop(w, w->hd - before);
   if (s->gap.armed || s->again.armed) nakack_moved(n, s);
 }
 
 /* Keeps it until it is its turn. */
 static void keep(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
 {
-  enum neap_add added = neap_window_add(&s->win, seqno, m);
+  enum neap_add_result added = neap_window_add(&s->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED); /* The caller has looked. */
   n->waiting++;
 }
@@ -165,14 +165,14 @@ static void overtake(
   struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  uint8_t form = neap_nak_head_form(m, &n->layer);
-  neap_nak_head_put_form(copy, &n->layer, form)->type = RISEN;
+  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
+  neap_nak_hdr_put_variant(copy, &n->layer, form)->type = RISEN;
   keep(n, s, copy, seqno);
   if (seqno != s->win.hd + 1) stored(n, m, false, true);
-  neap_receipt_give(s->run, m, seqno);
+  neap_receipt_attach(s->run, m, seqno);
   s->fresh += m->len;
   n->handed += m->len;
-  neap_put(out, m);
+  neap_batch_push(out, m);
 }
 
 /* Bytes of bodies that wait for their turn. */
@@ -203,7 +203,7 @@ static bool too_far(const struct nakack *n, const struct stream *s, uint64_t seq
 static void data(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool again, struct neap_batch *out)
 {
-  uint64_t seqno = neap_nak_head_get(m, &n->layer)->seqno;
+  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno;
   struct neap_window *w = &s->win;
 
   if (!nakack_after(seqno, w->hd) || neap_window_get(w, seqno)) {
@@ -248,7 +248,7 @@ static void unknown(struct nakack *n, struct neap_msg *m)
     n->dropped_early++;
     neap_msg_free(m);
   } else {
-    neap_put(&n->early, m);
+    neap_batch_push(&n->early, m);
     n->early_count = n->early.count;
   }
 }
@@ -256,7 +256,7 @@ static void unknown(struct nakack *n, struct neap_msg *m)
 /* A header of our own alone: PURGED. */
 static void own_word(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
-  const struct neap_nak_own_head *own = neap_nak_own_head_get(m, &n->layer);
+  const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
   if (own->type != NEAP_NAK_PURGED || !neap_addr_equal(&own->sender, &m->from->addr))
     n->malformed++;
   else if (s && s->known)
@@ -266,7 +266,7 @@ static void own_word(struct nakack *n, struct stream *s, struct neap_msg *m)
 
 static void reported(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_nak_own_head *own = neap_nak_own_head_get(m, &n->layer);
+  const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
   n->acks_received++;
   if (!s || !s->member) {
     n->acks_foreign++;
@@ -282,14 +282,14 @@ static void reported(struct nakack *n, struct stream *s, const struct neap_msg *
 
 /* A request, an announcement or a report. */
 static void word(
-  struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_head *head)
+  struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_hdr *head)
 {
   bool known = s && s->known && s != n->own;
-  uint8_t form = neap_nak_head_form(m, &n->layer);
+  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
   if (head->type == NEAP_NAK_XMIT_REQ) {
     nakack_requested(n, m, head);
   } else if (head->type == NEAP_NAK_HIGHEST) {
-    if (known) nakack_announced(n, s, head->seqno, form != NEAP_NAK_FORM_2);
+    if (known) nakack_announced(n, s, head->seqno, form != NEAP_NAK_VARIANT_2);
   } else if (head->type == NEAP_NAK_ACK) {
     reported(n, s, m, head->seqno);
   } else {
@@ -301,12 +301,12 @@ static void word(
 static void sort(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
 {
   struct stream *s = stream_of(n, m->from);
-  const struct neap_nak_head *head = neap_nak_head_get(m, &n->layer);
+  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
 
   if (!head && has_header(n, m, 1)) {
     own_word(n, s, m);
   } else if (!head) {
-    neap_put(out, m); /* Nobody numbered it: it passes. */
+    neap_batch_push(out, m); /* Nobody numbered it: it passes. */
   } else if (head->type != NEAP_NAK_MSG && head->type != NEAP_NAK_XMIT_RSP) {
     word(n, s, m, head);
   } else if (m->from->self) {
@@ -317,8 +317,9 @@ static void sort(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
   } else {
     bool again = head->type == NEAP_NAK_XMIT_RSP;
     if (again) { /* It was a multicast, and is one again. */
-      neap_msg_to(m, NULL);
-      neap_nak_head_put_form(m, &n->layer, neap_nak_head_form(m, &n->layer))->type = NEAP_NAK_MSG;
+      neap_msg_set_to(m, NULL);
+      neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
+        NEAP_NAK_MSG;
       n->rsps_received++;
     }
     data(n, s, m, again, out);
@@ -329,7 +330,7 @@ static void sort(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
 static void adopt_form(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (m->from->generation || !has_header(n, m, 0)) return;
-  uint8_t mode = neap_nak_head_form(m, &n->layer) == NEAP_NAK_FORM_2 ? NAKACK_NAK : NAKACK_ACK;
+  uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_2 ? NAKACK_NAK : NAKACK_ACK;
   if (mode == s->mode) return;
   s->mode = mode;
   nakack_applied(n, s);
@@ -345,7 +346,7 @@ struct kind {
 static inline bool goes_on(
   const struct nakack *n, struct kind kind, const struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_nak_head *head = neap_nak_head_get(m, &n->layer);
+  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
   return (m->present & kind.mask) == kind.want && head->type == NEAP_NAK_MSG &&
          head->seqno == seqno && !(m->flags & NEAP_RSVP);
 }
@@ -357,13 +358,13 @@ static bool in_order(struct nakack *n, struct stream *s, struct kind kind, struc
   uint64_t seqno = s->win.hd, bytes = 0;
   struct neap_msg *m = batch->first, *last = NULL;
   for (; m && goes_on(n, kind, m, seqno + 1); m = m->next) {
-    neap_receipt_give(s->run, m, ++seqno);
+    neap_receipt_attach(s->run, m, ++seqno);
     bytes += m->len;
     last = m;
   }
   if (!last) return false;
   uint32_t count = (uint32_t)(seqno - s->win.hd);
-  neap_move_first(batch, last, count, (uint32_t)bytes, out);
+  neap_batch_move_first(batch, last, count, (uint32_t)bytes, out);
   neap_window_skip(&s->win, count);
   s->fresh += bytes;
   n->handed += bytes;
@@ -380,7 +381,7 @@ static bool behind_gap(
   uint64_t seqno = first;
   neap_window_extend(&s->win, first + batch->count - 1);
   while (batch->first && goes_on(n, kind, batch->first, seqno))
-    neap_window_put(&s->win, seqno++, neap_take(batch));
+    neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
   n->waiting += seqno - first;
   n->received += seqno - first;
@@ -395,7 +396,7 @@ static bool take_run(
   struct nakack *n, struct stream *s, struct neap_batch *batch, struct neap_batch *out)
 {
   const struct neap_msg *m = batch->first;
-  const struct neap_nak_head *head = m ? neap_nak_head_get(m, &n->layer) : NULL;
+  const struct neap_nak_hdr *head = m ? neap_nak_hdr_get(m, &n->layer) : NULL;
   const struct neap_window *w = &s->win;
   if (!head || m->to || neap_oob(m) || n->xmit_from_random_member || n->awaits) return false;
 
@@ -419,7 +420,7 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch)
   if (known && n->layer.view && !m->to) adopt_form(n, s, m);
   for (;;) {
     if (known && n->layer.view && take_run(n, s, batch, &out)) continue;
-    if (!(m = neap_take(batch))) break;
+    if (!(m = neap_batch_pop(batch))) break;
     sort(n, m, &out);
   }
   neap_pass_up(&n->layer, &out);
@@ -433,7 +434,7 @@ void nakack_early(struct nakack *n)
   struct neap_msg *m;
   n->early = (struct neap_batch){0};
   n->early_count = 0;
-  while ((m = neap_take(&early))) sort(n, m, &out);
+  while ((m = neap_batch_pop(&early))) sort(n, m, &out);
   neap_pass_up(&n->layer, &out);
   if (n->awaits) nakack_risen(n);
 }
@@ -460,14 +461,14 @@ static uint8_t votes(struct nakack *n)
   uint64_t now = neap_now(&n->layer);
   if (n->votes && now - n->votes_at < VOTES_KNOWN) return n->votes;
   n->votes_at = now;
-  return n->votes = neap_stack_gives(n->layer.stack, "stable") ? 1 : 2;
+  return n->votes = neap_stack_provides(n->layer.stack, "stable") ? 1 : 2;
 }
 
 /* Beside what was applied: what has come, and how much this member can take. */
 static void add_window(struct nakack *n, const struct stream *s, struct neap_msg *m)
 {
   if (!s->peer->generation) return;
-  *neap_nak_own_head_put(m, &n->layer) = (struct neap_nak_own_head){
+  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_WINDOW,
     .bytes = n->buffer,
     .received = s->win.high,
@@ -476,7 +477,7 @@ static void add_window(struct nakack *n, const struct stream *s, struct neap_msg
 }
 
 /* What a member says it can take bounds this member's window. */
-void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_own_head *own)
+void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *own)
 {
   uint64_t bytes = nakack_least(own->bytes, 1u << 30); /* As window_bytes could be. */
   if (own->votes) s->mute = own->votes == 2;
@@ -488,9 +489,9 @@ void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_o
 void nakack_report(struct nakack *n, struct stream *s)
 {
   uint64_t position = nakack_position(n, s);
-  struct neap_msg *m = neap_msg_own(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_head_put_form(m, &n->layer, NEAP_NAK_FORM_4) =
-    (struct neap_nak_head){.type = NEAP_NAK_ACK, .seqno = position};
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
+    (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = position};
   add_window(n, s, m);
   s->reported = position;
   s->said = nakack_most(s->said, position);
@@ -505,7 +506,7 @@ void nakack_report(struct nakack *n, struct stream *s)
 void nakack_report_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_HOLDER(timer, struct stream, report);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, report);
   if (s->asked_report || nakack_after(nakack_position(n, s), s->reported)) nakack_report(n, s);
 }
 
@@ -537,7 +538,7 @@ void nakack_applied(struct nakack *n, struct stream *s)
     if (position - s->reported >= n->window_messages / 8 || part)
       nakack_report(n, s);
     else
-      neap_timer_sooner(&n->layer, &s->report, report_delay(n));
+      neap_timer_reduce(&n->layer, &s->report, report_delay(n));
   }
 }
 
@@ -550,7 +551,7 @@ void nakack_survey(struct nakack *n)
   n->unheard = 0;
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (view->members[i]->self) continue;
-    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s->have < n->others) n->others = s->have;
     if (!s->heard && view->members[i]->generation) n->unheard++;
   }
@@ -601,8 +602,8 @@ void nakack_hearsay_fire(struct neap_layer *layer, struct neap_timer *timer)
 void nakack_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
-    const struct neap_digest_row *row = &digest->rows[i];
-    struct stream *s = neap_peer_state_have(&n->layer, row->peer);
+    const struct neap_digest_entry *row = &digest->rows[i];
+    struct stream *s = neap_peer_state_find(&n->layer, row->peer);
     if (!s || !s->known) continue;
     if (s != n->own) {
       nakack_drop_copies(n, s, row->delivered);

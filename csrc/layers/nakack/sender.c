@@ -18,7 +18,7 @@ enum { WINDOW_LEAST = 64000, PACE_MOST = 2000000, KEPT_AUTO = 12000000 };
 void nakack_publish(struct nakack *n)
 {
   struct neap_gate_position pace = nakack_pace_horizon(n);
-  neap_gate_horizon(&n->layer, NULL, nakack_least(n->freed.bytes + n->bound_bytes, pace.bytes),
+  neap_gate_set_limit(&n->layer, NULL, nakack_least(n->freed.bytes + n->bound_bytes, pace.bytes),
     nakack_least(n->freed.messages + n->window_messages, pace.messages));
 }
 
@@ -30,7 +30,7 @@ void nakack_size(struct nakack *n)
   uint64_t least = UINT64_MAX;
   n->buffer = neap_window_auto(&n->layer);
   for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (!s || s == n->own) continue;
     least = nakack_least(least, s->window ? nakack_most(s->window, WINDOW_LEAST) : n->buffer);
   }
@@ -70,11 +70,11 @@ static inline __attribute__((always_inline)) void loop_back(
     return;
   }
   struct neap_msg *copy = neap_msg_clone(m);
-  neap_receipt_give(n->own->run, copy, seqno);
+  neap_receipt_attach(n->own->run, copy, seqno);
   if (m->flags & NEAP_RSVP)
     nakack_tell(n, copy,
       (struct neap_event){.kind = NEAP_EVENT_STORED, .number = seqno, .flag = true, .fresh = true});
-  neap_put(loop, copy);
+  neap_batch_push(loop, copy);
 }
 
 static inline __attribute__((always_inline)) void number(
@@ -82,7 +82,7 @@ static inline __attribute__((always_inline)) void number(
 {
   struct neap_window *w = &n->own->win;
   uint64_t seqno = w->high + 1;
-  struct neap_nak_head *head = neap_nak_head_put_form(m, &n->layer, nakack_form(n->mode));
+  struct neap_nak_hdr *head = neap_nak_hdr_put_variant(m, &n->layer, nakack_form(n->mode));
   head->type = NEAP_NAK_MSG;
   head->seqno = seqno;
 
@@ -107,7 +107,7 @@ static void let_pass(struct nakack *n, struct neap_msg *m, struct neap_batch *lo
 {
   n->freed.bytes += m->charge;
   n->freed.messages += m->charges;
-  if (!(m->marks & (NEAP_OWN | NEAP_NO_LOOPBACK))) neap_put(loop, neap_msg_clone(m));
+  if (!(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))) neap_batch_push(loop, neap_msg_clone(m));
 }
 
 /* The window fills: asks the others how far they are, at most once per share. */
@@ -272,7 +272,7 @@ static uint64_t received_by_all(const struct nakack *n)
   const struct neap_view *view = n->layer.view;
   uint64_t got = UINT64_MAX;
   for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_have(&n->layer, view->members[i]);
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s != n->own) got = nakack_least(got, nakack_most(s->got, s->have));
   }
   return got;
@@ -361,10 +361,10 @@ static uint64_t next_pause(const struct nakack *n)
 
 void nakack_announce(struct nakack *n)
 {
-  struct neap_msg *m = neap_msg_own(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  uint8_t form = nakack_wants_report(n) ? NEAP_NAK_FORM_4 : NEAP_NAK_FORM_2;
-  *neap_nak_head_put_form(m, &n->layer, form) =
-    (struct neap_nak_head){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
+  uint8_t form = nakack_wants_report(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  *neap_nak_hdr_put_variant(m, &n->layer, form) =
+    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
   nakack_mark(n);
   n->announcements++;
   neap_pass_down_msg(&n->layer, m);
@@ -400,7 +400,7 @@ void nakack_tail_sent(struct nakack *n, uint64_t bytes)
   n->rounds = 0;
   if (!nakack_tail_due(n)) return;
   if (!n->owing_at) n->owing_at = now;
-  neap_timer_sooner(&n->layer, &n->tail, first_pause(n));
+  neap_timer_reduce(&n->layer, &n->tail, first_pause(n));
 
   n->bytes_since += bytes;
   if (!n->announce_bytes || n->bytes_since < n->announce_bytes) return;
@@ -415,7 +415,7 @@ void nakack_tail_view(struct nakack *n)
   int rank = neap_rank(n->layer.view, neap_self(&n->layer));
   if (!nakack_tail_due(n)) return;
   if (!n->tail.armed) n->rounds = n->max_times > 1 ? n->max_times - 1 : 0;
-  neap_timer_sooner(
+  neap_timer_reduce(
     &n->layer, &n->tail, n->announce_delay + SPREAD * (uint64_t)(rank > 0 ? rank : 0));
 }
 
@@ -423,7 +423,7 @@ void nakack_tail_view(struct nakack *n)
 void nakack_tail_anew(struct nakack *n)
 {
   n->rounds = 0;
-  if (nakack_tail_due(n)) neap_timer_sooner(&n->layer, &n->tail, first_pause(n));
+  if (nakack_tail_due(n)) neap_timer_reduce(&n->layer, &n->tail, first_pause(n));
 }
 
 /* Stops when all have everything; begins when somebody has to be asked now. */
@@ -448,7 +448,7 @@ void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool w
   s->asked_report = true;
   if (nakack_after(seqno, nakack_position(n, s)))
     s->report_at = nakack_most(s->report_at, nakack_least(seqno, s->told));
-  neap_timer_sooner(&n->layer, &s->report, SPREAD / 2 * (uint64_t)(rank > 0 ? rank : 0));
+  neap_timer_reduce(&n->layer, &s->report, SPREAD / 2 * (uint64_t)(rank > 0 ? rank : 0));
 }
 
 /* resend: whoever asks for what we sent gets it, once per hold-off.
@@ -485,7 +485,7 @@ static enum verdict judge(
 {
   uint32_t stream = of->peer->slot + 1;
   struct answer *a = &n->recent[(seqno + (uint64_t)STREAMS_APART * stream) % NAKACK_RECENT];
-  const struct stream *s = neap_peer_state_have(&n->layer, asker.peer);
+  const struct stream *s = neap_peer_state_find(&n->layer, asker.peer);
   uint64_t now = neap_now(&n->layer);
   uint64_t hold_off = nakack_most(s ? s->rtt : 0, HOLD_OFF_LEAST);
   uint32_t slot = asker.peer->slot + 1;
@@ -509,9 +509,9 @@ static enum verdict judge(
 static void send_to(struct nakack *n, struct neap_msg *m, struct neap_peer *asker)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  uint8_t form = neap_nak_head_form(m, &n->layer);
-  neap_nak_head_put_form(copy, &n->layer, form)->type = NEAP_NAK_XMIT_RSP;
-  neap_msg_to(copy, asker);
+  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
+  neap_nak_hdr_put_variant(copy, &n->layer, form)->type = NEAP_NAK_XMIT_RSP;
+  neap_msg_set_to(copy, asker);
   copy->marks |= NEAP_SENT;
   n->rsps_sent++;
   neap_pass_down_msg(&n->layer, copy);
@@ -520,9 +520,10 @@ static void send_to(struct nakack *n, struct neap_msg *m, struct neap_peer *aske
 static void send_to_all(struct nakack *n, struct neap_msg *m)
 {
   bool own = m->from->self;
-  struct neap_msg *again = own ? neap_msg_again(m) : neap_msg_clone(m);
+  struct neap_msg *again = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
   if (!own) /* Here it may have risen before its turn. */
-    neap_nak_head_put_form(again, &n->layer, neap_nak_head_form(m, &n->layer))->type = NEAP_NAK_MSG;
+    neap_nak_hdr_put_variant(again, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
+      NEAP_NAK_MSG;
   again->marks |= NEAP_SENT;
   n->rsps_sent++;
   n->rsps_mcast++;
@@ -532,8 +533,8 @@ static void send_to_all(struct nakack *n, struct neap_msg *m)
 static void purged(struct nakack *n, struct neap_peer *asker)
 {
   if (!asker->generation) return;
-  struct neap_msg *m = neap_msg_own(&n->layer, asker, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_own_head_put(m, &n->layer) = (struct neap_nak_own_head){
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, asker, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_PURGED, .sender = neap_self(&n->layer)->addr, .low = n->own->win.low};
   n->purged_sent++;
   neap_pass_down_msg(&n->layer, m);
@@ -584,10 +585,10 @@ static void answer(struct nakack *n, struct stream *of, struct neap_seqnos *it, 
   n->not_found += unknown;
 }
 
-void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_head *head)
+void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *head)
 {
   struct neap_peer *sender = neap_peer_find(n->layer.stack, &head->sender);
-  struct stream *of = sender ? neap_peer_state_have(&n->layer, sender) : NULL;
+  struct stream *of = sender ? neap_peer_state_find(&n->layer, sender) : NULL;
   struct asker asker = {m->from, !m->to};
   struct neap_seqnos it;
   if (!of || !of->known || m->from->self) return;

@@ -29,7 +29,7 @@ static struct owed *find(struct peer *p, uint16_t id, uint64_t number, unsigned 
 {
   if (!p || !p->who) return NULL;
   for (struct neap_link *at = p->owed.next; at != &p->owed; at = at->next) {
-    struct owed *o = NEAP_HOLDER(at, struct owed, link);
+    struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
     if (o->id == id && o->number == number && o->state & states) return o;
   }
   return NULL;
@@ -49,7 +49,7 @@ static void drop_all(struct rsvp *r, struct peer *p, unsigned states, uint32_t m
 {
   if (!p->who) return;
   for (struct neap_link *at = p->owed.next, *next; at != &p->owed && most; at = next) {
-    struct owed *o = NEAP_HOLDER(at, struct owed, link);
+    struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
     next = at->next;
     if (!(o->state & states)) continue;
     drop(r, p, o);
@@ -67,8 +67,8 @@ struct asked {
 
 static bool asked(const struct rsvp *r, const struct neap_msg *m, unsigned type, struct asked *a)
 {
-  const struct neap_rsvp_head *head = neap_rsvp_head_get(m, &r->layer);
-  const struct neap_rsvp_own_head *own = neap_rsvp_own_head_get(m, &r->layer);
+  const struct neap_rsvp_hdr *head = neap_rsvp_hdr_get(m, &r->layer);
+  const struct neap_rsvp_ext_hdr *own = neap_rsvp_ext_hdr_get(m, &r->layer);
   if (!head || head->type != (int8_t)type) return false;
   *a =
     (struct asked){.id = (uint16_t)head->id, .number = own ? own->number : 0, .own = own != NULL};
@@ -101,12 +101,13 @@ static void answer(struct rsvp *r, struct neap_peer *peer, const struct asked *a
     return;
   }
   if (!neap_in_view(r->layer.view, peer)) return; /* Nobody waits there any more. */
-  struct neap_msg *m = neap_msg_own(&r->layer, peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_RSVP);
-  *neap_rsvp_head_put(m, &r->layer) =
-    (struct neap_rsvp_head){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)a->id};
+  struct neap_msg *m =
+    neap_msg_new_internal(&r->layer, peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_RSVP);
+  *neap_rsvp_hdr_put(m, &r->layer) =
+    (struct neap_rsvp_hdr){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)a->id};
   if (a->own)
-    *neap_rsvp_own_head_put(m, &r->layer) =
-      (struct neap_rsvp_own_head){.ack_on = a->ack_on, .number = a->number};
+    *neap_rsvp_ext_hdr_put(m, &r->layer) =
+      (struct neap_rsvp_ext_hdr){.ack_on = a->ack_on, .number = a->number};
   r->answered++;
   neap_pass_down_msg(&r->layer, m);
 }
@@ -124,7 +125,7 @@ void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event)
 {
   struct neap_msg *m = event->msg;
   struct asked a;
-  struct peer *p = m ? neap_peer_state_have(&r->layer, m->from) : NULL;
+  struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
   if (m && asked(r, m, NEAP_RSVP_BEACON, &a)) {
     if (!event->flag && find(p, a.id, a.number, TOLD) && !find(p, a.id, a.number, LATE))
       answer_position(r, m->from, &a);
@@ -156,12 +157,12 @@ void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m)
 {
   struct asked a;
   if (!asked(r, m, NEAP_RSVP_REQUEST, &a)) return;
-  struct peer *p = neap_peer_state_have(&r->layer, m->from);
+  struct peer *p = neap_peer_state_find(&r->layer, m->from);
   struct owed *told = p && p->told ? find(p, a.id, a.number, TOLD) : NULL;
   if (told) {
     drop(r, p, told);
   } else if (a.ack_on >= ON_DELIVERY) {
-    neap_done_give(&r->layer, m, a.own ? a.id | DONE_OWN : a.id, a.number);
+    neap_done_attach(&r->layer, m, a.own ? a.id | DONE_OWN : a.id, a.number);
     keep(r, m->from, &a, HANDED);
   } else if (a.ack_on == ON_COMPLETION && neap_oob(m)) {
     struct owed *here = find(p, a.id, a.number, HERE);
@@ -180,7 +181,7 @@ void neap_rsvp_finished(struct rsvp *r, const struct neap_event *event)
     .number = event->time,
     .own = event->number & DONE_OWN,
     .ack_on = ON_DELIVERY};
-  struct peer *p = neap_peer_state_have(&r->layer, event->peer);
+  struct peer *p = neap_peer_state_find(&r->layer, event->peer);
   struct owed *o = find(p, a.id, a.number, HANDED);
   if (!o) return; /* The layer closes. */
   drop(r, p, o);
@@ -191,7 +192,7 @@ void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m)
 {
   struct asked a;
   if (m->from->self || !asked(r, m, NEAP_RSVP_BEACON, &a)) return;
-  struct peer *p = neap_peer_state_have(&r->layer, m->from);
+  struct peer *p = neap_peer_state_find(&r->layer, m->from);
   if (find(p, a.id, a.number, HANDED | LATE)) return;
   struct owed *o = find(p, a.id, a.number, TOLD | RISEN);
   if (o) drop(r, p, o);
@@ -216,7 +217,7 @@ void neap_rsvp_taking(struct rsvp *r, bool taking)
   neap_each_peer (&r->layer, p) {
     if (taking || !p->who) continue;
     for (struct neap_link *at = p->owed.next; at != &p->owed; at = at->next) {
-      const struct owed *o = NEAP_HOLDER(at, struct owed, link);
+      const struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
       if (o->state == LATE)
         answer(r, p->who, &(struct asked){.id = o->id, .number = o->number, .own = o->own});
     }

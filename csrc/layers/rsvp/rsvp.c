@@ -29,8 +29,8 @@
 #include "layers/rsvp/rsvp.h"
 
 static const struct neap_header rsvp_headers[] = {
-  NEAP_HEADER_ROW("rsvp", NEAP_P_RSVP, 76, neap_rsvp_head, "synchronous sends"),
-  NEAP_HEADER_ROW("rsvp", NEAP_OWN_RSVP, NEAP_OWN_RSVP, neap_rsvp_own_head, "ack_on, number"),
+  NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
+  NEAP_HEADER_DEF("rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack_on, number"),
   {0},
 };
 
@@ -81,7 +81,7 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_END},
 };
 
-static int rsvp_open(struct neap_layer *layer, struct neap_trail *trail)
+static int rsvp_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct rsvp *r = (struct rsvp *)layer;
   (void)trail;
@@ -103,8 +103,8 @@ static void rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
  * nothing that has not been answered. */
 static bool word(struct rsvp *r, struct neap_msg *m)
 {
-  const struct neap_rsvp_head *head = neap_rsvp_head_get(m, &r->layer);
-  const struct neap_rsvp_own_head *own = neap_rsvp_own_head_get(m, &r->layer);
+  const struct neap_rsvp_hdr *head = neap_rsvp_hdr_get(m, &r->layer);
+  const struct neap_rsvp_ext_hdr *own = neap_rsvp_ext_hdr_get(m, &r->layer);
   if (m->marks & NEAP_REPLAYED) return head && head->type != NEAP_RSVP_REQUEST;
   if (!head && own) {
     neap_rsvp_again(r, m->from);
@@ -126,13 +126,13 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_msg *m;
   bool ours = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
 
-  while (ours && (m = neap_take(batch))) {
+  while (ours && (m = neap_batch_pop(batch))) {
     if (word(r, m)) {
       neap_msg_free(m);
       continue;
     }
     if (!(m->marks & NEAP_REPLAYED)) neap_rsvp_rise(r, m);
-    neap_put(&out, m);
+    neap_batch_push(&out, m);
   }
   neap_pass_up(layer, ours ? &out : batch);
 }
@@ -237,7 +237,7 @@ static void rsvp_check(const struct neap_layer *layer)
   const struct rsvp *r = (const struct rsvp *)layer;
   uint64_t pending = 0, lingering = 0, owed = 0;
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    const struct request *q = NEAP_HOLDER(at, struct request, link);
+    const struct request *q = NEAP_CONTAINER_OF(at, struct request, link);
     uint32_t waiting = 0;
     for (uint32_t i = 0; i < q->count; i++) waiting += q->targets[i].state == WAITING;
     NEAP_ASSERT(waiting == q->waiting && (waiting || !q->flies));
@@ -248,7 +248,7 @@ static void rsvp_check(const struct neap_layer *layer)
   neap_each_peer (layer, p) {
     uint32_t told = 0;
     for (struct neap_link *at = p->who ? p->owed.next : NULL; at && at != &p->owed; at = at->next) {
-      told += NEAP_HOLDER(at, struct owed, link)->state == TOLD;
+      told += NEAP_CONTAINER_OF(at, struct owed, link)->state == TOLD;
       owed++;
     }
     NEAP_ASSERT(told == p->told && told <= RSVP_TOLD);
@@ -279,7 +279,7 @@ const struct neap_class neap_rsvp = {
   .open = rsvp_open,
   .down = rsvp_down,
   .up = rsvp_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = rsvp_event,
   .changed = rsvp_changed,
   .close = rsvp_close,

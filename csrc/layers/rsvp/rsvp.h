@@ -10,8 +10,8 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 
-NEAP_ADOPT(neap_rsvp_head, 0);
-NEAP_ADOPT(neap_rsvp_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
 
 enum ack_on { ON_RECEPTION, ON_COMPLETION, ON_DELIVERY };
 enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
@@ -117,12 +117,12 @@ int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, char *out)
 
 static inline struct request *neap_rsvp_request(struct neap_link *link)
 {
-  return NEAP_HOLDER(link, struct request, link);
+  return NEAP_CONTAINER_OF(link, struct request, link);
 }
 
 /* ---- resend.c ---- */
 
-void neap_rsvp_head(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type);
+void neap_rsvp_hdr(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type);
 /* A request has left: when is something sent again? */
 void neap_rsvp_watch(struct rsvp *r, struct request *q);
 void neap_rsvp_beacon_now(struct rsvp *r, struct request *q);
@@ -135,7 +135,7 @@ void neap_rsvp_mode(struct rsvp *r, const struct neap_peer *peer);
 void neap_rsvp_again(struct rsvp *r, const struct neap_peer *peer);
 /* Pauses between beacons follow the attributes as they are now. */
 void neap_rsvp_schedule(struct rsvp *r);
-neap_fire neap_rsvp_tick;
+neap_timer_fn neap_rsvp_tick;
 
 /* ---- answers.c ---- */
 

@@ -48,7 +48,7 @@ void neap_rsvp_publish(struct rsvp *r)
 {
   uint64_t room = ahead(r->max_pending, r->pending);
   uint64_t free_ids = ahead(r->ids, r->pending + r->lingering);
-  neap_gate_asks(&r->layer, r->begun + (room < free_ids ? room : free_ids));
+  neap_gate_set_rsvp_limit(&r->layer, r->begun + (room < free_ids ? room : free_ids));
 }
 
 /* ---- the end of a send ---- */
@@ -189,8 +189,8 @@ void neap_rsvp_reset(struct rsvp *r, struct neap_peer *peer)
   }
   /* And our answers to it: they went the same way. */
   if (peer->self || !peer->generation || !neap_in_view(r->layer.view, peer)) return;
-  struct neap_msg *m = neap_msg_own(&r->layer, peer, NEAP_OOB);
-  *neap_rsvp_own_head_put(m, &r->layer) = (struct neap_rsvp_own_head){.number = 0};
+  struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
+  *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
   neap_pass_down_msg(&r->layer, m);
 }
 
@@ -281,7 +281,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   if (r->resend == RESEND_PAYLOAD) q->payload = neap_msg_clone(m);
-  neap_rsvp_head(r, m, q, NEAP_RSVP_REQUEST);
+  neap_rsvp_hdr(r, m, q, NEAP_RSVP_REQUEST);
   launch(r, q);
 }
 
@@ -418,7 +418,7 @@ static void schedule(struct rsvp *r, struct request *q)
 {
   q->pause = first_pause(r, q);
   q->beacon = q->pause ? neap_now(&r->layer) + q->pause : 0;
-  if (q->beacon) neap_timer_sooner(&r->layer, &r->tick, q->pause);
+  if (q->beacon) neap_timer_reduce(&r->layer, &r->tick, q->pause);
 }
 
 void neap_rsvp_beacon_soon(struct rsvp *r, struct request *q)
@@ -426,23 +426,23 @@ void neap_rsvp_beacon_soon(struct rsvp *r, struct request *q)
   if (q->over || !q->flies || !q->beacon) return;
   q->pause = first_pause(r, q);
   q->beacon = neap_now(&r->layer);
-  neap_timer_sooner(&r->layer, &r->tick, 0);
+  neap_timer_reduce(&r->layer, &r->tick, 0);
 }
 
-void neap_rsvp_head(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type)
+void neap_rsvp_hdr(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type)
 {
-  *neap_rsvp_head_put(m, &r->layer) =
-    (struct neap_rsvp_head){.type = (int8_t)type, .id = (int16_t)q->id};
+  *neap_rsvp_hdr_put(m, &r->layer) =
+    (struct neap_rsvp_hdr){.type = (int8_t)type, .id = (int16_t)q->id};
   if (!q->plain)
-    *neap_rsvp_own_head_put(m, &r->layer) =
-      (struct neap_rsvp_own_head){.ack_on = q->ack_on, .number = q->number};
+    *neap_rsvp_ext_hdr_put(m, &r->layer) =
+      (struct neap_rsvp_ext_hdr){.ack_on = q->ack_on, .number = q->number};
 }
 
 /* The tagged message again, admitted like any other; NULL when there is no room. */
 static struct neap_msg *payload(struct rsvp *r, const struct request *q)
 {
   struct neap_stack *stack = r->layer.stack;
-  struct neap_gate_position room = neap_gate_room(stack, q->to);
+  struct neap_gate_position room = neap_gate_space(stack, q->to);
   uint32_t len = q->payload->len;
   if (!room.messages || room.bytes < len || !neap_gate_admit(stack, q->to, len)) return NULL;
   struct neap_msg *m = neap_msg_clone(q->payload);
@@ -460,8 +460,8 @@ static struct neap_msg *payload(struct rsvp *r, const struct request *q)
 static struct neap_msg *bare(struct rsvp *r, const struct request *q)
 {
   struct neap_stack *stack = r->layer.stack;
-  if (!neap_gate_room(stack, q->to).messages || !neap_gate_admit(stack, q->to, 0)) return NULL;
-  struct neap_msg *m = neap_msg_own(&r->layer, q->to, NEAP_RSVP);
+  if (!neap_gate_space(stack, q->to).messages || !neap_gate_admit(stack, q->to, 0)) return NULL;
+  struct neap_msg *m = neap_msg_new_internal(&r->layer, q->to, NEAP_RSVP);
   m->charges = 1;
   return m;
 }
@@ -477,13 +477,13 @@ void neap_rsvp_beacon_now(struct rsvp *r, struct request *q)
     return;
   }
   r->beacons += !whole;
-  neap_rsvp_head(r, m, q, NEAP_RSVP_BEACON);
+  neap_rsvp_hdr(r, m, q, NEAP_RSVP_BEACON);
   neap_pass_down_msg(&r->layer, m);
 }
 
 void neap_rsvp_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct rsvp *r = NEAP_HOLDER(timer, struct rsvp, tick);
+  struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, tick);
   uint64_t now = neap_now(layer), due = UINT64_MAX;
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *q = neap_rsvp_request(at);
@@ -509,12 +509,12 @@ static void ask_tail(struct rsvp *r, const struct request *q)
     .ticket = q->ticket,
     .number = q->number,
     .peer = neap_peer_ref(q->to)};
-  neap_ask_down(&r->layer, &tail);
+  neap_query_down(&r->layer, &tail);
 }
 
 void neap_rsvp_watch(struct rsvp *r, struct request *q)
 {
-  if (q->deadline) neap_timer_sooner(&r->layer, &r->tick, q->deadline - q->sent);
+  if (q->deadline) neap_timer_reduce(&r->layer, &r->tick, q->deadline - q->sent);
   schedule(r, q);
   ask_tail(r, q);
 }

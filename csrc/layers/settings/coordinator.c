@@ -37,7 +37,7 @@ static void result(
   struct settings *s, const struct request *r, int code, uint64_t epoch, const char *text)
 {
   struct neap_slice body = {(const uint8_t *)text, (uint32_t)strlen(text)};
-  struct neap_settings_own_head head = {
+  struct neap_settings_ext_hdr head = {
     .type = NEAP_SETTINGS_RESULT, .epoch = epoch, .ticket = r->ticket, .code = (int16_t)code};
   if (r->asker->self)
     settings_agreed(s, &(struct ended){r->ticket, code, epoch, body, !code});
@@ -64,13 +64,13 @@ static void end(struct settings *s, struct request *r, int code, const char *tex
 
 static struct request *first(const struct settings *s)
 {
-  return neap_link_alone(&s->queue) ? NULL : NEAP_HOLDER(s->queue.next, struct request, link);
+  return neap_link_alone(&s->queue) ? NULL : NEAP_CONTAINER_OF(s->queue.next, struct request, link);
 }
 
 /* ---- asked ---- */
 
 struct request *settings_request(struct settings *s, struct neap_peer *asker,
-  const struct neap_settings_own_head *head, struct neap_slice text)
+  const struct neap_settings_ext_hdr *head, struct neap_slice text)
 {
   struct request *r = calloc(1, sizeof *r + text.len + 1);
   NEAP_ASSERT(r);
@@ -138,7 +138,7 @@ static void close_round(struct settings *s)
 /* Over before it was made. */
 static void give_up(struct settings *s, int code, const char *text)
 {
-  struct neap_settings_own_head head = {.type = NEAP_SETTINGS_ABORT, .round = s->round};
+  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .round = s->round};
   close_round(s);
   if (code != NEAP_RESET) settings_send_all(s, &head, (struct neap_slice){0});
   end(s, first(s), code, text);
@@ -155,9 +155,9 @@ static void conclude(struct settings *s, const char *late)
 }
 
 /* What the round that is open says now: CHECK or COMMIT. */
-static struct neap_settings_own_head round_head(const struct settings *s)
+static struct neap_settings_ext_hdr round_head(const struct settings *s)
 {
-  struct neap_settings_own_head head =
+  struct neap_settings_ext_hdr head =
     settings_head(s->committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_CHECK, &s->next);
   head.round = s->round;
   head.time = first(s)->timeout;
@@ -166,14 +166,14 @@ static struct neap_settings_own_head round_head(const struct settings *s)
 
 static void say_to_all(struct settings *s)
 {
-  struct neap_settings_own_head head = round_head(s);
+  struct neap_settings_ext_hdr head = round_head(s);
   s->repeat_at = neap_now(&s->layer) + REPEAT;
   settings_send_all(s, &head, settings_body(&s->next));
 }
 
 void settings_repeat(struct settings *s)
 {
-  struct neap_settings_own_head head = round_head(s);
+  struct neap_settings_ext_hdr head = round_head(s);
   s->repeat_at = 0;
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
     if (!member(s, i)->owes) continue;
@@ -271,7 +271,7 @@ void settings_next(struct settings *s)
 void settings_withdrawn(struct settings *s, const struct neap_peer *asker, uint32_t ticket)
 {
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
-    struct request *r = NEAP_HOLDER(at, struct request, link);
+    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     if (r->asker != asker || r->ticket != ticket) continue;
     if (!s->open || r != first(s))
       end(s, r, NEAP_TIMEOUT, "");
@@ -298,7 +298,7 @@ static bool owed(struct settings *s, struct neap_peer *from, uint64_t round, boo
 }
 
 void settings_vote(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, struct neap_slice reason)
+  const struct neap_settings_ext_hdr *head, struct neap_slice reason)
 {
   if (!owed(s, from, head->round, false)) return;
   if (head->code < 0) refuse(s, from, reason);
@@ -307,7 +307,7 @@ void settings_vote(struct settings *s, struct neap_peer *from,
 }
 
 void settings_done(
-  struct settings *s, struct neap_peer *from, const struct neap_settings_own_head *head)
+  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *head)
 {
   if (!owed(s, from, head->round, true)) return;
   count(s);
@@ -316,7 +316,7 @@ void settings_done(
 
 static void tell(struct settings *s, struct neap_peer *to, bool all_told)
 {
-  struct neap_settings_own_head head = settings_head(NEAP_SETTINGS_TABLE, &s->now);
+  struct neap_settings_ext_hdr head = settings_head(NEAP_SETTINGS_TABLE, &s->now);
   if (all_told) head.bits |= NEAP_SETTINGS_ALL_TOLD;
   settings_send(s, settings_message(s, to, &head, settings_body(&s->now)));
 }
@@ -344,7 +344,7 @@ static void all_told(struct settings *s)
 }
 
 void settings_here(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, const struct table *table)
+  const struct neap_settings_ext_hdr *head, const struct table *table)
 {
   struct peer *p = neap_peer_state(&s->layer, from);
   if (p->told) {
@@ -389,7 +389,7 @@ void settings_lead_view(struct settings *s)
   s->leads = view->members[0]->self;
   if (s->open) view_in_round(s);
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
-    struct request *r = NEAP_HOLDER(at, struct request, link);
+    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     next = at->next;
     if (!s->leads)
       end(s, r, NEAP_RESET, VIEW_CHANGED);
@@ -423,7 +423,7 @@ void settings_round_due(struct settings *s, uint64_t now)
       give_up(s, NEAP_TIMEOUT, text);
   }
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
-    struct request *r = NEAP_HOLDER(at, struct request, link);
+    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     next = at->next;
     if (r->due <= now && !(s->open && r == first(s))) request_due(s, r);
   }

@@ -26,7 +26,7 @@ static struct neap_slice slice_of(const char *text)
 static void say(struct settings *s, const struct neap_event *asked, int code, const char *text)
 {
   struct neap_event event = {.kind = NEAP_EVENT_AGREED, .ticket = asked->ticket, .code = code};
-  if (*text) event.msg = neap_msg_filled(s->layer.stack, text, (uint32_t)strlen(text));
+  if (*text) event.msg = neap_msg_new_bytes(s->layer.stack, text, (uint32_t)strlen(text));
   neap_event_up(&s->layer, &event);
 }
 
@@ -60,7 +60,7 @@ void settings_agree(struct settings *s, struct neap_event *event)
   struct neap_peer *coordinator = s->layer.view->members[0];
   uint64_t timeout = event->time ? event->time : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
-  struct neap_settings_own_head head = {.type = NEAP_SETTINGS_ASK,
+  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ASK,
     .ticket = event->ticket,
     .bits = event->flag ? NEAP_SETTINGS_UNDO : 0,
     .time = timeout};
@@ -92,7 +92,8 @@ void settings_agreed(struct settings *s, const struct ended *ended)
     .code = ended->code,
     .flag = ended->all,
     .number = ended->epoch};
-  if (ended->text.len) event.msg = neap_msg_filled(s->layer.stack, ended->text.at, ended->text.len);
+  if (ended->text.len)
+    event.msg = neap_msg_new_bytes(s->layer.stack, ended->text.at, ended->text.len);
   neap_event_up(&s->layer, &event);
 }
 
@@ -120,7 +121,7 @@ void settings_resolve(struct settings *s)
 static void withdraw(struct settings *s, uint32_t ticket)
 {
   const struct neap_view *view = s->layer.view;
-  struct neap_settings_own_head head = {.type = NEAP_SETTINGS_ABORT, .ticket = ticket};
+  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .ticket = ticket};
   if (view && !view->members[0]->self && view->members[0]->generation)
     settings_send(s, settings_message(s, view->members[0], &head, (struct neap_slice){0}));
 }
@@ -160,20 +161,20 @@ int settings_check_table(struct settings *s, const struct table *table, struct n
     return NEAP_REFUSED;
   }
   s->promise = (struct neap_set){.changes = s->promised.changes, .count = s->promised.count};
-  int code = neap_stack_may(s->layer.stack, &s->promise, text, sizeof text);
+  int code = neap_stack_validate_set(s->layer.stack, &s->promise, text, sizeof text);
   neap_text_add(why, "%s", text);
   if (!code) s->layer.stack->promised = &s->promise;
   return code;
 }
 
 void settings_checked(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, const struct table *table)
+  const struct neap_settings_ext_hdr *head, const struct table *table)
 {
   char text[SETTINGS_REASON];
   struct neap_text why = neap_text_of(text, sizeof text);
   int code = settings_check_table(s, table, &why);
   if (!code) s->promise_due = neap_now(&s->layer) + head->time + GRACE;
-  struct neap_settings_own_head vote = {
+  struct neap_settings_ext_hdr vote = {
     .type = NEAP_SETTINGS_VOTE, .round = head->round, .code = (int16_t)code};
   settings_send(s, settings_message(s, from, &vote, slice_of(code ? text : "")));
 }
@@ -183,7 +184,7 @@ void settings_checked(struct settings *s, struct neap_peer *from,
 void settings_say_here(struct settings *s)
 {
   struct neap_peer *coordinator = s->layer.view->members[0];
-  struct neap_settings_own_head head = settings_head(NEAP_SETTINGS_HERE, &s->now);
+  struct neap_settings_ext_hdr head = settings_head(NEAP_SETTINGS_HERE, &s->now);
   for (unsigned i = 0; i < SETTINGS_MINE; i++)
     if (s->mine[i].ticket && s->mine[i].orphan) head.bits |= NEAP_SETTINGS_WAITS;
   if (coordinator->self)

@@ -31,8 +31,8 @@
 #include <string.h>
 
 static const struct neap_header settings_headers[] = {
-  NEAP_HEADER_ROW("settings", NEAP_OWN_SETTINGS, NEAP_OWN_SETTINGS, neap_settings_own_head,
-    "what the group sets"),
+  NEAP_HEADER_DEF(
+    "settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr, "what the group sets"),
   {0},
 };
 
@@ -98,9 +98,9 @@ static const struct neap_op settings_ops[] = {
 
 /* ---- messages ---- */
 
-struct neap_settings_own_head settings_head(unsigned type, const struct table *table)
+struct neap_settings_ext_hdr settings_head(unsigned type, const struct table *table)
 {
-  return (struct neap_settings_own_head){.type = (uint8_t)type,
+  return (struct neap_settings_ext_hdr){.type = (uint8_t)type,
     .epoch = table->epoch,
     .ticket = table->ticket,
     .bits = table->undo ? NEAP_SETTINGS_UNDO : 0,
@@ -109,13 +109,13 @@ struct neap_settings_own_head settings_head(unsigned type, const struct table *t
 }
 
 struct neap_msg *settings_message(struct settings *s, struct neap_peer *to,
-  const struct neap_settings_own_head *head, struct neap_slice body)
+  const struct neap_settings_ext_hdr *head, struct neap_slice body)
 {
-  struct neap_msg *m = neap_msg_own(&s->layer, to, 0);
-  struct neap_settings_own_head own = *head;
+  struct neap_msg *m = neap_msg_new_internal(&s->layer, to, 0);
+  struct neap_settings_ext_hdr own = *head;
   own.view = s->layer.view->number;
-  *neap_settings_own_head_put(m, &s->layer) = own;
-  if (body.len) neap_msg_body(m, body.at, body.len < s->room ? body.len : s->room);
+  *neap_settings_ext_hdr_put(m, &s->layer) = own;
+  if (body.len) neap_msg_set_body(m, body.at, body.len < s->room ? body.len : s->room);
   return m;
 }
 
@@ -125,7 +125,7 @@ void settings_send(struct settings *s, struct neap_msg *m)
 }
 
 void settings_send_all(
-  struct settings *s, const struct neap_settings_own_head *head, struct neap_slice body)
+  struct settings *s, const struct neap_settings_ext_hdr *head, struct neap_slice body)
 {
   const struct neap_view *view = s->layer.view;
   if (view->count == 1) return;
@@ -161,7 +161,7 @@ static bool is_member(const struct neap_addr *addr)
 }
 
 static bool read_table(
-  const struct neap_msg *m, const struct neap_settings_own_head *head, struct table *table)
+  const struct neap_msg *m, const struct neap_settings_ext_hdr *head, struct table *table)
 {
   *table = (struct table){.epoch = head->epoch,
     .creator = head->creator,
@@ -178,9 +178,9 @@ static bool read_table(
 
 /* What only the coordinator of this view says. */
 static void take_led(struct settings *s, const struct neap_msg *m,
-  const struct neap_settings_own_head *head, const struct table *table)
+  const struct neap_settings_ext_hdr *head, const struct table *table)
 {
-  struct neap_settings_own_head done = {.type = NEAP_SETTINGS_DONE, .round = head->round};
+  struct neap_settings_ext_hdr done = {.type = NEAP_SETTINGS_DONE, .round = head->round};
   bool newer = has_table(head->type) && settings_compare(table, &s->now) > 0;
   bool here = head->view == s->layer.view->number;
   if (head->type == NEAP_SETTINGS_ABORT || head->type == NEAP_SETTINGS_COMMIT)
@@ -202,7 +202,7 @@ static void take_led(struct settings *s, const struct neap_msg *m,
 
 static void take(struct settings *s, struct neap_msg *m)
 {
-  const struct neap_settings_own_head *head = neap_settings_own_head_get(m, &s->layer);
+  const struct neap_settings_ext_hdr *head = neap_settings_ext_hdr_get(m, &s->layer);
   const struct neap_view *view = s->layer.view;
   struct neap_slice body = {m->body, m->len};
   struct table table;
@@ -239,7 +239,7 @@ void settings_clock(struct settings *s)
   if (s->open && s->round_due < due) due = s->round_due;
   if (s->promise_due && s->promise_due < due) due = s->promise_due;
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
-    const struct request *r = NEAP_HOLDER(at, struct request, link);
+    const struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     if (s->open && at == s->queue.next) continue;
     if (r->due < due) due = r->due;
     if (s->untold && s->view_at + s->timeout > now && s->view_at + s->timeout < due)
@@ -255,7 +255,7 @@ void settings_clock(struct settings *s)
 
 static void clock_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct settings *s = NEAP_HOLDER(timer, struct settings, clock);
+  struct settings *s = NEAP_CONTAINER_OF(timer, struct settings, clock);
   if (s->promise_due && s->promise_due <= neap_now(layer)) settings_unpromise(s);
   if (s->repeat_at && s->repeat_at <= neap_now(layer)) settings_repeat(s);
   settings_mine_due(s, neap_now(layer));
@@ -264,7 +264,7 @@ static void clock_due(struct neap_layer *layer, struct neap_timer *timer)
   settings_clock(s);
 }
 
-static int settings_open(struct neap_layer *layer, struct neap_trail *trail)
+static int settings_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct settings *s = (struct settings *)layer;
   uint64_t body = layer->stack->max_body;
@@ -281,9 +281,9 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   bool ours = neap_batch_has(batch, layer, 0);
-  while (ours && (m = neap_take(batch))) {
-    if (!neap_settings_own_head_get(m, layer)) {
-      neap_put(&out, m);
+  while (ours && (m = neap_batch_pop(batch))) {
+    if (!neap_settings_ext_hdr_get(m, layer)) {
+      neap_batch_push(&out, m);
       continue;
     }
     neap_pass_up(layer, &out); /* What it changes comes behind what came before. */
@@ -343,7 +343,7 @@ static void settings_check(const struct neap_layer *layer)
   for (unsigned i = 0; i < SETTINGS_MINE; i++) mine += s->mine[i].ticket != 0;
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) queued++;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct peer *p = neap_peer_state_have(layer, layer->view->members[i]);
+    const struct peer *p = neap_peer_state_find(layer, layer->view->members[i]);
     missing += p && p->owes;
     untold += !p || !p->told;
   }
@@ -370,8 +370,8 @@ const struct neap_class neap_settings = {
   .looks = "group",
   .open = settings_open,
   .up = settings_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_RISING_ONE | NEAP_UNSEEN_FALLING_ALL |
-            NEAP_UNSEEN_FALLING_ONE,
+  .unseen =
+    NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = settings_event,
   .close = settings_close,
   .check = settings_check,

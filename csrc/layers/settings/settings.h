@@ -105,14 +105,14 @@ struct settings {
   struct neap_timer clock;
 };
 
-NEAP_ADOPT(neap_settings_own_head, 0);
+NEAP_HEADER_ACCESSORS(neap_settings_ext_hdr, 0);
 
 /* ---- settings.c ---- */
 
 struct neap_msg *settings_message(struct settings *s, struct neap_peer *to,
-  const struct neap_settings_own_head *head, struct neap_slice body);
+  const struct neap_settings_ext_hdr *head, struct neap_slice body);
 /* The header of a message that carries a table. */
-struct neap_settings_own_head settings_head(unsigned type, const struct table *table);
+struct neap_settings_ext_hdr settings_head(unsigned type, const struct table *table);
 static inline struct neap_slice settings_body(const struct table *table)
 {
   return (struct neap_slice){(const uint8_t *)table->text, table->len};
@@ -120,7 +120,7 @@ static inline struct neap_slice settings_body(const struct table *table)
 void settings_send(struct settings *s, struct neap_msg *m);
 /* To all other members, or to each that can read it. */
 void settings_send_all(
-  struct settings *s, const struct neap_settings_own_head *head, struct neap_slice body);
+  struct settings *s, const struct neap_settings_ext_hdr *head, struct neap_slice body);
 /* The clock goes off when the first of what has a time is due. */
 void settings_clock(struct settings *s);
 /* The first member that is not Neap's; NULL: all are. */
@@ -153,7 +153,7 @@ void settings_agreed(struct settings *s, const struct ended *ended);
 /* Could this be the table?  0, or negative and `why`. */
 int settings_check_table(struct settings *s, const struct table *table, struct neap_text *why);
 void settings_checked(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, const struct table *table);
+  const struct neap_settings_ext_hdr *head, const struct table *table);
 void settings_unpromise(struct settings *s);
 /* Own changes whose coordinator is gone: did the last change of the group include them? */
 void settings_resolve(struct settings *s);
@@ -168,16 +168,16 @@ void settings_mine_due(struct settings *s, uint64_t now);
 void settings_withdrawn(struct settings *s, const struct neap_peer *asker, uint32_t ticket);
 /* A new one, at the end of the queue. */
 struct request *settings_request(struct settings *s, struct neap_peer *asker,
-  const struct neap_settings_own_head *head, struct neap_slice text);
+  const struct neap_settings_ext_hdr *head, struct neap_slice text);
 void settings_ask(struct settings *s, struct request *request);
 void settings_here(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, const struct table *table);
+  const struct neap_settings_ext_hdr *head, const struct table *table);
 /* A table that went to this member may be lost. */
 void settings_tell_again(struct settings *s, struct neap_peer *to);
 void settings_vote(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_own_head *head, struct neap_slice reason);
+  const struct neap_settings_ext_hdr *head, struct neap_slice reason);
 void settings_done(
-  struct settings *s, struct neap_peer *from, const struct neap_settings_own_head *head);
+  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *head);
 void settings_lead_view(struct settings *s);
 /* Those that owe an answer get a copy of their own. */
 void settings_repeat(struct settings *s);

@@ -220,7 +220,7 @@ static void keep_own(struct settings *s, const char *text)
 static void unable(struct settings *s, const char *why)
 {
   s->unable++;
-  neap_trouble(&s->layer, NULL, "what the group has set cannot be set here: %s", why);
+  neap_warn(&s->layer, NULL, "what the group has set cannot be set here: %s", why);
 }
 
 /* All at once; what is refused by itself is left out. */
@@ -258,6 +258,6 @@ void settings_adopt(struct settings *s, const struct table *table)
   struct neap_event event = {.kind = NEAP_EVENT_SETTINGS,
     .number = table->epoch,
     .place = table->creator,
-    .msg = neap_msg_filled(s->layer.stack, table->text, table->len)};
+    .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)};
   neap_event_up(&s->layer, &event);
 }

@@ -51,8 +51,8 @@ static void refuse(
   struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *why)
 {
   struct neap_msg *m = state_message(s, peer,
-    (struct neap_state_own_head){.type = NEAP_STATE_NO, .number = number, .code = (uint8_t)-code});
-  neap_msg_body(m, why, (uint32_t)strlen(why));
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_NO, .number = number, .code = (uint8_t)-code});
+  neap_msg_set_body(m, why, (uint32_t)strlen(why));
   s->refused++;
   neap_pass_down_msg(&s->layer, m);
 }
@@ -137,7 +137,7 @@ static void start(struct state_transfer *s)
       .peer = neap_peer_ref(s->now.peer),
       .time = s->close_timeout,
       .flag = true};
-    neap_ask_down(&s->layer, &event);
+    neap_query_down(&s->layer, &event);
   } else {
     told(s);
   }
@@ -193,7 +193,7 @@ static void unqueue(struct state_transfer *s, const struct neap_peer *peer)
 }
 
 void state_request(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head)
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head)
 {
   struct neap_peer *peer = m->from;
   /* Whoever is not known yet may be a stranger: half of the queue is for members alone. */
@@ -228,7 +228,7 @@ void state_give_view(struct state_transfer *s)
 /* Words to a member are lost, perhaps the last ones of a transfer that is over here. */
 void state_give_reset(struct state_transfer *s, struct neap_peer *peer)
 {
-  const struct place *p = neap_peer_state_have(&s->layer, peer);
+  const struct place *p = neap_peer_state_find(&s->layer, peer);
   if (!p || !p->theirs) return;
   refuse(s, peer, p->theirs, NEAP_RESET, "its connection broke");
   if (s->now.peer == peer) state_give_stop(s);
@@ -257,7 +257,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
   state_raise(s, digest, true);
   hold(s, digest);
   struct neap_msg *m = state_message(s, s->now.peer,
-    (struct neap_state_own_head){.type = NEAP_STATE_DIGEST,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_DIGEST,
       .number = s->now.number,
       .mode = s->now.mode,
       .view = s->layer.view->number});
@@ -278,7 +278,7 @@ static void was_read(struct state_transfer *s, const struct neap_digest *seen)
   struct neap_digest *perhaps = neap_digest_new(sure->count + seen->count);
   for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(perhaps, seen->rows[i]);
   for (uint32_t i = 0; i < sure->count; i++) {
-    struct neap_digest_row row = sure->rows[i];
+    struct neap_digest_entry row = sure->rows[i];
     if (neap_digest_find(seen, row.peer)) continue;
     row.delivered = row.received = INT64_MAX;
     neap_digest_add(perhaps, row);
@@ -292,10 +292,10 @@ static void write_part(struct state_transfer *s, struct neap_event *event)
 {
   struct neap_msg *m = event->msg;
   event->msg = NULL;
-  neap_msg_to(m, s->now.peer);
+  neap_msg_set_to(m, s->now.peer);
   m->flags = NEAP_NO_FC | NEAP_SKIP_BARRIER;
-  m->marks |= NEAP_OWN;
-  *neap_state_own_head_put(m, &s->layer) = (struct neap_state_own_head){
+  m->marks |= NEAP_INTERNAL;
+  *neap_state_ext_hdr_put(m, &s->layer) = (struct neap_state_ext_hdr){
     .type = NEAP_STATE_PART, .number = s->now.number, .total = event->time};
   s->sent += m->len;
   s->bytes_out += m->len;
@@ -305,7 +305,7 @@ static void write_part(struct state_transfer *s, struct neap_event *event)
 static void end(struct state_transfer *s)
 {
   struct neap_msg *m = state_message(
-    s, s->now.peer, (struct neap_state_own_head){.type = NEAP_STATE_END, .number = s->now.number});
+    s, s->now.peer, (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->now.number});
   state_write_digest(m, s->given_digest);
   neap_pass_down_msg(&s->layer, m);
   s->given++;
@@ -333,7 +333,7 @@ void state_give_do(struct state_transfer *s, struct neap_event *event)
 }
 
 void state_give_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head)
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head)
 {
   bool mine = s->give && m->from == s->now.peer && head->number == s->now.number;
   if (!mine && head->type == NEAP_STATE_OVER) {

@@ -49,7 +49,7 @@ static void clear(struct state_transfer *s)
 
 static void say_over(struct state_transfer *s, struct neap_peer *to, uint32_t number)
 {
-  struct neap_state_own_head head = {.type = NEAP_STATE_OVER, .number = number};
+  struct neap_state_ext_hdr head = {.type = NEAP_STATE_OVER, .number = number};
   neap_pass_down_msg(&s->layer, state_message(s, to, head));
 }
 
@@ -100,7 +100,7 @@ static struct neap_peer *willing(const struct state_transfer *s)
   const struct neap_view *view = s->layer.view;
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    const struct place *p = neap_peer_state_have(&s->layer, peer);
+    const struct place *p = neap_peer_state_find(&s->layer, peer);
     if (!peer->self && peer->generation && !(p && p->declined)) return peer;
   }
   return NULL;
@@ -133,7 +133,7 @@ static void ask(struct state_transfer *s)
   s->asked++;
   neap_timer_start(&s->layer, &s->silence, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_message(s, s->provider,
-                                  (struct neap_state_own_head){.type = NEAP_STATE_ASK,
+                                  (struct neap_state_ext_hdr){.type = NEAP_STATE_ASK,
                                     .number = s->number,
                                     .mode = (uint8_t)s->mode,
                                     .view = s->layer.view->number}));
@@ -144,7 +144,7 @@ void state_silence_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
-  neap_trouble(layer, s->provider,
+  neap_warn(layer, s->provider,
     "%.32s gives no state yet: it serves others, or its stack has no state_transfer",
     s->provider->name);
 }
@@ -206,14 +206,14 @@ static void go_on(struct state_transfer *s)
       .number = STATE_TAKER | s->number,
       .peer = neap_peer_ref(s->provider),
       .time = s->close_timeout};
-    neap_ask_down(&s->layer, &event);
+    neap_query_down(&s->layer, &event);
   } else {
     rewind_streams(s);
   }
 }
 
 static void digest(
-  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_own_head *head)
+  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *head)
 {
   neap_timer_stop(&s->silence);
   s->sure = state_read_digest(s, m);
@@ -245,7 +245,7 @@ void state_fetch_closed(struct state_transfer *s, int code)
 
 static void piece(struct state_transfer *s, struct neap_msg *m)
 {
-  const struct neap_state_own_head *head = neap_state_own_head_get(m, &s->layer);
+  const struct neap_state_ext_hdr *head = neap_state_ext_hdr_get(m, &s->layer);
   s->bytes_in += m->len;
   state_tell(s, (struct neap_event){
                   .number = NEAP_STATE_PIECE, .ticket = s->ticket, .time = head->total, .msg = m});
@@ -276,7 +276,7 @@ void state_fetch_rewound(struct state_transfer *s)
                   .ticket = s->ticket,
                   .peer = neap_peer_ref(s->provider),
                   .digest = neap_digest_ref(s->sure)});
-  while ((m = neap_take(&s->parts))) piece(s, m);
+  while ((m = neap_batch_pop(&s->parts))) piece(s, m);
   whole(s);
 }
 
@@ -290,7 +290,7 @@ void state_fetch_stored(struct state_transfer *s, int code)
   s->stored = true;
   neap_pass_down_msg(
     &s->layer, state_message(s, s->provider,
-                 (struct neap_state_own_head){.type = NEAP_STATE_STORED, .number = s->number}));
+                 (struct neap_state_ext_hdr){.type = NEAP_STATE_STORED, .number = s->number}));
   whole(s);
 }
 
@@ -307,7 +307,7 @@ void state_took(struct state_transfer *s, const struct neap_event *event)
   s->taken = event->time;
   neap_pass_down_msg(
     &s->layer, state_message(s, s->provider,
-                 (struct neap_state_own_head){
+                 (struct neap_state_ext_hdr){
                    .type = NEAP_STATE_TAKEN, .number = s->number, .bytes = s->taken}));
 }
 
@@ -326,7 +326,7 @@ void state_set(struct state_transfer *s, uint32_t ticket)
 /* ---- what arrives ---- */
 
 static void refused(
-  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_own_head *head)
+  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *head)
 {
   char why[NEAP_EVENT_TEXT];
   int code = -(int)head->code;
@@ -341,7 +341,7 @@ static void refused(
 
 /* Takes over the message. */
 void state_fetch_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head)
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head)
 {
   bool mine = state_taking(s) && m->from == s->provider && head->number == s->number;
   bool reading = mine && s->step > FETCH_ASKED && s->step < FETCH_SETTING && !s->ended;
@@ -349,7 +349,7 @@ void state_fetch_msg(
     if (s->step == FETCH_READING)
       piece(s, m);
     else
-      neap_put(&s->parts, m);
+      neap_batch_push(&s->parts, m);
     return;
   }
   if (mine && s->step == FETCH_ASKED && head->type == NEAP_STATE_DIGEST) {
@@ -396,7 +396,7 @@ static void broke(struct state_transfer *s)
 /* Words to a member are lost: of the transfer that runs, or the last ones of one before. */
 void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer)
 {
-  const struct place *p = neap_peer_state_have(&s->layer, peer);
+  const struct place *p = neap_peer_state_find(&s->layer, peer);
   if (peer == s->provider && s->step < FETCH_SETTING)
     broke(s);
   else if (p && p->ours)
@@ -434,7 +434,7 @@ static bool numbered(const struct neap_msg *m)
 /* Is it in the state?  Marks it when it may be; forgets what no longer matters. */
 static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
-  struct place *p = neap_peer_state_have(&s->layer, m->from);
+  struct place *p = neap_peer_state_find(&s->layer, m->from);
   m->marks &= (uint8_t)~NEAP_REPLAYED;
   if (!p || !p->known) return false;
   if ((int64_t)(m->seqno - p->skip) <= 0) {
@@ -458,8 +458,8 @@ void state_forget(struct state_transfer *s, struct place *p)
 
 void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure)
 {
-  for (struct neap_digest_row *row = digest->rows; row < digest->rows + digest->count; row++) {
-    const struct place *p = neap_peer_state_have(&s->layer, row->peer);
+  for (struct neap_digest_entry *row = digest->rows; row < digest->rows + digest->count; row++) {
+    const struct place *p = neap_peer_state_find(&s->layer, row->peer);
     uint64_t at = !p ? 0 : sure ? p->skip : p->replay;
     if (!at || (int64_t)(at - row->delivered) <= 0) continue;
     row->delivered = at;
@@ -472,11 +472,11 @@ static void sift(struct state_transfer *s, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (numbered(m) && ((s->aborted && m->marks & NEAP_REPLAYED) || in_state(s, m)))
       neap_msg_free(m);
     else
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
   }
   neap_pass_up(&s->layer, &out);
 }
@@ -502,13 +502,13 @@ void state_rise(struct state_transfer *s, struct neap_batch *batch)
   }
   struct neap_batch out = {0};
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (numbered(m) && s->fetch_mode == STATE_APPLIED) {
       s->held += m->len;
       s->held_count++;
-      neap_put(m->marks & NEAP_REPLAYED ? &s->again : &s->waiting, m);
+      neap_batch_push(m->marks & NEAP_REPLAYED ? &s->again : &s->waiting, m);
     } else {
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
     }
   }
   neap_pass_up(&s->layer, &out);

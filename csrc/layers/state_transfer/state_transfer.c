@@ -29,7 +29,7 @@
 #include "layers/state_transfer/state_transfer.h"
 
 static const struct neap_header state_transfer_headers[] = {
-  NEAP_HEADER_ROW("state_transfer", NEAP_OWN_STATE, NEAP_OWN_STATE, neap_state_own_head,
+  NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
     "state in parts, digest and promises"),
   {0},
 };
@@ -94,10 +94,10 @@ void state_tell(struct state_transfer *s, struct neap_event event)
 
 /* A word of this side; who hears it in a closed barrier needs it. */
 struct neap_msg *state_message(
-  struct state_transfer *s, struct neap_peer *to, struct neap_state_own_head head)
+  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr head)
 {
-  struct neap_msg *m = neap_msg_own(&s->layer, to, NEAP_NO_FC | NEAP_SKIP_BARRIER);
-  *neap_state_own_head_put(m, &s->layer) = head;
+  struct neap_msg *m = neap_msg_new_internal(&s->layer, to, NEAP_NO_FC | NEAP_SKIP_BARRIER);
+  *neap_state_ext_hdr_put(m, &s->layer) = head;
   return m;
 }
 
@@ -126,7 +126,7 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
     neap_write_u8(&w, digest->rows[i].mode);
   }
   NEAP_ASSERT(!w.full);
-  neap_msg_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
 }
 
 /* NULL: it made no sense. */
@@ -146,7 +146,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- life ---- */
 
-static int state_transfer_open(struct neap_layer *layer, struct neap_trail *trail)
+static int state_transfer_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)trail;
@@ -158,7 +158,7 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_trail *trai
 
 static void take(struct state_transfer *s, struct neap_msg *m)
 {
-  const struct neap_state_own_head head = *neap_state_own_head_get(m, &s->layer);
+  const struct neap_state_ext_hdr head = *neap_state_ext_hdr_get(m, &s->layer);
   if (!s->layer.view || !m->to) {
     s->malformed++;
     neap_msg_free(m);
@@ -194,9 +194,9 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
     state_rise(s, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    if (!neap_state_own_head_get(m, layer)) {
-      neap_put(&out, m);
+  while ((m = neap_batch_pop(batch))) {
+    if (!neap_state_ext_hdr_get(m, layer)) {
+      neap_batch_push(&out, m);
       continue;
     }
     if (out.first) state_rise(s, &out);
@@ -331,7 +331,7 @@ const struct neap_class neap_state_transfer = {
   .attrs = state_transfer_attrs,
   .open = state_transfer_open,
   .up = state_transfer_up,
-  .unseen = NEAP_UNSEEN_FALLING_ALL | NEAP_UNSEEN_FALLING_ONE,
+  .unseen = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = state_transfer_event,
   .close = state_transfer_close,
   .check = state_transfer_check,

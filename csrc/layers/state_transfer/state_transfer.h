@@ -11,7 +11,7 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 
-NEAP_ADOPT(neap_state_own_head, 0);
+NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 
 enum { STATE_APPLIED, STATE_BARRIER };
 
@@ -119,7 +119,7 @@ static inline bool state_taking(const struct state_transfer *s)
 /* To the application. */
 void state_tell(struct state_transfer *s, struct neap_event event);
 struct neap_msg *state_message(
-  struct state_transfer *s, struct neap_peer *to, struct neap_state_own_head head);
+  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr head);
 
 /* wire.c */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
@@ -143,20 +143,20 @@ void state_ready(struct state_transfer *s, uint32_t ticket);
 void state_took(struct state_transfer *s, const struct neap_event *event);
 void state_set(struct state_transfer *s, uint32_t ticket);
 void state_fetch_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head);
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
 void state_fetch_view(struct state_transfer *s);
 void state_fetch_closed(struct state_transfer *s, int code);
 void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer);
 void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer);
 void state_fetch_rewound(struct state_transfer *s);
 void state_fetch_stored(struct state_transfer *s, int code);
-neap_fire state_silence_fire;
+neap_timer_fn state_silence_fire;
 
 /* provide.c */
 void state_request(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head);
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
 void state_give_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_own_head *head);
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
 void state_give_view(struct state_transfer *s);
 void state_give_reset(struct state_transfer *s, struct neap_peer *peer);
 void state_give_closed(struct state_transfer *s, int code);
@@ -166,6 +166,6 @@ void state_give_stop(struct state_transfer *s);
 uint64_t state_first_due(const struct state_transfer *s);
 /* Starts or stops `stall`, as things are now. */
 void state_watch_taker(struct state_transfer *s);
-neap_fire state_patience_fire, state_stall_fire;
+neap_timer_fn state_patience_fire, state_stall_fire;
 
 #endif

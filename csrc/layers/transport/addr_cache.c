@@ -96,7 +96,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_PLACE) {
     if (!event->peer->self) learn(t, event->peer, &event->place);
-    while (t->places > NEAP_STRANGERS_MAX + (layer->view ? layer->view->count : 0))
+    while (t->places > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       forget_oldest(t);
     return NEAP_STOP;
   }

@@ -118,7 +118,7 @@ static void bundle_release(struct neap_transport *t, struct neap_bundle *b)
 {
   if (b->slab) packet_leave(t, b);
   if (!b->to) return;
-  struct neap_place *p = neap_peer_state_have(&t->layer, b->to);
+  struct neap_place *p = neap_peer_state_find(&t->layer, b->to);
   if (p) p->bundle = 0;
   neap_peer_unref(b->to);
   b->to = NULL;
@@ -174,7 +174,7 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
   struct neap_stack *stack = t->layer.stack;
   struct neap_writer w = b->w;
   bool own = m->from == stack->self;
-  *neap_tp_head_put(m, &t->layer) = (struct neap_tp_head){.cluster = t->cluster};
+  *neap_tp_hdr_put(m, &t->layer) = (struct neap_tp_hdr){.cluster = t->cluster};
   neap_packet_message(&w, &stack->registry, m, own ? NULL : &m->from->addr, NULL, 0);
   if (w.full) return false;
   if (own)
@@ -220,7 +220,7 @@ static void send(struct neap_transport *t, struct neap_msg *m)
 static void loop(struct neap_transport *t, struct neap_msg *m, struct neap_batch *up)
 {
   t->looped++;
-  neap_put(up, neap_msg_clone(m));
+  neap_batch_push(up, neap_msg_clone(m));
 }
 
 /* Multicasts of this member alike go as a run into the packet that is open; the rest stays. */
@@ -232,7 +232,7 @@ static void send_run(struct neap_transport *t, struct neap_batch *batch)
   uint32_t count = neap_patterns_write_run(&t->writing, &b->w, first, &b->background);
   b->count += count;
   t->sent += count;
-  neap_drop_first(batch, count);
+  neap_batch_free_first(batch, count);
 }
 
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -240,12 +240,12 @@ void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_batch up = {0};
   struct neap_msg *m;
-  while (send_run(t, batch), (m = neap_take(batch))) {
+  while (send_run(t, batch), (m = neap_batch_pop(batch))) {
     if (m->to && m->to->self) {
       loop(t, m, &up);
     } else {
       send(t, m);
-      if (!m->to && t->loops && !(m->marks & (NEAP_OWN | NEAP_NO_LOOPBACK))) loop(t, m, &up);
+      if (!m->to && t->loops && !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))) loop(t, m, &up);
     }
     neap_msg_free(m);
   }
@@ -286,7 +286,7 @@ void neap_transport_bundles_check(const struct neap_transport *t)
     NEAP_ASSERT(!b->slab == !(t->open >> i & 1));
     if (i) NEAP_ASSERT(!b->slab == !b->to);
     if (!b->to) continue;
-    const struct neap_place *p = neap_peer_state_have(&t->layer, b->to);
+    const struct neap_place *p = neap_peer_state_find(&t->layer, b->to);
     NEAP_ASSERT(p && p->bundle == i);
   }
   NEAP_ASSERT(!t->rest || t->rest->size - t->rest->used >= REST_MIN);

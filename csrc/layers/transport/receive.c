@@ -14,7 +14,7 @@
 enum { BATCH = 64 };
 
 const struct neap_header neap_transport_headers[] = {
-  NEAP_HEADER_ROW("tp", NEAP_P_TP, 60, neap_tp_head, "on every message: the group's name"),
+  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "on every message: the group's name"),
   {0},
 };
 
@@ -44,7 +44,7 @@ static bool other_target(const struct neap_transport *t, const struct neap_addr 
 static enum neap_fault refuse(const struct neap_transport *t, const struct neap_packet *p,
   const struct neap_msg *m, const struct neap_arrival *arrival)
 {
-  const struct neap_tp_head *head = neap_tp_head_get(m, &t->layer);
+  const struct neap_tp_hdr *head = neap_tp_hdr_get(m, &t->layer);
   if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE; /* Its own head was checked. */
   if (head && head->cluster.at && other_group(t, head->cluster)) return NEAP_FAULT_CLUSTER;
   return other_target(t, &arrival->dest) ? NEAP_FAULT_TARGET : NEAP_FAULT_NONE;
@@ -59,14 +59,14 @@ static void drop(struct neap_msg *m, uint64_t *why)
 /* Its sender is known: into the batch, unless it is none of ours. */
 static inline void take(struct neap_transport *t, struct neap_batch *batch, struct neap_msg *m)
 {
-  const struct neap_tp_head *head = neap_tp_head_get(m, &t->layer);
+  const struct neap_tp_hdr *head = neap_tp_hdr_get(m, &t->layer);
   if (head && head->flag) {
     neap_patterns_forget(&t->reading);
     drop(m, &t->probes);
     return;
   }
   t->received++;
-  neap_put(batch, m);
+  neap_batch_push(batch, m);
 }
 
 /* Reads the next message as it stands.  False: the rest of the packet is of no use. */
@@ -88,8 +88,8 @@ static bool read_next(
   } else if (from->self) {
     drop(m, &t->own); /* Somebody else sent it again. */
   } else {
-    neap_msg_from(m, from);
-    neap_msg_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
+    neap_msg_set_from(m, from);
+    neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
     take(t, batch, m);
   }
   return true;
@@ -116,7 +116,7 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
     t->received += run;
     if (batch.count >= BATCH) rise(t, &batch, slab);
     if (run == BATCH || p->left <= 0) continue; /* Nearly all of a stream. */
-    struct neap_msg *m = neap_msg_arrived(from ? from : self, list.to, slab);
+    struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
     if (!read_next(t, p, &batch, m)) break;
   }
   if (!p->left && !p->r.fault && neap_left(&p->r)) t->bad[NEAP_FAULT_TRAILING]++;

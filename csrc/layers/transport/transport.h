@@ -83,7 +83,7 @@ struct neap_transport {
   struct neap_timer reaper;
 };
 
-NEAP_ADOPT(neap_tp_head, 0);
+NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
 
 extern const struct neap_header neap_transport_headers[];
 

@@ -138,7 +138,7 @@ static void tell(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_port_counts before = u->told;
   (void)timer;
   u->told = u->counts = u->port->counts;
-  neap_trouble(layer, NULL,
+  neap_warn(layer, NULL,
     "packets lost on this host: %llu had no room to leave, %llu were forbidden, %llu failed, "
     "%llu had no room to come in",
     (unsigned long long)(u->told.send_dropped - before.send_dropped),
@@ -196,7 +196,7 @@ static void read_spec(struct udp *u, struct neap_port_spec *spec)
 
 /* ---- life ---- */
 
-static int udp_open(struct neap_layer *layer, struct neap_trail *trail)
+static int udp_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct udp *u = (struct udp *)layer;
   struct neap_world *world = neap_world_of(layer);
@@ -206,7 +206,7 @@ static int udp_open(struct neap_layer *layer, struct neap_trail *trail)
   uint64_t last = u->bind_port ? u->bind_port + u->port_range : 0;
   if (last > 65535) last = 65535;
   for (uint64_t port = u->bind_port; port <= last; port++) {
-    struct neap_trail why = {0};
+    struct neap_error why = {0};
     spec.bind.port = (uint16_t)port;
     code = world->class->port_open(world, layer, &spec, arrived, &u->port, &why);
     if (!code || code != NEAP_ADDRESS || port == last) {
@@ -246,7 +246,7 @@ static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *
   struct udp *u = (struct udp *)layer;
   const struct neap_world_class *world = neap_world_of(layer)->class;
   if (up || event->kind != NEAP_EVENT_VACANT) return neap_transport_event(layer, event, up);
-  const struct neap_place *p = neap_peer_state_have(layer, event->peer);
+  const struct neap_place *p = neap_peer_state_find(layer, event->peer);
   event->flag = world->port_vacant && p && p->known && world->port_vacant(u->port, &p->at);
   return NEAP_ANSWER;
 }

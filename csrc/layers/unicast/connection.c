@@ -11,10 +11,10 @@
 #include "layers/unicast/unicast.h"
 
 struct neap_msg *neap_unicast_own(
-  struct unicast *u, struct peer *p, struct neap_uni_head head, unsigned flags)
+  struct unicast *u, struct peer *p, struct neap_uni_hdr head, unsigned flags)
 {
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, flags);
-  *neap_uni_head_put_form(m, &u->layer, p->form) = head;
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, flags);
+  *neap_uni_hdr_put_variant(m, &u->layer, p->form) = head;
   return m;
 }
 
@@ -52,7 +52,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ask, neap_unicast_ask_due);
   neap_timer_init_background(layer, &p->age, neap_unicast_age_due);
   /* Sends to a member start after its view, which made this state: nothing is on its way here. */
-  p->out.taken = p->out.freed = neap_gate_at(layer, peer);
+  p->out.taken = p->out.freed = neap_gate_admitted(layer, peer);
   neap_unicast_publish(u, p);
   return p;
 }
@@ -90,7 +90,7 @@ static bool stop_out(struct unicast *u, struct peer *p)
   bool lost = neap_unicast_unreported(o);
   if (!o->open) return false;
   neap_unicast_purge(u, p, o->window.high);
-  neap_window_done(&o->window);
+  neap_window_deinit(&o->window);
   neap_timer_stop(&o->tail);
   o->open = o->syncing = false;
   o->turn = o->turns = 0;
@@ -105,7 +105,7 @@ void neap_unicast_close_out(struct unicast *u, struct peer *p, bool tell)
   bool lost = stop_out(u, p);
   u->closed++;
   if (tell && p->member) { /* It may forget as well. */
-    struct neap_uni_head head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
+    struct neap_uni_hdr head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
   }
   if (lost) {
@@ -124,7 +124,7 @@ static void stop_in(struct unicast *u, struct peer *p)
   struct in *in = &p->in;
   if (!in->open) return;
   u->waiting -= in->window.waiting;
-  neap_window_done(&in->window);
+  neap_window_deinit(&in->window);
   neap_receipts_close(in->run);
   in->run = NULL;
   in->open = in->closing = in->ended = false;
@@ -294,7 +294,7 @@ void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *s
   neap_unicast_drop_in(u, p);
   if (p->in.run) neap_receipts_close(p->in.run); /* this member's own */
   neap_timer_stop(&p->age);
-  if (!peer->self) neap_gate_open(layer, peer);
+  if (!peer->self) neap_gate_clear_limit(layer, peer);
 }
 
 /* age: what goes by itself, and when.
@@ -315,7 +315,7 @@ void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *s
 #define RECHECK NEAP_S(1)
 
 /* Each takes the slot of a stranger, and joiners need those. */
-enum { DEPARTED_MAX = NEAP_STRANGERS_MAX / 2 };
+enum { DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2 };
 
 static uint64_t later(uint64_t a, uint64_t b)
 {
@@ -408,7 +408,7 @@ void neap_unicast_make_room(struct unicast *u)
 void neap_unicast_age_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_HOLDER(timer, struct peer, age);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, age);
   uint64_t now = neap_now(layer);
   if (out_end(u, p) <= now) neap_unicast_close_out(u, p, true);
   if (in_end(u, p) <= now) neap_unicast_forget(u, p);
@@ -466,7 +466,7 @@ void neap_unicast_early(struct unicast *u, struct peer *p, struct neap_msg *m)
     neap_msg_free(m);
   } else {
     u->early++;
-    neap_put(&in->early, m);
+    neap_batch_push(&in->early, m);
   }
   plan(u, p, u->gap_delay);
 }
@@ -483,9 +483,9 @@ static void ask_by_handshake(struct unicast *u, struct peer *p)
     conn = (int16_t)in->old_conn;
     applied = in->old_applied;
   }
-  while (!in->nonce) in->nonce = (uint32_t)neap_chance_below(&u->layer, UINT32_MAX);
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = NEAP_UNI_SYNC,
+  while (!in->nonce) in->nonce = (uint32_t)neap_layer_random(&u->layer, UINT32_MAX);
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_SYNC,
     .conn = conn,
     .base = conn,
     .epoch = in->epoch,
@@ -506,7 +506,7 @@ static void ask(struct unicast *u, struct peer *p)
   if (u->sync == NEAP_UNI_HANDSHAKE && p->peer->generation) {
     ask_by_handshake(u, p);
   } else {
-    struct neap_uni_head head = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
+    struct neap_uni_hdr head = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
     u->firsts_sent++;
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC));
   }
@@ -516,7 +516,7 @@ static void ask(struct unicast *u, struct peer *p)
 void neap_unicast_ask_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_HOLDER(timer, struct peer, in.ask);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.ask);
   struct in *in = &p->in;
   if (!in->early.first && !in->syncing) return;
   if (in->tries >= TRIES && (!p->peer->generation || !p->member)) {
@@ -543,8 +543,8 @@ void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up
   p->in.early = (struct neap_batch){0};
   u->early -= early.count;
   neap_unicast_drop_early(u, p);
-  while ((m = neap_take(&early))) {
-    const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
+  while ((m = neap_batch_pop(&early))) {
+    const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
     if (neap_conn_within(p->in.base, p->in.conn, (uint16_t)head->conn)) {
       neap_unicast_store(u, p, m, head->seqno, up);
     } else {
@@ -554,7 +554,7 @@ void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up
   }
 }
 
-static struct start start_of(const struct neap_uni_own_head *own, uint64_t at)
+static struct start start_of(const struct neap_uni_ext_hdr *own, uint64_t at)
 {
   return (struct start){.conn = (uint16_t)own->conn,
     .base = (uint16_t)own->base,
@@ -564,7 +564,7 @@ static struct start start_of(const struct neap_uni_own_head *own, uint64_t at)
 }
 
 void neap_unicast_empty(
-  struct unicast *u, struct peer *p, const struct neap_uni_own_head *own, struct neap_batch *up)
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up)
 {
   struct start start = start_of(own, own->high);
   if (neap_unicast_over(&p->in, start.conn)) {
@@ -599,7 +599,7 @@ static void renumber(struct out *o)
   o->pause = o->probe = o->answered_at = 0;
 }
 
-void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct neap_uni_own_head *own)
+void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own)
 {
   struct out *o = &p->out;
   u->syncs_received++;
@@ -623,7 +623,7 @@ void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct nea
   neap_unicast_watch_tail(u, p);
 }
 
-void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_own_head *own)
+void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own)
 {
   struct out *o = &p->out;
   if (!o->open || !o->syncing || own->nonce != o->nonce || (uint16_t)own->conn != o->conn) {
@@ -646,8 +646,8 @@ void neap_unicast_first_asked(struct unicast *u, struct peer *p, uint32_t stamp)
 
 static void conclude(struct unicast *u, struct peer *p, uint32_t nonce)
 {
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = NEAP_UNI_SYNC_ACK,
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_SYNC_ACK,
     .conn = (int16_t)p->in.conn,
     .base = (int16_t)p->in.base,
     .epoch = p->in.epoch,
@@ -658,7 +658,7 @@ static void conclude(struct unicast *u, struct peer *p, uint32_t nonce)
 }
 
 void neap_unicast_sync_ok(
-  struct unicast *u, struct peer *p, const struct neap_uni_own_head *own, struct neap_batch *up)
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up)
 {
   struct in *in = &p->in;
   struct start start = start_of(own, own->low);

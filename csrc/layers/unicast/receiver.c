@@ -30,8 +30,8 @@ static void rise(
 {
   in->risen += m->len;
   u->handed += m->len;
-  neap_receipt_give(in->run, m, seqno);
-  neap_put(up, m);
+  neap_receipt_attach(in->run, m, seqno);
+  neap_batch_push(up, m);
 }
 
 void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up)
@@ -133,8 +133,8 @@ static bool known(const struct in *in, uint16_t conn)
 /* What the message says of its window's beginning. */
 static struct start start_of(struct unicast *u, const struct neap_msg *m)
 {
-  const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
-  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
+  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
   uint16_t conn = (uint16_t)head->conn;
   struct start start = {.conn = conn, .base = conn, .at = head->seqno - 1};
   if (!own || (own->type != NEAP_UNI_EPOCH && own->type != NEAP_UNI_MODE)) return start;
@@ -146,7 +146,7 @@ static struct start start_of(struct unicast *u, const struct neap_msg *m)
 
 void neap_unicast_data(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
+  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
   struct in *in = &p->in;
   uint16_t conn = (uint16_t)head->conn;
   uint64_t seqno = head->seqno;
@@ -177,7 +177,7 @@ static bool in_line(struct unicast *u, const struct in *in, const struct neap_ba
   if (neap_batch_has(batch, &u->layer, 1)) return false;
   if (!room(u, batch->bytes)) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
+    const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
     if (!head || head->type != NEAP_UNI_DATA || head->seqno != next++) return false;
     if ((uint16_t)head->conn != in->conn || neap_oob(m) || neap_tagged(m)) return false;
     if (m->receipts) return false; /* Somebody below has taken it into a stream. */
@@ -190,8 +190,8 @@ bool neap_unicast_run(struct unicast *u, struct peer *p, struct neap_batch *batc
   struct in *in = &p->in;
   uint64_t seqno = in->window.hd;
   if (!in_line(u, in, batch)) return false;
-  p->form = neap_uni_head_form(batch->first, &u->layer);
-  for (struct neap_msg *m = batch->first; m; m = m->next) neap_receipt_give(in->run, m, ++seqno);
+  p->form = neap_uni_hdr_variant(batch->first, &u->layer);
+  for (struct neap_msg *m = batch->first; m; m = m->next) neap_receipt_attach(in->run, m, ++seqno);
   neap_window_purge(&in->window, seqno, true); /* Nothing is in it: it only moves. */
   in->heard = in->asked = seqno;
   in->used = neap_now(&u->layer);
@@ -214,7 +214,7 @@ bool neap_unicast_run(struct unicast *u, struct peer *p, struct neap_batch *batc
 static uint64_t ask(struct unicast *u, struct peer *p, uint64_t from, uint64_t to)
 {
   struct in *in = &p->in;
-  struct neap_uni_head head = {.type = NEAP_UNI_XMIT_REQ};
+  struct neap_uni_hdr head = {.type = NEAP_UNI_XMIT_REQ};
   uint64_t first = neap_window_missing(&in->window, from, to);
   if (!first) return to;
   struct neap_msg *m = neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC);
@@ -265,7 +265,7 @@ static bool full(const struct unicast *u)
 void neap_unicast_gap_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_HOLDER(timer, struct peer, in.gap);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.gap);
   struct in *in = &p->in;
   if (neap_after(in->window.hd, in->asked)) in->asked = in->window.hd;
   if (full(u))
@@ -282,7 +282,7 @@ void neap_unicast_gap_due(struct neap_layer *layer, struct neap_timer *timer)
 void neap_unicast_repeat_due(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_HOLDER(timer, struct peer, in.repeat);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.repeat);
   struct in *in = &p->in;
   uint64_t base = repeat_base(u, p);
   if (!p->member && neap_now(layer) - in->used >= u->max_retransmit_time) {
@@ -328,13 +328,13 @@ static void report(struct unicast *u, struct peer *p)
   u->acks_sent++;
   neap_timer_stop(&in->report);
   if (in->mode == NEAP_UNI_ACK_MODE) {
-    struct neap_uni_head head = {
+    struct neap_uni_hdr head = {
       .type = NEAP_UNI_ACK, .seqno = done, .conn = (int16_t)in->conn, .stamp = ++u->stamp};
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
     return;
   }
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, NEAP_NO_FC);
-  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = NEAP_UNI_STABLE,
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_NO_FC);
+  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_STABLE,
     .conn = (int16_t)in->conn,
     .base = (int16_t)in->base,
     .epoch = in->epoch,
@@ -347,7 +347,7 @@ static void report(struct unicast *u, struct peer *p)
 
 void neap_unicast_report_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  report((struct unicast *)layer, NEAP_HOLDER(timer, struct peer, in.report));
+  report((struct unicast *)layer, NEAP_CONTAINER_OF(timer, struct peer, in.report));
 }
 
 /* So much is worth a report of its own. */

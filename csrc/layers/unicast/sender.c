@@ -12,7 +12,7 @@
 void neap_unicast_publish(struct unicast *u, struct peer *p)
 {
   if (!p->member) return; /* The channel refuses to send there. */
-  neap_gate_horizon(&u->layer, p->peer, p->out.freed.bytes + u->bound_bytes,
+  neap_gate_set_limit(&u->layer, p->peer, p->out.freed.bytes + u->bound_bytes,
     p->out.freed.messages + u->window_messages);
 }
 
@@ -75,7 +75,7 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
   struct out *o = &p->out;
   bool fresh = !o->open;
   uint64_t seqno = keep(u, p, m);
-  *neap_uni_head_put_form(m, &u->layer, p->form) = (struct neap_uni_head){
+  *neap_uni_hdr_put_variant(m, &u->layer, p->form) = (struct neap_uni_hdr){
     .type = NEAP_UNI_DATA, .seqno = seqno, .conn = (int16_t)o->conn, .first = fresh || o->first};
   if (fresh) neap_unicast_mark(u, p, m);
   o->first = false;
@@ -101,7 +101,7 @@ void neap_unicast_loop(struct unicast *u, struct peer *p, struct neap_msg *m, st
     return;
   }
   struct neap_msg *copy = neap_msg_clone(m);
-  neap_receipt_give(p->in.run, copy, seqno);
+  neap_receipt_attach(p->in.run, copy, seqno);
   if (neap_tagged(m)) {
     m->refs++;
     neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_STORED,
@@ -112,7 +112,7 @@ void neap_unicast_loop(struct unicast *u, struct peer *p, struct neap_msg *m, st
                                .flag = true,
                                .fresh = true});
   }
-  neap_put(up, copy);
+  neap_batch_push(up, copy);
 }
 
 /* ---- what the peer says ---- */
@@ -166,7 +166,7 @@ bool neap_unicast_acked(
 
 /* In nak mode the receiver finds what is lost at the end: it knows of less than was sent.  What
  * was sent within a round trip may still be on its way. */
-void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_uni_own_head *own)
+void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own)
 {
   const struct out *o = &p->out;
   if (!neap_unicast_acked(u, p, (uint16_t)own->conn, own->stamp, own->low)) return;
@@ -190,23 +190,23 @@ static void resend(
   struct unicast *u, struct peer *p, uint64_t seqno, bool first, struct neap_batch *batch)
 {
   struct out *o = &p->out;
-  struct neap_msg *m = neap_msg_again(neap_window_get(&o->window, seqno));
-  struct neap_uni_head head = *neap_uni_head_get(m, &u->layer);
+  struct neap_msg *m = neap_msg_ref_or_clone(neap_window_get(&o->window, seqno));
+  struct neap_uni_hdr head = *neap_uni_hdr_get(m, &u->layer);
   m->marks |= NEAP_SENT;
   head.conn = (int16_t)o->conn;
   head.first |= first; /* It stays true: what was reported never is unreported. */
-  *neap_uni_head_put_form(m, &u->layer, p->form) = head;
+  *neap_uni_hdr_put_variant(m, &u->layer, p->form) = head;
   if (head.first) neap_unicast_mark(u, p, m);
   if (seqno == o->probe) o->probe = 0; /* An answer could be for either. */
-  neap_put(batch, m);
+  neap_batch_push(batch, m);
 }
 
 void neap_unicast_say(
-  struct unicast *u, struct peer *p, enum neap_uni_own_type type, uint32_t stamp, uint32_t nonce)
+  struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce)
 {
   const struct out *o = &p->out;
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = (uint8_t)type,
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = (uint8_t)type,
     .conn = (int16_t)o->conn,
     .base = (int16_t)o->base,
     .epoch = o->epoch,
@@ -284,7 +284,7 @@ void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
 void neap_unicast_tail(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_HOLDER(timer, struct peer, out.tail);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, out.tail);
   struct out *o = &p->out;
   uint64_t now = neap_now(layer);
   if (o->syncing && now >= o->sync_until) o->syncing = false; /* It asks again if it wants to. */
@@ -348,7 +348,7 @@ void neap_unicast_asked(struct unicast *u, struct peer *p, const struct neap_msg
   }
   if (!o->open) { /* The connection it knows is no more. */
     if (!o->numbered) return;
-    struct neap_uni_head head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
+    struct neap_uni_hdr head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
     return;
   }

@@ -39,9 +39,9 @@
 #include "layers/unicast/unicast.h"
 
 static const struct neap_header unicast_headers[] = {
-  NEAP_HEADER_ROW("unicast", NEAP_P_UNICAST3, 82, neap_uni_head, "one message of a connection"),
-  NEAP_HEADER_ROW("unicast", NEAP_P_UNICAST4, 100, neap_uni_head, "the same in its later form"),
-  NEAP_HEADER_ROW("unicast", NEAP_OWN_UNICAST, NEAP_OWN_UNICAST, neap_uni_own_head,
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "one message of a connection"),
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "the same in its later form"),
+  NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
     "what the common format has no word for"),
   {0},
 };
@@ -229,7 +229,7 @@ static void settle(struct unicast *u, int code)
 
 void neap_unicast_mode_due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct unicast *u = NEAP_HOLDER(timer, struct unicast, mode_timer);
+  struct unicast *u = NEAP_CONTAINER_OF(timer, struct unicast, mode_timer);
   (void)layer;
   if (u->waited) settle(u, NEAP_TIMEOUT);
 }
@@ -248,8 +248,8 @@ void neap_unicast_follow(struct unicast *u)
 static void say_mode(struct unicast *u, struct peer *p)
 {
   struct out *o = &p->out;
-  struct neap_msg *m = neap_msg_own(&u->layer, p->peer, 0);
-  *neap_uni_own_head_put(m, &u->layer) = (struct neap_uni_own_head){.type = NEAP_UNI_MODE,
+  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, 0);
+  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_MODE,
     .conn = (int16_t)o->conn,
     .base = (int16_t)o->base,
     .epoch = o->epoch,
@@ -295,13 +295,13 @@ void neap_unicast_toggle_all(struct unicast *u)
 void neap_unicast_mark(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   const struct out *o = &p->out;
-  const struct neap_uni_own_head *had = neap_uni_own_head_get(m, &u->layer);
-  struct neap_uni_own_head own = {.type = NEAP_UNI_EPOCH, .epoch = o->epoch, .mode = o->mode};
+  const struct neap_uni_ext_hdr *had = neap_uni_ext_hdr_get(m, &u->layer);
+  struct neap_uni_ext_hdr own = {.type = NEAP_UNI_EPOCH, .epoch = o->epoch, .mode = o->mode};
   if (had && had->type == NEAP_UNI_MODE) own = *had; /* Its place in the order counts. */
   if (!had && (!p->peer->generation || (!o->epoch && o->base == o->conn))) return;
   own.conn = (int16_t)o->conn;
   own.base = (int16_t)o->base;
-  *neap_uni_own_head_put(m, &u->layer) = own;
+  *neap_uni_ext_hdr_put(m, &u->layer) = own;
 }
 
 void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode)
@@ -320,13 +320,13 @@ void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8
 
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m)
 {
-  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
   return own && own->type == NEAP_UNI_MODE;
 }
 
 void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
   p->in.report_at = seqno;
   neap_receipt_done(p->in.run, seqno); /* APPLIED comes of it, and then the report. */
   neap_unicast_adopt(u, p, own->epoch, own->mode);
@@ -435,7 +435,7 @@ static int forget(struct neap_layer *layer, const char *argument, char *out)
   struct peer *p;
   int code = find(layer, argument, out, &p);
   if (code) return code;
-  neap_trouble(layer, p->peer, "its messages may come twice: its table was lost by hand");
+  neap_warn(layer, p->peer, "its messages may come twice: its table was lost by hand");
   neap_unicast_drop_in((struct unicast *)layer, p);
   return 0;
 }
@@ -580,14 +580,14 @@ void neap_unicast_check(const struct neap_layer *layer)
   NEAP_ASSERT(pending == u->mode_pending && (pending || !u->waited));
 }
 
-static int unicast_open(struct neap_layer *layer, struct neap_trail *trail)
+static int unicast_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct unicast *u = (struct unicast *)layer;
   (void)trail;
   u->stamp = (uint32_t)u->first_stamp - 1;
   size_window(u);
   neap_timer_init(layer, &u->mode_timer, neap_unicast_mode_due);
-  u->delivered = neap_msg_own(layer, NULL, NEAP_OOB);
+  u->delivered = neap_msg_new_internal(layer, NULL, NEAP_OOB);
   return 0;
 }
 
@@ -612,18 +612,18 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     if (m->flags & NEAP_NO_RELIABILITY) {
       neap_unicast_unkept(u, m);
       if (m->to->self && m->marks & NEAP_NO_LOOPBACK)
         neap_msg_free(m);
       else
-        neap_put(m->to->self ? &up : &out, m);
+        neap_batch_push(m->to->self ? &up : &out, m);
     } else if (m->to->self) {
       neap_unicast_loop(u, neap_unicast_peer(u, m->to), m, &up);
     } else {
       neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
     }
   }
   neap_pass_down(layer, &out);
@@ -632,7 +632,7 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
 
 static void own_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_own_head *own = neap_uni_own_head_get(m, &u->layer);
+  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
   switch (own->type) {
   case NEAP_UNI_STABLE:
     neap_unicast_stable(u, p, own);
@@ -672,8 +672,8 @@ static void close_asked(struct unicast *u, struct peer *p, uint16_t conn)
 
 static void head_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_head *head = neap_uni_head_get(m, &u->layer);
-  p->form = neap_uni_head_form(m, &u->layer);
+  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
+  p->form = neap_uni_hdr_variant(m, &u->layer);
   switch (head->type) {
   case NEAP_UNI_DATA:
     neap_unicast_data(u, p, m, up);
@@ -710,10 +710,10 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_up(layer, batch);
     return;
   }
-  while ((m = neap_take(batch))) {
-    bool head = neap_uni_head_get(m, layer), own = neap_uni_own_head_get(m, layer);
+  while ((m = neap_batch_pop(batch))) {
+    bool head = neap_uni_hdr_get(m, layer), own = neap_uni_ext_hdr_get(m, layer);
     if (!head && !own) {
-      neap_put(&up, m);
+      neap_batch_push(&up, m);
     } else if (p->peer->self || m->receipts) {
       /* What this member sends to itself never leaves, and a message has one place in one stream:
        * it is forged. */
@@ -802,7 +802,7 @@ const struct neap_class neap_unicast = {
   .open = unicast_open,
   .down = unicast_down,
   .up = unicast_up,
-  .unseen = NEAP_UNSEEN_RISING_ALL | NEAP_UNSEEN_FALLING_ALL,
+  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = unicast_event,
   .may = unicast_may,
   .changed = unicast_changed,

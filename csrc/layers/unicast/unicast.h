@@ -26,7 +26,7 @@ enum { NEAP_UNI_SEQNOS = 1 << 18 };
 enum { NEAP_UNI_CONNS = 1 << 15 };
 
 /* Types of the own header. */
-enum neap_uni_own_type {
+enum neap_uni_ext_type {
   NEAP_UNI_MODE = 1,
   NEAP_UNI_STABLE = 2,
   NEAP_UNI_EMPTY = 3,
@@ -157,8 +157,8 @@ struct unicast {
   struct neap_msg *delivered;   /* stands in a window for what was handed up out of order */
 };
 
-NEAP_ADOPT(neap_uni_head, 0);
-NEAP_ADOPT(neap_uni_own_head, 1);
+NEAP_HEADER_ACCESSORS(neap_uni_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_uni_ext_hdr, 1);
 
 static inline bool neap_after(uint64_t a, uint64_t b)
 {
@@ -192,7 +192,7 @@ static inline void neap_arm(struct neap_layer *layer, struct neap_timer *timer, 
     uint64_t left = timer->at > neap_now(layer) ? timer->at - neap_now(layer) : 0;
     neap_timer_start(layer, timer, left < delay ? left : delay);
   }
-  neap_timer_sooner(layer, timer, delay);
+  neap_timer_reduce(layer, timer, delay);
 }
 
 /* A round trip that nobody has measured is taken for three milliseconds: a guess, for networks on
@@ -236,7 +236,7 @@ void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *s
 void neap_unicast_rtt(struct peer *p, uint64_t sample);
 /* A message of this layer with a UNICAST3 header of that type. */
 struct neap_msg *neap_unicast_own(
-  struct unicast *u, struct peer *p, struct neap_uni_head head, unsigned flags);
+  struct unicast *u, struct peer *p, struct neap_uni_hdr head, unsigned flags);
 
 /* ---- age.c ---- */
 
@@ -245,7 +245,7 @@ void neap_unicast_plan(struct unicast *u, struct peer *p);
 void neap_unicast_make_room(struct unicast *u);
 /* What age would do now: forgets the receiving half, closes the sending one if all is reported. */
 void neap_unicast_expire(struct unicast *u, struct peer *p);
-neap_fire neap_unicast_age_due;
+neap_timer_fn neap_unicast_age_due;
 
 /* ---- send.c ---- */
 
@@ -264,7 +264,7 @@ void neap_unicast_reported(struct unicast *u, struct peer *p, uint64_t seqno);
 bool neap_unicast_acked(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
 /* The same in nak mode, which also says what was received. */
-void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_uni_own_head *own);
+void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
 /* A timestamp counts once, and only if it is newer than all before it. */
 bool neap_unicast_newer(struct unicast *u, struct out *o, uint32_t stamp);
 void neap_unicast_publish(struct unicast *u, struct peer *p);
@@ -277,14 +277,14 @@ void neap_unicast_asked(struct unicast *u, struct peer *p, const struct neap_msg
 void neap_unicast_answer(struct unicast *u, struct peer *p, uint32_t stamp);
 /* A message of this layer with an own header about the sending half. */
 void neap_unicast_say(
-  struct unicast *u, struct peer *p, enum neap_uni_own_type type, uint32_t stamp, uint32_t nonce);
+  struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
 /* Sends the highest again, now. */
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p);
 /* Starts the timer of the tail if something is not reported and the peer may be resent to. */
 void neap_unicast_watch_tail(struct unicast *u, struct peer *p);
 /* Nak mode, and the window is half full: reports are wanted as in ack mode. */
 bool neap_unicast_pressed(const struct unicast *u, const struct out *o);
-neap_fire neap_unicast_tail;
+neap_timer_fn neap_unicast_tail;
 
 static inline bool neap_unicast_unreported(const struct out *o)
 {
@@ -309,13 +309,13 @@ void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, str
 void neap_unicast_watch_gaps(struct unicast *u, struct peer *p);
 /* Asks for every gap, now. */
 void neap_unicast_ask_gaps(struct unicast *u, struct peer *p);
-neap_fire neap_unicast_gap_due, neap_unicast_repeat_due;
+neap_timer_fn neap_unicast_gap_due, neap_unicast_repeat_due;
 
 /* ---- report.c ---- */
 
 /* The applied position moved. */
 void neap_unicast_applied(struct unicast *u, struct peer *p);
-neap_fire neap_unicast_report_due;
+neap_timer_fn neap_unicast_report_due;
 
 /* ---- sync.c ---- */
 
@@ -328,14 +328,13 @@ void neap_unicast_sync(struct unicast *u, struct peer *p);
 /* What arrives, by the header's type. */
 void neap_unicast_first_asked(struct unicast *u, struct peer *p, uint32_t stamp);
 void neap_unicast_empty(
-  struct unicast *u, struct peer *p, const struct neap_uni_own_head *own, struct neap_batch *up);
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up);
 void neap_unicast_none(struct unicast *u, struct peer *p, uint32_t stamp);
-void neap_unicast_sync_asked(
-  struct unicast *u, struct peer *p, const struct neap_uni_own_head *own);
+void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
 void neap_unicast_sync_ok(
-  struct unicast *u, struct peer *p, const struct neap_uni_own_head *own, struct neap_batch *up);
-void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_own_head *own);
-neap_fire neap_unicast_ask_due;
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up);
+void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
+neap_timer_fn neap_unicast_ask_due;
 
 /* ---- mode.c ---- */
 
@@ -361,7 +360,7 @@ void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m,
 void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode);
 /* It goes through the window and ends there. */
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m);
-neap_fire neap_unicast_mode_due;
+neap_timer_fn neap_unicast_mode_due;
 
 /* ---- show.c, check.c ---- */
 

@@ -181,7 +181,7 @@ function changes.journal(channel)
     local layer, name = ffi.string(row.layer), ffi.string(row.attr)
     local line = { layer = layer, name = name, from_text = ffi.string(row.from),
       to_text = ffi.string(row.to), live = ffi.string(C.neap_bind_live_text(row.live)),
-      was_own = row.was_own }
+      was_local = row.was_local }
     line.from = attribute.from_text(channel, layer, name, line.from_text)
     line.to = attribute.from_text(channel, layer, name, line.to_text)
     line.effect = effect(line)
@@ -421,7 +421,7 @@ function changes.undo(channel)
   for _, row in ipairs(entry) do
     local problem = changed_since(channel, row)
     local back = not problem and plan(channel, row.layer, row.name, row.from_text)
-    if back then back.own = row.was_own end
+    if back then back.own = row.was_local end
     table.insert(back and plans or problems, back or problem)
   end
   if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end

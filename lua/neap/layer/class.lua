@@ -21,7 +21,7 @@ local FIELDS = {
   "close", "check", "unseen",
 }
 local WORDS = { doc = true, needs = true, hears = true, gives = true, breaks = true, unseen = true }
-local UNSEEN = { rising_all = 1, rising_one = 2, falling_all = 4, falling_one = 8 }
+local UNSEEN = { up_mcast = 1, up_ucast = 2, down_mcast = 4, down_ucast = 8 }
 local TABLES = { headers = true, attrs = true, ops = true }
 
 -- ---- attributes ---------------------------------------------------------------------------------
@@ -145,9 +145,9 @@ local function functions(c, definition)
   if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
   if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end
   if definition.event then c.event = pointer(C.neap_bind_layer_event) end
-  if definition.ask then c.ask = pointer(C.neap_bind_layer_ask) end
-  if definition.still then c.still = pointer(C.neap_bind_layer_still) end
-  if definition.may then c.may = pointer(C.neap_bind_layer_may) end
+  if definition.ask then c.ask = pointer(C.neap_bind_layer_prepare_op) end
+  if definition.still then c.still = pointer(C.neap_bind_layer_end_turn) end
+  if definition.may then c.may = pointer(C.neap_bind_layer_validate) end
   if definition.check then c.check = pointer(C.neap_bind_layer_check) end
 end
 
@@ -174,12 +174,12 @@ local function breaks_of(definition, headers)
   return breaks .. " jgroups5"
 end
 
--- Batches that pass it: "rising_all falling_one".
+-- Batches that pass it: "up_mcast down_ucast".
 local function unseen_of(layer, words)
   local bits = 0
   for word in (words or ""):gmatch "%S+" do
     if not UNSEEN[word] then
-      mistake.raise("%s: unseen says rising_all, rising_one, falling_all, falling_one, not '%s'",
+      mistake.raise("%s: unseen says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
         layer, word)
     end
     bits = bit.bor(bits, UNSEEN[word])

@@ -21,7 +21,7 @@ local HEADERS_MAX = 6 -- NEAP_LAYER_HEADERS
 local BYTES_MAX = 30000 -- of a header's slices in all: an ascii has at most 32767, a header 65535
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
 
--- Forms and their C types, in the order of enum neap_form.
+-- Forms and their C types, in the order of enum neap_field_type.
 local FORMS, FORM_NAMES = {}, {}
 for index, row in ipairs {
   { "i8", "int8_t" }, { "u8", "uint8_t" }, { "i16", "int16_t" }, { "u16", "uint16_t" },

@@ -95,7 +95,7 @@ local function settle(instance, unwanted)
       if box.place > 0 then
         boxes[index] = new_box() -- That one is the layer's now.
       elseif box.m ~= nil then
-        if unwanted then C.neap_bind_put(unwanted, box.m) else free(box.m) end
+        if unwanted then C.neap_bind_batch_push(unwanted, box.m) else free(box.m) end
         box.m = nil
       end
     end

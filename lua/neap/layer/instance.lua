@@ -5,10 +5,10 @@
 --     members    peer_of peers view
 --     time       after sooner due waiting cancel now random
 --     events     event_up event_down (event.lua)
---     members      address name_of is_neap rank state_of keep_member release_member trouble
+--     members      address name_of is_neap rank state_of hold_member release_member trouble
 --     messages     done receipts tally
 --     admission    horizon admitted room admit asks rx_space
---     settings     will_be
+--     settings     pending_value
 --     simulation   complain others
 --
 -- Members are said by name or by address; where two have one name, the address says which.
@@ -42,7 +42,7 @@ local IN_HAND = -1 -- place of a box whose message stands in the batch
 
 local IN_EVENT = event.IN_EVENT
 
-local new_box, put, free = message.box, C.neap_bind_put, C.neap_bind_msg_free
+local new_box, put, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
 
 local inside = {} -- private key of an object: its instance
 local Object = {}
@@ -274,7 +274,7 @@ end
 function Object:new(options)
   local instance = self[inside]
   options = options or {}
-  local m = C.neap_bind_msg_own(ffi.cast("struct neap_layer *", instance.c),
+  local m = C.neap_bind_msg_new_internal(ffi.cast("struct neap_layer *", instance.c),
     peer_named(instance, options.to), 0)
   if options.body then C.neap_bind_msg_body(m, options.body, #options.body) end
   flagged(m, options)
@@ -420,7 +420,7 @@ end
 
 -- Evenly in 0 .. bound-1, from the stack's own stream of numbers.
 function Object:random(bound)
-  return C.neap_bind_chance(ffi.cast("struct neap_layer *", self[inside].c), bound)
+  return C.neap_bind_layer_random(ffi.cast("struct neap_layer *", self[inside].c), bound)
 end
 
 -- The last view that passed this layer, or nil.
@@ -475,7 +475,7 @@ function Object:state_of(who, make)
 end
 
 -- Its state stays when it has left, until it is released.
-function Object:keep_member(who)
+function Object:hold_member(who)
   local instance = self[inside]
   C.neap_bind_peer_hold(pointer(instance), peer_named(instance, who))
 end
@@ -531,7 +531,7 @@ end
 function Run:give(box, seqno)
   live(box)
   claim(self, seqno)
-  if not C.neap_bind_receipt_give(self.c, live(box), seqno) then
+  if not C.neap_bind_receipt_attach(self.c, live(box), seqno) then
     mistake.raise("this message has a receipt already")
   end
 end
@@ -561,7 +561,7 @@ Tally.__index = Tally
 
 -- This message's bytes are counted when it is done with.
 function Tally:give(box)
-  if not C.neap_bind_tally_give(self.c, live(box)) then
+  if not C.neap_bind_byte_counter_attach(self.c, live(box)) then
     mistake.raise("this message is counted already")
   end
 end
@@ -570,7 +570,7 @@ function Tally:bytes() return quantity.exact(self.c.bytes) end
 
 function Tally:close()
   self.runs[self.key] = nil
-  C.neap_bind_tally_close(self.c)
+  C.neap_bind_byte_counter_close(self.c)
 end
 
 local function kept(instance, c, who, class)
@@ -593,7 +593,7 @@ end
 -- Counts bytes that the application is done with; "tallied" comes with e.run when there are more.
 function Object:tally(who)
   local instance = self[inside]
-  return kept(instance, C.neap_bind_tally(pointer(instance), peer_named(instance, who)), who,
+  return kept(instance, C.neap_bind_byte_counter(pointer(instance), peer_named(instance, who)), who,
     Tally)
 end
 
@@ -602,20 +602,20 @@ end
 -- So many bytes and messages may have been sent to `to` (nil: all) since the beginning.
 function Object:horizon(bytes, count, to)
   local instance = self[inside]
-  C.neap_bind_gate_horizon(pointer(instance), peer_named(instance, to), bytes, count)
+  C.neap_bind_gate_set_limit(pointer(instance), peer_named(instance, to), bytes, count)
 end
 
 -- So many have been: bytes, messages.
 function Object:admitted(to)
   local instance = self[inside]
-  local bytes = C.neap_bind_gate_at(pointer(instance), peer_named(instance, to), messages)
+  local bytes = C.neap_bind_gate_admitted(pointer(instance), peer_named(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
 -- There is room for: bytes, messages.
 function Object:room(to)
   local instance = self[inside]
-  local bytes = C.neap_bind_gate_room(pointer(instance), peer_named(instance, to), messages)
+  local bytes = C.neap_bind_gate_space(pointer(instance), peer_named(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
@@ -625,7 +625,7 @@ function Object:admit(box)
 end
 
 -- So many synchronous sends may have begun.
-function Object:asks(count) C.neap_bind_gate_asks(pointer(self[inside]), count) end
+function Object:asks(count) C.neap_bind_gate_set_rsvp_limit(pointer(self[inside]), count) end
 
 -- Bytes that the application still takes.
 function Object:rx_space()
@@ -635,11 +635,11 @@ end
 -- ---- settings ---------------------------------------------------------------------------------
 
 -- Inside `may`: the number that a param will be, its value now unless it is set as well.
-function Object:will_be(name)
+function Object:pending_value(name)
   local instance = self[inside]
   local attr = C.neap_bind_attr_find(instance.c.layer.class, name)
   if attr == nil then mistake.raise("%s has no param '%s'", instance.class.name, name) end
-  return quantity.exact(C.neap_bind_will_be(pointer(instance), attr))
+  return quantity.exact(C.neap_bind_pending_value(pointer(instance), attr))
 end
 
 -- ---- simulation -------------------------------------------------------------------------------

@@ -259,7 +259,7 @@ describe("a layer in Lua", function()
   it("is not called for batches that it says pass it unseen", function()
     local calls = { up = 0, down = 0 }
     local blind = layer {
-      unseen = "rising_all falling_one",
+      unseen = "up_mcast down_ucast",
       headers = { id = 2830, { "n", "u8" } },
       up = function(self, batch)
         for m in batch:each() do
@@ -283,7 +283,7 @@ describe("a layer in Lua", function()
     sim:settle()
     assert.same({ up = 1, down = 2 }, calls)
     assert.same({ "x", "seen" }, m.bob.got)
-    fails("unseen says rising_all", layer, { unseen = "rising" })
+    fails("unseen says up_mcast", layer, { unseen = "rising" })
   end)
 
   it("bounds what may be sent, and says so itself to what it makes", function()
@@ -332,7 +332,7 @@ describe("a layer in Lua", function()
         end },
         keep = { doc = "Keeps.", run = function(self, who)
           seen.state = self:state_of(who, true)
-          self:keep_member(who)
+          self:hold_member(who)
         end },
         release = { doc = "Lets go.", run = function(self, who)
           seen.same = self:state_of(who) == seen.state
@@ -386,7 +386,7 @@ describe("a layer in Lua", function()
         param { "pause", unit = "ns", default = "1s", min = "1ms", or_zero = true, live = "now",
           doc = "0: none." } },
       may = function(self)
-        if self:will_be "low" > self:will_be "high" then return "low would be above high" end
+        if self:pending_value "low" > self:pending_value "high" then return "low would be above high" end
       end,
     }
     local _, m = over { pair }

@@ -54,8 +54,8 @@ local PLUGIN = [[
 #include <neap.h>
 #define HEAD(FIELD, WHEN) FIELD(clong, number, "of this message")
 NEAP_HEADER(head, HEAD)
-static const struct neap_header headers[] = {NEAP_HEADER_ROW(NAME, ID, ID, head, "a number"), {0}};
-NEAP_ADOPT(head, 0);
+static const struct neap_header headers[] = {NEAP_HEADER_DEF(NAME, ID, ID, head, "a number"), {0}};
+NEAP_HEADER_ACCESSORS(head, 0);
 struct counting { struct neap_layer layer; uint64_t seen, rounds, next; struct neap_timer tick; };
 #define AT(member) offsetof(struct counting, member)
 #ifndef BEHIND
@@ -69,17 +69,17 @@ static const struct neap_attr attrs[] = {
   {NEAP_COUNTER, "rounds", AT(rounds) + BEHIND, UNIT, .doc = "Of the timer."}, {NEAP_END}};
 static void due(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct counting *c = NEAP_HOLDER(timer, struct counting, tick);
-  if (++c->rounds == 3) neap_trouble(layer, neap_self(layer), "round %d", (int)c->rounds);
-  if (c->rounds < 3) neap_timer_start(layer, timer, NEAP_MS(1) + neap_chance_below(layer, 1));
+  struct counting *c = NEAP_CONTAINER_OF(timer, struct counting, tick);
+  if (++c->rounds == 3) neap_warn(layer, neap_self(layer), "round %d", (int)c->rounds);
+  if (c->rounds < 3) neap_timer_start(layer, timer, NEAP_MS(1) + neap_layer_random(layer, 1));
 }
-static int begin(struct neap_layer *layer, struct neap_trail *trail)
+static int begin(struct neap_layer *layer, struct neap_error *trail)
 {
   struct counting *c = (struct counting *)layer;
   neap_timer_init(layer, &c->tick, due);
   neap_timer_start(layer, &c->tick, NEAP_MS(1));
   if (strcmp(layer->class->name, "refuses")) return 0;
-  return neap_trail(trail, NEAP_SYSTEM, "no %s", "wish");
+  return neap_error(trail, NEAP_SYSTEM, "no %s", "wish");
 }
 static void down(struct neap_layer *layer, struct neap_batch *batch)
 {
@@ -93,12 +93,12 @@ static void up(struct neap_layer *layer, struct neap_batch *batch)
   struct counting *c = (struct counting *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  while ((m = neap_take(batch))) {
+  while ((m = neap_batch_pop(batch))) {
     c->seen += head_get(m, layer) != NULL;
     if (head_get(m, layer) && head_get(m, layer)->number == 2)
       neap_msg_free(m);
     else
-      neap_put(&out, m);
+      neap_batch_push(&out, m);
   }
   neap_pass_up(layer, &out);
 }
