@@ -28,7 +28,7 @@ static int signed_order(int64_t a, int64_t b)
 static uint64_t big(const uint8_t *bytes, unsigned width)
 {
   struct neap_reader r = neap_reader_of(bytes, width);
-  return neap_read_big(&r, width);
+  return neap_read_be(&r, width);
 }
 
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)

@@ -32,15 +32,15 @@ void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b)
     neap_fault(r, NEAP_FAULT_VALUE);
     return;
   }
-  *a = neap_read_little(r, widths >> 4);
-  uint64_t ahead = neap_read_little(r, widths & 15);
+  *a = neap_read_le(r, widths >> 4);
+  uint64_t ahead = neap_read_le(r, widths & 15);
   if (*a + ahead < *a) neap_fault(r, NEAP_FAULT_VALUE);
   *b = *a + ahead;
 }
 
 static void write_little(struct neap_writer *w, uint64_t value, unsigned width)
 {
-  uint8_t *at = neap_write_room(w, width);
+  uint8_t *at = neap_writer_reserve(w, width);
   if (!at) return;
   for (unsigned i = 0; i < width; i++) at[i] = (uint8_t)(value >> (8 * i));
 }

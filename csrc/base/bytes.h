@@ -60,7 +60,7 @@ static inline struct neap_reader neap_reader_of(const uint8_t *bytes, size_t len
   return (struct neap_reader){bytes, len ? bytes + len : bytes, NEAP_FAULT_NONE};
 }
 
-static inline size_t neap_left(const struct neap_reader *r)
+static inline size_t neap_reader_remaining(const struct neap_reader *r)
 {
   return (size_t)(r->end - r->at);
 }
@@ -74,7 +74,7 @@ static inline void neap_fault(struct neap_reader *r, enum neap_fault fault)
 /* The next `len` bytes as a slice into the packet; empty, and a fault, when there are fewer. */
 static inline struct neap_slice neap_read_slice(struct neap_reader *r, size_t len)
 {
-  if (neap_left(r) < len) {
+  if (neap_reader_remaining(r) < len) {
     neap_fault(r, NEAP_FAULT_SHORT);
     return (struct neap_slice){r->end, 0};
   }
@@ -83,9 +83,9 @@ static inline struct neap_slice neap_read_slice(struct neap_reader *r, size_t le
   return slice;
 }
 
-static inline uint64_t neap_read_big(struct neap_reader *r, unsigned width)
+static inline uint64_t neap_read_be(struct neap_reader *r, unsigned width)
 {
-  if (neap_left(r) < width) {
+  if (neap_reader_remaining(r) < width) {
     neap_fault(r, NEAP_FAULT_SHORT);
     return 0;
   }
@@ -95,14 +95,14 @@ static inline uint64_t neap_read_big(struct neap_reader *r, unsigned width)
   return value;
 }
 
-static inline uint64_t neap_read_little(struct neap_reader *r, unsigned width)
+static inline uint64_t neap_read_le(struct neap_reader *r, unsigned width)
 {
-  if (neap_left(r) < width) {
+  if (neap_reader_remaining(r) < width) {
     neap_fault(r, NEAP_FAULT_SHORT);
     return 0;
   }
   uint64_t value = 0;
-  if (neap_left(r) >= 8) { /* One masked load where eight bytes remain. */
+  if (neap_reader_remaining(r) >= 8) { /* One masked load where eight bytes remain. */
     memcpy(&value, r->at, 8);
     if (width < 8) value &= ((uint64_t)1 << (8 * width)) - 1;
   } else {
@@ -114,22 +114,22 @@ static inline uint64_t neap_read_little(struct neap_reader *r, unsigned width)
 
 static inline uint8_t neap_read_u8(struct neap_reader *r)
 {
-  return (uint8_t)neap_read_big(r, 1);
+  return (uint8_t)neap_read_be(r, 1);
 }
 
 static inline uint16_t neap_read_u16(struct neap_reader *r)
 {
-  return (uint16_t)neap_read_big(r, 2);
+  return (uint16_t)neap_read_be(r, 2);
 }
 
 static inline uint32_t neap_read_u32(struct neap_reader *r)
 {
-  return (uint32_t)neap_read_big(r, 4);
+  return (uint32_t)neap_read_be(r, 4);
 }
 
 static inline uint64_t neap_read_u64(struct neap_reader *r)
 {
-  return neap_read_big(r, 8);
+  return neap_read_be(r, 8);
 }
 
 static inline uint64_t neap_read_compressed(struct neap_reader *r, unsigned width_max)
@@ -139,7 +139,7 @@ static inline uint64_t neap_read_compressed(struct neap_reader *r, unsigned widt
     neap_fault(r, NEAP_FAULT_VALUE);
     return 0;
   }
-  return neap_read_little(r, width);
+  return neap_read_le(r, width);
 }
 
 static inline uint32_t neap_read_cint(struct neap_reader *r)
@@ -154,7 +154,7 @@ static inline uint64_t neap_read_clong(struct neap_reader *r)
 
 void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
 
-static inline uint8_t *neap_write_room(struct neap_writer *w, size_t len)
+static inline uint8_t *neap_writer_reserve(struct neap_writer *w, size_t len)
 {
   if ((size_t)(w->end - w->at) < len) {
     w->full = true;
@@ -168,35 +168,35 @@ static inline uint8_t *neap_write_room(struct neap_writer *w, size_t len)
 
 static inline void neap_write_bytes(struct neap_writer *w, const void *bytes, size_t len)
 {
-  uint8_t *at = neap_write_room(w, len);
+  uint8_t *at = neap_writer_reserve(w, len);
   if (at && len) memcpy(at, bytes, len);
 }
 
-static inline void neap_write_big(struct neap_writer *w, uint64_t value, unsigned width)
+static inline void neap_write_be(struct neap_writer *w, uint64_t value, unsigned width)
 {
-  uint8_t *at = neap_write_room(w, width);
+  uint8_t *at = neap_writer_reserve(w, width);
   if (!at) return;
   for (unsigned i = 0; i < width; i++) at[i] = (uint8_t)(value >> (8 * (width - 1 - i)));
 }
 
 static inline void neap_write_u8(struct neap_writer *w, uint8_t value)
 {
-  neap_write_big(w, value, 1);
+  neap_write_be(w, value, 1);
 }
 
 static inline void neap_write_u16(struct neap_writer *w, uint16_t value)
 {
-  neap_write_big(w, value, 2);
+  neap_write_be(w, value, 2);
 }
 
 static inline void neap_write_u32(struct neap_writer *w, uint32_t value)
 {
-  neap_write_big(w, value, 4);
+  neap_write_be(w, value, 4);
 }
 
 static inline void neap_write_u64(struct neap_writer *w, uint64_t value)
 {
-  neap_write_big(w, value, 8);
+  neap_write_be(w, value, 8);
 }
 
 /* Bytes that a compressed number takes behind its count byte. */

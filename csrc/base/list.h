@@ -21,13 +21,13 @@ static inline void neap_link_init(struct neap_link *link)
   link->prev = link->next = link;
 }
 
-static inline bool neap_link_alone(const struct neap_link *link)
+static inline bool neap_list_empty(const struct neap_link *link)
 {
   return link->next == link;
 }
 
 /* Puts `link` before `at`; with `at` the head of a list, that is its end. */
-static inline void neap_link_before(struct neap_link *at, struct neap_link *link)
+static inline void neap_link_insert_before(struct neap_link *at, struct neap_link *link)
 {
   link->prev = at->prev;
   link->next = at;

@@ -40,7 +40,7 @@ uint64_t neap_random_below(struct neap_random *random, uint64_t bound)
   return drawn % bound;
 }
 
-bool neap_random_chance(struct neap_random *random, double probability)
+bool neap_random_bool(struct neap_random *random, double probability)
 {
   if (probability <= 0) return false;
   if (probability >= 1) return true;

@@ -18,6 +18,6 @@ uint64_t neap_random_next(struct neap_random *random);
 uint64_t neap_random_below(struct neap_random *random, uint64_t bound);
 
 /* True with this probability: never at 0, always at 1 (no number is drawn at either end). */
-bool neap_random_chance(struct neap_random *random, double probability);
+bool neap_random_bool(struct neap_random *random, double probability);
 
 #endif

@@ -65,12 +65,12 @@ static unsigned tolerance_of(const char *wanted)
   return tolerance ? tolerance : 1;
 }
 
-struct neap_nearest neap_nearest_to(const char *wanted)
+struct neap_suggestion neap_suggestion_for(const char *wanted)
 {
-  return (struct neap_nearest){.wanted = wanted, .distance = tolerance_of(wanted) + 1};
+  return (struct neap_suggestion){.wanted = wanted, .distance = tolerance_of(wanted) + 1};
 }
 
-void neap_nearest_offer(struct neap_nearest *nearest, const char *word)
+void neap_suggestion_consider(struct neap_suggestion *nearest, const char *word)
 {
   unsigned distance = neap_text_distance(nearest->wanted, word);
   unsigned tolerance = tolerance_of(nearest->wanted);
@@ -83,7 +83,7 @@ void neap_nearest_offer(struct neap_nearest *nearest, const char *word)
   nearest->word = word;
 }
 
-void neap_nearest_add(struct neap_text *text, const struct neap_nearest *nearest)
+void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *nearest)
 {
   if (nearest->word) neap_text_add(text, " (did you mean '%s'?)", nearest->word);
 }

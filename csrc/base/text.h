@@ -27,18 +27,18 @@ enum { NEAP_WORD_MAX = 63 };
 unsigned neap_text_distance(const char *a, const char *b);
 
 /* Looks for the word that is nearest to `wanted`:
- *     struct neap_nearest near = neap_nearest_to("windw");
- *     for each word: neap_nearest_offer(&near, word);
+ *     struct neap_suggestion near = neap_suggestion_for("windw");
+ *     for each word: neap_suggestion_consider(&near, word);
  *     near.word     NULL when nothing is near enough to be meant; of equals the first offered */
-struct neap_nearest {
+struct neap_suggestion {
   const char *wanted, *word;
   unsigned distance; /* of `word`; before there is one, the first that is too far */
 };
 
-struct neap_nearest neap_nearest_to(const char *wanted);
-void neap_nearest_offer(struct neap_nearest *nearest, const char *word);
+struct neap_suggestion neap_suggestion_for(const char *wanted);
+void neap_suggestion_consider(struct neap_suggestion *nearest, const char *word);
 
 /* Adds " (did you mean 'window'?)" when there is such a word. */
-void neap_nearest_add(struct neap_text *text, const struct neap_nearest *nearest);
+void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *nearest);
 
 #endif

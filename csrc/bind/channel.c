@@ -15,7 +15,7 @@
 
 struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_row *row)
 {
-  while (!neap_link_alone(&world->busy)) {
+  while (!neap_list_empty(&world->busy)) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
     if (neap_channel_next(channel, row)) return channel;
   }
@@ -216,7 +216,7 @@ const char *neap_bind_live_text(int live)
 /* The nearest of these words (separated by spaces), "" when none is near. */
 void neap_bind_nearest(const char *wanted, const char *words, char *text, int size)
 {
-  struct neap_nearest nearest = neap_nearest_to(wanted);
+  struct neap_suggestion nearest = neap_suggestion_for(wanted);
   char word[NEAP_WORD_MAX + 1], best[NEAP_WORD_MAX + 1] = "";
   while (*words) {
     size_t len = strcspn(words, " ");
@@ -224,7 +224,7 @@ void neap_bind_nearest(const char *wanted, const char *words, char *text, int si
       memcpy(word, words, len);
       word[len] = 0;
       nearest.word = NULL; /* It would point into `word`. */
-      neap_nearest_offer(&nearest, word);
+      neap_suggestion_consider(&nearest, word);
       if (nearest.word) memcpy(best, word, len + 1);
     }
     words += len + (words[len] == ' ');

@@ -206,7 +206,7 @@ int neap_wire_adopted(int n, struct neap_wire_head *head)
 /* "msg" for type 1 of a nakack header; NULL when there is no word. */
 const char *neap_wire_word(const struct neap_wire_head *head, int type)
 {
-  return neap_type_word(head->header, type);
+  return neap_header_type_name(head->header, type);
 }
 
 /* The caller brings head->size bytes, zeroed, for the struct. */

@@ -57,7 +57,7 @@ void neap_bind_put_number(lua_State *L, const char *name, uint64_t number)
 void neap_bind_push_row(lua_State *L, const struct neap_trace_row *row)
 {
   char text[320];
-  const char *word = row->header ? neap_type_word(row->header, row->type) : NULL;
+  const char *word = row->header ? neap_header_type_name(row->header, row->type) : NULL;
   lua_newtable(L);
   lua_pushnumber(L, (lua_Number)row->time);
   lua_setfield(L, -2, "time");
@@ -142,7 +142,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   lua_setfield(L, -2, "fields");
   if (slot->type) {
     int64_t type = neap_field_number(&slot->fields[slot->type - 1u], head);
-    const char *word = neap_type_word(header, type);
+    const char *word = neap_header_type_name(header, type);
     if (word) neap_bind_put_text(L, "word", word);
   }
   lua_pushboolean(L, whole);
@@ -152,11 +152,11 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
 /* As it would travel, for who wants to decode it all. */
 static void push_packet(lua_State *L, const struct neap_msg *m)
 {
-  size_t size = neap_packet_size(&m->stack->registry, m) + NEAP_PACKET_SINGLE;
+  size_t size = neap_packet_size(&m->stack->registry, m) + NEAP_PACKET_SINGLE_OVERHEAD;
   uint8_t *room = malloc(size);
   NEAP_ASSERT(room);
   struct neap_writer w = {.at = room, .end = room + size};
-  neap_packet_single(
+  neap_packet_write_single(
     &w, NEAP_VERSION, &m->stack->registry, m, m->to ? &m->to->addr : NULL, &m->from->addr);
   lua_pushlstring(L, (const char *)room, (size_t)(w.at - room));
   free(room);
@@ -228,7 +228,7 @@ static uint32_t rows_of(lua_State *L, int index, struct neap_rule_row rows[NEAP_
 static const struct neap_registry *registry_of(struct neap_world *world)
 {
   if (!strcmp(world->class->name, "sim")) return neap_sim_registry(world);
-  if (neap_link_alone(&world->stacks)) return NULL;
+  if (neap_list_empty(&world->stacks)) return NULL;
   return &NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link)->registry;
 }
 

@@ -125,7 +125,7 @@ int neap_wire_try(struct neap_wire *wire, const char *bytes, int len, int type)
     uint8_t *out = malloc(size);
     struct neap_writer w = {out, out + size, false};
     NEAP_ASSERT(out);
-    neap_packet_message(&w, &wire->registry, wire->msg, NULL, NULL, 0);
+    neap_packet_write_message(&w, &wire->registry, wire->msg, NULL, NULL, 0);
     NEAP_ASSERT(!w.full);
     free(out);
   }
@@ -138,30 +138,31 @@ int neap_wire_try(struct neap_wire *wire, const char *bytes, int len, int type)
  * head. */
 int neap_wire_short(struct neap_wire *wire, const char *bytes, int len, int32_t *written)
 {
-  static struct neap_patterns in, out;
+  static struct neap_fastpath in, out;
   struct neap_packet *p = &wire->packet;
   int read = 0;
-  in = out = (struct neap_patterns){0};
+  in = out = (struct neap_fastpath){0};
   neap_wire_begin(wire);
   neap_wire_open(wire, bytes, len, NEAP_VERSION);
   for (*written = 0; p->left > 0 && !p->r.fault;) {
     const uint8_t *start = p->r.at;
     uint8_t order[NEAP_PATTERN_SLOTS], count;
-    if (neap_patterns_read(&in, &p->r, wire->msg, order, &count)) {
+    if (neap_fastpath_read(&in, &p->r, wire->msg, order, &count)) {
       read++;
       p->left--;
     } else if (neap_packet_next(p, wire->msg, &wire->arrival)) {
-      neap_patterns_missed(&in, &wire->registry, start, (size_t)(p->r.at - start), wire->msg, NULL);
+      neap_fastpath_on_miss(
+        &in, &wire->registry, start, (size_t)(p->r.at - start), wire->msg, NULL);
     } else {
       break;
     }
-    if (neap_patterns_write(&out, &wire->w, wire->msg)) {
+    if (neap_fastpath_write(&out, &wire->w, wire->msg)) {
       ++*written;
       continue;
     }
     uint8_t *at = wire->w.at;
-    neap_packet_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
-    neap_patterns_missed(
+    neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
+    neap_fastpath_on_miss(
       &out, &wire->registry, at, (size_t)(wire->w.at - at), wire->msg, p->cluster.at);
   }
   return read;
@@ -186,7 +187,7 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
     .stray_below = m->stray_below,
     .skipped = wire->arrival.skipped,
     .cluster_len = (int32_t)p->cluster.len,
-    .rest = (int32_t)neap_left(&p->r),
+    .rest = (int32_t)neap_reader_remaining(&p->r),
     .cluster = p->cluster.at,
   };
   neap_wire_show_addr(&message->dest, &wire->arrival.dest);
@@ -256,14 +257,14 @@ void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_
   const struct neap_wire_value *src, const char *cluster, int cluster_len)
 {
   struct neap_addr to, from;
-  wire->count_at = neap_packet_list(&wire->w, (uint16_t)version, addr_of(dest, &to),
+  wire->count_at = neap_packet_begin_list(&wire->w, (uint16_t)version, addr_of(dest, &to),
     addr_of(src, &from), cluster, (size_t)cluster_len);
 }
 
 void neap_wire_message_out(struct neap_wire *wire, const struct neap_wire_value *src)
 {
   struct neap_addr from;
-  neap_packet_message(&wire->w, &wire->registry, wire->msg, addr_of(src, &from),
+  neap_packet_write_message(&wire->w, &wire->registry, wire->msg, addr_of(src, &from),
     wire->arrival.order, wire->arrival.order_count);
   wire->count++;
 }
@@ -279,27 +280,28 @@ void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wir
   const struct neap_wire_value *src)
 {
   struct neap_addr to, from;
-  neap_packet_single(&wire->w, (uint16_t)version, in_order(wire), wire->msg, addr_of(dest, &to),
-    addr_of(src, &from));
+  neap_packet_write_single(&wire->w, (uint16_t)version, in_order(wire), wire->msg,
+    addr_of(dest, &to), addr_of(src, &from));
 }
 
 void neap_wire_bare(
   struct neap_wire *wire, const struct neap_wire_value *dest, const struct neap_wire_value *src)
 {
   struct neap_addr to, from;
-  neap_packet_bare(&wire->w, in_order(wire), wire->msg, addr_of(dest, &to), addr_of(src, &from));
+  neap_packet_write_bare(
+    &wire->w, in_order(wire), wire->msg, addr_of(dest, &to), addr_of(src, &from));
 }
 
 /* As a transport writes it into a list: headers in the order of the stack. */
 void neap_wire_stack_out(struct neap_wire *wire)
 {
-  neap_packet_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
+  neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
 }
 
 /* What was written; a fault when it was too much. */
 void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
 {
-  if (wire->count_at) neap_packet_close(wire->count_at, wire->count);
+  if (wire->count_at) neap_packet_end_list(wire->count_at, wire->count);
   out->at = wire->out;
   out->end = wire->w.at;
   out->fault = wire->w.full ? NEAP_FAULT_LENGTH : NEAP_FAULT_NONE;

@@ -107,7 +107,7 @@ struct neap_wire {
   struct neap_registry registry;
   struct neap_registry ordered; /* the same slots, in the order in which headers were put */
   struct neap_packet packet;
-  struct neap_arrival arrival;
+  struct neap_decode_info arrival;
   struct neap_msg *msg;
   uint8_t *out;
   struct neap_writer w;

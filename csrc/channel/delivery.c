@@ -2,6 +2,8 @@
 
 #include "channel/delivery.h"
 
+#include "base/array.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,7 +11,8 @@ enum { MSG_COST = 256 };
 
 static void busy(struct neap_channel *channel)
 {
-  if (neap_link_alone(&channel->busy)) neap_link_before(&channel->world->busy, &channel->busy);
+  if (neap_list_empty(&channel->busy))
+    neap_link_insert_before(&channel->world->busy, &channel->busy);
 }
 
 struct neap_row *neap_delivery_append(struct neap_channel *channel)
@@ -49,14 +52,7 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_row *row)
 
 static struct neap_inbox *inbox_of(struct neap_channel *channel, struct neap_peer *peer)
 {
-  if (peer->slot >= channel->inboxes_room) {
-    uint32_t room = channel->inboxes_room ? channel->inboxes_room : 8;
-    while (room <= peer->slot) room *= 2;
-    channel->inboxes = realloc(channel->inboxes, room * sizeof *channel->inboxes);
-    NEAP_ASSERT(channel->inboxes);
-    for (uint32_t i = channel->inboxes_room; i < room; i++) channel->inboxes[i] = NULL;
-    channel->inboxes_room = room;
-  }
+  NEAP_ARRAY_RESERVE(channel->inboxes, channel->inboxes_room, peer->slot + 1);
   if (!channel->inboxes[peer->slot]) {
     channel->inboxes[peer->slot] = calloc(1, sizeof **channel->inboxes);
     NEAP_ASSERT(channel->inboxes[peer->slot]);

@@ -4,10 +4,11 @@
  * group's, and each member goes back to its own.  Which layer sees to it is a matter of the word
  * `settings`. */
 
+#include "base/seqno.h"
 #include "base/text.h"
 #include "channel/channel.h"
-#include "core/layer.h"
 #include "core/guarantee.h"
+#include "core/layer.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -141,8 +142,8 @@ static struct neap_digest *seen(const struct neap_channel *channel, struct neap_
   for (uint32_t i = 0; applied && i < applied->count; i++) {
     struct neap_digest_entry *row = &applied->rows[i];
     uint64_t at = handed(channel, row->peer);
-    if ((int64_t)(at - row->delivered) > 0) row->delivered = at;
-    if ((int64_t)(row->delivered - row->received) > 0) row->received = row->delivered;
+    if (neap_seqno_after(at, row->delivered)) row->delivered = at;
+    if (neap_seqno_after(row->delivered, row->received)) row->received = row->delivered;
   }
   return applied;
 }

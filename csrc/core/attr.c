@@ -56,9 +56,9 @@ const char *neap_attr_nearest(const struct neap_class *class, const char *name)
   for (size_t i = 0; i < sizeof old_names / sizeof *old_names; i++)
     if (!strcmp(old_names[i].old, name) && neap_attr_find(class, old_names[i].name))
       return old_names[i].name;
-  struct neap_nearest nearest = neap_nearest_to(name);
+  struct neap_suggestion nearest = neap_suggestion_for(name);
   for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
-    if (a->kind == NEAP_PARAM) neap_nearest_offer(&nearest, a->name);
+    if (a->kind == NEAP_PARAM) neap_suggestion_consider(&nearest, a->name);
   return nearest.word;
 }
 
@@ -147,7 +147,7 @@ static int parse_number(
 static int parse_choice(
   const struct neap_attr *attr, const char *text, uint64_t *number, char *why, size_t size)
 {
-  struct neap_nearest nearest = neap_nearest_to(text);
+  struct neap_suggestion nearest = neap_suggestion_for(text);
   char offered[16][24]; /* at most sixteen choices of 23 letters */
   const char *list = attr->choices, *word;
   size_t len, count = 0;
@@ -159,11 +159,11 @@ static int parse_choice(
     NEAP_ASSERT(count < 16 && len < sizeof offered[0]);
     memcpy(offered[count], word, len);
     offered[count][len] = 0;
-    neap_nearest_offer(&nearest, offered[count++]);
+    neap_suggestion_consider(&nearest, offered[count++]);
   }
   struct neap_text sentence = neap_text_of(why, size);
   neap_text_add(&sentence, "\"%.40s\" is none of: %s", text, attr->choices);
-  neap_nearest_add(&sentence, &nearest);
+  neap_suggestion_append(&sentence, &nearest);
   return NEAP_CONFIG;
 }
 

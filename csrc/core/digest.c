@@ -71,7 +71,7 @@ static uint32_t read_count(struct neap_reader *r, size_t least)
 {
   int16_t count = (int16_t)neap_read_u16(r);
   if (count <= 0) return 0; /* -1: no list */
-  if ((size_t)count * least > neap_left(r)) {
+  if ((size_t)count * least > neap_reader_remaining(r)) {
     neap_fault(r, NEAP_FAULT_LENGTH);
     return 0;
   }

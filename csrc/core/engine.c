@@ -259,9 +259,9 @@ bool neap_stack_turn(struct neap_stack *stack)
 
 void neap_stack_ready(struct neap_stack *stack)
 {
-  if (stack->closed || stack->paused || !neap_link_alone(&stack->ready)) return;
+  if (stack->closed || stack->paused || !neap_list_empty(&stack->ready)) return;
   if (stack->turning) return; /* Whoever runs the turn asks whether something is left. */
-  neap_link_before(&stack->world->ready, &stack->ready);
+  neap_link_insert_before(&stack->world->ready, &stack->ready);
   if (stack->world->class->wake) stack->world->class->wake(stack->world);
 }
 

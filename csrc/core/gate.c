@@ -1,5 +1,6 @@
 #include "core/gate.h"
 
+#include "base/array.h"
 #include "channel/channel.h"
 #include "core/layer.h"
 
@@ -8,14 +9,7 @@
 static __attribute__((noinline)) struct neap_gate_class *class_make(
   struct neap_stack *stack, uint32_t at)
 {
-  if (at >= stack->gates_capacity) {
-    uint32_t room = stack->gates_capacity ? stack->gates_capacity : 8;
-    while (room <= at) room *= 2;
-    stack->gates = realloc(stack->gates, room * sizeof *stack->gates);
-    NEAP_ASSERT(stack->gates);
-    for (uint32_t i = stack->gates_capacity; i < room; i++) stack->gates[i] = NULL;
-    stack->gates_capacity = room;
-  }
+  NEAP_ARRAY_RESERVE(stack->gates, stack->gates_capacity, at + 1);
   if (!stack->gates[at]) {
     stack->gates[at] = calloc(1, sizeof **stack->gates);
     NEAP_ASSERT(stack->gates[at]);

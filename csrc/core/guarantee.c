@@ -261,13 +261,12 @@ static void check_list(struct asked *asked, unsigned at, const char *verb, const
     char word[NEAP_WORD_MAX + 1], room[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(word, sizeof word);
     neap_text_add(&text, "%.*s", (int)t.word_len, t.word);
-    struct neap_nearest nearest = neap_nearest_to(word);
-    for (int i = 0; neap_guarantees[i].word; i++)
-      neap_nearest_offer(&nearest, neap_guarantees[i].word);
+    struct neap_suggestion nearest = neap_suggestion_for(word);
+    for (int i = 0; neap_guarantees[i].word; i++) neap_suggestion_consider(&nearest, neap_guarantees[i].word);
     text = neap_text_of(room, sizeof room);
     begin(&text, layer, verb, &t);
     neap_text_add(&text, ", which is no promise");
-    neap_nearest_add(&text, &nearest);
+    neap_suggestion_append(&text, &nearest);
     tell(asked, &text);
   }
 }

@@ -1,5 +1,6 @@
 #include "core/receipt.h"
 
+#include "base/seqno.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -110,8 +111,8 @@ static void bits_grow(struct neap_receipts *run, uint64_t ahead)
 /* Marks one that came back early or late; true if `applied` moved. */
 static bool mark_between(struct neap_receipts *run, uint64_t seqno)
 {
-  NEAP_ASSERT((int64_t)(seqno - run->applied) > 0);
-  if ((int64_t)(seqno - run->top) > 0) run->top = seqno;
+  NEAP_ASSERT(neap_seqno_after(seqno, run->applied));
+  if (neap_seqno_after(seqno, run->top)) run->top = seqno;
   if (seqno != run->applied + 1) {
     bits_grow(run, seqno - run->applied);
     uint64_t bit = seqno & (run->size - 1);

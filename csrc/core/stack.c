@@ -260,7 +260,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   stack->count = spec->count;
   stack->rx_space = stack->max_body = UINT64_MAX;
   neap_link_init(&stack->ready);
-  neap_link_before(&world->stacks, &stack->link);
+  neap_link_insert_before(&world->stacks, &stack->link);
   neap_random_seed(&stack->random, neap_random_next(&world->random));
   snprintf(stack->name, sizeof stack->name, "%s", spec->name ? spec->name : "");
   snprintf(stack->cluster, sizeof stack->cluster, "%s", cluster);

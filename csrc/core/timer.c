@@ -1,10 +1,9 @@
 #include "core/timer.h"
 
+#include "base/array.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
-
-enum { HEAP_MIN = 64 };
 
 static bool before(const struct neap_timer *a, const struct neap_timer *b)
 {
@@ -44,11 +43,7 @@ static void sink(struct neap_timers *timers, struct neap_timer *timer)
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
 {
   if (timer->armed) neap_timers_stop(timers, timer);
-  if (timers->count + 1 >= timers->room) {
-    timers->room = timers->room ? timers->room * 2 : HEAP_MIN;
-    timers->heap = realloc(timers->heap, timers->room * sizeof *timers->heap);
-    NEAP_ASSERT(timers->heap);
-  }
+  NEAP_ARRAY_RESERVE(timers->heap, timers->room, timers->count + 2);
   timer->at = at;
   timer->id = ++timers->next_id;
   timer->armed = true;

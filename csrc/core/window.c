@@ -1,14 +1,11 @@
 #include "core/window.h"
 
+#include "base/seqno.h"
+
 #include <stdlib.h>
 
 /* 32: half a kilobyte of pointers, enough for a stream that is talked on now and then. */
 enum { RING_LEAST = 32 };
-
-static bool after(uint64_t a, uint64_t b)
-{
-  return (int64_t)(a - b) > 0;
-}
 
 static struct neap_msg **place(const struct neap_window *w, uint64_t seqno)
 {
@@ -36,7 +33,7 @@ static void resize(struct neap_window *w, uint32_t size)
   NEAP_ASSERT(w->high - w->low <= size);
   struct neap_msg **ring = calloc(size, sizeof *ring);
   NEAP_ASSERT(ring);
-  for (uint64_t s = w->low + 1; w->size && !after(s, w->high); s++)
+  for (uint64_t s = w->low + 1; w->size && !neap_seqno_after(s, w->high); s++)
     ring[s & (size - 1)] = *place(w, s);
   free(w->ring);
   w->ring = ring;
@@ -69,7 +66,7 @@ static void calm_down(struct neap_window *w, uint64_t steps)
 enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
 {
   NEAP_ASSERT(m);
-  if (!after(seqno, w->hd)) return NEAP_TOO_OLD;
+  if (!neap_seqno_after(seqno, w->hd)) return NEAP_TOO_OLD;
   uint64_t distance = seqno - w->low;
   if (distance > w->max) return NEAP_OUT_OF_WINDOW;
   if (distance > w->size) grow(w, distance);
@@ -80,7 +77,7 @@ enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, stru
   w->stored++;
   w->waiting++;
   w->bytes += m->len;
-  if (after(seqno, w->high)) w->high = seqno;
+  if (neap_seqno_after(seqno, w->high)) w->high = seqno;
   if (distance > w->size / 8) w->calm = 0;
   return NEAP_ADDED;
 }
@@ -93,7 +90,7 @@ static struct neap_msg *take(struct neap_window *w, uint64_t seqno)
   *at = NULL;
   w->stored--;
   w->bytes -= m->len;
-  if (after(seqno, w->hd)) w->waiting--;
+  if (neap_seqno_after(seqno, w->hd)) w->waiting--;
   return m;
 }
 
@@ -121,7 +118,7 @@ void neap_window_end_pop(struct neap_window *w, uint64_t count)
 void neap_window_extend(struct neap_window *w, uint64_t last)
 {
   uint64_t distance = last - w->low;
-  NEAP_ASSERT(after(last, w->high) && distance <= w->max);
+  NEAP_ASSERT(neap_seqno_after(last, w->high) && distance <= w->max);
   if (distance > w->size) grow(w, distance);
   if (distance > w->size / 8) w->calm = 0;
 }
@@ -138,7 +135,7 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
 {
   uint64_t steps = seqno - w->low, charged = 0, counted = 0, held = 0;
   uint32_t mask = w->size - 1;
-  NEAP_ASSERT(!after(seqno, w->hd) && !after(w->low, seqno));
+  NEAP_ASSERT(!neap_seqno_after(seqno, w->hd) && !neap_seqno_after(w->low, seqno));
   for (uint64_t s = w->low + 1; s != seqno + 1; s++) {
     struct neap_msg *m = w->ring[s & mask];
     NEAP_ASSERT(m);
@@ -159,17 +156,17 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
 
 void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
 {
-  if (!force && after(seqno, w->hd)) seqno = w->hd;
-  if (!after(seqno, w->low)) return;
-  uint64_t last = after(seqno, w->high) ? w->high : seqno;
-  for (uint64_t s = w->low + 1; !after(s, last); s++) {
+  if (!force && neap_seqno_after(seqno, w->hd)) seqno = w->hd;
+  if (!neap_seqno_after(seqno, w->low)) return;
+  uint64_t last = neap_seqno_after(seqno, w->high) ? w->high : seqno;
+  for (uint64_t s = w->low + 1; !neap_seqno_after(s, last); s++) {
     struct neap_msg *m = take(w, s);
     if (m) neap_msg_free(m);
   }
   uint64_t steps = seqno - w->low;
   w->low = seqno;
-  if (after(seqno, w->hd)) w->hd = seqno;
-  if (after(seqno, w->high)) w->high = seqno;
+  if (neap_seqno_after(seqno, w->hd)) w->hd = seqno;
+  if (neap_seqno_after(seqno, w->high)) w->high = seqno;
   calm_down(w, steps);
 }
 
@@ -182,23 +179,23 @@ uint64_t neap_window_contiguous(const struct neap_window *w)
 
 uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to)
 {
-  if (!after(from, w->hd)) from = w->hd + 1;
-  for (uint64_t s = from; !after(s, to); s++)
-    if (after(s, w->high) || !*place(w, s)) return s;
+  if (!neap_seqno_after(from, w->hd)) from = w->hd + 1;
+  for (uint64_t s = from; !neap_seqno_after(s, to); s++)
+    if (neap_seqno_after(s, w->high) || !*place(w, s)) return s;
   return 0;
 }
 
 void neap_window_check(const struct neap_window *w)
 {
-  NEAP_ASSERT(!after(w->low, w->hd) && !after(w->hd, w->high));
+  NEAP_ASSERT(!neap_seqno_after(w->low, w->hd) && !neap_seqno_after(w->hd, w->high));
   NEAP_ASSERT(w->high - w->low <= w->size && w->size <= w->max);
   uint32_t stored = 0, waiting = 0;
   uint64_t bytes = 0;
-  for (uint64_t s = w->low + 1; !after(s, w->high); s++) {
+  for (uint64_t s = w->low + 1; !neap_seqno_after(s, w->high); s++) {
     const struct neap_msg *m = *place(w, s);
     if (!m) continue;
     stored++;
-    waiting += after(s, w->hd);
+    waiting += neap_seqno_after(s, w->hd);
     bytes += m->len;
   }
   NEAP_ASSERT(stored == w->stored && waiting == w->waiting && bytes == w->bytes);

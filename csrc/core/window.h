@@ -17,6 +17,7 @@
 #ifndef NEAP_CORE_WINDOW_H
 #define NEAP_CORE_WINDOW_H
 
+#include "base/seqno.h"
 #include "core/msg.h"
 
 struct neap_window {
@@ -43,7 +44,7 @@ enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, stru
 /* The message, or NULL outside (low, high] and in gaps. */
 static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint64_t seqno)
 {
-  if ((int64_t)(seqno - w->low) <= 0 || (int64_t)(seqno - w->high) > 0) return NULL;
+  if (!neap_seqno_after(seqno, w->low) || neap_seqno_after(seqno, w->high)) return NULL;
   return w->ring[seqno & (w->size - 1)];
 }
 
@@ -72,7 +73,7 @@ void neap_window_end_pop(struct neap_window *w, uint64_t count);
 void neap_window_extend(struct neap_window *w, uint64_t last);
 static inline void neap_window_put(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
 {
-  NEAP_ASSERT((int64_t)(seqno - w->high) > 0 && seqno - w->low <= w->size);
+  NEAP_ASSERT(neap_seqno_after(seqno, w->high) && seqno - w->low <= w->size);
   w->ring[seqno & (w->size - 1)] = m;
   w->high = seqno;
   w->stored++;

@@ -33,7 +33,7 @@ void neap_world_init(struct neap_world *world, const struct neap_world_class *cl
 
 void neap_world_deinit(struct neap_world *world)
 {
-  while (!neap_link_alone(&world->stacks))
+  while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   struct neap_capture_counts unused;
   neap_capture_stop(world, &unused);
@@ -63,7 +63,7 @@ bool neap_world_turn(struct neap_world *world)
   neap_assert_witness(witness, world);
   bool left = neap_stack_turn(stack), stands = left && stack->stands;
   if (stands)
-    neap_link_before(world->ready.next, &stack->ready); /* It goes on before all others. */
+    neap_link_insert_before(world->ready.next, &stack->ready); /* It goes on before all others. */
   else if (left)
     neap_stack_ready(stack);
   world->background = false;
@@ -72,7 +72,7 @@ bool neap_world_turn(struct neap_world *world)
 
 void neap_world_turns(struct neap_world *world, unsigned turns)
 {
-  while (turns-- && !neap_link_alone(&world->ready)) neap_world_turn(world);
+  while (turns-- && !neap_list_empty(&world->ready)) neap_world_turn(world);
 }
 
 struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last)

@@ -419,18 +419,18 @@ static int unknown(
   struct neap_text text = neap_text_of(why, size);
   const struct neap_registry *registry = &m->stack->registry;
   bool header = false;
-  struct neap_nearest nearest = neap_nearest_to(wanted_field->field);
+  struct neap_suggestion nearest = neap_suggestion_for(wanted_field->field);
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
     if (strcmp(slot->forms[0]->name, wanted_field->header) != 0) continue;
     header = true;
     for (unsigned f = 0; f < slot->field_count; f++)
-      neap_nearest_offer(&nearest, slot->fields[f].name);
+      neap_suggestion_consider(&nearest, slot->fields[f].name);
   }
   if (header) {
     neap_text_add(
       &text, "no field '%s' in the header of %s", wanted_field->field, wanted_field->header);
-    neap_nearest_add(&text, &nearest);
+    neap_suggestion_append(&text, &nearest);
   } else {
     neap_text_add(&text, "the message has no header of %s", wanted_field->header);
   }
@@ -477,7 +477,7 @@ static void put_number(const struct neap_field *field, void *at, int64_t number)
 static bool word_number(const struct neap_header *header, const char *word, int64_t *number)
 {
   for (*number = 0; *number < 32; ++*number) {
-    const char *known = neap_type_word(header, *number);
+    const char *known = neap_header_type_name(header, *number);
     if (known && !strcasecmp(known, word)) return true;
   }
   return false;

@@ -46,7 +46,7 @@ static bool field_fits(const struct neap_rule_scene *scene, const struct neap_he
     int64_t number = neap_field_number(field, head);
     if (row->range) return number >= (int64_t)row->number && number <= (int64_t)row->last;
     if (!row->text) return number == (int64_t)row->number;
-    const char *word = neap_type_word(header, number);
+    const char *word = neap_header_type_name(header, number);
     return word && !strcasecmp(word, row->text);
   }
   if (!row->text) return false;
@@ -103,7 +103,7 @@ bool neap_rule_fits(
 bool neap_rule_hit(struct neap_rule *rule)
 {
   if (rule->hits >= rule->times) return false;
-  if (rule->probability < 1 && !neap_random_chance(&rule->random, rule->probability)) return false;
+  if (rule->probability < 1 && !neap_random_bool(&rule->random, rule->probability)) return false;
   rule->hits++;
   return true;
 }
@@ -139,14 +139,14 @@ static int field_unknown(const struct neap_registry *registry, const char *layer
   static const char *const reserved[] = {
     "from", "to", "layer", "body", "times", "probability", "by", NULL};
   struct neap_text text = neap_text_of(why, size);
-  struct neap_nearest nearest = neap_nearest_to(row->name);
-  for (unsigned r = 0; reserved[r]; r++) neap_nearest_offer(&nearest, reserved[r]);
+  struct neap_suggestion nearest = neap_suggestion_for(row->name);
+  for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&nearest, reserved[r]);
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_header *header = registry->slots[s].forms[0];
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (layer && strcmp(layer, header->name) != 0) continue;
-    for (unsigned f = 0; f < count; f++) neap_nearest_offer(&nearest, fields[f].name);
+    for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&nearest, fields[f].name);
   }
   if (nearest.word && !strcmp(nearest.word, row->name)) {
     neap_text_add(&text, "%s: no header with it can be compared with a %s", row->name,
@@ -155,47 +155,47 @@ static int field_unknown(const struct neap_registry *registry, const char *layer
   }
   neap_text_add(
     &text, "no header%s%s has a field '%s'", layer ? " of " : "", layer ? layer : "", row->name);
-  neap_nearest_add(&text, &nearest);
+  neap_suggestion_append(&text, &nearest);
   return NEAP_CONFIG;
 }
 
 static int layer_unknown(
   const struct neap_registry *registry, const char *layer, char *why, size_t size)
 {
-  struct neap_nearest nearest = neap_nearest_to(layer);
+  struct neap_suggestion nearest = neap_suggestion_for(layer);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned f = 0; f < registry->slots[s].count; f++) {
       const char *name = registry->slots[s].forms[f]->name;
       if (!strcmp(name, layer)) return 0;
-      neap_nearest_offer(&nearest, name);
+      neap_suggestion_consider(&nearest, name);
     }
   }
   struct neap_text text = neap_text_of(why, size);
   neap_text_add(&text, "no layer called '%s' has a header", layer);
-  neap_nearest_add(&text, &nearest);
+  neap_suggestion_append(&text, &nearest);
   return NEAP_CONFIG;
 }
 
 static int type_unknown(const struct neap_registry *registry, const char *layer,
   const struct neap_rule_row *row, char *why, size_t size)
 {
-  struct neap_nearest nearest = neap_nearest_to(row->text);
+  struct neap_suggestion nearest = neap_suggestion_for(row->text);
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
       if (layer && strcmp(layer, slot->forms[f]->name) != 0) continue;
       for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *word = neap_type_word(slot->forms[f], type);
+        const char *word = neap_header_type_name(slot->forms[f], type);
         if (!word) continue;
         if (!strcasecmp(word, row->text)) return 0;
-        neap_nearest_offer(&nearest, word);
+        neap_suggestion_consider(&nearest, word);
       }
     }
   }
   struct neap_text text = neap_text_of(why, size);
   neap_text_add(&text, "type: no header%s%s has a type '%s'", layer ? " of " : "",
     layer ? layer : "", row->text);
-  neap_nearest_add(&text, &nearest);
+  neap_suggestion_append(&text, &nearest);
   return NEAP_CONFIG;
 }
 

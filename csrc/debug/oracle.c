@@ -38,7 +38,7 @@ void neap_oracle_free(struct neap_world *world)
 {
   struct neap_oracle *oracle = world->oracle;
   if (!oracle) return;
-  NEAP_ASSERT(neap_link_alone(&oracle->judges));
+  NEAP_ASSERT(neap_list_empty(&oracle->judges));
   while (oracle->views) {
     struct view_seen *next = oracle->views->next;
     free(oracle->views);
@@ -53,7 +53,7 @@ void neap_oracle_free(struct neap_world *world)
 void neap_judge_open(struct neap_judge *judge, struct neap_layer *layer)
 {
   judge->layer = layer;
-  neap_link_before(&oracle_of(neap_world_of(layer))->judges, &judge->link);
+  neap_link_insert_before(&oracle_of(neap_world_of(layer))->judges, &judge->link);
 }
 
 void neap_judge_close(struct neap_judge *judge)

@@ -1,10 +1,11 @@
 #include "debug/trace.h"
 
+#include "base/array.h"
 #include "base/text.h"
 #include "core/layer.h"
-#include "wire/packet.h"
 #include "debug/breakpoint.h"
 #include "schema/protocols.h"
+#include "wire/packet.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -143,11 +144,7 @@ static void keep(struct neap_tap *tap, const struct neap_trace_row *row)
     tap->suppressed++;
     return;
   }
-  if (tap->count == tap->room) {
-    tap->room = tap->room ? tap->room * 2 : 64;
-    tap->rows = realloc(tap->rows, tap->room * sizeof *tap->rows);
-    NEAP_ASSERT(tap->rows);
-  }
+  NEAP_ARRAY_RESERVE(tap->rows, tap->room, tap->count + 1);
   tap->rows[tap->count++] = *row;
   tap->seen++;
 }
@@ -355,7 +352,7 @@ const char *neap_trace_what(const struct neap_trace_row *row, char *out, size_t 
     neap_text_add(&text, "%s", row->what);
     return out;
   }
-  const char *word = row->header ? neap_type_word(row->header, row->type) : NULL;
+  const char *word = row->header ? neap_header_type_name(row->header, row->type) : NULL;
   neap_text_add(&text, "%s%s%s", row->header ? row->header->name : "message", word ? " " : "",
     word ? word : "");
   return out;

@@ -119,17 +119,17 @@ static int text_row(char **to, const struct neap_rule_row *row, char *why, size_
 
 static int event_row(struct making *making, const struct neap_rule_row *row, char *why, size_t size)
 {
-  struct neap_nearest nearest = neap_nearest_to(row->text ? row->text : "");
+  struct neap_suggestion nearest = neap_suggestion_for(row->text ? row->text : "");
   making->kinds |= EVENTS;
   if (!row->text) return 1;
   for (unsigned kind = 0; kind < NEAP_EVENTS; kind++) {
     if (!strcmp(neap_event_name(kind), row->text))
       return text_row(&making->filter->event, row, why, size);
-    neap_nearest_offer(&nearest, neap_event_name(kind));
+    neap_suggestion_consider(&nearest, neap_event_name(kind));
   }
   struct neap_text text = neap_text_of(why, size);
   neap_text_add(&text, "event: no event is called '%s'", row->text);
-  neap_nearest_add(&text, &nearest);
+  neap_suggestion_append(&text, &nearest);
   return NEAP_CONFIG;
 }
 

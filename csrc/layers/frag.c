@@ -20,8 +20,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "schema/protocols.h"
+#include "base/seqno.h"
 #include "core/layer.h"
+#include "schema/protocols.h"
 #include "wire/packet.h"
 
 /* 256 bytes a piece: a message of 16 MB is then 65 536 of them, which windows have places for. */
@@ -163,7 +164,7 @@ static void encode(struct frag *f, struct neap_msg *m, struct neap_batch *out)
   const struct neap_registry *registry = &m->stack->registry;
   struct neap_slab *slab = neap_slab_new(neap_world_of(&f->layer), neap_packet_size(registry, m));
   struct neap_writer w = {slab->at, slab->at + slab->size, false};
-  neap_packet_message(&w, registry, m, NULL, NULL, 0);
+  neap_packet_write_message(&w, registry, m, NULL, NULL, 0);
   NEAP_ASSERT(!w.full); /* neap_packet_size is never below. */
   slab->used = (uint32_t)(w.at - slab->at);
   f->encoded++;
@@ -214,13 +215,13 @@ static bool insert(struct frag *f, struct partial *t, struct neap_msg *m, uint32
 static struct neap_msg *decode(struct frag *f, const struct partial *t, struct neap_slab *slab)
 {
   struct neap_stack *stack = f->layer.stack;
-  struct neap_arrival arrival;
+  struct neap_decode_info arrival;
   struct neap_packet packet = {.r = neap_reader_of(slab->at, slab->used),
     .registry = &stack->registry,
     .bits = NEAP_PACKET_LIST,
     .left = 1};
   struct neap_msg *whole = neap_msg_new(stack);
-  if (!neap_packet_next(&packet, whole, &arrival) || neap_left(&packet.r)) {
+  if (!neap_packet_next(&packet, whole, &arrival) || neap_reader_remaining(&packet.r)) {
     whole->body = NULL; /* Nothing of it is valid. */
     neap_msg_free(whole);
     return NULL;
@@ -272,7 +273,7 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
  * who begins there never gets the whole.  Pieces have consecutive numbers. */
 static bool headless(const struct neap_msg *m, const struct neap_frag_hdr *head)
 {
-  return !m->to && m->receipts && (int64_t)(m->seqno - head->index - m->receipts->began) <= 0;
+  return !m->to && m->receipts && !neap_seqno_after(m->seqno - head->index, m->receipts->began);
 }
 
 static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
@@ -418,7 +419,7 @@ void frag_partial_free(struct frag *f, struct partial *t)
   if (t->head) neap_msg_free(t->head);
   neap_link_remove(&t->age);
   *t = (struct partial){0};
-  neap_link_before(&f->spare, &t->age);
+  neap_link_insert_before(&f->spare, &t->age);
   if (p->first) return;
   p->left = 0;
   neap_peer_release(&f->layer, p->who);
@@ -457,7 +458,7 @@ void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg
   if (neap_oob(m) || !m->from->generation) return;
   for (struct partial *t = begun->peer->first, *next; t; t = next) {
     next = t->next;
-    if (t->kind == begun->kind && (int64_t)(begun->id - t->id) > 0) frag_abandon(f, t);
+    if (t->kind == begun->kind && neap_seqno_after(begun->id, t->id)) frag_abandon(f, t);
   }
 }
 
@@ -470,8 +471,8 @@ static void depart(struct frag *f, struct peer *p)
 /* A free place, if need be that of the oldest; those never used are not even touched. */
 static struct partial *place(struct frag *f)
 {
-  if (neap_link_alone(&f->spare) && f->begun < f->max_partials) return &f->room[f->begun++];
-  if (neap_link_alone(&f->spare)) frag_evict(f, "max_partials");
+  if (neap_list_empty(&f->spare) && f->begun < f->max_partials) return &f->room[f->begun++];
+  if (neap_list_empty(&f->spare)) frag_evict(f, "max_partials");
   struct partial *t = NEAP_CONTAINER_OF(f->spare.next, struct partial, age);
   neap_link_remove(&t->age);
   return t;
@@ -487,7 +488,7 @@ struct partial *frag_partial_of(
     if (t->id == head->id && t->kind == kind_of(m)) return t->count == head->count ? t : NULL;
 
   struct partial *t = place(f);
-  neap_link_before(&f->ages, &t->age);
+  neap_link_insert_before(&f->ages, &t->age);
   t->peer = p;
   t->id = head->id;
   t->count = head->count;
@@ -583,7 +584,7 @@ static void frag_close(struct neap_layer *layer)
 {
   struct frag *f = (struct frag *)layer;
   neap_timer_stop(&f->departed);
-  while (!neap_link_alone(&f->ages))
+  while (!neap_list_empty(&f->ages))
     frag_partial_free(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
   free(f->room);
 }
@@ -593,7 +594,7 @@ static int frag_clear(struct neap_layer *layer, const char *argument, char *out)
   struct frag *f = (struct frag *)layer;
   (void)argument;
   snprintf(out, NEAP_OP_TEXT, "%u", (unsigned)f->partials);
-  while (!neap_link_alone(&f->ages))
+  while (!neap_list_empty(&f->ages))
     frag_abandon(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
   return 0;
 }

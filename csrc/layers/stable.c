@@ -24,9 +24,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/seqno.h"
 #include "base/text.h"
-#include "schema/protocols.h"
 #include "core/layer.h"
+#include "schema/protocols.h"
 #include "wire/payload.h"
 
 NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
@@ -422,7 +423,8 @@ bool neap_stable_read(struct stable *s, const struct neap_msg *m)
     found += s->read[rank].low > s->read[rank].high;
     s->read[rank] = (struct row){low, high};
   }
-  return !pairs.fault && !addrs.fault && !neap_left(&pairs) && found == neap_stable_members(s);
+  return !pairs.fault && !addrs.fault && !neap_reader_remaining(&pairs) &&
+         found == neap_stable_members(s);
 }
 
 /* stable's votes: when this member votes and what it says, rounds, and rounds on demand. */
@@ -435,11 +437,6 @@ bool neap_stable_read(struct stable *s, const struct neap_msg *m)
  * while there is no room because somebody is slow. */
 #define PAUSE_MAX NEAP_S(10)
 #define WANT_PAUSE_MAX NEAP_S(1)
-
-static bool later(uint64_t a, uint64_t b)
-{
-  return (int64_t)(a - b) > 0;
-}
 
 /* ---- rounds ---- */
 
@@ -482,7 +479,7 @@ void neap_stable_conclude(struct stable *s, const struct row *rows)
   neap_timer_stop(&s->answer);
   int rank = neap_rank(s->view, neap_self(&s->layer));
   uint64_t own = rank < 0 ? s->own_stable : rows[rank].low;
-  bool room = own != s->own_stable || !later(s->sent_high, own);
+  bool room = own != s->own_stable || !neap_seqno_after(s->sent_high, own);
   s->own_stable = own;
   if (s->want == ROUND || (s->want == ROOM && room)) {
     s->want = NOTHING;
@@ -500,11 +497,11 @@ void neap_stable_count(struct stable *s, uint32_t rank)
   NEAP_ASSERT(!s->voted[rank]);
   for (uint32_t i = 0; i < count; i++) {
     const struct row *read = &s->read[i];
-    if (!s->votes || later(s->sums[i].low, read->low)) {
+    if (!s->votes || neap_seqno_after(s->sums[i].low, read->low)) {
       s->sums[i].low = read->low;
       s->least[i] = rank;
     }
-    if (!s->votes || later(read->high, s->sums[i].high)) s->sums[i].high = read->high;
+    if (!s->votes || neap_seqno_after(read->high, s->sums[i].high)) s->sums[i].high = read->high;
   }
   s->voted[rank] = s->seen[rank] = neap_now(&s->layer) + 1;
   s->votes++;
@@ -591,7 +588,7 @@ static bool own_rows(struct stable *s, const struct neap_digest *digest)
     s->read[i] = (struct row){row->delivered, row->received};
     for (const struct hold *h = s->first; h; h = h->next) {
       const struct neap_digest_entry *cap = neap_digest_find(h->digest, member);
-      if (cap && later(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
+      if (cap && neap_seqno_after(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
     }
   }
   return true;

@@ -98,7 +98,7 @@ static struct neap_watch *watch_new(
   watch->ready = ready;
   watch->context = context;
   watch->fd = fd;
-  neap_link_before(&real->watches, &watch->link);
+  neap_link_insert_before(&real->watches, &watch->link);
   return watch;
 }
 
@@ -169,13 +169,13 @@ static bool call_file(struct real *real)
 uint64_t neap_real_next(struct neap_world *world)
 {
   struct neap_timer *first = neap_timers_first(&world->timers);
-  if (!neap_link_alone(&world->ready)) return world->now;
+  if (!neap_list_empty(&world->ready)) return world->now;
   return first ? first->at : UINT64_MAX;
 }
 
 static bool nothing_open(const struct real *real)
 {
-  return neap_link_alone(&real->world.stacks) && neap_link_alone(&real->watches) &&
+  return neap_list_empty(&real->world.stacks) && neap_list_empty(&real->watches) &&
          !real->world.timers.count;
 }
 
@@ -227,13 +227,13 @@ static int real_step(struct neap_world *world, uint64_t until)
   struct real *real = (struct real *)world;
   real->called = false;
   /* What the application has just sent goes first, but not for ever. */
-  if (neap_link_alone(&world->ready) || ++real->unlooked == LOOK_EACH) look(real);
+  if (neap_list_empty(&world->ready) || ++real->unlooked == LOOK_EACH) look(real);
   for (;;) {
     world->now = neap_real_clock();
     real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, ROUND_TURNS);
-    if (call_file(real) || real->called || world->told || !neap_link_alone(&world->busy))
+    if (call_file(real) || real->called || world->told || !neap_list_empty(&world->busy))
       return NEAP_STEP_WORK;
     if (world->now >= until) return NEAP_STEP_TIME;
     if (until == UINT64_MAX && nothing_open(real)) return NEAP_STEP_IDLE;
@@ -272,11 +272,11 @@ static void ignore(uv_handle_t *handle)
 static void real_free(struct neap_world *world)
 {
   struct real *real = (struct real *)world;
-  while (!neap_link_alone(&world->stacks))
+  while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
-  while (!neap_link_alone(&real->watches))
+  while (!neap_list_empty(&real->watches))
     neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
-  NEAP_ASSERT(neap_link_alone(&real->ports)); /* Their layers have closed them. */
+  NEAP_ASSERT(neap_list_empty(&real->ports)); /* Their layers have closed them. */
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, ignore);
   while (real->closing) look(real);

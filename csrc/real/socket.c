@@ -237,7 +237,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
     undo(p);
     return code;
   }
-  neap_link_before(&p->real->ports, &p->link);
+  neap_link_insert_before(&p->real->ports, &p->link);
   *port = &p->port;
   return 0;
 }

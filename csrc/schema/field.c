@@ -33,7 +33,7 @@ static void skip_addr(struct neap_reader *r)
 /* Each address takes a byte at least: a count beyond what is left is a lie. */
 static void skip_list(struct neap_reader *r, int64_t count)
 {
-  if (count < 0 || (uint64_t)count > neap_left(r)) {
+  if (count < 0 || (uint64_t)count > neap_reader_remaining(r)) {
     neap_fault(r, NEAP_FAULT_LENGTH);
     return;
   }
@@ -128,7 +128,7 @@ static void skip_seqnos(struct neap_reader *r)
   int32_t bits = (int32_t)neap_read_u32(r);
   neap_read_u64(r);
   uint64_t words = ((uint64_t)(uint32_t)bits + 63) / 64;
-  if (bits < 0 || words * 8 > neap_left(r))
+  if (bits < 0 || words * 8 > neap_reader_remaining(r))
     neap_fault(r, NEAP_FAULT_LENGTH);
   else
     neap_read_slice(r, words * 8);
@@ -244,9 +244,9 @@ static uint32_t text_most(const struct form *form)
 
 static struct neap_slice read_text(struct neap_reader *r, const struct form *form)
 {
-  uint64_t len = neap_read_big(r, form->width), none = form->width == 2 ? UINT16_MAX : UINT32_MAX;
+  uint64_t len = neap_read_be(r, form->width), none = form->width == 2 ? UINT16_MAX : UINT32_MAX;
   if (form->how == TEXT_OPT && len == none) return (struct neap_slice){0};
-  if (len > text_most(form) || len > neap_left(r)) {
+  if (len > text_most(form) || len > neap_reader_remaining(r)) {
     neap_fault(r, NEAP_FAULT_LENGTH);
     return (struct neap_slice){0};
   }
@@ -256,7 +256,7 @@ static struct neap_slice read_text(struct neap_reader *r, const struct form *for
 static void write_text(struct neap_writer *w, const struct form *form, struct neap_slice text)
 {
   NEAP_ASSERT(text.len <= text_most(form));
-  neap_write_big(w, text.len, form->width);
+  neap_write_be(w, text.len, form->width);
   neap_write_bytes(w, text.at, text.len);
 }
 
@@ -277,7 +277,7 @@ static void write_parts(struct neap_writer *w, const struct form *form, struct n
   NEAP_ASSERT(slice.at || form->how != BARE);
   if (form->how == FLAGGED) neap_write_u8(w, slice.at != NULL);
   if (form->how == LISTED && !slice.at)
-    neap_write_big(w, form->width == 2 ? UINT16_MAX : 0, form->width);
+    neap_write_be(w, form->width == 2 ? UINT16_MAX : 0, form->width);
   neap_write_bytes(w, slice.at, slice.len);
 }
 
@@ -291,7 +291,7 @@ void neap_field_read(struct neap_reader *r, enum neap_field_type which, void *at
 
   switch (form->how) {
   case BIG:
-    store(at, neap_read_big(r, form->width), form->width);
+    store(at, neap_read_be(r, form->width), form->width);
     break;
   case FLAG:
     *(bool *)at = read_flag(r);
@@ -336,7 +336,7 @@ void neap_field_write(struct neap_writer *w, enum neap_field_type which, const v
 
   switch (form->how) {
   case BIG:
-    neap_write_big(w, load(at, form->width), form->width);
+    neap_write_be(w, load(at, form->width), form->width);
     break;
   case FLAG:
     neap_write_u8(w, *(const bool *)at);
@@ -366,7 +366,7 @@ void neap_field_write(struct neap_writer *w, enum neap_field_type which, const v
     if (slice->at || form->how == TEXT)
       write_text(w, form, *slice);
     else
-      neap_write_big(w, UINT32_MAX, form->width);
+      neap_write_be(w, UINT32_MAX, form->width);
     break;
   case BARE:
   case FLAGGED:

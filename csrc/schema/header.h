@@ -137,7 +137,7 @@ bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 /* Own headers carry a u16 body length behind the class id, so that strangers can skip them. */
 enum { NEAP_EXT_HEADERS = 1024, NEAP_USER_HEADERS = 2048 };
 
-static inline bool neap_header_is_ext(uint16_t protocol, uint16_t class)
+static inline bool neap_header_is_extension(uint16_t protocol, uint16_t class)
 {
   return protocol >= NEAP_EXT_HEADERS && class >= NEAP_EXT_HEADERS;
 }

@@ -100,7 +100,7 @@ static const char *const settings[] = {
   "here", "ask", "check", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
-const struct neap_types neap_type_words[] = {
+const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_NAKACK2, 1, nak},
   {NEAP_P_NAKACK3, 1, nak},
   {NEAP_P_NAKACK4, 1, nak},
@@ -135,9 +135,9 @@ const struct neap_types neap_type_words[] = {
   {0, 0, NULL},
 };
 
-const char *neap_type_word(const struct neap_header *header, int64_t type)
+const char *neap_header_type_name(const struct neap_header *header, int64_t type)
 {
-  for (const struct neap_types *row = neap_type_words; row->words; row++) {
+  for (const struct neap_type_name_table *row = neap_type_name_tables; row->words; row++) {
     if (row->protocol != header->protocol) continue;
     for (int64_t at = row->first; row->words[at - row->first]; at++)
       if (at == type) return *row->words[at - row->first] ? row->words[at - row->first] : NULL;

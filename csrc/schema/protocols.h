@@ -383,16 +383,16 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 /* types: the words for the numbers that headers carry in a field called `type`: "msg" for 1 in a
  * nakack header.  Rules, descriptions and ladders speak them; the wire has the numbers. */
 
-struct neap_types {
+struct neap_type_name_table {
   uint16_t protocol;        /* of the header */
   int16_t first;            /* the number of words[0] */
   const char *const *words; /* ended by NULL; "" where a number has no word */
 };
 
 /* All of them, ended by a row without words. */
-extern const struct neap_types neap_type_words[];
+extern const struct neap_type_name_table neap_type_name_tables[];
 
 /* The word for this type of this header; NULL when it has none. */
-const char *neap_type_word(const struct neap_header *header, int64_t type);
+const char *neap_header_type_name(const struct neap_header *header, int64_t type);
 
 #endif

@@ -64,7 +64,7 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
 {
   if (!neap_field_is_number(field->form)) return;
   int64_t number = neap_field_number(field, head);
-  const char *word = strcmp(field->name, "type") ? NULL : neap_type_word(header, number);
+  const char *word = strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
   if (word)
     neap_text_add(text, " %s", word);
   else

@@ -154,7 +154,7 @@ static void packet_of(struct packet *packet, const struct reading *reading, stru
   const uint8_t *end, uint32_t count)
 {
   if (reading->list)
-    neap_packet_close(slab->at + bytes_between(reading->head, reading->first) - 4, count);
+    neap_packet_end_list(slab->at + bytes_between(reading->head, reading->first) - 4, count);
   packet->slab = slab;
   packet->bytes = slab->at;
   packet->len = slab->used = (uint32_t)bytes_between(slab->at, end);

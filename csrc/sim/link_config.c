@@ -83,11 +83,11 @@ int neap_sim_set(
   int row = row_of(setting->name);
   if (row < 0) {
     struct neap_text text = neap_text_of(why, size);
-    struct neap_nearest nearest = neap_nearest_to(setting->name);
+    struct neap_suggestion nearest = neap_suggestion_for(setting->name);
     for (const struct neap_attr *attr = neap_sim_attrs; attr->kind; attr++)
-      neap_nearest_offer(&nearest, attr->name);
+      neap_suggestion_consider(&nearest, attr->name);
     neap_text_add(&text, "the network has no setting '%s'", setting->name);
-    neap_nearest_add(&text, &nearest);
+    neap_suggestion_append(&text, &nearest);
     return NEAP_CONFIG;
   }
   const struct neap_attr *attr = &neap_sim_attrs[row];

@@ -8,6 +8,7 @@
 
 #include "sim/net.h"
 
+#include "base/array.h"
 #include "debug/capture.h"
 #include "schema/protocols.h"
 
@@ -29,11 +30,7 @@ struct host *neap_sim_host(struct sim *sim, const char *name)
 {
   struct host *host = neap_sim_host_find(sim, name);
   if (host) return host;
-  if (sim->host_count == sim->host_room) {
-    sim->host_room = sim->host_room ? sim->host_room * 2 : 16;
-    sim->hosts = realloc(sim->hosts, sim->host_room * sizeof *sim->hosts);
-    NEAP_ASSERT(sim->hosts);
-  }
+  NEAP_ARRAY_RESERVE(sim->hosts, sim->host_room, sim->host_count + 1);
   host = calloc(1, sizeof *host);
   NEAP_ASSERT(host);
   snprintf(host->name, sizeof host->name, "%s", name);
@@ -100,11 +97,7 @@ static struct group *group_of(struct sim *sim, const struct neap_addr *addr)
 
 static void group_enter(struct group *group, struct port *port)
 {
-  if (group->count == group->room) {
-    group->room = group->room ? group->room * 2 : 16;
-    group->ports = realloc(group->ports, group->room * sizeof(struct port *));
-    NEAP_ASSERT(group->ports);
-  }
+  NEAP_ARRAY_RESERVE(group->ports, group->room, group->count + 1);
   group->ports[group->count++] = port;
 }
 
@@ -170,7 +163,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   made->host = place->host = host;
   made->place = place;
   place->port = made;
-  neap_link_before(&host->ports, &made->link);
+  neap_link_insert_before(&host->ports, &made->link);
   made->buffer = spec->receive_buffer ? spec->receive_buffer : sim->common.buffer;
   if (!neap_addr_none(&spec->group)) {
     made->group = group_of(sim, &spec->group);
@@ -236,9 +229,9 @@ static void carry(struct sim *sim, struct packet packet, struct place *to)
   if (to->host != packet.from) {
     struct line *line = neap_sim_line(sim, packet.from, to->host);
     const struct net_spec *spec = line->own ? line->own : &sim->common;
-    bool lost = neap_random_chance(&line->random, spec->loss);
-    bool twice = neap_random_chance(&line->random, spec->duplicate);
-    bool late = neap_random_chance(&line->random, spec->reorder);
+    bool lost = neap_random_bool(&line->random, spec->loss);
+    bool twice = neap_random_bool(&line->random, spec->duplicate);
+    bool late = neap_random_bool(&line->random, spec->reorder);
     uint64_t delay = spec->latency + neap_random_below(&line->random, spec->jitter + 1);
     uint64_t spread = 2 * (spec->latency + spec->jitter) + LATE_AT_LEAST;
     uint64_t out;

@@ -240,7 +240,7 @@ void neap_sim_flights_done(struct sim *sim);
 
 struct reading {
   struct neap_packet packet;
-  struct neap_arrival arrival;
+  struct neap_decode_info arrival;
   const uint8_t *head, *first; /* of the packet; of its first message */
   const uint8_t *begin, *end;  /* of the message read last */
   bool list;                   /* its count stands in the four bytes before `first` */

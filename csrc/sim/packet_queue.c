@@ -11,9 +11,9 @@
 
 #include "sim/net.h"
 
-#include <stdlib.h>
+#include "base/array.h"
 
-enum { HEAP_MIN = 256 };
+#include <stdlib.h>
 
 /* ---- the pool ---- */
 
@@ -50,11 +50,7 @@ static bool before(const struct due *a, const struct due *b)
 
 static void heap_add(struct sim *sim, struct due due)
 {
-  if (sim->due_count + 1 >= sim->due_room) {
-    sim->due_room = sim->due_room ? sim->due_room * 2 : HEAP_MIN;
-    sim->heap = realloc(sim->heap, sim->due_room * sizeof *sim->heap);
-    NEAP_ASSERT(sim->heap);
-  }
+  NEAP_ARRAY_RESERVE(sim->heap, sim->due_room, sim->due_count + 2);
   uint32_t place = ++sim->due_count;
   for (; place > 1 && before(&due, &sim->heap[place / 2]); place /= 2)
     sim->heap[place] = sim->heap[place / 2];

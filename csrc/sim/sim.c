@@ -107,7 +107,7 @@ static int after(struct sim *sim, const struct neap_sim_run *how)
 static int turns(struct sim *sim, const struct neap_sim_run *how)
 {
   struct neap_world *world = &sim->world;
-  if (sim->turns == TURNS || neap_link_alone(&world->ready)) {
+  if (sim->turns == TURNS || neap_list_empty(&world->ready)) {
     sim->turns = 0;
     sim->phase = RUNS_LOOK;
     return GOES_ON;
@@ -122,11 +122,11 @@ static int look(struct sim *sim, const struct neap_sim_run *how)
 {
   struct neap_world *world = &sim->world;
   sim->phase = RUNS_TURNS;
-  if (!neap_link_alone(&world->busy)) {
+  if (!neap_list_empty(&world->busy)) {
     world->steps++;
     return NEAP_STEP_WORK;
   }
-  if (!neap_link_alone(&world->ready)) return GOES_ON;
+  if (!neap_list_empty(&world->ready)) return GOES_ON;
   bool flying = sim->foreground;
   if (how->settle && !flying && !foreground_timers(sim)) return NEAP_STEP_IDLE;
 

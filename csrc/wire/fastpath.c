@@ -82,7 +82,7 @@ static inline __attribute__((always_inline)) bool fits_behind(const struct neap_
 static inline __attribute__((always_inline)) bool fits(
   const struct neap_pattern *p, const struct neap_reader *r, struct found *found)
 {
-  if (!p->learned || neap_left(r) < p->need) return false;
+  if (!p->learned || neap_reader_remaining(r) < p->need) return false;
   if (!same(r->at, p->front, p->front_mask, p->front_len)) return false;
   return fits_behind(p, r, r->at, found);
 }
@@ -102,8 +102,8 @@ static inline __attribute__((always_inline)) void take(struct neap_pattern *p,
   r->at = found->body + found->len;
 }
 
-uint32_t neap_patterns_run(struct neap_patterns *patterns, struct neap_reader *r, uint32_t most,
-  const struct neap_arrivals *a, struct neap_batch *batch)
+uint32_t neap_fastpath_read_batch(struct neap_fastpath *patterns, struct neap_reader *r,
+  uint32_t most, const struct neap_batch_origin *a, struct neap_batch *batch)
 {
   struct neap_pattern *p = &patterns->pattern[patterns->used];
   struct neap_msg *last = NULL;
@@ -140,7 +140,7 @@ static inline __attribute__((always_inline)) bool read(
 }
 
 /* The pattern that did not serve last; from now on it does, if it fits. */
-static __attribute__((noinline)) bool read_other(struct neap_patterns *patterns,
+static __attribute__((noinline)) bool read_other(struct neap_fastpath *patterns,
   struct neap_reader *r, struct neap_msg *m, uint8_t *order, uint8_t *count)
 {
   struct neap_pattern *p = &patterns->pattern[!patterns->used];
@@ -149,7 +149,7 @@ static __attribute__((noinline)) bool read_other(struct neap_patterns *patterns,
   return true;
 }
 
-bool neap_patterns_read(struct neap_patterns *patterns, struct neap_reader *r, struct neap_msg *m,
+bool neap_fastpath_read(struct neap_fastpath *patterns, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count)
 {
   struct neap_pattern *p = &patterns->pattern[patterns->used];
@@ -161,7 +161,7 @@ static bool read_rest(struct neap_pattern *p, struct neap_reader *r, struct neap
 {
   struct found found;
   const uint8_t *front = r->at - LEAD;
-  if (!p->learned || p->flags != flags || neap_left(r) + LEAD < p->need) return false;
+  if (!p->learned || p->flags != flags || neap_reader_remaining(r) + LEAD < p->need) return false;
   if (!same(r->at, p->rest, p->rest_mask, p->front_len - LEAD)) return false;
   if (!fits_behind(p, r, front, &found)) return false;
   take(p, r, m, front, &found);
@@ -170,7 +170,7 @@ static bool read_rest(struct neap_pattern *p, struct neap_reader *r, struct neap
   return true;
 }
 
-bool neap_patterns_read_rest(struct neap_patterns *patterns, struct neap_reader *r,
+bool neap_fastpath_read_rest(struct neap_fastpath *patterns, struct neap_reader *r,
   struct neap_msg *m, uint16_t flags, uint8_t *order, uint8_t *count)
 {
   uint32_t used = patterns->used;
@@ -211,8 +211,8 @@ static inline __attribute__((always_inline)) bool write(
   return true;
 }
 
-uint32_t neap_patterns_write_run(
-  struct neap_patterns *patterns, struct neap_writer *w, const struct neap_msg *m, bool *background)
+uint32_t neap_fastpath_write_batch(
+  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m, bool *background)
 {
   const struct neap_pattern *p = &patterns->pattern[patterns->used];
   struct neap_writer here = *w; /* Of its own, so that it stays in registers. */
@@ -231,15 +231,15 @@ uint32_t neap_patterns_write_run(
 }
 
 static __attribute__((noinline)) bool write_other(
-  struct neap_patterns *patterns, struct neap_writer *w, const struct neap_msg *m)
+  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m)
 {
   if (!write(&patterns->pattern[!patterns->used], w, m, patterns->given)) return false;
   patterns->used = !patterns->used;
   return true;
 }
 
-bool neap_patterns_write(
-  struct neap_patterns *patterns, struct neap_writer *w, const struct neap_msg *m)
+bool neap_fastpath_write(
+  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m)
 {
   if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) return false;
   const struct neap_pattern *p = &patterns->pattern[patterns->used];
@@ -323,7 +323,8 @@ static bool learn_header(struct lesson *l, const struct neap_registry *registry)
   uint16_t protocol = neap_read_u16(&l->r), class = neap_read_u16(&l->r);
   unsigned number, form;
   if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &form)) return false;
-  if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_is_ext(protocol, class)) return false;
+  if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_is_extension(protocol, class))
+    return false;
   const struct neap_slot *slot = &registry->slots[number];
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;
@@ -414,7 +415,7 @@ static bool learn(struct lesson *l, const struct neap_registry *registry, uint64
   return true;
 }
 
-void neap_patterns_missed(struct neap_patterns *patterns, const struct neap_registry *registry,
+void neap_fastpath_on_miss(struct neap_fastpath *patterns, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *stable)
 {
   if (m->type != NEAP_TYPE_BYTES) return;

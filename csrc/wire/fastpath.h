@@ -68,7 +68,7 @@ struct neap_pattern {
 };
 
 /* What one side of a transport keeps. */
-struct neap_patterns {
+struct neap_fastpath {
   /* Slots that are whoever reads or writes' own and the same each time, a bit each: written whether
    * a message carries them or not, and not put on one that is read. */
   uint64_t given;
@@ -79,43 +79,43 @@ struct neap_patterns {
 };
 
 /* Another packet begins: what slices point to is the old one's. */
-static inline void neap_patterns_rebase(struct neap_patterns *patterns)
+static inline void neap_fastpath_begin_packet(struct neap_fastpath *patterns)
 {
   for (int i = 0; i < NEAP_PATTERNS; i++) patterns->pattern[i].based = false;
 }
 
 /* Reads one message of a list if a pattern fits; otherwise nothing is touched.  `order` takes the
  * slots in the order they came, `count` their number. */
-bool neap_patterns_read(struct neap_patterns *patterns, struct neap_reader *r, struct neap_msg *m,
+bool neap_fastpath_read(struct neap_fastpath *patterns, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count);
 
 /* What messages have in common that came together. */
-struct neap_arrivals {
+struct neap_batch_origin {
   struct neap_peer *from, *to;
   struct neap_slab *slab;
 };
 
 /* Makes messages of a list, as many as fit the pattern that served last, `most` at most, and puts
  * them into the batch.  Returns how many. */
-uint32_t neap_patterns_run(struct neap_patterns *patterns, struct neap_reader *r, uint32_t most,
-  const struct neap_arrivals *arrivals, struct neap_batch *batch);
+uint32_t neap_fastpath_read_batch(struct neap_fastpath *patterns, struct neap_reader *r,
+  uint32_t most, const struct neap_batch_origin *arrivals, struct neap_batch *batch);
 
 /* The same for a message with addresses of its own, which are read already: `r` stands before the
  * number of headers. */
-bool neap_patterns_read_rest(struct neap_patterns *patterns, struct neap_reader *r,
+bool neap_fastpath_read_rest(struct neap_fastpath *patterns, struct neap_reader *r,
   struct neap_msg *m, uint16_t flags, uint8_t *order, uint8_t *count);
 
 /* Writes one message of a list if a pattern fits and there is room; else nothing is touched. */
-bool neap_patterns_write(
-  struct neap_patterns *patterns, struct neap_writer *w, const struct neap_msg *m);
+bool neap_fastpath_write(
+  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m);
 
 /* The same for a whole list of messages, as many as fit the pattern that served last and have room.
  * Returns how many; `background` stays true only if all of these are. */
-uint32_t neap_patterns_write_run(struct neap_patterns *patterns, struct neap_writer *w,
+uint32_t neap_fastpath_write_batch(struct neap_fastpath *patterns, struct neap_writer *w,
   const struct neap_msg *first, bool *background);
 
 /* Nothing that was learned holds any more. */
-static inline void neap_patterns_forget(struct neap_patterns *patterns)
+static inline void neap_fastpath_reset(struct neap_fastpath *patterns)
 {
   for (int i = 0; i < NEAP_PATTERNS; i++) patterns->pattern[i].learned = false;
 }
@@ -123,7 +123,7 @@ static inline void neap_patterns_forget(struct neap_patterns *patterns)
 /* A message went the long way: from or to these bytes, which begin with its type.  `stable`: bytes
  * outside the packet that a slice of the head may point to because they never change (NULL: none;
  * when reading, slices point into the packet). */
-void neap_patterns_missed(struct neap_patterns *patterns, const struct neap_registry *registry,
+void neap_fastpath_on_miss(struct neap_fastpath *patterns, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *stable);
 
 #endif

@@ -33,7 +33,7 @@ static unsigned kind_of(uint8_t type)
 static struct neap_slice read_counted(struct neap_reader *r)
 {
   int32_t len = (int32_t)neap_read_u32(r);
-  if (len < 0 || (size_t)len > neap_left(r)) neap_fault(r, NEAP_FAULT_LENGTH);
+  if (len < 0 || (size_t)len > neap_reader_remaining(r)) neap_fault(r, NEAP_FAULT_LENGTH);
   return neap_read_slice(r, r->fault ? 0 : (size_t)len);
 }
 
@@ -83,7 +83,7 @@ static void read_value(
     read_string(r, object);
     break;
   case TYPE_BYTES:
-    object->bytes = buffer ? neap_read_slice(r, neap_left(r)) : read_counted(r);
+    object->bytes = buffer ? neap_read_slice(r, neap_reader_remaining(r)) : read_counted(r);
     break;
   case TYPE_OBJECT: {
     uint8_t there = neap_read_u8(r);
@@ -142,7 +142,7 @@ void neap_object_write(
     break;
   case TYPE_STRING:
     neap_write_u8(w, object->ascii);
-    neap_write_big(w, object->bytes.len, object->ascii ? 4 : 2);
+    neap_write_be(w, object->bytes.len, object->ascii ? 4 : 2);
     neap_write_bytes(w, object->bytes.at, object->bytes.len);
     break;
   case TYPE_BYTES:
@@ -192,7 +192,7 @@ static void skip_fields(struct neap_reader *r, neap_fields *rows, size_t size)
 
 void neap_skip_header(struct neap_reader *r, uint16_t protocol, uint16_t class)
 {
-  if (neap_header_is_ext(protocol, class)) {
+  if (neap_header_is_extension(protocol, class)) {
     neap_read_slice(r, neap_read_u16(r));
     return;
   }

@@ -40,7 +40,7 @@ bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registr
   if (cluster_len < -1) neap_fault(&p->r, NEAP_FAULT_LENGTH);
   if (cluster_len >= 0) p->cluster = neap_read_slice(&p->r, (size_t)cluster_len);
   p->left = (int32_t)neap_read_u32(&p->r);
-  if (p->left < 0 || (uint64_t)p->left > neap_left(&p->r) / MESSAGE_MIN)
+  if (p->left < 0 || (uint64_t)p->left > neap_reader_remaining(&p->r) / MESSAGE_MIN)
     neap_fault(&p->r, NEAP_FAULT_LENGTH);
   return !p->r.fault;
 }
@@ -56,7 +56,7 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
 /* A header that this stack has no slot for.  Its bytes are passed over; what is known, though its
  * layer is not here, makes the message a stray. */
 static void pass_over(struct neap_reader *r, uint16_t protocol, uint16_t class, struct neap_msg *m,
-  struct neap_arrival *arrival)
+  struct neap_decode_info *arrival)
 {
   const struct neap_header *known = neap_known_header(protocol, class);
   if (known) {
@@ -69,7 +69,7 @@ static void pass_over(struct neap_reader *r, uint16_t protocol, uint16_t class, 
 }
 
 static void read_header(struct neap_reader *r, const struct neap_registry *registry,
-  struct neap_msg *m, struct neap_arrival *arrival)
+  struct neap_msg *m, struct neap_decode_info *arrival)
 {
   uint16_t protocol = neap_read_u16(r);
   uint16_t class = neap_read_u16(r);
@@ -92,7 +92,7 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
 
   void *head = neap_slot_at(slot, m);
   memset(head, 0, slot->size);
-  if (!neap_header_is_ext(protocol, class)) {
+  if (!neap_header_is_extension(protocol, class)) {
     neap_fields_read(r, slot->fields, slot->field_count, head);
     return;
   }
@@ -118,7 +118,7 @@ static void read_payload(struct neap_reader *r, struct neap_msg *m)
     int32_t len = (int32_t)neap_read_u32(r);
     if (len == -1)
       m->marks |= NEAP_NULL_BODY;
-    else if (len < 0 || (size_t)len > neap_left(r))
+    else if (len < 0 || (size_t)len > neap_reader_remaining(r))
       neap_fault(r, NEAP_FAULT_LENGTH);
     else
       body = neap_read_slice(r, (size_t)len);
@@ -139,7 +139,8 @@ static void read_payload(struct neap_reader *r, struct neap_msg *m)
 }
 
 /* True if a pattern did the most of it. */
-static bool read_message(struct neap_packet *p, struct neap_msg *m, struct neap_arrival *arrival)
+static bool read_message(
+  struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival)
 {
   struct neap_reader *r = &p->r;
   uint16_t type = p->bare ? p->type : neap_read_u16(r);
@@ -153,21 +154,22 @@ static bool read_message(struct neap_packet *p, struct neap_msg *m, struct neap_
   if (lead & LEAD_SRC) neap_read_addr(r, &arrival->src);
   p->own_source = (lead & LEAD_SRC) != 0;
   if (p->patterns && type == NEAP_TYPE_BYTES && !r->fault &&
-      neap_patterns_read_rest(p->patterns, r, m, m->flags, arrival->order, &arrival->order_count))
+      neap_fastpath_read_rest(p->patterns, r, m, m->flags, arrival->order, &arrival->order_count))
     return true;
 
   int16_t headers = (int16_t)neap_read_u16(r);
-  if (headers < 0 || (size_t)headers > neap_left(r) / HEADER_MIN) neap_fault(r, NEAP_FAULT_LENGTH);
+  if (headers < 0 || (size_t)headers > neap_reader_remaining(r) / HEADER_MIN)
+    neap_fault(r, NEAP_FAULT_LENGTH);
   for (; headers > 0 && !r->fault; headers--) read_header(r, p->registry, m, arrival);
   read_payload(r, m);
   return false;
 }
 
-bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_arrival *arrival)
+bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival)
 {
   if (p->r.fault) return false;
   if (!p->left) {
-    if (neap_left(&p->r)) neap_fault(&p->r, NEAP_FAULT_TRAILING);
+    if (neap_reader_remaining(&p->r)) neap_fault(&p->r, NEAP_FAULT_TRAILING);
     return false;
   }
   p->left--;
@@ -175,7 +177,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_arr
   arrival->src = p->src;
   arrival->stray_protocol = arrival->skipped = 0;
   if (p->patterns &&
-      neap_patterns_read(p->patterns, &p->r, m, arrival->order, &arrival->order_count)) {
+      neap_fastpath_read(p->patterns, &p->r, m, arrival->order, &arrival->order_count)) {
     p->own_source = false;
     return true;
   }
@@ -187,7 +189,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_arr
   bool alike = read_message(p, m, arrival);
   if (p->r.fault) return false;
   if (p->patterns && !alike)
-    neap_patterns_missed(p->patterns, p->registry, start, (size_t)(p->r.at - start), m, NULL);
+    neap_fastpath_on_miss(p->patterns, p->registry, start, (size_t)(p->r.at - start), m, NULL);
   return true;
 }
 
@@ -200,8 +202,9 @@ static void write_start(struct neap_writer *w, uint16_t version, bool list, bool
     w, (uint8_t)((list ? NEAP_PACKET_LIST : 0) | (multicast ? NEAP_PACKET_MULTICAST : 0)));
 }
 
-uint8_t *neap_packet_list(struct neap_writer *w, uint16_t version, const struct neap_addr *dest,
-  const struct neap_addr *src, const char *cluster, size_t cluster_len)
+uint8_t *neap_packet_begin_list(struct neap_writer *w, uint16_t version,
+  const struct neap_addr *dest, const struct neap_addr *src, const char *cluster,
+  size_t cluster_len)
 {
   static const struct neap_addr none = {.kind = NEAP_ADDR_NONE};
   write_start(w, version, true, !dest);
@@ -210,10 +213,10 @@ uint8_t *neap_packet_list(struct neap_writer *w, uint16_t version, const struct 
   NEAP_ASSERT(cluster_len <= INT16_MAX);
   neap_write_u16(w, cluster ? (uint16_t)cluster_len : UINT16_MAX);
   if (cluster) neap_write_bytes(w, cluster, cluster_len);
-  return neap_write_room(w, 4);
+  return neap_writer_reserve(w, 4);
 }
 
-void neap_packet_close(uint8_t *count_at, uint32_t count)
+void neap_packet_end_list(uint8_t *count_at, uint32_t count)
 {
   struct neap_writer w = {count_at, count_at + 4, false};
   neap_write_u32(&w, count);
@@ -226,11 +229,11 @@ static void write_header(
   const void *head = neap_slot_at(slot, m);
   neap_write_u16(w, header->protocol);
   neap_write_u16(w, header->class);
-  if (!neap_header_is_ext(header->protocol, header->class)) {
+  if (!neap_header_is_extension(header->protocol, header->class)) {
     neap_fields_write(w, slot->fields, slot->field_count, head);
     return;
   }
-  uint8_t *len_at = neap_write_room(w, 2);
+  uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
   neap_fields_write(w, slot->fields, slot->field_count, head);
   if (w->full) return;
@@ -293,14 +296,14 @@ static void write_message(struct neap_writer *w, const struct neap_registry *reg
   write_payload(w, m);
 }
 
-void neap_packet_message(struct neap_writer *w, const struct neap_registry *registry,
+void neap_packet_write_message(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *src, const uint8_t *order, unsigned count)
 {
   neap_write_u16(w, m->type);
   write_message(w, registry, m, NULL, src, order, count);
 }
 
-void neap_packet_single(struct neap_writer *w, uint16_t version,
+void neap_packet_write_single(struct neap_writer *w, uint16_t version,
   const struct neap_registry *registry, const struct neap_msg *m, const struct neap_addr *dest,
   const struct neap_addr *src)
 {
@@ -309,7 +312,7 @@ void neap_packet_single(struct neap_writer *w, uint16_t version,
   write_message(w, registry, m, dest, src, NULL, 0);
 }
 
-void neap_packet_bare(struct neap_writer *w, const struct neap_registry *registry,
+void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *dest, const struct neap_addr *src)
 {
   write_message(w, registry, m, dest, src, NULL, 0);

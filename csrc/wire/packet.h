@@ -35,7 +35,7 @@ struct neap_packet {
   int32_t left;                   /* messages still to come */
   struct neap_addr dest, src;     /* of the list; then of each message, see neap_packet_next */
   struct neap_slice cluster;      /* of the list; {NULL} when single */
-  struct neap_patterns *patterns; /* NULL, or the short way for messages alike: wire/fastpath.h */
+  struct neap_fastpath *patterns; /* NULL, or the short way for messages alike: wire/fastpath.h */
 };
 
 /* Reads up to the first message.  False: nothing can be read; the reason is in p->r.fault.
@@ -49,7 +49,7 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
   const uint8_t *bytes, size_t len, enum neap_msg_type type);
 
 /* What one message carried that its descriptor has no place for. */
-struct neap_arrival {
+struct neap_decode_info {
   struct neap_addr dest, src;    /* own, or those of the list; kind none if neither */
   uint16_t stray_protocol;       /* a known header whose layer is not here; 0: none */
   uint16_t skipped;              /* own headers that nobody here knows */
@@ -64,47 +64,48 @@ struct neap_arrival {
  * A known header whose layer is not in the registry marks the message NEAP_STRAY: stray_below is
  * the position of the last layer that may see it, 255 when there is none.  Own headers that nobody
  * knows are skipped without a mark. */
-bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_arrival *arrival);
+bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival);
 
 /* The next messages of a list, as many as are alike, `most` at most: their addresses are the
  * list's, and nothing about them is worth an arrival.  Returns how many went into the batch. */
-static inline uint32_t neap_packet_run(struct neap_packet *p, uint32_t most,
-  const struct neap_arrivals *arrivals, struct neap_batch *batch)
+static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t most,
+  const struct neap_batch_origin *arrivals, struct neap_batch *batch)
 {
   if (most > (uint32_t)p->left) most = (uint32_t)p->left;
-  uint32_t count = neap_patterns_run(p->patterns, &p->r, most, arrivals, batch);
+  uint32_t count = neap_fastpath_read_batch(p->patterns, &p->r, most, arrivals, batch);
   p->left -= (int32_t)count;
   return count;
 }
 
 /* ---- out ---- */
 
-/* Opens a list; returns where its count stands, for neap_packet_close; NULL when it does not fit.
+/* Opens a list; returns where its count stands, for neap_packet_end_list; NULL when it does not fit.
  * dest NULL: multicast. */
-uint8_t *neap_packet_list(struct neap_writer *w, uint16_t version, const struct neap_addr *dest,
-  const struct neap_addr *src, const char *cluster, size_t cluster_len);
+uint8_t *neap_packet_begin_list(struct neap_writer *w, uint16_t version,
+  const struct neap_addr *dest, const struct neap_addr *src, const char *cluster,
+  size_t cluster_len);
 
 /* Writes the count behind the messages. */
-void neap_packet_close(uint8_t *count_at, uint32_t count);
+void neap_packet_end_list(uint8_t *count_at, uint32_t count);
 
 /* Writes the packet head and one message, as a packet of its own. */
-void neap_packet_single(struct neap_writer *w, uint16_t version,
+void neap_packet_write_single(struct neap_writer *w, uint16_t version,
   const struct neap_registry *registry, const struct neap_msg *m, const struct neap_addr *dest,
   const struct neap_addr *src);
 
 /* Writes one message as it stands in a list (type first, no destination; a source only if `src`).
  * Headers in the registry's order, or in `order` if that is given (to write a packet again). */
-void neap_packet_message(struct neap_writer *w, const struct neap_registry *registry,
+void neap_packet_write_message(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *src, const uint8_t *order, unsigned count);
 
 /* Writes a message alone, without head and type. */
-void neap_packet_bare(struct neap_writer *w, const struct neap_registry *registry,
+void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *dest, const struct neap_addr *src);
 
-/* Bytes that neap_packet_message would write without a source; an upper bound, never below. */
+/* Bytes that neap_packet_write_message would write without a source; an upper bound, never below. */
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m);
 
-/* Beyond that neap_packet_single writes at most this many: the packet's head and two addresses. */
-enum { NEAP_PACKET_SINGLE = 3 + 2 * 24 };
+/* Beyond that neap_packet_write_single writes at most this many: the packet's head and two addresses. */
+enum { NEAP_PACKET_SINGLE_OVERHEAD = 3 + 2 * 24 };
 
 #endif

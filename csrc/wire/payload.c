@@ -15,7 +15,7 @@ static bool read_whole(neap_fields *rows, size_t size, struct neap_reader r, voi
   const struct neap_field *fields = rows(&count);
   memset(out, 0, size);
   neap_fields_read(&r, fields, count, out);
-  if (!r.fault && neap_left(&r)) neap_fault(&r, NEAP_FAULT_TRAILING);
+  if (!r.fault && neap_reader_remaining(&r)) neap_fault(&r, NEAP_FAULT_TRAILING);
   if (r.fault) memset(out, 0, size);
   return !r.fault;
 }
@@ -189,6 +189,6 @@ bool neap_object_of(const struct neap_msg *m, uint16_t *class, struct neap_slice
   if (m->type != NEAP_TYPE_OBJECT || m->len < 3 || m->body[0] != 1) return false;
   struct neap_reader r = neap_reader_of(m->body + 1, m->len - 1);
   *class = neap_read_u16(&r);
-  *content = (struct neap_slice){r.at, (uint32_t)neap_left(&r)};
+  *content = (struct neap_slice){r.at, (uint32_t)neap_reader_remaining(&r)};
   return true;
 }

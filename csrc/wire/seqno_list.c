@@ -1,13 +1,10 @@
 #include "wire/seqno_list.h"
 
+#include "base/seqno.h"
+
 enum { CLASS = 15, HEAD = 1 + 2 + 4 + 8 };
 
-static bool after(uint64_t a, uint64_t b)
-{
-  return (int64_t)(a - b) > 0;
-}
-
-uint64_t neap_seqnos_ask(
+uint64_t neap_seqnos_write_missing(
   struct neap_msg *m, const struct neap_window *w, uint64_t from, uint64_t to, uint32_t width)
 {
   NEAP_ASSERT(width && width <= NEAP_SEQNOS_MAX);
@@ -17,7 +14,7 @@ uint64_t neap_seqnos_ask(
 
   uint64_t words[NEAP_SEQNOS_MAX / 64] = {0};
   uint32_t bits = 0;
-  for (uint64_t s = first; s && !after(s, to); s = neap_window_missing(w, s + 1, to)) {
+  for (uint64_t s = first; s && !neap_seqno_after(s, to); s = neap_window_missing(w, s + 1, to)) {
     bits = (uint32_t)(s - first) + 1;
     words[(bits - 1) / 64] |= (uint64_t)1 << ((bits - 1) % 64);
   }
@@ -41,7 +38,8 @@ bool neap_seqnos_of(struct neap_seqnos *it, const struct neap_msg *m)
   uint32_t bits = neap_read_u32(&r);
   *it = (struct neap_seqnos){.first = neap_read_u64(&r), .bits = bits};
   it->words = r.at;
-  return !r.fault && bits <= INT32_MAX && neap_left(&r) >= (uint64_t)(bits + 63) / 64 * 8;
+  return !r.fault && bits <= INT32_MAX &&
+         neap_reader_remaining(&r) >= (uint64_t)(bits + 63) / 64 * 8;
 }
 
 bool neap_seqnos_next(struct neap_seqnos *it, uint64_t *seqno)

@@ -17,7 +17,7 @@ enum { NEAP_SEQNOS_MAX = 2048 };
 
 /* Makes what is missing in `from` .. `to` the body of `m`, at most `width` numbers from the first
  * one on.  Returns the last number that was looked at, or `from - 1` when nothing is missing. */
-uint64_t neap_seqnos_ask(
+uint64_t neap_seqnos_write_missing(
   struct neap_msg *m, const struct neap_window *w, uint64_t from, uint64_t to, uint32_t width);
 
 /* Walks a request:  struct neap_seqnos it;

@@ -143,7 +143,7 @@ struct side {
 static void turns(struct side *side)
 {
   struct neap_stack *stack = side->channel->stack;
-  if (neap_link_alone(&stack->ready)) return;
+  if (neap_list_empty(&stack->ready)) return;
   neap_link_remove(&stack->ready);
   while (neap_stack_turn(stack)) continue;
 }

@@ -55,22 +55,22 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
 }
 
 /* A message that was read: its writing is a fixed point. */
-static void rewrite(const struct neap_registry *registry, const struct neap_arrival *arrival)
+static void rewrite(const struct neap_registry *registry, const struct neap_decode_info *arrival)
 {
   uint32_t size = neap_packet_size(registry, first);
   NEAP_ASSERT(size < OUT);
   struct neap_writer w = {written, written + size, false};
-  neap_packet_message(&w, registry, first, NULL, arrival->order, arrival->order_count);
+  neap_packet_write_message(&w, registry, first, NULL, arrival->order, arrival->order_count);
   NEAP_ASSERT(!w.full);
 
   uint32_t type = (uint32_t)(written[0] << 8 | written[1]);
   struct neap_packet p;
-  struct neap_arrival more;
+  struct neap_decode_info more;
   neap_packet_open_bare(&p, registry, written + 2, (size_t)(w.at - written) - 2, type);
   NEAP_ASSERT(neap_packet_next(&p, second, &more));
-  NEAP_ASSERT(!neap_left(&p.r) && second->present == first->present);
+  NEAP_ASSERT(!neap_reader_remaining(&p.r) && second->present == first->present);
   struct neap_writer v = {again, again + OUT, false};
-  neap_packet_message(&v, registry, second, NULL, more.order, more.order_count);
+  neap_packet_write_message(&v, registry, second, NULL, more.order, more.order_count);
   NEAP_ASSERT(v.at - again == w.at - written && !memcmp(again, written, (size_t)(v.at - again)));
 }
 
@@ -78,7 +78,7 @@ static uint32_t write_first(
   const struct neap_registry *registry, uint8_t *out, const uint8_t *order, unsigned count)
 {
   struct neap_writer w = {out, out + OUT, false};
-  neap_packet_message(&w, registry, first, NULL, order, count);
+  neap_packet_write_message(&w, registry, first, NULL, order, count);
   return (uint32_t)(w.at - out);
 }
 
@@ -97,30 +97,30 @@ static bool settle_cluster(const struct neap_registry *registry)
 }
 
 /* Writing by patterns, learned as a transport learns them, gives the same bytes. */
-static void write_patterned(const struct neap_registry *registry, struct neap_patterns *patterns)
+static void write_patterned(const struct neap_registry *registry, struct neap_fastpath *patterns)
 {
   if (!settle_cluster(registry)) return;
   uint32_t size = write_first(registry, written, NULL, 0);
   struct neap_writer w = {again, again + OUT, false};
-  if (neap_patterns_write(patterns, &w, first)) {
+  if (neap_fastpath_write(patterns, &w, first)) {
     NEAP_ASSERT((size_t)(w.at - again) == size && !memcmp(written, again, size));
   } else {
-    neap_patterns_missed(patterns, registry, written, size, first, stable);
+    neap_fastpath_on_miss(patterns, registry, written, size, first, stable);
   }
 }
 
 /* The short way by patterns gives what the long way gives, message by message. */
 static void compare_ways(const struct neap_registry *registry, const uint8_t *bytes, size_t len)
 {
-  static struct neap_patterns patterns, writing;
+  static struct neap_fastpath patterns, writing;
   struct neap_packet slow, fast;
-  struct neap_arrival slowly, fastly;
+  struct neap_decode_info slowly, fastly;
   memset(&patterns, 0, sizeof patterns);
   memset(&writing, 0, sizeof writing);
   if (!neap_packet_open(&slow, registry, bytes, len, NEAP_VERSION)) return;
   NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_VERSION));
   fast.patterns = &patterns;
-  neap_patterns_rebase(&patterns);
+  neap_fastpath_begin_packet(&patterns);
   while (neap_packet_next(&slow, first, &slowly)) {
     uint32_t size = write_first(registry, written, slowly.order, slowly.order_count);
     uint8_t marks = first->marks;
@@ -137,7 +137,7 @@ static void packet(
   const struct neap_registry *registry, const uint8_t *bytes, size_t len, bool bare)
 {
   struct neap_packet p;
-  struct neap_arrival arrival;
+  struct neap_decode_info arrival;
   if (bare)
     neap_packet_open_bare(&p, registry, bytes, len, NEAP_TYPE_EMPTY);
   else if (!neap_packet_open(&p, registry, bytes, len, NEAP_VERSION))
@@ -193,7 +193,7 @@ static void object(const uint8_t *bytes, size_t len, enum neap_dialect dialect)
   neap_object_write(&w, dialect, &object);
   r = neap_reader_of(written, (size_t)(w.at - written));
   neap_object_read(&r, dialect, &copy);
-  NEAP_ASSERT(!r.fault && !neap_left(&r) && copy.number == object.number);
+  NEAP_ASSERT(!r.fault && !neap_reader_remaining(&r) && copy.number == object.number);
 }
 
 static void payload(const uint8_t *bytes, size_t len)

@@ -5,15 +5,15 @@
 static struct neap_addr random_addr(struct neap_random *r)
 {
   struct neap_addr a = neap_addr_new(r);
-  if (neap_random_chance(r, 0.5)) return a;
+  if (neap_random_bool(r, 0.5)) return a;
   a.kind = NEAP_ADDR_IP;
-  a.size = neap_random_chance(r, 0.5) ? 4 : 16;
+  a.size = neap_random_bool(r, 0.5) ? 4 : 16;
   for (unsigned i = 0; i < 16; i++) {
-    bool zero = i >= a.size || neap_random_chance(r, 0.5);
+    bool zero = i >= a.size || neap_random_bool(r, 0.5);
     a.bytes[i] = zero ? 0 : (uint8_t)neap_random_next(r);
   }
   a.port = (uint16_t)neap_random_next(r);
-  a.scope = a.size == 16 && neap_random_chance(r, 0.2) ? (uint32_t)neap_random_next(r) : 0;
+  a.scope = a.size == 16 && neap_random_bool(r, 0.2) ? (uint32_t)neap_random_next(r) : 0;
   return a;
 }
 
@@ -38,7 +38,7 @@ void proof_addr(void)
     size_t len = (size_t)(w.at - bytes);
     struct neap_reader read = neap_reader_of(bytes, len);
     neap_read_addr(&read, &back);
-    NEAP_ASSERT(!read.fault && !neap_left(&read) && neap_addr_equal(&a, &back));
+    NEAP_ASSERT(!read.fault && !neap_reader_remaining(&read) && neap_addr_equal(&a, &back));
     for (size_t cut = 0; cut < len; cut++) { /* Cut short it is a fault, and none. */
       read = neap_reader_of(bytes, cut);
       neap_read_addr(&read, &back);

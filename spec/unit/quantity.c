@@ -33,7 +33,7 @@ void proof_quantity(void)
     char text[48], why[200];
     const char *unit = i % 3 == 0 ? "ns" : i % 3 == 1 ? "bytes" : "messages";
     uint64_t number = neap_random_next(&r) >> neap_random_below(&r, 64), read;
-    if (neap_random_chance(&r, 0.3)) number = number / 1000 * 1000;
+    if (neap_random_bool(&r, 0.3)) number = number / 1000 * 1000;
     neap_quantity_text(number, unit, text, sizeof text);
     NEAP_ASSERT(!neap_quantity_parse(text, unit, &read, why, sizeof why) && read == number);
   }

@@ -35,18 +35,18 @@ void proof_text(void)
     NEAP_ASSERT(!ab == !strcmp(a, b));
     size_t la = strlen(a), lb = strlen(b);
     NEAP_ASSERT(ab >= (la > lb ? la - lb : lb - la) && ab <= (la > lb ? la : lb));
-    struct neap_nearest near = neap_nearest_to(a);
-    neap_nearest_offer(&near, b);
-    neap_nearest_offer(&near, c);
+    struct neap_suggestion near = neap_suggestion_for(a);
+    neap_suggestion_consider(&near, b);
+    neap_suggestion_consider(&near, c);
     unsigned ac = neap_text_distance(a, c), tolerance = la >= 3 ? (unsigned)la / 3 : 1;
     if (la >= 3 && ab > tolerance && !strncmp(b, a, la)) ab = tolerance; /* "nak": nakack */
     if (la >= 3 && ac > tolerance && !strncmp(c, a, la)) ac = tolerance;
     NEAP_ASSERT(near.word == (ab <= ac && ab <= tolerance ? b : ac <= tolerance ? c : NULL));
   }
-  struct neap_nearest near = neap_nearest_to("nak");
-  neap_nearest_offer(&near, "stable");
+  struct neap_suggestion near = neap_suggestion_for("nak");
+  neap_suggestion_consider(&near, "stable");
   NEAP_ASSERT(!near.word);
-  neap_nearest_offer(&near, "nakack");
+  neap_suggestion_consider(&near, "nakack");
   NEAP_ASSERT(near.word && !strcmp(near.word, "nakack"));
   NEAP_ASSERT(neap_text_distance("windw", "window") == 1);
   NEAP_ASSERT(neap_text_distance("Fifo", "fiof") == 1);

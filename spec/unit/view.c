@@ -10,7 +10,7 @@ static uint32_t draw(struct proof *p, struct neap_peer **members)
   struct neap_random *r = &p->world.random;
   uint32_t count = 0;
   for (unsigned i = 0; i < MEMBERS; i++) {
-    if (!neap_random_chance(r, 0.5)) continue;
+    if (!neap_random_bool(r, 0.5)) continue;
     uint32_t at = (uint32_t)neap_random_below(r, count + 1);
     members[count++] = members[at];
     members[at] = proof_peer(p, i);

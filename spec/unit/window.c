@@ -98,7 +98,7 @@ static void walk(uint64_t seed, uint64_t at)
   struct neap_random *r = &p.world.random;
   *model = (struct model){.at = at, .low = at, .hd = at, .high = at};
   neap_window_init(&w, at, 1u << neap_random_below(r, 10));
-  bool keep = neap_random_chance(r, 0.5);
+  bool keep = neap_random_bool(r, 0.5);
   uint64_t spread = 1 + neap_random_below(r, 200);
   for (int step = 0; step < 300 && w.high - at < SPAN - 1500; step++) {
     uint64_t what = neap_random_below(r, 16);

@@ -41,7 +41,7 @@ static bool meant(const struct discard *d, const struct neap_peer *from)
 
 static bool lost(struct discard *d, double chance)
 {
-  return neap_random_chance(&d->layer.stack->random, chance);
+  return neap_random_bool(&d->layer.stack->random, chance);
 }
 
 /* Takes out of the batch what is lost; returns how many that is. */

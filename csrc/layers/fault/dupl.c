@@ -50,7 +50,7 @@ static void double_all(struct dupl *d, struct neap_batch *batch, bool up, struct
   struct neap_msg *m;
   double chance = up ? d->up : d->down;
   while ((m = neap_batch_pop(batch))) {
-    bool twice = neap_random_chance(&d->layer.stack->random, chance) &&
+    bool twice = neap_random_bool(&d->layer.stack->random, chance) &&
                  neap_chosen_hit(&d->layer, &d->chosen, m, up);
     neap_batch_push(out, m);
     for (uint64_t c = 0; twice && c < d->copies; c++) {

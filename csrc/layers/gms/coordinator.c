@@ -202,7 +202,7 @@ void gms_joiner_forget(struct gms *g, struct gms_peer *p)
 
 void gms_joiners_forget(struct gms *g)
 {
-  while (!neap_link_alone(&g->joiners))
+  while (!neap_list_empty(&g->joiners))
     gms_joiner_forget(g, NEAP_CONTAINER_OF(g->joiners.next, struct gms_peer, asks));
 }
 
@@ -237,7 +237,7 @@ void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *
     p->joining = true;
     p->voided = false;
     p->acked = 0;
-    neap_link_before(&g->joiners, &p->asks);
+    neap_link_insert_before(&g->joiners, &p->asks);
     g->joiners_waiting++;
     neap_peer_hold(&g->layer, m->from);
   }
@@ -269,7 +269,7 @@ void gms_change(struct neap_layer *layer, struct neap_timer *timer)
   if (g->state != GMS_MEMBER || g->gathering || g->collecting || !gms_is_acting(g)) return;
   if (g->proposed && !g->placed) return; /* The policy will answer. */
   answer_again(g);
-  struct gms_hold *hold = neap_link_alone(&g->joiners) ? NULL : hold_find(g, 0);
+  struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : hold_find(g, 0);
   if (!hold && !somebody_goes(g) && !g->renumber) return;
   if (gms_policy_ask(g, hold != NULL)) return;
   if (!hold) { /* Nobody comes, or too many holds are out: those who want to come wait. */

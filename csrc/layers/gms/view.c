@@ -104,7 +104,7 @@ void gms_get_view(struct gms *g, struct neap_msg *m)
   struct neap_addr creator;
   struct neap_reader r = neap_reader_of(m->body, m->len);
   if (!gms_view(g)) return;
-  if (neap_left(&r) && neap_read_u8(&r)) {
+  if (neap_reader_remaining(&r) && neap_read_u8(&r)) {
     neap_read_addr(&r, &creator);
     uint64_t number = neap_read_clong(&r);
     if (r.fault) g->malformed++;

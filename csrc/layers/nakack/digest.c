@@ -28,11 +28,11 @@ static void add_row(struct nakack *n, struct neap_digest *digest, struct neap_pe
   struct stream *s = neap_peer_state_find(&n->layer, peer);
   if (!s || !s->known) return;
   bool own = s == n->own;
-  s->said = nakack_most(s->said, nakack_reached(n, s));
+  s->said = neap_max(s->said, nakack_reached(n, s));
   neap_digest_add(digest, (struct neap_digest_entry){
                             .peer = peer,
                             .delivered = s->said,
-                            .received = nakack_most(s->said, s->win.high),
+                            .received = neap_max(s->said, s->win.high),
                             .epoch = own ? n->epoch : s->epoch,
                             .mode = own ? n->mode : s->mode,
                           });
@@ -63,7 +63,7 @@ bool nakack_whole(const struct nakack *n)
   const struct stream *s;
   if (n->awaits) return false;
   neap_each_peer (&n->layer, s)
-    if (s->known && nakack_after(s->said, nakack_done(s))) return false;
+    if (s->known && neap_seqno_after(s->said, nakack_done(s))) return false;
   return true;
 }
 
@@ -83,7 +83,7 @@ static struct stream *restart(struct nakack *n, struct stream *s, uint64_t at)
   s->got = old.got;
   s->window = old.window;
   s->mute = old.mute;
-  s->said = nakack_most(s->said, old.said);
+  s->said = neap_max(s->said, old.said);
   s->epoch = old.epoch;
   s->mode = old.mode;
   return s;
@@ -94,11 +94,11 @@ static void rewind_own(struct nakack *n, uint64_t at)
 {
   struct stream *s = n->own;
   struct neap_batch again = {0};
-  if (!nakack_after(at, s->win.low)) at = s->win.low;
-  if (!nakack_after(s->win.high, at)) return;
+  if (!neap_seqno_after(at, s->win.low)) at = s->win.low;
+  if (!neap_seqno_after(s->win.high, at)) return;
   neap_receipts_close(s->run);
   s->run = neap_receipts_new(&n->layer, s->peer, at);
-  for (uint64_t seqno = at + 1; !nakack_after(seqno, s->win.high); seqno++) {
+  for (uint64_t seqno = at + 1; !neap_seqno_after(seqno, s->win.high); seqno++) {
     struct neap_msg *m = neap_window_get(&s->win, seqno);
     if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
       neap_receipt_done(s->run, seqno);
@@ -125,7 +125,7 @@ static void set_row(
   if (!s->known)
     nakack_start(n, row->peer, row->delivered);
   else if ((overwrite && !state) ||
-           (kind == NEAP_EVENT_DIGEST_MERGE && nakack_after(row->delivered, s->win.hd)))
+           (kind == NEAP_EVENT_DIGEST_MERGE && neap_seqno_after(row->delivered, s->win.hd)))
     restart(n, s, row->delivered);
   if ((int32_t)(row->epoch - s->epoch) > 0) {
     s->epoch = row->epoch;
@@ -133,7 +133,7 @@ static void set_row(
     nakack_applied(n, s);
   }
   s->stopped = false;
-  nakack_notice(n, s, nakack_most(row->received, s->win.hd), false);
+  nakack_notice(n, s, neap_max(row->received, s->win.hd), false);
 }
 
 void nakack_digest_set(struct nakack *n, const struct neap_event *event)
@@ -272,7 +272,7 @@ void nakack_release(struct nakack *n, uint64_t number)
 static uint64_t last_risen(const struct nakack *n, const struct stream *s)
 {
   uint64_t last = s->win.high;
-  while (nakack_after(last, s->win.hd) && !nakack_overtook(n, &s->win, last)) last--;
+  while (neap_seqno_after(last, s->win.hd) && !nakack_overtook(n, &s->win, last)) last--;
   return last;
 }
 
@@ -288,7 +288,7 @@ static void rise_copies(struct nakack *n, struct stream *s, uint64_t from)
 {
   struct stream *r = s->replay;
   struct neap_batch out = {0};
-  for (uint64_t seqno = from + 1; !nakack_after(seqno, r->top); seqno++) {
+  for (uint64_t seqno = from + 1; !neap_seqno_after(seqno, r->top); seqno++) {
     const struct neap_msg *m = neap_window_get(&s->win, seqno);
     bool again = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
                              : nakack_overtook(n, &s->win, seqno);
@@ -309,16 +309,16 @@ void nakack_replay(struct nakack *n, struct stream *s, uint64_t from)
   bool own = s == n->own;
   uint64_t top = last_risen(n, s);
   nakack_replay_over(n, s, true);
-  if (own) from = nakack_most(from, s->win.low); /* Nobody's digest is below what all have. */
-  if (!nakack_after(top, from)) return;
+  if (own) from = neap_max(from, s->win.low); /* Nobody's digest is below what all have. */
+  if (!neap_seqno_after(top, from)) return;
   struct stream *r = s->replay = calloc(1, sizeof *r);
   NEAP_ASSERT(r);
   nakack_begin(n, r, s->peer, from);
   r->top = top;
   r->mode = s->mode;
   r->rtt = s->rtt;
-  rise_copies(n, s, own ? from : nakack_most(from, s->win.hd));
-  if (!own && nakack_after(s->win.hd, from)) nakack_notice(n, r, s->win.hd, true);
+  rise_copies(n, s, own ? from : neap_max(from, s->win.hd));
+  if (!own && neap_seqno_after(s->win.hd, from)) nakack_notice(n, r, s->win.hd, true);
 }
 
 bool nakack_replayed(
@@ -326,12 +326,12 @@ bool nakack_replayed(
 {
   struct stream *r = s->replay;
   uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = r ? r->win.hd : 0;
-  if (!r || !nakack_after(seqno, before) || nakack_after(seqno, r->told)) return false;
+  if (!r || !neap_seqno_after(seqno, before) || neap_seqno_after(seqno, r->told)) return false;
   if (neap_window_get(&r->win, seqno)) return false;
   enum neap_add_result added = neap_window_add(&r->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
   n->waiting++;
-  if (r->open && !nakack_after(seqno, r->asked)) r->open--;
+  if (r->open && !neap_seqno_after(seqno, r->asked)) r->open--;
   if (again) nakack_mended(n, r, seqno);
   while ((m = neap_window_pop(&r->win))) {
     n->waiting--;

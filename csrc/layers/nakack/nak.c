@@ -48,7 +48,7 @@ static bool ask_all(const struct nakack *n)
 static bool grows(struct nakack *n, struct neap_peer *sender)
 {
   struct stream *s = neap_peer_state(&n->layer, sender); /* Itself, also where a replay asks. */
-  uint64_t end = nakack_most(s->told, s->win.high), now = neap_now(&n->layer);
+  uint64_t end = neap_max(s->told, s->win.high), now = neap_now(&n->layer);
   if (end != s->grown_to) s->grown_at = now;
   s->grown_to = end;
   return now - s->grown_at < COPIES_FOR;
@@ -69,7 +69,7 @@ static uint64_t request(struct nakack *n, struct stream *s, uint64_t from, uint6
   struct neap_msg *m = neap_msg_new_internal(&n->layer, to_whom, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_hdr_put_variant(m, &n->layer, nakack_form(s->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
-  uint64_t last = neap_seqnos_ask(m, &s->win, from, to, (uint32_t)n->list_max);
+  uint64_t last = neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->list_max);
   struct neap_seqnos it;
   uint64_t seqno;
   uint32_t count = 0;
@@ -87,14 +87,14 @@ static uint32_t missing_in(const struct stream *s, uint64_t from, uint64_t *end,
 {
   uint64_t to = *end, last = from - 1;
   uint32_t count = 0;
-  for (; !nakack_after(from, to); from = last + 1) {
+  for (; !neap_seqno_after(from, to); from = last + 1) {
     uint64_t next = neap_window_missing(&s->win, from, to);
     if (!next) return count;
     if (count == most) break;
     last = next;
     count++;
   }
-  if (!nakack_after(from, to)) *end = last;
+  if (!neap_seqno_after(from, to)) *end = last;
   return count;
 }
 
@@ -103,7 +103,7 @@ static uint64_t ask(struct nakack *n, struct stream *s, uint64_t from, uint64_t 
 {
   missing_in(s, from, &to, s->most > s->open ? s->most - s->open : 0);
   for (unsigned round = 0; round < NAKACK_ROUND; round++) {
-    if (nakack_after(from, to) || !neap_window_missing(&s->win, from, to)) return to;
+    if (neap_seqno_after(from, to) || !neap_window_missing(&s->win, from, to)) return to;
     from = request(n, s, from, to) + 1;
   }
   return from - 1;
@@ -118,9 +118,9 @@ static uint64_t ask(struct nakack *n, struct stream *s, uint64_t from, uint64_t 
 static uint64_t spread_of(struct nakack *n, const struct stream *s)
 {
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
-  uint64_t most = nakack_least(n->gap_delay / 8 * members, SPREAD_MOST);
+  uint64_t most = neap_min(n->gap_delay / 8 * members, SPREAD_MOST);
   if (!ask_all(n)) return neap_layer_random(&n->layer, most);
-  most = nakack_most(most, nakack_least(SPREAD_TRIPS * s->rtt, n->xmit_interval));
+  most = neap_max(most, neap_min(SPREAD_TRIPS * s->rtt, n->xmit_interval));
   while (members >> slots) slots++;
   uint64_t late = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (late >> (slot + 1)) slot++;
@@ -129,15 +129,14 @@ static uint64_t spread_of(struct nakack *n, const struct stream *s)
 
 static uint64_t first_delay(struct nakack *n, const struct stream *s, bool soon)
 {
-  uint64_t delay =
-    nakack_least(n->gap_delay << s->patience, nakack_most(n->gap_delay, n->xmit_interval));
+  uint64_t delay = neap_min(n->gap_delay << s->patience, neap_max(n->gap_delay, n->xmit_interval));
   return (soon ? 0 : delay) + spread_of(n, s);
 }
 
 static uint64_t repeat_delay(const struct nakack *n, const struct stream *s)
 {
-  uint64_t delay = s->rtt ? nakack_most(2 * s->rtt, REPEAT_LEAST) : REPEAT_UNKNOWN;
-  return nakack_least(delay << s->eager, n->xmit_interval);
+  uint64_t delay = s->rtt ? neap_max(2 * s->rtt, REPEAT_LEAST) : REPEAT_UNKNOWN;
+  return neap_min(delay << s->eager, n->xmit_interval);
 }
 
 /* Holes in from .. to are asked for now.  Where there are too many rounds it joins the last one. */
@@ -146,9 +145,9 @@ static void round_add(struct nakack *n, struct stream *s, struct round r)
   r.due = neap_now(&n->layer) + r.pause + (ask_all(n) ? spread_of(n, s) : 0);
   if (s->round_count == NAKACK_ROUNDS) {
     const struct round *last = &s->rounds[--s->round_count];
-    if (nakack_after(r.from, last->from)) r.from = last->from;
-    r.to = nakack_most(r.to, last->to);
-    r.due = nakack_least(r.due, last->due);
+    if (neap_seqno_after(r.from, last->from)) r.from = last->from;
+    r.to = neap_max(r.to, last->to);
+    r.due = neap_min(r.due, last->due);
     r.count += last->count;
   }
   s->rounds[s->round_count++] = r;
@@ -198,7 +197,7 @@ static void rounds_end(struct stream *s)
 static uint64_t in_reach(const struct nakack *n, const struct stream *s)
 {
   uint64_t most = s->win.hd + 2 * n->window_messages;
-  return nakack_after(s->told, most) ? most : s->told;
+  return neap_seqno_after(s->told, most) ? most : s->told;
 }
 
 /* Sees to it that what is missing is asked for. */
@@ -208,13 +207,12 @@ void nakack_watch(struct nakack *n, struct stream *s, bool soon)
   if (!nakack_lacks(s) || s->stopped || s->full || !n->xmit_interval) return;
   if (n->gap_delay == TICK) {
     if (!s->gap.armed) neap_timer_start(&n->layer, &s->gap, n->xmit_interval);
-  } else if (nakack_after(reach, s->asked) && s->open < s->most) {
+  } else if (neap_seqno_after(reach, s->asked) && s->open < s->most) {
     if (s->gap.armed && !soon) return; /* What is new waits for the next round. */
     s->seen = reach;
     neap_timer_reduce(&n->layer, &s->gap, first_delay(n, s, soon));
   } else if (!s->again.armed && !s->gap.armed) {
-    struct round r = {
-      s->win.hd + 1, nakack_most(s->asked, s->win.hd + 1), repeat_delay(n, s), 0, 0};
+    struct round r = {s->win.hd + 1, neap_max(s->asked, s->win.hd + 1), repeat_delay(n, s), 0, 0};
     if (!round_next(s)) round_add(n, s, r);
     repeat_later(n, s);
   }
@@ -223,15 +221,15 @@ void nakack_watch(struct nakack *n, struct stream *s, bool soon)
 /* One hole at a time is measured, from its being noticed to its being filled. */
 static void measure(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  uint64_t from = nakack_after(s->told, s->win.hd) ? s->told : s->win.hd;
-  if (s->hole_at || !nakack_after(seqno, from)) return;
+  uint64_t from = neap_seqno_after(s->told, s->win.hd) ? s->told : s->win.hd;
+  if (s->hole_at || !neap_seqno_after(seqno, from)) return;
   s->hole = neap_window_missing(&s->win, from + 1, seqno);
   if (s->hole) s->hole_at = neap_now(&n->layer);
 }
 
 void nakack_filled(struct nakack *n, struct stream *s)
 {
-  if (nakack_after(s->hole, s->win.hd) && !neap_window_get(&s->win, s->hole)) return;
+  if (neap_seqno_after(s->hole, s->win.hd) && !neap_window_get(&s->win, s->hole)) return;
   uint64_t took = neap_now(&n->layer) - s->hole_at;
   n->repair_time = n->repair_time ? (7 * n->repair_time + took) / 8 : took;
   s->hole_at = 0;
@@ -240,13 +238,13 @@ void nakack_filled(struct nakack *n, struct stream *s)
 void nakack_notice(struct nakack *n, struct stream *s, uint64_t seqno, bool soon)
 {
   uint64_t most = s->win.low + NAKACK_WINDOW_MAX; /* Nobody can have more out. */
-  if (nakack_after(seqno, most)) seqno = most;
+  if (neap_seqno_after(seqno, most)) seqno = most;
   measure(n, s, seqno);
-  if (nakack_after(seqno, s->told)) s->told = seqno;
+  if (neap_seqno_after(seqno, s->told)) s->told = seqno;
   /* The rule of the reference asks for the announced seqno at once; the holes before it show
    * then. */
   bool may = !s->stopped && !s->full && n->xmit_interval;
-  if (soon && n->gap_delay == TICK && nakack_after(seqno, s->win.high) && may)
+  if (soon && n->gap_delay == TICK && neap_seqno_after(seqno, s->win.high) && may)
     request(n, s, seqno, seqno);
   nakack_watch(n, s, soon);
 }
@@ -276,14 +274,14 @@ static void probe(struct nakack *n, struct stream *s, uint64_t seqno, bool overh
 static void tick(struct nakack *n, struct stream *s)
 {
   rounds_end(s); /* Each tick asks for all anew. */
-  if (nakack_after(s->seen, s->win.hd)) ask(n, s, s->win.hd + 1, s->seen);
+  if (neap_seqno_after(s->seen, s->win.hd)) ask(n, s, s->win.hd + 1, s->seen);
   s->seen = in_reach(n, s);
 }
 
 static void first_round(struct nakack *n, struct stream *s)
 {
-  uint64_t from = nakack_after(s->asked, s->win.hd) ? s->asked + 1 : s->win.hd + 1;
-  if (nakack_after(from, s->seen)) return;
+  uint64_t from = neap_seqno_after(s->asked, s->win.hd) ? s->asked + 1 : s->win.hd + 1;
+  if (neap_seqno_after(from, s->seen)) return;
   uint64_t first = neap_window_missing(&s->win, from, s->seen);
   if (!s->again.armed) rounds_end(s);
   uint32_t before = s->open;
@@ -310,7 +308,7 @@ static void hurry(struct nakack *n, struct stream *s)
 {
   uint64_t pause = repeat_delay(n, s);
   for (uint32_t i = 0; i < s->round_count; i++)
-    s->rounds[i].due = nakack_least(s->rounds[i].due, neap_now(&n->layer) + pause);
+    s->rounds[i].due = neap_min(s->rounds[i].due, neap_now(&n->layer) + pause);
   repeat_later(n, s);
 }
 
@@ -319,17 +317,17 @@ static void hurry(struct nakack *n, struct stream *s)
 static void repeat(struct nakack *n, struct stream *s, struct round r)
 {
   uint64_t end = r.to;
-  r.from = nakack_most(r.from, s->win.hd + 1);
+  r.from = neap_max(r.from, s->win.hd + 1);
   uint32_t missing = missing_in(s, r.from, &end, NAKACK_OPEN);
   uint32_t came = r.count > missing ? r.count - missing : 0;
   if (r.count) adapt(s, r.count, came);
-  r.pause = r.count && !came ? nakack_least(2 * r.pause, n->xmit_interval) : repeat_delay(n, s);
+  r.pause = r.count && !came ? neap_min(2 * r.pause, n->xmit_interval) : repeat_delay(n, s);
   s->open -= s->open < missing ? s->open : missing;
   /* An answer could be to either request. */
-  if (!nakack_after(s->probe, r.to) && !nakack_after(r.from, s->probe)) s->probe_at = 0;
+  if (!neap_seqno_after(s->probe, r.to) && !neap_seqno_after(r.from, s->probe)) s->probe_at = 0;
   uint32_t before = s->open;
   uint64_t last = ask(n, s, r.from, r.to);
-  if (nakack_after(r.to, last)) round_add(n, s, (struct round){last + 1, r.to, r.pause, 0, 0});
+  if (neap_seqno_after(r.to, last)) round_add(n, s, (struct round){last + 1, r.to, r.pause, 0, 0});
   r.to = last;
   r.count = s->open - before;
   if (r.count) round_add(n, s, r);
@@ -412,7 +410,7 @@ void nakack_timed(struct nakack *n, struct stream *s, uint64_t seqno, bool again
   uint64_t took = (neap_now(&n->layer) - s->probe_at) * (s->probe_half ? 2 : 1);
   bool first = !s->rtt;
   if (first)
-    s->rtt = nakack_most(took, 1);
+    s->rtt = neap_max(took, 1);
   else /* Better too patient than too early. */
     s->rtt = took > s->rtt ? (s->rtt + took) / 2 : (7 * s->rtt + took) / 8;
   s->probe_at = 0;
@@ -439,10 +437,10 @@ void nakack_twice(struct nakack *n, struct stream *s, uint64_t seqno, bool again
 void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
   if (n->gap_delay == TICK) return;
-  uint64_t next = nakack_most(s->asked, s->win.hd) + 1;
+  uint64_t next = neap_max(s->asked, s->win.hd) + 1;
   uint64_t first = s->gap.armed ? neap_window_missing(&s->win, next, s->seen) : 0;
-  if (!first || nakack_after(from, first) || nakack_after(first, to)) return;
-  if (nakack_after(to, s->seen) || !neap_window_missing(&s->win, to + 1, s->seen)) to = s->seen;
+  if (!first || neap_seqno_after(from, first) || neap_seqno_after(first, to)) return;
+  if (neap_seqno_after(to, s->seen) || !neap_window_missing(&s->win, to + 1, s->seen)) to = s->seen;
   probe(n, s, first, true);
   round_add(n, s, (struct round){first, to, repeat_delay(n, s), 0, 0});
   s->asked = to;
@@ -457,7 +455,7 @@ void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_
 /* True if it lacks some of that. */
 static bool stop(struct stream *s, uint64_t low)
 {
-  if (s->stopped || !nakack_after(low, s->win.hd)) return false;
+  if (s->stopped || !neap_seqno_after(low, s->win.hd)) return false;
   s->stopped = true;
   neap_timer_stop(&s->gap);
   neap_timer_stop(&s->again);

@@ -303,7 +303,7 @@ static struct neap_found *missing(const struct nakack *n)
   for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
     const struct stream *s = neap_peer_state_find(&n->layer, peer);
-    if (peer->self || !nakack_after(n->turn, s->have)) continue;
+    if (peer->self || !neap_seqno_after(n->turn, s->have)) continue;
     neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(peer)});
   }
   return found;
@@ -333,7 +333,7 @@ void nakack_follow(struct nakack *n)
   uint64_t pending = 0;
   for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (s != n->own && nakack_after(n->turn, s->have)) pending++;
+    if (s != n->own && neap_seqno_after(n->turn, s->have)) pending++;
   }
   n->mode_pending = pending;
   if (!pending) n->turn = 0;
@@ -382,7 +382,7 @@ void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint
     s->mode = own->mode;
     n->modes++;
   }
-  s->report_at = nakack_most(s->report_at, seqno);
+  s->report_at = neap_max(s->report_at, seqno);
   neap_receipt_done(s->run, seqno);
   neap_msg_free(m);
   nakack_applied(n, s); /* What nobody had to hear before is to be reported now. */
@@ -401,8 +401,8 @@ static void show_rest(const struct nakack *n, const struct stream *s, char *out,
 {
   char age[32];
   if (s == n->own && n->turn) snprintf(out, size, " toggled=%llu", (unsigned long long)n->turn);
-  if (s == n->own || !s->member || !nakack_after(n->own->win.high, s->have)) return;
-  uint64_t since = neap_now(&n->layer) - nakack_most(s->have_at, n->owing_at);
+  if (s == n->own || !s->member || !neap_seqno_after(n->own->win.high, s->have)) return;
+  uint64_t since = neap_now(&n->layer) - neap_max(s->have_at, n->owing_at);
   snprintf(out, size, " lacks=%llu for=%s", (unsigned long long)(n->own->win.high - s->have),
     neap_quantity_text(since - since % NEAP_MS(1), "ns", age, sizeof age));
 }
@@ -413,7 +413,7 @@ static size_t show_stream(
   bool own = s == n->own;
   char rest[REST] = "";
   show_rest(n, s, rest, sizeof rest);
-  uint64_t gaps = own ? 0 : nakack_most(s->told, s->win.high) - s->win.hd - s->win.waiting;
+  uint64_t gaps = own ? 0 : neap_max(s->told, s->win.high) - s->win.hd - s->win.waiting;
   int len = snprintf(out, LINE,
     "%s low=%llu applied=%llu received=%llu gaps=%llu bytes=%llu mode=%s epoch=%u has=%llu%s%s%s\n",
     name, (unsigned long long)s->win.low, (unsigned long long)nakack_done(s),
@@ -451,8 +451,8 @@ static void laggard(const struct nakack *n, struct neap_event *event, const stru
 {
   bool own = s == n->own;
   uint64_t position = own ? nakack_done(s) : s->have;
-  if (!nakack_after(event->number, position)) return;
-  uint64_t since = nakack_most(s->have_at, n->owing_at);
+  if (!neap_seqno_after(event->number, position)) return;
+  uint64_t since = neap_max(s->have_at, n->owing_at);
   neap_found_add(event->found, (struct neap_found_row){.peer = neap_peer_ref(s->peer),
                                  .bits = own || nakack_wants_report(n),
                                  .number = position,
@@ -486,8 +486,8 @@ static void check_foreign(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
   NEAP_ASSERT(n->xmit_from_random_member || s->win.low == s->win.hd);
   NEAP_ASSERT(s->win.low == s->win.hd ? !s->kept : s->kept <= s->win.bytes);
-  NEAP_ASSERT(!nakack_after(s->run->applied, s->win.hd));
-  NEAP_ASSERT(!nakack_after(s->win.high, s->told) || !s->win.waiting);
+  NEAP_ASSERT(!neap_seqno_after(s->run->applied, s->win.hd));
+  NEAP_ASSERT(!neap_seqno_after(s->win.high, s->told) || !s->win.waiting);
   /* What is missing is watched. */
   NEAP_ASSERT(!nakack_lacks(s) || s->stopped || s->full || !n->xmit_interval || s->gap.armed ||
               s->again.armed);
@@ -495,17 +495,17 @@ static void check_foreign(const struct nakack *n, const struct stream *s)
   /* What is to be said will be said, once we have heard how far it is applied. */
   NEAP_ASSERT(!s->asked_report || s->report.armed);
   NEAP_ASSERT(!told || s->mode != NAKACK_ACK || s->report.armed ||
-              !nakack_after(nakack_position(n, s), s->reported));
-  NEAP_ASSERT(!told || !s->report_at || nakack_after(s->report_at, nakack_position(n, s)));
+              !neap_seqno_after(nakack_position(n, s), s->reported));
+  NEAP_ASSERT(!told || !s->report_at || neap_seqno_after(s->report_at, nakack_position(n, s)));
 }
 
 static void check_own(const struct nakack *n)
 {
   const struct neap_window *w = &n->own->win;
   NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->window_stored);
-  NEAP_ASSERT(!nakack_after(w->low, n->own->run->applied) || n->own->run->mover.closed);
+  NEAP_ASSERT(!neap_seqno_after(w->low, n->own->run->applied) || n->own->run->mover.closed);
   NEAP_ASSERT(n->current_seqno == w->high && n->current_low == w->low);
-  NEAP_ASSERT(!n->turn || nakack_after(n->turn, n->others));
+  NEAP_ASSERT(!n->turn || neap_seqno_after(n->turn, n->others));
   NEAP_ASSERT(!n->waited || n->mode_timer.armed || !n->mode_timeout);
   /* Where the sender finds a loss at the tail it looks for it. */
   NEAP_ASSERT(!nakack_wants_report(n) || !nakack_tail_due(n) || n->tail.armed);
@@ -516,8 +516,8 @@ static void check_replay(const struct nakack *n, const struct stream *s)
 {
   const struct stream *r = s->replay;
   NEAP_ASSERT(n->awaits && !r->replay && !r->redone);
-  NEAP_ASSERT(!nakack_lacks(r) || !nakack_after(r->told, s->win.hd));
-  NEAP_ASSERT(!nakack_after(r->win.high, r->told));
+  NEAP_ASSERT(!nakack_lacks(r) || !neap_seqno_after(r->told, s->win.hd));
+  NEAP_ASSERT(!neap_seqno_after(r->win.high, r->told));
   NEAP_ASSERT(
     !nakack_lacks(r) || r->stopped || !n->xmit_interval || r->gap.armed || r->again.armed);
 }

@@ -14,10 +14,12 @@
 #ifndef NEAP_LAYERS_NAKACK_H
 #define NEAP_LAYERS_NAKACK_H
 
-#include "schema/protocols.h"
+#include "base/minmax.h"
+#include "base/seqno.h"
 #include "core/layer.h"
-#include "wire/seqno_list.h"
 #include "core/window.h"
+#include "schema/protocols.h"
+#include "wire/seqno_list.h"
 
 enum {
   NAKACK_NAK, /* receivers find a loss at the tail by announcements, `stable` frees */
@@ -196,21 +198,6 @@ struct nakack {
 NEAP_HEADER_ACCESSORS(neap_nak_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, 1);
 
-static inline bool nakack_after(uint64_t a, uint64_t b)
-{
-  return (int64_t)(a - b) > 0;
-}
-
-static inline uint64_t nakack_least(uint64_t a, uint64_t b)
-{
-  return a < b ? a : b;
-}
-
-static inline uint64_t nakack_most(uint64_t a, uint64_t b)
-{
-  return a > b ? a : b;
-}
-
 /* The form that data, requests and reports of a stream in this mode have. */
 static inline uint8_t nakack_form(uint8_t mode)
 {
@@ -221,7 +208,7 @@ static inline uint8_t nakack_form(uint8_t mode)
 static inline uint64_t nakack_done(const struct stream *s)
 {
   uint64_t done = s->run->applied;
-  return s->redone ? nakack_least(done, s->redone->applied) : done;
+  return s->redone ? neap_min(done, s->redone->applied) : done;
 }
 
 /* Where this member is in a stream: what it has applied.  One that waits for a state applies
@@ -234,13 +221,13 @@ static inline uint64_t nakack_reached(const struct nakack *n, const struct strea
 /* What may be said of it: not beyond what a digest promised. */
 static inline uint64_t nakack_position(const struct nakack *n, const struct stream *s)
 {
-  return nakack_least(nakack_reached(n, s), s->cap);
+  return neap_min(nakack_reached(n, s), s->cap);
 }
 
 /* Something is missing of this stream. */
 static inline bool nakack_lacks(const struct stream *s)
 {
-  return nakack_after(s->told, s->win.hd);
+  return neap_seqno_after(s->told, s->win.hd);
 }
 
 /* send.c */

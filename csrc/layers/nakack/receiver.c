@@ -121,7 +121,7 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
 {
   struct neap_window *w = &s->win;
   uint64_t low = w->low, bytes = w->bytes;
-  neap_window_purge(w, nakack_least(to, w->hd), false);
+  neap_window_purge(w, neap_min(to, w->hd), false);
   n->copies -= w->low - low;
   s->kept -= bytes - w->bytes;
 }
@@ -206,7 +206,7 @@ static void data(
   uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno;
   struct neap_window *w = &s->win;
 
-  if (!nakack_after(seqno, w->hd) || neap_window_get(w, seqno)) {
+  if (!neap_seqno_after(seqno, w->hd) || neap_window_get(w, seqno)) {
     if (nakack_replayed(n, s, m, again, out)) return;
     nakack_twice(n, s, seqno, again);
     neap_msg_free(m);
@@ -219,7 +219,7 @@ static void data(
     neap_msg_free(m);
   } else {
     n->received++;
-    if (s->open && !nakack_after(seqno, s->asked)) s->open--;
+    if (s->open && !neap_seqno_after(seqno, s->asked)) s->open--;
     if (again) nakack_mended(n, s, seqno);
     if (s->probe_at) nakack_timed(n, s, seqno, again);
     if (neap_oob(m) && !has_header(n, m, 1)) {
@@ -404,7 +404,7 @@ static bool take_run(
   struct kind kind = {want | (uint64_t)1 << n->layer.slots[1], want};
   if (seqno == w->hd + 1)
     return !w->stored && room_for(n, batch->bytes) && in_order(n, s, kind, batch, out);
-  if (!nakack_after(seqno, w->high) || !nakack_after(seqno, s->asked)) return false;
+  if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->asked)) return false;
   uint64_t most = seqno + batch->count - 1, bytes = waits(s) + batch->bytes;
   if (most - w->hd > 2 * n->window_messages || bytes > 2 * n->bound_bytes) return false;
   return room_for(n, bytes) && behind_gap(n, s, kind, batch, seqno);
@@ -479,7 +479,7 @@ static void add_window(struct nakack *n, const struct stream *s, struct neap_msg
 /* What a member says it can take bounds this member's window. */
 void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *own)
 {
-  uint64_t bytes = nakack_least(own->bytes, 1u << 30); /* As window_bytes could be. */
+  uint64_t bytes = neap_min(own->bytes, 1u << 30); /* As window_bytes could be. */
   if (own->votes) s->mute = own->votes == 2;
   if (s->window == bytes) return;
   s->window = bytes;
@@ -494,10 +494,10 @@ void nakack_report(struct nakack *n, struct stream *s)
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = position};
   add_window(n, s, m);
   s->reported = position;
-  s->said = nakack_most(s->said, position);
+  s->said = neap_max(s->said, position);
   s->fresh = 0;
   s->asked_report = false;
-  if (!nakack_after(s->report_at, position)) s->report_at = 0;
+  if (!neap_seqno_after(s->report_at, position)) s->report_at = 0;
   neap_timer_stop(&s->report);
   n->acks_sent++;
   neap_pass_down_msg(&n->layer, m);
@@ -507,7 +507,7 @@ void nakack_report_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, report);
-  if (s->asked_report || nakack_after(nakack_position(n, s), s->reported)) nakack_report(n, s);
+  if (s->asked_report || neap_seqno_after(nakack_position(n, s), s->reported)) nakack_report(n, s);
 }
 
 /* Between half and the whole of ack_delay, by rank: reports of many do not meet. */
@@ -522,7 +522,7 @@ static uint64_t report_delay(const struct nakack *n)
 /* The position of a stream moved. */
 void nakack_applied(struct nakack *n, struct stream *s)
 {
-  if (s->redone && !nakack_after(s->top, s->redone->applied)) {
+  if (s->redone && !neap_seqno_after(s->top, s->redone->applied)) {
     neap_receipts_close(s->redone);
     s->redone = NULL;
   }
@@ -532,9 +532,9 @@ void nakack_applied(struct nakack *n, struct stream *s)
   if (s == n->own) {
     s->have_at = neap_now(&n->layer);
     nakack_purge(n);
-  } else if (s->report_at && (!nakack_after(s->report_at, position) || part)) {
+  } else if (s->report_at && (!neap_seqno_after(s->report_at, position) || part)) {
     nakack_report(n, s);
-  } else if (s->mode == NAKACK_ACK && nakack_after(position, s->reported)) {
+  } else if (s->mode == NAKACK_ACK && neap_seqno_after(position, s->reported)) {
     if (position - s->reported >= n->window_messages / 8 || part)
       nakack_report(n, s);
     else
@@ -569,20 +569,20 @@ static void settled_down(struct nakack *n)
 /* It never has less. */
 static void has(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  if (!nakack_after(seqno, s->have)) return;
+  if (!neap_seqno_after(seqno, s->have)) return;
   s->have = seqno;
   s->have_at = neap_now(&n->layer);
 }
 
 void nakack_heard(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  if (nakack_after(seqno, n->own->win.high)) {
+  if (neap_seqno_after(seqno, n->own->win.high)) {
     n->malformed++;
     return;
   }
   bool first = !s->heard, least = s->have == n->others;
   s->heard = true;
-  if (!first && !nakack_after(seqno, s->have)) return;
+  if (!first && !neap_seqno_after(seqno, s->have)) return;
   has(n, s, seqno);
   if (first || least || n->turn) settled_down(n);
 }
@@ -595,7 +595,7 @@ void nakack_hearsay_fire(struct neap_layer *layer, struct neap_timer *timer)
   struct stream *s;
   (void)timer;
   neap_each_peer (layer, s)
-    if (s->known && nakack_after(s->hearsay, s->win.hd)) nakack_notice(n, s, s->hearsay, false);
+    if (s->known && neap_seqno_after(s->hearsay, s->win.hd)) nakack_notice(n, s, s->hearsay, false);
 }
 
 /* Everybody has applied `delivered` of each stream, and somebody has received `received`. */
@@ -607,12 +607,12 @@ void nakack_stable(struct nakack *n, const struct neap_digest *digest)
     if (!s || !s->known) continue;
     if (s != n->own) {
       nakack_drop_copies(n, s, row->delivered);
-      if (nakack_after(row->received, s->hearsay)) s->hearsay = row->received;
-      if (nakack_after(s->hearsay, s->win.hd) && !n->hearsay.armed)
+      if (neap_seqno_after(row->received, s->hearsay)) s->hearsay = row->received;
+      if (neap_seqno_after(s->hearsay, s->win.hd) && !n->hearsay.armed)
         neap_timer_start(&n->layer, &n->hearsay, n->xmit_interval + NEAP_MS(1));
       continue;
     }
-    if (nakack_after(row->delivered, s->win.high)) continue;
+    if (neap_seqno_after(row->delivered, s->win.high)) continue;
     struct stream *m;
     neap_each_peer (&n->layer, m) {
       if (!m->member) continue;

@@ -18,8 +18,8 @@ enum { WINDOW_LEAST = 64000, PACE_MOST = 2000000, KEPT_AUTO = 12000000 };
 void nakack_publish(struct nakack *n)
 {
   struct neap_gate_position pace = nakack_pace_horizon(n);
-  neap_gate_set_limit(&n->layer, NULL, nakack_least(n->freed.bytes + n->bound_bytes, pace.bytes),
-    nakack_least(n->freed.messages + n->window_messages, pace.messages));
+  neap_gate_set_limit(&n->layer, NULL, neap_min(n->freed.bytes + n->bound_bytes, pace.bytes),
+    neap_min(n->freed.messages + n->window_messages, pace.messages));
 }
 
 /* On its way, and where not all are ours kept as well: what the least of the others can take.  Who
@@ -32,13 +32,13 @@ void nakack_size(struct nakack *n)
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (!s || s == n->own) continue;
-    least = nakack_least(least, s->window ? nakack_most(s->window, WINDOW_LEAST) : n->buffer);
+    least = neap_min(least, s->window ? neap_max(s->window, WINDOW_LEAST) : n->buffer);
   }
   if (least == UINT64_MAX) least = n->buffer;
   n->bound_bytes = n->window_bytes ? n->window_bytes : n->all_ours ? KEPT_AUTO : least;
-  least = nakack_least(least, PACE_MOST);
+  least = neap_min(least, PACE_MOST);
   n->pace_most = n->pace_bytes ? n->pace_bytes : least;
-  n->pace_bound = nakack_least(n->bound_bytes, n->pace_most);
+  n->pace_bound = neap_min(n->bound_bytes, n->pace_most);
   nakack_publish(n);
 }
 
@@ -120,8 +120,8 @@ static void press(struct nakack *n)
   }
   uint64_t sent = high - n->pressed_at, bytes = n->freed.bytes + n->window_used;
   uint64_t share = bytes - n->pressed_bytes;
-  if (n->pressed_at && sent < nakack_least(n->window_messages / 2, n->pace_room.messages) / 4 &&
-      share < nakack_least(n->pace_bound, n->pace_room.bytes) / 4)
+  if (n->pressed_at && sent < neap_min(n->window_messages / 2, n->pace_room.messages) / 4 &&
+      share < neap_min(n->pace_bound, n->pace_room.bytes) / 4)
     return;
   n->pressed_at = high;
   n->pressed_bytes = bytes;
@@ -161,9 +161,9 @@ void nakack_purge(struct nakack *n)
 {
   struct neap_window *w = &n->own->win;
   if (!n->layer.view) return;
-  uint64_t to = nakack_least(n->others, nakack_position(n, n->own));
-  if (nakack_after(to, w->hd)) to = w->hd;
-  if (!nakack_after(to, w->low)) return;
+  uint64_t to = neap_min(n->others, nakack_position(n, n->own));
+  if (neap_seqno_after(to, w->hd)) to = w->hd;
+  if (!neap_seqno_after(to, w->low)) return;
 
   uint64_t bytes = 0, messages = 0;
   n->purged += to - w->low;
@@ -210,12 +210,12 @@ static bool paces(const struct nakack *n)
 
 uint64_t nakack_flight(const struct nakack *n)
 {
-  return paces(n) ? nakack_least(now_at(n) - n->paced, n->window_used) : 0;
+  return paces(n) ? neap_min(now_at(n) - n->paced, n->window_used) : 0;
 }
 
 static uint64_t messages_in_flight(const struct nakack *n)
 {
-  return paces(n) ? nakack_least(n->sent - n->paced_sent, n->window_stored) : 0;
+  return paces(n) ? neap_min(n->sent - n->paced_sent, n->window_stored) : 0;
 }
 
 /* 0: not known.  What is there already says nothing about what comes next: a large message behind
@@ -236,9 +236,9 @@ struct neap_gate_position nakack_pace_horizon(struct nakack *n)
   n->mean_len = mean;
   if (!paces(n)) return free;
   if (!mean)
-    n->pace_room = (struct neap_gate_position){room, nakack_most(room / FEW, 1)};
+    n->pace_room = (struct neap_gate_position){room, neap_max(room / FEW, 1)};
   else
-    n->pace_room.bytes = nakack_most(room / (mean + HEADS) * mean, mean);
+    n->pace_room.bytes = neap_max(room / (mean + HEADS) * mean, mean);
   free.bytes = now_at(n) - nakack_flight(n) + n->pace_room.bytes;
   if (!mean)
     free.messages =
@@ -254,7 +254,7 @@ bool nakack_pace_moved(const struct nakack *n)
 
 bool nakack_pace_pressed(const struct nakack *n)
 {
-  return nakack_flight(n) > nakack_least(n->pace_bound, n->pace_room.bytes) / 4 ||
+  return nakack_flight(n) > neap_min(n->pace_bound, n->pace_room.bytes) / 4 ||
          messages_in_flight(n) > n->pace_room.messages / 4;
 }
 
@@ -273,7 +273,7 @@ static uint64_t received_by_all(const struct nakack *n)
   uint64_t got = UINT64_MAX;
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (s != n->own) got = nakack_least(got, nakack_most(s->got, s->have));
+    if (s != n->own) got = neap_min(got, neap_max(s->got, s->have));
   }
   return got;
 }
@@ -281,13 +281,13 @@ static uint64_t received_by_all(const struct nakack *n)
 void nakack_pace(struct nakack *n)
 {
   uint64_t got = received_by_all(n), before = n->paced_sent;
-  while (n->mark_count && !nakack_after(n->marks[n->mark_first].seqno, got)) {
+  while (n->mark_count && !neap_seqno_after(n->marks[n->mark_first].seqno, got)) {
     n->paced = n->marks[n->mark_first].at;
     n->paced_sent = n->marks[n->mark_first].sent;
     n->mark_first = (n->mark_first + 1) % NAKACK_MARKS;
     n->mark_count--;
   }
-  if (!nakack_after(n->own->win.high, got)) {
+  if (!neap_seqno_after(n->own->win.high, got)) {
     n->paced = now_at(n);
     n->paced_sent = n->sent;
   }
@@ -296,11 +296,11 @@ void nakack_pace(struct nakack *n)
 
 void nakack_got(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  if (nakack_after(seqno, n->own->win.high)) {
+  if (neap_seqno_after(seqno, n->own->win.high)) {
     n->malformed++;
     return;
   }
-  if (nakack_after(seqno, s->got)) s->got = seqno;
+  if (neap_seqno_after(seqno, s->got)) s->got = seqno;
 }
 
 /* tail: a loss at the end of a stream leaves no gap, so the end is announced.
@@ -331,7 +331,7 @@ bool nakack_wants_report(const struct nakack *n)
 bool nakack_tail_due(const struct nakack *n)
 {
   if (!n->layer.view || n->others == UINT64_MAX || !n->xmit_interval) return false;
-  return nakack_after(n->own->win.high, n->others);
+  return neap_seqno_after(n->own->win.high, n->others);
 }
 
 /* There is reason for one more announcement. */
@@ -345,18 +345,18 @@ static bool goes_on(const struct nakack *n)
  * sending: what was asked for, or its answer, may be lost. */
 static uint64_t first_pause(const struct nakack *n)
 {
-  uint64_t pause = nakack_least(nakack_most(n->announce_delay, 2 * n->mean_gap), n->xmit_interval);
-  return nakack_pressed(n) ? nakack_least(pause, PRESSED_PAUSE) : pause;
+  uint64_t pause = neap_min(neap_max(n->announce_delay, 2 * n->mean_gap), n->xmit_interval);
+  return nakack_pressed(n) ? neap_min(pause, PRESSED_PAUSE) : pause;
 }
 
 /* Where a report is wanted the pauses grow from small ones: an answer was lost, mostly.  Whoever
  * waits for room does not wait longer than xmit_interval. */
 static uint64_t next_pause(const struct nakack *n)
 {
-  uint64_t least = nakack_pressed(n) ? PRESSED_PAUSE : nakack_most(n->announce_delay, NEAP_MS(1));
-  uint64_t pause = least << nakack_least(n->rounds, DOUBLINGS);
+  uint64_t least = nakack_pressed(n) ? PRESSED_PAUSE : neap_max(n->announce_delay, NEAP_MS(1));
+  uint64_t pause = least << neap_min(n->rounds, DOUBLINGS);
   uint64_t most = nakack_pressed(n) ? n->xmit_interval : PAUSE_MOST * n->xmit_interval;
-  return nakack_wants_report(n) || nakack_pressed(n) ? nakack_least(pause, most) : n->xmit_interval;
+  return nakack_wants_report(n) || nakack_pressed(n) ? neap_min(pause, most) : n->xmit_interval;
 }
 
 void nakack_announce(struct nakack *n)
@@ -446,8 +446,8 @@ void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool w
   nakack_notice(n, s, seqno, true);
   if (!wants) return;
   s->asked_report = true;
-  if (nakack_after(seqno, nakack_position(n, s)))
-    s->report_at = nakack_most(s->report_at, nakack_least(seqno, s->told));
+  if (neap_seqno_after(seqno, nakack_position(n, s)))
+    s->report_at = neap_max(s->report_at, neap_min(seqno, s->told));
   neap_timer_reduce(&n->layer, &s->report, SPREAD / 2 * (uint64_t)(rank > 0 ? rank : 0));
 }
 
@@ -487,7 +487,7 @@ static enum verdict judge(
   struct answer *a = &n->recent[(seqno + (uint64_t)STREAMS_APART * stream) % NAKACK_RECENT];
   const struct stream *s = neap_peer_state_find(&n->layer, asker.peer);
   uint64_t now = neap_now(&n->layer);
-  uint64_t hold_off = nakack_most(s ? s->rtt : 0, HOLD_OFF_LEAST);
+  uint64_t hold_off = neap_max(s ? s->rtt : 0, HOLD_OFF_LEAST);
   uint32_t slot = asker.peer->slot + 1;
   bool all = asker.heard && n->use_mcast_xmit;
 
@@ -576,7 +576,7 @@ static void answer(struct nakack *n, struct stream *of, struct neap_seqnos *it, 
   while (spent <= budget && neap_seqnos_next(it, &seqno)) {
     if (has(of, seqno))
       spent += resend(n, of, seqno, asker);
-    else if (own && !nakack_after(seqno, of->win.low))
+    else if (own && !neap_seqno_after(seqno, of->win.low))
       gone = true;
     else
       unknown = true;

@@ -41,7 +41,7 @@ static void drop(struct rsvp *r, struct peer *p, struct owed *o)
   p->told -= o->state == TOLD;
   free(o);
   r->owed--;
-  if (neap_link_alone(&p->owed)) neap_peer_release(&r->layer, p->who);
+  if (neap_list_empty(&p->owed)) neap_peer_release(&r->layer, p->who);
 }
 
 /* Takes out those in one of these states; `most`: so many of them at most. */
@@ -83,12 +83,12 @@ static void keep(struct rsvp *r, struct neap_peer *peer, const struct asked *a, 
   struct peer *p = neap_peer_state(&r->layer, peer);
   if (!p->who) neap_link_init(&p->owed);
   p->who = peer;
-  if (neap_link_alone(&p->owed)) neap_peer_hold(&r->layer, peer);
+  if (neap_list_empty(&p->owed)) neap_peer_hold(&r->layer, peer);
   struct owed *o = calloc(1, sizeof *o);
   NEAP_ASSERT(o);
   *o = (struct owed){.number = a->number, .id = a->id, .own = a->own, .state = (uint8_t)state};
   neap_link_init(&o->link);
-  neap_link_before(&p->owed, &o->link);
+  neap_link_insert_before(&p->owed, &o->link);
   r->owed++;
   /* Some may never rise: their connection was given up.  An answer too many does no harm. */
   if (state == TOLD && ++p->told > RSVP_TOLD) drop_all(r, p, TOLD, 1);

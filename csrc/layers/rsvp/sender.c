@@ -220,7 +220,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_event *even
   q->sent = neap_now(&r->layer);
   q->deadline = timeout ? q->sent + timeout : 0;
   q->ack_on = (uint8_t)(event->number > ON_DELIVERY ? r->ack_on : event->number);
-  neap_link_before(&r->requests, &q->link);
+  neap_link_insert_before(&r->requests, &q->link);
   r->pending++;
   return q;
 }
@@ -339,7 +339,7 @@ void neap_rsvp_view(struct rsvp *r)
 
 void neap_rsvp_close(struct rsvp *r)
 {
-  while (!neap_link_alone(&r->requests)) request_free(r, neap_rsvp_request(r->requests.next));
+  while (!neap_list_empty(&r->requests)) request_free(r, neap_rsvp_request(r->requests.next));
 }
 
 /* ---- for the prompt ---- */

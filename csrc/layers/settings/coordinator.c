@@ -64,7 +64,7 @@ static void end(struct settings *s, struct request *r, int code, const char *tex
 
 static struct request *first(const struct settings *s)
 {
-  return neap_link_alone(&s->queue) ? NULL : NEAP_CONTAINER_OF(s->queue.next, struct request, link);
+  return neap_list_empty(&s->queue) ? NULL : NEAP_CONTAINER_OF(s->queue.next, struct request, link);
 }
 
 /* ---- asked ---- */
@@ -80,7 +80,7 @@ struct request *settings_request(struct settings *s, struct neap_peer *asker,
   r->timeout = head->time ? head->time : s->timeout;
   r->due = neap_now(&s->layer) + r->timeout;
   memcpy(r->text, text.at, text.len);
-  neap_link_before(&s->queue, &r->link);
+  neap_link_insert_before(&s->queue, &r->link);
   s->queued++;
   return r;
 }

@@ -18,6 +18,8 @@
 
 #include "layers/state_transfer/state_transfer.h"
 
+#include "base/seqno.h"
+
 /* Connections that may break under one get_state; a guess.  It ends where each try takes so long
  * that its connection ages. */
 enum { BREAKS_MAX = 8 };
@@ -437,11 +439,11 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
   struct place *p = neap_peer_state_find(&s->layer, m->from);
   m->marks &= (uint8_t)~NEAP_REPLAYED;
   if (!p || !p->known) return false;
-  if ((int64_t)(m->seqno - p->skip) <= 0) {
+  if (!neap_seqno_after(m->seqno, p->skip)) {
     s->skipped++;
     return true;
   }
-  if ((int64_t)(m->seqno - p->replay) <= 0) {
+  if (!neap_seqno_after(m->seqno, p->replay)) {
     s->replayed++;
     m->marks |= NEAP_REPLAYED;
   } else if (!neap_oob(m)) {
@@ -461,9 +463,9 @@ void state_raise(const struct state_transfer *s, struct neap_digest *digest, boo
   for (struct neap_digest_entry *row = digest->rows; row < digest->rows + digest->count; row++) {
     const struct place *p = neap_peer_state_find(&s->layer, row->peer);
     uint64_t at = !p ? 0 : sure ? p->skip : p->replay;
-    if (!at || (int64_t)(at - row->delivered) <= 0) continue;
+    if (!at || !neap_seqno_after(at, row->delivered)) continue;
     row->delivered = at;
-    if ((int64_t)(at - row->received) > 0) row->received = at;
+    if (neap_seqno_after(at, row->received)) row->received = at;
   }
 }
 

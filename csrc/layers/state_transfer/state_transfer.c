@@ -138,7 +138,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
     digest->rows[i].epoch = neap_read_u32(&r);
     digest->rows[i].mode = neap_read_u8(&r) & 1;
   }
-  if (digest && !r.fault && !neap_left(&r)) return digest;
+  if (digest && !r.fault && !neap_reader_remaining(&r)) return digest;
   neap_digest_unref(digest);
   s->malformed++;
   return NULL;

@@ -106,7 +106,7 @@ static void packet_leave(struct neap_transport *t, struct neap_bundle *b)
   if (b->count == 1)
     begin = make_single(t, b);
   else if (b->count)
-    neap_packet_close(b->count_at, b->count);
+    neap_packet_end_list(b->count_at, b->count);
   if (b->count)
     t->leave(
       t, b->to ? &b->place : NULL, b->slab, begin, (uint32_t)(b->w.at - begin), b->background);
@@ -163,7 +163,7 @@ static inline void count(struct neap_transport *t, struct neap_bundle *b, const 
 static inline bool encode_alike(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
-  if (m->from != t->layer.stack->self || !neap_patterns_write(&t->writing, &b->w, m)) return false;
+  if (m->from != t->layer.stack->self || !neap_fastpath_write(&t->writing, &b->w, m)) return false;
   count(t, b, m);
   return true;
 }
@@ -175,10 +175,10 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
   struct neap_writer w = b->w;
   bool own = m->from == stack->self;
   *neap_tp_hdr_put(m, &t->layer) = (struct neap_tp_hdr){.cluster = t->cluster};
-  neap_packet_message(&w, &stack->registry, m, own ? NULL : &m->from->addr, NULL, 0);
+  neap_packet_write_message(&w, &stack->registry, m, own ? NULL : &m->from->addr, NULL, 0);
   if (w.full) return false;
   if (own)
-    neap_patterns_missed(
+    neap_fastpath_on_miss(
       &t->writing, &stack->registry, b->w.at, (size_t)(w.at - b->w.at), m, t->cluster.at);
   b->w.at = w.at;
   count(t, b, m);
@@ -229,7 +229,7 @@ static void send_run(struct neap_transport *t, struct neap_batch *batch)
   struct neap_bundle *b = &t->bundles[0];
   const struct neap_msg *first = batch->first;
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loops) return;
-  uint32_t count = neap_patterns_write_run(&t->writing, &b->w, first, &b->background);
+  uint32_t count = neap_fastpath_write_batch(&t->writing, &b->w, first, &b->background);
   b->count += count;
   t->sent += count;
   neap_batch_free_first(batch, count);
@@ -260,7 +260,7 @@ static uint32_t write_head(
   struct neap_writer w = {head, head + NEAP_PACKET_LEAST, false};
   const struct neap_addr *src = &t->layer.stack->self->addr;
   uint8_t *count =
-    neap_packet_list(&w, t->version, dest, src, (const char *)t->cluster.at, t->cluster.len);
+    neap_packet_begin_list(&w, t->version, dest, src, (const char *)t->cluster.at, t->cluster.len);
   NEAP_ASSERT(count);
   return (uint32_t)(w.at - head);
 }

@@ -42,7 +42,7 @@ static bool other_target(const struct neap_transport *t, const struct neap_addr 
 
 /* What is wrong with this message as it came, if anything. */
 static enum neap_fault refuse(const struct neap_transport *t, const struct neap_packet *p,
-  const struct neap_msg *m, const struct neap_arrival *arrival)
+  const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   const struct neap_tp_hdr *head = neap_tp_hdr_get(m, &t->layer);
   if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE; /* Its own head was checked. */
@@ -61,7 +61,7 @@ static inline void take(struct neap_transport *t, struct neap_batch *batch, stru
 {
   const struct neap_tp_hdr *head = neap_tp_hdr_get(m, &t->layer);
   if (head && head->flag) {
-    neap_patterns_forget(&t->reading);
+    neap_fastpath_reset(&t->reading);
     drop(m, &t->probes);
     return;
   }
@@ -73,11 +73,11 @@ static inline void take(struct neap_transport *t, struct neap_batch *batch, stru
 static bool read_next(
   struct neap_transport *t, struct neap_packet *p, struct neap_batch *batch, struct neap_msg *m)
 {
-  struct neap_arrival arrival;
+  struct neap_decode_info arrival;
   bool good = neap_packet_next(p, m, &arrival);
   enum neap_fault fault = good ? refuse(t, p, m, &arrival) : p->r.fault;
   if (!good || fault) {
-    neap_patterns_forget(&t->reading); /* What is read by pattern is not looked at like this. */
+    neap_fastpath_reset(&t->reading); /* What is read by pattern is not looked at like this. */
     drop(m, &t->bad[fault]);
     return false;
   }
@@ -110,16 +110,16 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
   struct neap_batch batch = {0};
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
   if (from && from->self) from = NULL;
-  struct neap_arrivals list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
+  struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
   while (p->left > 0) {
-    uint32_t run = from ? neap_packet_run(p, BATCH, &list, &batch) : 0;
+    uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
     t->received += run;
     if (batch.count >= BATCH) rise(t, &batch, slab);
     if (run == BATCH || p->left <= 0) continue; /* Nearly all of a stream. */
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
     if (!read_next(t, p, &batch, m)) break;
   }
-  if (!p->left && !p->r.fault && neap_left(&p->r)) t->bad[NEAP_FAULT_TRAILING]++;
+  if (!p->left && !p->r.fault && neap_reader_remaining(&p->r)) t->bad[NEAP_FAULT_TRAILING]++;
   rise(t, &batch, slab);
 }
 
@@ -151,7 +151,7 @@ void neap_transport_arrived(struct neap_transport *t, struct neap_slab *slab, co
   }
   if (!readable(t, &p, at, len)) return;
   p.patterns = &t->reading;
-  neap_patterns_rebase(&t->reading);
+  neap_fastpath_begin_packet(&t->reading);
   read_all(t, &p, slab);
   if (!slab->background) stack->foreground = true;
   neap_stack_ready(stack);

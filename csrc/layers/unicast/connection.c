@@ -10,6 +10,8 @@
 
 #include "layers/unicast/unicast.h"
 
+#include "base/minmax.h"
+
 struct neap_msg *neap_unicast_own(
   struct unicast *u, struct peer *p, struct neap_uni_hdr head, unsigned flags)
 {
@@ -143,7 +145,7 @@ static void open_in(struct unicast *u, struct peer *p, const struct start *start
   in->mode = NEAP_UNI_ACK_MODE;
   in->epoch = 0;
   if (in->remembered && neap_conn_within(start->base, start->conn, in->old_conn)) {
-    if (neap_after(in->old_applied, at)) at = in->old_applied;
+    if (neap_seqno_after(in->old_applied, at)) at = in->old_applied;
     in->mode = in->old_mode;
     in->epoch = in->old_epoch;
   }
@@ -171,8 +173,8 @@ static void move_in(struct unicast *u, struct peer *p, uint64_t at)
   neap_receipts_close(in->run); /* What is still with the application was reported before. */
   in->run = neap_receipts_new(&u->layer, p->peer, at);
   in->reported = at;
-  if (neap_after(at, in->heard)) in->heard = at;
-  if (neap_after(at, in->asked)) in->asked = at;
+  if (neap_seqno_after(at, in->heard)) in->heard = at;
+  if (neap_seqno_after(at, in->asked)) in->asked = at;
 }
 
 bool neap_unicast_over(const struct in *in, uint16_t conn)
@@ -194,7 +196,7 @@ void neap_unicast_begin(
   if (in->open && neap_conn_within(start.base, start.conn, in->conn)) {
     in->conn = start.conn; /* A handshake gave this window another id, or it is the same. */
     in->base = start.base;
-    if (neap_after(start.at, in->window.hd)) move_in(u, p, start.at);
+    if (neap_seqno_after(start.at, in->window.hd)) move_in(u, p, start.at);
   } else {
     fresh = true;
     open_in(u, p, &start);
@@ -317,21 +319,11 @@ void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *s
 /* Each takes the slot of a stranger, and joiners need those. */
 enum { DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2 };
 
-static uint64_t later(uint64_t a, uint64_t b)
-{
-  return a > b ? a : b;
-}
-
-static uint64_t sooner(uint64_t a, uint64_t b)
-{
-  return a < b ? a : b;
-}
-
 /* When a half that was last used then may end; UINT64_MAX: never. */
 static uint64_t half_end(const struct unicast *u, const struct peer *p, uint64_t used)
 {
   if (!u->conn_close_timeout) return UINT64_MAX;
-  if (!p->member) return later(p->left, used) + u->conn_close_timeout;
+  if (!p->member) return neap_max(p->left, used) + u->conn_close_timeout;
   if (!u->conn_expiry_timeout) return UINT64_MAX;
   return used + u->conn_expiry_timeout + u->conn_close_timeout;
 }
@@ -358,7 +350,7 @@ static uint64_t end(const struct unicast *u, const struct peer *p)
 {
   if (p->member || !p->held || p->out.open || p->in.open || p->in.remembered) return UINT64_MAX;
   if (!u->conn_close_timeout) return UINT64_MAX;
-  uint64_t last = later(p->left, later(p->out.used, p->in.used));
+  uint64_t last = neap_max(p->left, neap_max(p->out.used, p->in.used));
   return last + 2 * u->conn_close_timeout;
 }
 
@@ -370,7 +362,7 @@ static uint64_t memory_end(const struct peer *p)
 void neap_unicast_plan(struct unicast *u, struct peer *p)
 {
   if (p->peer->self) return;
-  uint64_t at = sooner(sooner(out_end(u, p), in_end(u, p)), sooner(memory_end(p), end(u, p)));
+  uint64_t at = neap_min(neap_min(out_end(u, p), in_end(u, p)), neap_min(memory_end(p), end(u, p)));
   uint64_t now = neap_now(&u->layer);
   if (at == UINT64_MAX)
     neap_timer_stop(&p->age);
@@ -613,7 +605,7 @@ void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct nea
     return;
   }
   bool ours = own->conn >= 0 && neap_conn_within(o->base, o->conn, (uint16_t)own->conn);
-  if (ours && !neap_after(own->low, o->window.high)) neap_unicast_reported(u, p, own->low);
+  if (ours && !neap_seqno_after(own->low, o->window.high)) neap_unicast_reported(u, p, own->low);
   if (own->nonce != o->nonce) renumber(o);
   o->nonce = own->nonce;
   o->syncing = true;
@@ -680,7 +672,7 @@ void neap_unicast_sync_ok(
   neap_unicast_drain(u, p, up);
   /* More than a sender may have sent is heard of later, when there is room. */
   if (far > 2 * u->window_messages) far = 2 * u->window_messages;
-  if (neap_after(own->low + far, in->heard)) in->heard = own->low + far;
+  if (neap_seqno_after(own->low + far, in->heard)) in->heard = own->low + far;
   neap_unicast_ask_gaps(u, p);
   conclude(u, p, in->synced);
 }

@@ -60,10 +60,11 @@ static bool too_far(struct unicast *u, struct in *in, const struct neap_msg *m, 
 {
   uint64_t most = in->window.hd + 2 * u->window_messages;
   if (seqno == in->window.hd + 1) return false;
-  if (!neap_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes) return false;
+  if (!neap_seqno_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes)
+    return false;
   u->far++;
-  if (neap_after(seqno, most)) seqno = most;
-  if (neap_after(seqno, in->heard)) in->heard = seqno;
+  if (neap_seqno_after(seqno, most)) seqno = most;
+  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   return true;
 }
 
@@ -83,7 +84,7 @@ static bool no_room(struct unicast *u, struct in *in, const struct neap_msg *m, 
   if (room(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
   if (m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len)) return false;
   u->full++;
-  if (neap_after(seqno, in->heard)) in->heard = seqno;
+  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   return true;
 }
 
@@ -94,10 +95,10 @@ void neap_unicast_store(
   struct neap_msg *kept = m;
   /* Neither out of band nor answered by somebody above, whatever it says. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
-  if (!neap_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
+  if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->twice++;
     /* The last report may be lost. */
-    if (!neap_after(seqno, in->window.hd)) neap_arm(&u->layer, &in->report, u->ack_delay);
+    if (!neap_seqno_after(seqno, in->window.hd)) neap_arm(&u->layer, &in->report, u->ack_delay);
     neap_msg_free(m);
     return;
   }
@@ -112,7 +113,7 @@ void neap_unicast_store(
   NEAP_ASSERT(neap_window_add(&in->window, seqno, kept) == NEAP_ADDED);
   u->received++;
   u->waiting++;
-  if (neap_after(seqno, in->heard)) in->heard = seqno;
+  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   if (seqno == in->probe) {
     neap_unicast_rtt(p, neap_now(&u->layer) - in->probe_at);
     in->probe = 0;
@@ -218,7 +219,7 @@ static uint64_t ask(struct unicast *u, struct peer *p, uint64_t from, uint64_t t
   uint64_t first = neap_window_missing(&in->window, from, to);
   if (!first) return to;
   struct neap_msg *m = neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC);
-  to = neap_seqnos_ask(m, &in->window, first, to, (uint32_t)u->max_xmit_req_size);
+  to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->max_xmit_req_size);
   u->requests_sent++;
   if (!in->probe) {
     in->probe = first;
@@ -240,7 +241,7 @@ static uint64_t repeat_base(const struct unicast *u, const struct peer *p)
 void neap_unicast_watch_gaps(struct unicast *u, struct peer *p)
 {
   struct in *in = &p->in;
-  if (!neap_after(in->heard, in->window.hd)) {
+  if (!neap_seqno_after(in->heard, in->window.hd)) {
     neap_timer_stop(&in->gap);
     neap_timer_stop(&in->repeat);
     in->asked = in->heard;
@@ -249,7 +250,7 @@ void neap_unicast_watch_gaps(struct unicast *u, struct peer *p)
   }
   if (in->halted && !p->member) return;
   in->halted = false;
-  if (neap_after(in->heard, in->asked))
+  if (neap_seqno_after(in->heard, in->asked))
     neap_arm(&u->layer, &in->gap, u->gap_delay);
   else
     neap_arm(&u->layer, &in->repeat, in->pause ? in->pause : repeat_base(u, p));
@@ -267,13 +268,13 @@ void neap_unicast_gap_due(struct neap_layer *layer, struct neap_timer *timer)
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.gap);
   struct in *in = &p->in;
-  if (neap_after(in->window.hd, in->asked)) in->asked = in->window.hd;
+  if (neap_seqno_after(in->window.hd, in->asked)) in->asked = in->window.hd;
   if (full(u))
     in->asked = in->heard;
   else
     in->asked = ask(u, p, in->asked + 1, in->heard);
   /* The rest of a wide range waits for the answers to the first part. */
-  if (neap_after(in->heard, in->asked)) neap_timer_start(layer, timer, neap_unicast_trip(p));
+  if (neap_seqno_after(in->heard, in->asked)) neap_timer_start(layer, timer, neap_unicast_trip(p));
   in->repaired = in->window.hd;
   neap_arm(layer, &in->repeat, repeat_base(u, p));
 }
@@ -300,9 +301,9 @@ void neap_unicast_repeat_due(struct neap_layer *layer, struct neap_timer *timer)
 void neap_unicast_ask_gaps(struct unicast *u, struct peer *p)
 {
   struct in *in = &p->in;
-  if (!in->open || !neap_after(in->heard, in->window.hd) || full(u)) return;
+  if (!in->open || !neap_seqno_after(in->heard, in->window.hd) || full(u)) return;
   uint64_t looked = ask(u, p, in->window.hd + 1, in->heard);
-  if (neap_after(looked, in->asked)) in->asked = looked;
+  if (neap_seqno_after(looked, in->asked)) in->asked = looked;
   in->repaired = in->window.hd;
   neap_unicast_watch_gaps(u, p);
 }
@@ -323,7 +324,7 @@ static void report(struct unicast *u, struct peer *p)
   struct in *in = &p->in;
   uint64_t done = in->run->applied;
   in->reported = in->run->applied;
-  if (!neap_after(in->report_at, in->reported)) in->report_at = 0;
+  if (!neap_seqno_after(in->report_at, in->reported)) in->report_at = 0;
   in->risen = 0;
   u->acks_sent++;
   neap_timer_stop(&in->report);
@@ -363,7 +364,7 @@ void neap_unicast_applied(struct unicast *u, struct peer *p)
 {
   struct in *in = &p->in;
   uint64_t delay = in->mode == NEAP_UNI_ACK_MODE ? u->ack_delay : u->stable_interval;
-  bool turn = in->report_at && !neap_after(in->report_at, in->run->applied);
+  bool turn = in->report_at && !neap_seqno_after(in->report_at, in->run->applied);
   if (in->run->applied != in->reported) {
     if (turn || share(u, in))
       report(u, p);

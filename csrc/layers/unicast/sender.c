@@ -30,7 +30,7 @@ void neap_unicast_unkept(struct unicast *u, struct neap_msg *m)
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
 {
   struct out *o = &p->out;
-  for (uint64_t s = o->window.low + 1; !neap_after(s, seqno); s++) {
+  for (uint64_t s = o->window.low + 1; !neap_seqno_after(s, seqno); s++) {
     const struct neap_msg *m = neap_window_get(&o->window, s);
     if (!m) continue;
     o->freed.bytes += m->charge;
@@ -132,8 +132,8 @@ void neap_unicast_reported(struct unicast *u, struct peer *p, uint64_t seqno)
 {
   struct out *o = &p->out;
   uint64_t now = neap_now(&u->layer);
-  if (!neap_after(seqno, o->window.low)) return;
-  if (o->probe && !neap_after(o->probe, seqno)) {
+  if (!neap_seqno_after(seqno, o->window.low)) return;
+  if (o->probe && !neap_seqno_after(o->probe, seqno)) {
     uint64_t sample = now - o->probe_at; /* Its wait for company is not the way's. */
     neap_unicast_rtt(p, sample > u->ack_delay ? sample - u->ack_delay : sample);
     o->probe = 0;
@@ -143,7 +143,7 @@ void neap_unicast_reported(struct unicast *u, struct peer *p, uint64_t seqno)
   o->pause = 0;
   if (!neap_unicast_unreported(o)) neap_timer_stop(&o->tail);
   neap_unicast_publish(u, p);
-  if (!o->turn || neap_after(o->turn, seqno)) return;
+  if (!o->turn || neap_seqno_after(o->turn, seqno)) return;
   o->turn = o->turns = 0;
   neap_unicast_follow(u);
 }
@@ -153,7 +153,7 @@ bool neap_unicast_acked(
 {
   struct out *o = &p->out;
   u->acks_received++;
-  if (!o->open || conn != o->conn || neap_after(seqno, o->window.high)) {
+  if (!o->open || conn != o->conn || neap_seqno_after(seqno, o->window.high)) {
     u->stale++;
     return false;
   }
@@ -170,7 +170,7 @@ void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_un
 {
   const struct out *o = &p->out;
   if (!neap_unicast_acked(u, p, (uint16_t)own->conn, own->stamp, own->low)) return;
-  if (!neap_unicast_unreported(o) || !neap_after(o->window.high, own->high)) return;
+  if (!neap_unicast_unreported(o) || !neap_seqno_after(o->window.high, own->high)) return;
   if (neap_now(&u->layer) - o->used > neap_unicast_trip(p)) neap_unicast_resend_tail(u, p);
 }
 
@@ -328,8 +328,8 @@ static bool answered(struct unicast *u, struct peer *p, const struct neap_seqnos
   struct out *o = &p->out;
   uint64_t now = neap_now(&u->layer), last = it->first + it->bits - 1;
   uint64_t hold = p->rtt > NEAP_MS(1) ? p->rtt : NEAP_MS(1);
-  if (o->answered_at && now - o->answered_at < hold && !neap_after(o->answered_from, it->first) &&
-      !neap_after(last, o->answered_to))
+  if (o->answered_at && now - o->answered_at < hold &&
+      !neap_seqno_after(o->answered_from, it->first) && !neap_seqno_after(last, o->answered_to))
     return true;
   o->answered_at = now;
   o->answered_from = it->first;

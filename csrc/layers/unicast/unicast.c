@@ -342,11 +342,11 @@ static int find(struct neap_layer *layer, const char *argument, char *out, struc
   struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   const char *wanted = argument ? argument : "";
   bool address = neap_addr_parse(wanted, &addr);
-  struct neap_nearest near = neap_nearest_to(wanted);
+  struct neap_suggestion near = neap_suggestion_for(wanted);
   struct peer *p;
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    neap_nearest_offer(&near, p->peer->name);
+    neap_suggestion_consider(&near, p->peer->name);
     if (address ? !neap_addr_equal(&addr, &p->peer->addr) : strcmp(wanted, p->peer->name) != 0)
       continue;
     *found = p;
@@ -358,7 +358,7 @@ static int find(struct neap_layer *layer, const char *argument, char *out, struc
     neap_text_add(&text, "no peer '%.64s'", wanted);
   else
     neap_text_add(&text, "the name of a peer is wanted, such as \"bob\"");
-  neap_nearest_add(&text, &near);
+  neap_suggestion_append(&text, &near);
   return NEAP_NOT_A_MEMBER;
 }
 
@@ -533,13 +533,13 @@ static void check_out(const struct unicast *u, const struct peer *p)
   bool watched = neap_unicast_unreported(o) || o->syncing;
   NEAP_ASSERT(o->open || !o->window.stored);
   if (o->open) neap_window_check(&o->window);
-  for (uint64_t s = o->window.low + 1; o->open && !neap_after(s, o->window.high); s++) {
+  for (uint64_t s = o->window.low + 1; o->open && !neap_seqno_after(s, o->window.high); s++) {
     held.bytes += neap_window_get(&o->window, s)->charge; /* Nothing is missing here. */
     held.messages += neap_window_get(&o->window, s)->charges;
   }
   NEAP_ASSERT(o->taken.bytes - o->freed.bytes == held.bytes);
   NEAP_ASSERT(o->taken.messages - o->freed.messages == held.messages);
-  NEAP_ASSERT(!o->turn || (neap_after(o->turn, o->window.low) && o->open));
+  NEAP_ASSERT(!o->turn || (neap_seqno_after(o->turn, o->window.low) && o->open));
   /* What is not reported is watched, as long as the peer may be resent to. */
   if (watched && !p->peer->self && (p->member || neap_now(&u->layer) < o->until))
     NEAP_ASSERT(o->tail.armed);
@@ -552,14 +552,14 @@ static void check_in(const struct peer *p)
   if (!in->open) return;
   neap_window_check(&in->window);
   NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1)); /* What can rise has risen. */
-  NEAP_ASSERT(!neap_after(in->run->applied, in->heard));
-  NEAP_ASSERT(!neap_after(in->window.high, in->heard));
+  NEAP_ASSERT(!neap_seqno_after(in->run->applied, in->heard));
+  NEAP_ASSERT(!neap_seqno_after(in->window.high, in->heard));
   /* A gap is watched, and a report is on its way. */
-  if (neap_after(in->heard, in->window.hd) && !in->halted)
+  if (neap_seqno_after(in->heard, in->window.hd) && !in->halted)
     NEAP_ASSERT(in->gap.armed || in->repeat.armed);
   if (in->run->mover.queued) return;
   NEAP_ASSERT(in->run->applied == in->reported || in->report.armed);
-  NEAP_ASSERT(!in->report_at || neap_after(in->report_at, in->run->applied));
+  NEAP_ASSERT(!in->report_at || neap_seqno_after(in->report_at, in->run->applied));
 }
 
 void neap_unicast_check(const struct neap_layer *layer)

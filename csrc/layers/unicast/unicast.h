@@ -13,10 +13,11 @@
 #ifndef NEAP_LAYERS_UNICAST_H
 #define NEAP_LAYERS_UNICAST_H
 
-#include "schema/protocols.h"
+#include "base/seqno.h"
 #include "core/layer.h"
-#include "wire/seqno_list.h"
 #include "core/window.h"
+#include "schema/protocols.h"
+#include "wire/seqno_list.h"
 
 /* 2^18 seqnos between low and high: the largest message in the smallest fragments, and a full
  * window beside it.  A ring has as many places as are in use. */
@@ -159,11 +160,6 @@ struct unicast {
 
 NEAP_HEADER_ACCESSORS(neap_uni_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_uni_ext_hdr, 1);
-
-static inline bool neap_after(uint64_t a, uint64_t b)
-{
-  return (int64_t)(a - b) > 0;
-}
 
 /* Of two connection ids of one sender: `a` came after `b`. */
 static inline bool neap_conn_newer(uint16_t a, uint16_t b)
