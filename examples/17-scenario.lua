@@ -51,7 +51,7 @@ local failed = scenario.try {
     local steps = {}
     for n = 1, 50 do
       steps[#steps + 1] = at(n * 5 .. "ms") { "send", "ann", tostring(n) }
-      if draw:yes(0.3) then
+      if draw:chance(0.3) then
         steps[#steps + 1] = at(n * 5 .. "ms") { "delay", { to = draw:pick { "ann", "bob" },
           layer = "impatient", by = "30ms", times = 1 } }
       end

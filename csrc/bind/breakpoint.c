@@ -118,7 +118,7 @@ static int halted(lua_State *L)
   neap_bind_push_row(L, &halt->row);
   lua_pushinteger(L, (lua_Integer)halt->stop);
   lua_setfield(L, -2, "stop");
-  neap_bind_put_number(L, "place", halt->place);
+  neap_bind_put_number(L, "index", halt->place);
   neap_bind_put_text(L, "why", halt->why);
   lua_pushboolean(L, neap_held(world) != NULL);
   lua_setfield(L, -2, "held");

@@ -28,6 +28,6 @@ sim:run "1s"
 print(ladder.text(sim:log(), { "ann", "bob" }, { layer = "acked", member = "bob", last = 14 }))
 print(("%d of 4 came, in a view of %d"):format(got, #members.ann:view().members))
 for _, name in ipairs { "ann", "bob", "cho" } do members[name].once:all() end
-print(#sim:complaints() == 0 and "the checker has nothing to complain of"
-  or table.concat(sim:complaints(), "\n"))
+print(#sim:violations() == 0 and "the checker has nothing to complain of"
+  or table.concat(sim:violations(), "\n"))
 if arg[1] then sim:report(arg[1]) end

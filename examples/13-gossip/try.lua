@@ -37,8 +37,8 @@ end
 news("the mill burns", 3)
 print(ladder.text(sim:log(), names, { layer = "gossip", last = 12 }))
 members[1].reach:all()
-print(#sim:complaints() == 0 and "the checker has nothing to complain of" or "a complaint")
+print(#sim:violations() == 0 and "the checker has nothing to complain of" or "a complaint")
 news("it was the cat", 1)
 members[1].reach:all()
-print(table.concat(sim:complaints(), "\n"))
+print(table.concat(sim:violations(), "\n"))
 if arg[1] then sim:report(arg[1]) end

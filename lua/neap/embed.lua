@@ -2,7 +2,10 @@
 -- by notify(member, what, ...), from inside `step`.
 
 local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
+
+require "neap.debug.remote" -- Lets other members inspect the channels of this process.
 
 local embed = {}
 
@@ -29,7 +32,7 @@ local function handlers(id)
     message = function(msg) notify(id, "message", msg.from, msg.to, msg.body, msg.oob) end,
     view = function(view) notify(id, "view", view.id, view.members) end,
     writable = function() notify(id, "writable") end,
-    trouble = function() end, -- The program asks by neap_get what it wants to know.
+    warning = function() end, -- The program asks by neap_get what it wants to know.
   }
 end
 
@@ -41,7 +44,7 @@ function embed.join(id, group, stack, name)
   members[id] = channel
   -- Tells how it ended, whoever ended it.
   world:spawn(function()
-    local inside, waiter = channel[Channel.own], world:waiter()
+    local inside, waiter = channel[PRIVATE], world:waiter()
     table.insert(inside.leavers, waiter)
     world:wait(waiter)
     notify(id, "closed", inside.failure and inside.failure[2] or "left")

@@ -7,125 +7,39 @@
 --       ann:send "hello"
 --     end)
 
-require "neap.base.aliases"
-
-local Channel = require "neap.channel"
-local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
-local capture = require "neap.runtime.capture"
+local aliases = require "neap.base.aliases"
 local input = require "neap.runtime.stdin"
 local keys = require "neap.base.keys"
-local layer = require "neap.layer"
-local map = require "neap.blocks.map"
 local mistake = require "neap.base.errors"
+local neap = require "neap.api"
 local nearest = require("neap.base.suggest").nearest
 local quantity = require "neap.base.quantity"
-local stack = require "neap.stack"
-
-local neap = {}
-
--- The world of whoever asks: the one that runs, or the prompt's.
-local function world_for(what)
-  local world = World.current() or neap.prompt_world
-  if not world then
-    mistake.raise("%s is called inside neap.run(function() ... end) or sim:spawn", what)
-  end
-  return world
-end
-
--- Joins a group; returns when the first view is there.  nil, code, detail.
-function neap.join(cluster, options)
-  return Channel.join(world_for "join", cluster, options)
-end
-
--- A replicated map (neap/blocks/map.lua): joins and takes it, then returns.  nil, code, detail.
-function neap.map(group, options)
-  return map(neap.join, group, options)
-end
-
-local function calls_of(channel, what)
-  local inside = type(channel) == "table" and channel[Channel.own]
-  if not inside then mistake.raise("%s takes a channel first: neap.%s(ann, ...)", what, what) end
-  return inside.calls
-end
-
--- Asks a member, or all (`to` nil), what it serves under this name, and waits: its answer, or nil,
--- code, detail; of all a row for each.
-function neap.call(channel, to, name, args, options)
-  return calls_of(channel, "call"):call(to, name, args, options)
-end
-
--- Answers calls of this name: f(args, from).
-function neap.serve(channel, name, f)
-  return calls_of(channel, "serve"):serve(name, f)
-end
-
--- As assert, for results: what is raised has the detail too, "timeout: missing cho".
-function neap.assert(ok, ...)
-  if ok then return ok, ... end
-  local code, detail = ...
-  if type(detail) == "table" and detail.missing and detail.missing[1] then
-    detail = "missing " .. table.concat(detail.missing, ", ")
-  elseif type(detail) == "table" and not getmetatable(detail) then
-    detail = nil
-  end
-  mistake.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")
-end
-
-function neap.spawn(f, ...)
-  if type(f) ~= "function" then mistake.raise("spawn takes a function") end
-  world_for("spawn"):spawn(f, nil, ...)
-end
-
-function neap.sleep(time)
-  local world = world_for "sleep"
-  local length = quantity.ns(time)
-  world:must_wait "sleep"
-  world:wait(world:waiter(), length)
-end
-
--- Nanoseconds on the world's clock.
-function neap.now()
-  return world_for("now"):now()
-end
-
-function neap.stop()
-  world_for("stop"):stop()
-end
-
--- What all members in here send and get, into a pcapng file; false ends it.
-function neap.capture(path, options)
-  return capture(world_for "capture", path, options)
-end
-
--- The next line of the standard input, nil at its end; the group goes on meanwhile.
-function neap.read_line()
-  return input.read_line(world_for "read_line")
-end
 
 -- The prompt, here and now, with the caller's locals (repl/here.lua); returns when it ends.
 function neap.repl(sim) return require "neap.repl.here"(sim) end
 
 -- May a prompt be attached to this run (repl/door.lua)?  Only if somebody asks for it: the script
--- with { prompt = true }, or who starts it with `neap run --prompt` or NEAP_PROMPT=1.  A time in
+-- with { repl = true }, or who starts it with `neap run --repl` or NEAP_REPL=1.  A time in
 -- place of true: so long what is typed there may hold the members up.
 local function has_door(options)
+  options = aliases.translate(aliases.options.run, options)
   if options == nil then options = {} end
   if type(options) ~= "table" then
-    mistake.raise("run's options are a table: { prompt = true }")
+    mistake.raise("run's options are a table: { repl = true }")
   end
-  local unknown = keys.unknown(options, { prompt = true })
+  local unknown = keys.unknown(options, { repl = true })
   if unknown ~= nil then
-    mistake.raise("run has no option '%s'%s", tostring(unknown), nearest(unknown, { "prompt" }))
+    mistake.raise("run has no option '%s'%s", tostring(unknown), nearest(unknown, { "repl" }))
   end
-  if options.prompt ~= nil then
-    return type(options.prompt) ~= "boolean" and quantity.ns(options.prompt) or options.prompt
+  if options.repl ~= nil then
+    return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
-  return (os.getenv "NEAP_PROMPT" or "") ~= "" or require("neap.repl.server").wanted
+  return (aliases.getenv "NEAP_REPL" or "") ~= "" or require("neap.repl.server").wanted
 end
 
 -- Runs f in the real world until it has returned and no channel is open, or until neap.stop().
--- Raises what f raised.  { prompt = true }: a prompt can be attached to it.
+-- Raises what f raised.  { repl = true }: a prompt can be attached to it.
 function neap.run(f, options)
   if type(f) ~= "function" then mistake.raise("run takes a function") end
   local with_door = has_door(options)
@@ -150,13 +64,8 @@ function neap.run(f, options)
   if result == "idle" and not ended then
     error("neap.run: its function waits for something that cannot happen any more", 0)
   end
-  world:raise_complaints()
+  world:raise_violations()
   return true
 end
-
-neap.sim = Sim.new
-neap.stack = stack.describe
-neap.layer = layer.make
-neap.param, neap.gauge, neap.counter = layer.param, layer.gauge, layer.counter
 
 return neap

@@ -153,7 +153,7 @@ end)
 describe("a full disk", function()
   it("is told, at once or when the capture ends; of a kept run too", function()
     local script = build.write("full.lua", [[
-      local sim = require("neap").sim { keep = "/dev/full" }
+      local sim = require("neap").sim { record = "/dev/full" }
       local ann, path = sim:join("chat", { stack = "lan" }), os.tmpname()
       print(sim:capture "/dev/full")
       for _, ending in ipairs { sim.capture, sim.close } do

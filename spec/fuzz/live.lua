@@ -258,7 +258,7 @@ end
 -- Nothing that members promised each other is broken.
 function Round:kept_promises()
   local g = self.g
-  for _, line in ipairs(g.sim:complaints()) do
+  for _, line in ipairs(g.sim:violations()) do
     -- A stranger may call itself ann, and what it says rises as far as gms; see `got` instead.
     local below_gms = line:find("check_f", 1, true)
     if self.kind ~= "strangers" or not below_gms then

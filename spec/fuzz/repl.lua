@@ -134,7 +134,7 @@ local function well(t)
     if heard[name] ~= 3 then return ("%s heard %d of 3"):format(name, heard[name]) end
     if #member:view().members ~= 3 then return name .. " is not with the others" end
   end
-  if #t.sim:complaints() > 0 then return table.concat(t.sim:complaints(), "\n") end
+  if #t.sim:violations() > 0 then return table.concat(t.sim:violations(), "\n") end
 end
 
 function fuzz.round(seed, count)

@@ -6,7 +6,7 @@
 -- send, a few times, or after so many bytes, or when told to by hand, and is then silent; in ack
 -- mode it goes on until all have reported.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -43,7 +43,7 @@ local function with_sleeper(seed, mode)
       table.insert(g.bodies[name], tonumber(msg.body:match "%d+"))
     end,
   }
-  g.cho[Channel.own].pointer.rx_limit = 2000
+  g.cho[PRIVATE].pointer.rx_limit = 2000
   g.ann:send "0"
   g.sim:run "1s"
   story.awake = false

@@ -55,7 +55,7 @@ describe("barrier", function()
   it("opens by itself when nobody does, and says so", group.seeds(function()
     local g = members { with = { barrier = { max_close_time = "300ms" } } }
     local trouble
-    g.bob:on("trouble", function(t) trouble = t.text end)
+    g.bob:on("warning", function(t) trouble = t.text end)
     g.bob.barrier:close()
     talk(g, 1, 3)
     g.sim:run "200ms"

@@ -227,7 +227,7 @@ describe("frag", function()
   it("says so when a bound costs a reliable message", function()
     local g = group.new { with = { frag = { frag_size = "1KB", max_partial_bytes = "2KB" } } }
     local said = {}
-    g.bob:on("trouble", function(trouble) table.insert(said, trouble.text) end)
+    g.bob:on("warning", function(trouble) table.insert(said, trouble.text) end)
     g.ann:send(body_of(9000, 1), { to = "bob" })
     g.sim:settle()
     assert.same({ "frag: a reliable message is lost: max_partial_bytes is too low" }, said)

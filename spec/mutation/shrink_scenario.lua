@@ -65,7 +65,7 @@ end
 
 local kinds = {
   function(draw, index)
-    local body = draw:yes(0.3) and "slow at " .. draw:pick(NAMES) or "text"
+    local body = draw:chance(0.3) and "slow at " .. draw:pick(NAMES) or "text"
     return { "send", draw:pick(NAMES), ("%s %d"):format(body, index) }
   end,
   function(draw) return { "get_state", draw:pick(NAMES), { timeout = "2s" } } end,

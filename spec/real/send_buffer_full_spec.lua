@@ -68,7 +68,7 @@ describe("full send buffers #real", function()
     neap.run(function()
       local ann = assert(neap.join(GROUP, { stack = stack, name = "ann", with = with }))
       local bob = assert(neap.join(GROUP, { stack = stack, name = "bob", with = with }))
-      bob:on("trouble", function(trouble) told[#told + 1] = trouble.text end)
+      bob:on("warning", function(trouble) told[#told + 1] = trouble.text end)
       bob:on("message", function(msg) got = got + (msg.body == "end" and 0 or 1) end)
       while #ann:view().members < 2 do neap.sleep "10ms" end
       for _ = 1, 15 do -- Each is more than bob has room for before it may look.

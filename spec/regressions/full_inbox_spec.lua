@@ -2,7 +2,7 @@
 -- a message put together from pieces has no receipt of its own; it was dropped as if unreliable,
 -- and everybody counted it as applied.)
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -16,7 +16,7 @@ describe("a full inbox", function()
         got[#got + 1] = m.body:match "^%d+"
       end
     end }
-    g.bob[Channel.own].pointer.rx_limit = 5000
+    g.bob[PRIVATE].pointer.rx_limit = 5000
     for n = 1, 40 do
       g.ann:send(n .. (" "):rep(n % 2 == 0 and 3000 or 300), n % 4 == 0 and { to = "bob" } or nil)
     end

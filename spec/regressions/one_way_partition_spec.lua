@@ -6,7 +6,7 @@ describe("a lasting cut of one way", function()
   it("is trouble at both ends, once, and loses nothing", function()
     local g, said = group.new { with = { nakack = { window_messages = 16 } } }, {}
     for _, name in ipairs(g.names) do
-      g[name]:on("trouble", function(trouble) table.insert(said, name .. " " .. trouble.text) end)
+      g[name]:on("warning", function(trouble) table.insert(said, name .. " " .. trouble.text) end)
     end
     g.sim:cut { from = "cho", to = "bob" }
     g.sim:spawn(function()

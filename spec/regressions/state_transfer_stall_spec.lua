@@ -56,7 +56,7 @@ describe("a state without a time limit", function()
     g:join("dee", { stack = "state" })
     g.sim:run "2s"
     state_group.serve(g, "dee")
-    g.dee:on("trouble", function(trouble) table.insert(blamed, trouble.peer) end)
+    g.dee:on("warning", function(trouble) table.insert(blamed, trouble.peer) end)
     state_group.get(g, "dee")
     g.sim:run "3min"
     assert.same({ "ann" }, blamed)

@@ -97,7 +97,7 @@ describe("h41", function()
       sim:join("g", { stack = stack, name = "ann" })
       sim:run "1s"
       weak.sim = sim
-      require("neap.layer.loader").remove "knowing"
+      require("neap.stack.classes").remove "knowing"
     end
     collect()
     collect()

@@ -103,7 +103,7 @@ describe("h36", function()
       }
       local stack = neap.stack(function(s) return s.stack "h36" { "S.", plain {}, s.udp {} } end)
       local sim, m = members.new({ "ann" }, { seed = 1 }, stack)
-      local channel = m.ann[require("neap.channel").own].pointer
+      local channel = m.ann[require "neap.runtime.private"].pointer
       C.neap_bind_layer_end_turn(C.neap_bind_layer_of(channel, "plain"))
     ]])
     assert.truthy(text:find("assertion failed: L && !l->running", 1, true), text)

@@ -22,7 +22,7 @@ Churn.__index = Churn
 
 function Churn:between(least, most) return least + self.c:below(most - least + 1) end
 
-function Churn:yes(percent) return self.c:below(100) < percent end
+function Churn:chance(percent) return self.c:below(100) < percent end
 
 function Churn:join(name)
   self.maps[name] = "joins"
@@ -39,10 +39,10 @@ function Churn:join(name)
     while map and self.maps[name] == map and map.channel:is_open() do
       while self.lull do neap.sleep "1s" end
       local key = "k" .. self:between(1, 60)
-      if self:yes(20) then
+      if self:chance(20) then
         map:remove(key)
       else
-        map:put(key, name .. self:between(1, 1000000), { rsvp = self:yes(5) or nil })
+        map:put(key, name .. self:between(1, 1000000), { rsvp = self:chance(5) or nil })
       end
       neap.sleep(self:between(100, 900) .. "ms")
     end
@@ -57,7 +57,7 @@ function Churn:act()
     self:join(name)
   elseif map ~= "joins" and self:here() > 2 then
     self.maps[name] = nil
-    if self:yes(50) then
+    if self:chance(50) then
       map:leave { wait = false }
     else
       self.sim:kill(name)
@@ -106,7 +106,7 @@ local function story(seed, mode)
   while churn.sim:now() < ends do
     churn:act()
     churn.sim:run(churn:between(5, 25) .. "s")
-    if churn:yes(25) then churn:compare() end
+    if churn:chance(25) then churn:compare() end
   end
   return churn
 end
@@ -118,7 +118,7 @@ describe("half an hour of churn", function()
       churn.sim:run "1min"
       local last = churn:compare()
       assert.same({}, churn.problems)
-      assert.same({}, churn.sim:complaints())
+      assert.same({}, churn.sim:violations())
       assert(#last > 100 and churn.joins > 20 and churn.kills > 5 and churn.compared > 60)
     end)
   end

@@ -1,15 +1,15 @@
 -- Memory stays bounded, whatever holds it back: what is out of the pools after a while is all that
 -- will ever be.  The figures at full size stand in spec/README.md.
 
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
-local own = require("neap.channel").own
 
 -- Slabs of 64 kB of the world, messages of all members, and bytes of Lua.
 local function out(g)
   local messages = 0
   for _, name in ipairs(g.names) do
-    messages = messages + g[name][own].pointer.stack.msgs_out
+    messages = messages + g[name][PRIVATE].pointer.stack.msgs_out
   end
   collectgarbage()
   collectgarbage()

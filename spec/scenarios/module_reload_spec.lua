@@ -6,7 +6,7 @@ local build = require "support.build"
 local function fresh()
   for _, name in ipairs {
     "neap", "neap.core", "neap.base.cdef", "neap.base.quantity", "neap.runtime.message", "neap.channel", "neap.layer",
-    "neap.layer.class", "neap.layer.loader", "neap.stack", "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
+    "neap.layer.class", "neap.stack.classes", "neap.stack", "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
     "neap.channel.send", "neap.channel.pending_send", "neap.runtime.view",
   } do package.loaded[name] = nil end
   return require "neap"

@@ -34,7 +34,7 @@ describe("everything traced while a prompt looks at others (H47) #once", functio
     g.sim.world.pointer.checking = false -- Layers would walk their windows after each turn.
     enter "everything = trace { count = 200, time = '61s' }"
     enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
-      own = own, count = 1000, time = '61s', print = function() end } end"
+      internal = own, count = 1000, time = '61s', print = function() end } end"
     enter "plain, named, answers = at_bob(false), at_bob(true), 0"
     enter(("for _ = 1, %d do if on('bob', 'view.id') == 'ann|2' then answers = answers + 1 end \z
       neap.sleep '990ms' end"):format(SECONDS))

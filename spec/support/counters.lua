@@ -102,7 +102,7 @@ function Counters:handlers(name)
         self.aborts = self.aborts + 1
       end,
     },
-    trouble = self.options.trouble,
+    warning = self.options.warning,
   }
 end
 
@@ -154,7 +154,7 @@ end
 
 -- All who live have the same counts; nothing was amiss.
 function Counters:check(names)
-  for _, text in ipairs(self.sim:complaints()) do self:problem("%s", text) end
+  for _, text in ipairs(self.sim:violations()) do self:problem("%s", text) end
   if #self.problems > 0 then error(table.concat(self.problems, "\n"), 2) end
   local first
   for _, name in ipairs(names) do

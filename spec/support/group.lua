@@ -44,7 +44,7 @@ function group.new(options)
   end
   for _, name in ipairs(g.names) do
     if #g[name]:view().members ~= #g.names then
-      error("not one view\n" .. table.concat(g.sim:complaints(), "\n"))
+      error("not one view\n" .. table.concat(g.sim:violations(), "\n"))
     end
   end
   local faults = {}

@@ -75,7 +75,7 @@ function Group:join(name, options)
     stack = self.stack, name = name, with = self.with,
     on = {
       view = function(view) on_view(self, name, view) end,
-      trouble = function() self.warnings = self.warnings + 1 end,
+      warning = function() self.warnings = self.warnings + 1 end,
       message = options and options.message,
     },
   }))

@@ -19,7 +19,7 @@ Typed.__index = Typed
 function Typed.new(names, options)
   options = options or {}
   local sim = neap.sim { latency = "1ms", seed = options.seed or 1, log = options.log or 100,
-    keep = true }
+    record = true }
   local self = setmetatable({ sim = sim, out = {}, members = {} }, Typed)
   for _, name in ipairs(names or { "ann", "bob", "cho" }) do
     self.members[name] = assert(sim:join("chat", { stack = options.stack or "lan", name = name }))

@@ -79,7 +79,7 @@ function settings_group.assert_consistent(g)
         ("%s.%s is %s at %s, and %s for all"):format(layer, attr, is, name, value))
     end
   end
-  assert(#g.sim:complaints() == 0, table.concat(g.sim:complaints(), "\n"))
+  assert(#g.sim:violations() == 0, table.concat(g.sim:violations(), "\n"))
   return first
 end
 
@@ -119,7 +119,7 @@ function settings_group.assert_delivered(g)
         ("%s got %s of %s"):format(name, tostring(last[other .. " all"]), other))
     end
   end
-  assert(#g.sim:complaints() == 0, table.concat(g.sim:complaints(), "\n"))
+  assert(#g.sim:violations() == 0, table.concat(g.sim:violations(), "\n"))
 end
 
 return settings_group

@@ -16,7 +16,7 @@ function state_group.serve(g, name)
   g[name]:on("state_request", function() return state_group.STATE end)
   g[name]:on("state", function(text) g.received_state = text end)
   g[name]:on("error", function(text) table.insert(g.errors, text) end)
-  g[name]:on("trouble", function() end)
+  g[name]:on("warning", function() end)
 end
 
 function state_group.new(options)

@@ -15,7 +15,7 @@ end
 function trouble.crashes(story, name)
   if not story:can_crash(name) or story.crashed >= story.plan.count / 2 then return end
   story:crash(name)
-  if story.plan.has.returns and story.c:yes(0.5) then story:come_back(name, story.c) end
+  if story.plan.has.returns and story.c:chance(0.5) then story:come_back(name, story.c) end
 end
 
 -- By layer; where its messages have no names, any of them.
@@ -45,12 +45,12 @@ function trouble.deaths(story)
   story:spare()
   for _ = 1, WAYS do
     local kinds = fate:pick(MESSAGES)
-    local layer, says = kinds[1], fate:yes(0.5)
+    local layer, says = kinds[1], fate:chance(0.5)
     if layer ~= "state_transfer" or story.plan.has.states then
       local stop = story.sim:stop_when { header = layer,
         type = #kinds > 1 and kinds[fate:between(2, #kinds)] or nil,
         layer = says and "udp" or layer, direction = says and "down" or "up" }
-      story.deaths[stop] = { left = fate:between(1, 4), after = fate:yes(0.5) }
+      story.deaths[stop] = { left = fate:between(1, 4), after = fate:chance(0.5) }
     end
   end
 end
@@ -137,7 +137,7 @@ function trouble.toggles(story, name)
   local function toggle()
     if set(story, name, settings) then story.toggled = story.toggled + 1 end
   end
-  if story.c:yes(0.3) then story.sim:spawn(toggle) else toggle() end
+  if story.c:chance(0.3) then story.sim:spawn(toggle) else toggle() end
 end
 
 local TOGETHER = {
@@ -176,7 +176,7 @@ function trouble.table_losses(story, name)
   if not view then return end
   local other = story.c:pick(view.addresses)
   if other == channel.address then return end
-  if story.c:yes(0.5) then
+  if story.c:chance(0.5) then
     story.oracle:on_table_loss(other, channel.address)
     channel.stack.unicast:forget(other)
   else
@@ -193,7 +193,7 @@ function trouble.states(story, name)
   if not view or story.paused[name] then return end
   channel.stack.state_transfer.mode = c:pick { "applied", "barrier" }
   local options = { timeout = c:pick { "100ms", "3s", 0 } }
-  if c:yes(0.3) then options.from = c:pick(view.addresses) end
+  if c:chance(0.3) then options.from = c:pick(view.addresses) end
   story.sim:spawn(function() story:fetch(name, options) end)
 end
 

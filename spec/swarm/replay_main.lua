@@ -13,7 +13,7 @@ local function kept(seed)
   local plan, made, sim = swarm.plan(seed), neap.sim, nil
   plan.has.small_inboxes = false -- Set behind the back of everybody.
   neap.sim = function(options) -- luacheck: ignore
-    options.keep = true
+    options.record = true
     sim = made(options)
     return sim
   end

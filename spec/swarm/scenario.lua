@@ -2,7 +2,7 @@
 --
 -- Everything they send and get goes past the oracle; what is left when all is calm is looked at.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local neap = require "neap"
 
 local RAISED = "a callback that raises, for once"
@@ -47,13 +47,13 @@ function Story:draw(name)
   if not view then return end
   self.labels = self.labels + 1
   local options, message = {}, {}
-  if has.unicasts and c:yes(0.3) then
+  if has.unicasts and c:chance(0.3) then
     local to = c:pick(view.addresses)
     options.to, message.to = to, to
   end
-  if has.oob and c:yes(0.2) then options.oob, message.oob = true, true end
-  if has.quiet_loopback and c:yes(0.2) then options.loopback, message.loopback = false, false end
-  if has.rsvp and c:yes(0.15) then
+  if has.oob and c:chance(0.2) then options.oob, message.oob = true, true end
+  if has.quiet_loopback and c:chance(0.2) then options.loopback, message.loopback = false, false end
+  if has.rsvp and c:chance(0.15) then
     options.rsvp = c:pick { "completion", "delivery", "reception", true }
     options.wait = false
   end
@@ -128,14 +128,14 @@ function Story:on_message(name, message)
   local c, has = self.c, self.plan.has
   local token = self.oracle:on_got(channel.address, name, message)
   self.got = self.got + 1
-  if has.naps and c:yes(0.002) then self:sleep(c:between(1000, 6000)) end
-  if has.slow_callbacks and c:yes(0.05) then self:sleep(c:pick { 0, 5, 40, 200 }) end
-  if has.from_callbacks and self.echoes > 0 and c:yes(0.1) then
+  if has.naps and c:chance(0.002) then self:sleep(c:between(1000, 6000)) end
+  if has.slow_callbacks and c:chance(0.05) then self:sleep(c:pick { 0, 5, 40, 200 }) end
+  if has.from_callbacks and self.echoes > 0 and c:chance(0.1) then
     self.echoes = self.echoes - 1
     self:echo(name)
   end
   self.oracle:on_done(token)
-  if has.raises and c:yes(0.02) then error(RAISED) end
+  if has.raises and c:chance(0.02) then error(RAISED) end
 end
 
 -- From inside a callback: never synchronous, and it may be turned away.
@@ -184,7 +184,7 @@ function Story:met(where)
   self.sim:spawn(function()
     self:sleep(0.001)
     if death.after and self:can_crash(name) then self:crash(name) end
-    if self.gone[name] and fate:yes(0.5) then self:come_back(name, fate) end
+    if self.gone[name] and fate:chance(0.5) then self:come_back(name, fate) end
   end)
 end
 
@@ -207,7 +207,7 @@ end
 -- A state is the number of what the oracle keeps of it, and a filler of some length.
 function Story:give(name, out)
   local c, channel = self.c, self.channels[name]
-  local pauses, size = c:yes(0.5), c:pick { 0, 10, 3000, 200000 }
+  local pauses, size = c:chance(0.5), c:pick { 0, 10, 3000, 200000 }
   if pauses then self:sleep(c:between(0, 300)) end
   if not channel:is_open() then return "" end -- It died meanwhile; who leaves still gives.
   local states = self.states
@@ -228,7 +228,7 @@ function Story:state_handlers(name)
     begin = function() parts = {} end,
     chunk = function(text)
       parts[#parts + 1] = text
-      if self.plan.has.slow_callbacks and self.c:yes(0.1) then self:sleep(self.c:between(0, 50)) end
+      if self.plan.has.slow_callbacks and self.c:chance(0.1) then self:sleep(self.c:between(0, 50)) end
     end,
     commit = function()
       local text = table.concat(parts)
@@ -313,14 +313,14 @@ function Story:join(name)
           self.oracle:complain("callback: %s: %s", name, text)
         end
       end,
-      trouble = function(trouble)
+      warning = function(trouble)
         self.troubles = self.troubles + 1
-        self.last_trouble = name .. ": " .. trouble.text
+        self.last_warning = name .. ": " .. trouble.text
       end,
     },
   })
   -- Room for a few messages: what does not fit is dropped, and asked for again.
-  if self.plan.has.small_inboxes then channel[Channel.own].pointer.rx_limit = 20000 end
+  if self.plan.has.small_inboxes then channel[PRIVATE].pointer.rx_limit = 20000 end
   self.channels[name] = channel
   self.gone[name], self.finished[name] = nil, nil
   self.sim:spawn(function()
@@ -411,7 +411,7 @@ function Story:check_end()
   if self.waiting > 0 then
     self.oracle:complain("liveness: %d sends have not returned", self.waiting)
   end
-  for _, text in ipairs(self.sim:complaints()) do self.oracle:complain("checker: %s", text) end
+  for _, text in ipairs(self.sim:violations()) do self.oracle:complain("checker: %s", text) end
   self:check_settings()
   self.oracle:verdict(alive)
 end

@@ -59,7 +59,7 @@ end
 -- In [0, 1).
 function Chance:real() return self.source:below(GRAIN) / GRAIN end
 function Chance:between(low, high) return low + math.floor(self:real() * (high - low + 1)) end
-function Chance:yes(probability) return self:real() < probability end
+function Chance:chance(probability) return self:real() < probability end
 function Chance:pick(list) return list[self:between(1, #list)] end
 
 -- ---- the plan -----------------------------------------------------------------------------------
@@ -167,7 +167,7 @@ swarm.shares = { states = 0.3, deaths = 0.3, copies = 0.2, unlike = 0.2 }
 local function add_states(plan)
   local c = chance(plan.seed + 0.5)
   local has = plan.has
-  has.states = c:yes(swarm.shares.states)
+  has.states = c:chance(swarm.shares.states)
   if not has.states then return end
   plan.stack = swarm.state_stack
   has.lua_layers, has.quiet_loopback = false, false -- A state has what its giver got, no more.
@@ -176,7 +176,7 @@ end
 
 local function add_deaths(plan)
   plan.fate = chance(plan.seed + 0.25)
-  plan.has.deaths = plan.fate:yes(swarm.shares.deaths)
+  plan.has.deaths = plan.fate:chance(swarm.shares.deaths)
   if plan.has.deaths then plan.count = math.max(plan.count, 4) end -- Two survive.
 end
 
@@ -196,12 +196,12 @@ end
 -- plan.with_of[name]: what that member joins with.
 local function add_members(plan)
   local c, has = chance(plan.seed + 0.75), plan.has
-  has.copies, has.unlike = c:yes(swarm.shares.copies), c:yes(swarm.shares.unlike)
+  has.copies, has.unlike = c:chance(swarm.shares.copies), c:chance(swarm.shares.unlike)
   plan.with_of = {}
   for _, name in ipairs(NAMES) do
     local with = has.unlike and settings(has, c) or plan.with
     if has.unlike and has.states then state_settings(with, c) end
-    with.nakack.xmit_from_random_member = has.copies and (not has.unlike or c:yes(0.6))
+    with.nakack.xmit_from_random_member = has.copies and (not has.unlike or c:chance(0.6))
     plan.with_of[name] = with
   end
 end
@@ -210,7 +210,7 @@ function swarm.plan(seed)
   local c = chance(seed)
   local plan = { seed = seed, has = {}, kinds = {} }
   for _, kind in ipairs(KINDS) do
-    plan.has[kind] = c:yes(RARE[kind] or 0.5)
+    plan.has[kind] = c:chance(RARE[kind] or 0.5)
   end
   plan.count = c:between(2, 8)
   plan.stack = plan.has.table_losses and swarm.losing_stack
@@ -287,7 +287,7 @@ function swarm.run(plan)
   sim:set { capacity = net.capacity, mtu = net.mtu .. "B" }
   for index = 1, plan.count do story.names[index] = NAMES[index] end
   for index = 1, plan.count do
-    local late = plan.has.late_joins and index > 2 and plan.chance:yes(0.5)
+    local late = plan.has.late_joins and index > 2 and plan.chance:chance(0.5)
     if late then
       local after = plan.chance:between(1, plan.trouble * 700)
       sim:spawn(function()

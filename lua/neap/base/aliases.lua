@@ -37,26 +37,42 @@ aliases.layer_events = {
 
 -- Event names for channel:on.
 aliases.channel_events = {
+  trouble = "warning",
+}
+
+-- Fields of the channels in a scenario.
+aliases.channel_fields = {
+  got = "received",
 }
 
 -- Keys of option tables, by the function that takes the table.
 aliases.options = {
+  run = { prompt = "repl" },
+  scenario = { lasts = "holds_for" },
+  sim = { keep = "record" },
+  stop_when = { complaint = "violation" },
+  trace = { own = "internal" },
 }
 
 -- Functions and methods, by the module or class that has them.
 aliases.methods = {
+  random = { yes = "chance" },
+  sim = { complaints = "violations", keep = "record", place = "position" },
 }
 
 -- REPL commands.
 aliases.repl_commands = {
+  keep = "record",
 }
 
 -- Command-line flags.
 aliases.flags = {
+  ["--prompt"] = "--repl",
 }
 
 -- Environment variables.
 aliases.environment = {
+  NEAP_PROMPT = "NEAP_REPL",
 }
 
 --- Returns the current name for a name that may be deprecated.
@@ -95,6 +111,16 @@ function aliases.install(renames, functions)
   return setmetatable(functions, {
     __index = function(_, name) return rawget(functions, renames[name]) end,
   })
+end
+
+--- Reads an environment variable, falling back to its deprecated name.
+---@param name string the current name
+---@return string|nil value
+function aliases.getenv(name)
+  for old, new in next, aliases.environment do -- any order: at most one entry matches
+    if new == name then return os.getenv(name) or os.getenv(old) end
+  end
+  return os.getenv(name)
 end
 
 for old, new in next, aliases.modules do -- any order: the modules are independent

@@ -18,7 +18,7 @@
 -- Who comes back under a new address takes the group's map, and brings the keys that the group
 -- lacks: of two that were alone it may be the one with the data that joins the other.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local keys = require "neap.base.keys"
 local mistake = require "neap.base.errors"
 
@@ -73,14 +73,14 @@ end
 -- What watchers raised has not kept the map from changing.
 local function report(inside)
   while inside.channel and #inside.problems > 0 do
-    inside.channel[Channel.own].receiving:report(table.remove(inside.problems, 1))
+    inside.channel[PRIVATE].receiving:report(table.remove(inside.problems, 1))
   end
 end
 
 -- One more removal; the oldest are forgotten.  Those before the join are replaced by the state.
 local function remember(inside, key, entry)
   if not inside.channel then return end
-  local removed, now = inside.removed, inside.channel[Channel.own].world:now()
+  local removed, now = inside.removed, inside.channel[PRIVATE].world:now()
   removed.last = removed.last + 1
   removed[removed.last] = { key = key, entry = entry, at = now }
   while removed.last - removed.first >= REMEMBERED and now - removed[removed.first].at > KEPT do
@@ -179,7 +179,7 @@ local function on_view(map, view)
   local inside = map[own]
   local channel = inside.channel
   if inside.address and channel.address ~= inside.address then
-    channel[Channel.own].world:spawn(function() catch_up(map) end)
+    channel[PRIVATE].world:spawn(function() catch_up(map) end)
   end
   inside.address = channel.address
   if view.addresses[1] ~= inside.coordinator then
@@ -210,7 +210,7 @@ local function bring(map, before)
       table.insert(rows, row_text(key, before[key]))
     end
   end
-  inside.channel[Channel.own].world:spawn(function() send_rows(map, "put ", rows) end)
+  inside.channel[PRIVATE].world:spawn(function() send_rows(map, "put ", rows) end)
 end
 
 -- All at once; whoever watches hears what is different.
@@ -289,7 +289,7 @@ end
 -- Takes the state again from another member.  True, or nil, code, detail.
 function Map:refresh(progress)
   local inside = self[own]
-  local world = inside.channel[Channel.own].world
+  local world = inside.channel[PRIVATE].world
   local ok, code, detail
   for _ = 1, TRIES do
     ok, code, detail = inside.channel:get_state { timeout = LIMIT, progress = progress }

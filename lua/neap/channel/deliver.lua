@@ -12,6 +12,7 @@
 -- the next message; without a hook it comes out of sim:run, or of neap.run at its end.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
 local is_call = require("neap.channel.rpc").is
 local message = require "neap.runtime.message"
@@ -23,7 +24,7 @@ Receiving.__index = Receiving
 local LIST_MAX = 256 -- messages that a batch handler gets at once
 
 function Receiving.new(channel)
-  local inside = channel[require("neap.channel").own]
+  local inside = channel[PRIVATE]
   return setmetatable({
     channel = channel, inside = inside, world = inside.world, handlers = inside.handlers,
     calls = inside.calls,   -- takes what is a question or an answer (call.lua)
@@ -106,7 +107,7 @@ local function one(self, worker, handler)
     asked(self, m)
     return finish(self, worker, mark, true)
   end
-  if self.world.witness then self.world.witness:delivered(self.channel, m) end
+  if self.world.collector then self.world.collector:delivered(self.channel, m) end
   local box = message.box(m)
   worker.from_self, worker.call = m.from.self, number(self)
   worker.box, worker.since = box, self.world:now()
@@ -126,7 +127,7 @@ local function many(self, worker, handler)
       break
     end
     worker.from_self = m.from.self
-    if self.world.witness then self.world.witness:delivered(self.channel, m) end
+    if self.world.collector then self.world.collector:delivered(self.channel, m) end
     local box = message.box(m)
     boxes[#boxes + 1], list[#list + 1] = box, box
   end

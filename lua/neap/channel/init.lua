@@ -1,16 +1,18 @@
 -- channel: one member's handle on a group.
 --
 -- The world hands it rows, in the order in which they rose: messages go to receiving.lua, notes
--- (views, ends of sends, trouble, room, the end) are dealt with here, sends in sending.lua.
+-- (views, ends of sends, warning, room, the end) are dealt with here, sends in sending.lua.
 --
 -- It stays alive as long as it is open, whether anybody refers to it or not.
 
 local C = require "neap.base.cdef"
 local Calls = require "neap.channel.rpc"
 local Handle = require "neap.channel.pending_send"
+local PRIVATE = require "neap.runtime.private"
 local Receiving = require "neap.channel.deliver"
 local Sending = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
+local aliases = require "neap.base.aliases"
 local changes = require "neap.channel.reconfig"
 local State = require "neap.channel.state"
 local choices = require("neap.base.suggest").choices
@@ -24,10 +26,6 @@ local view_of = require "neap.runtime.view"
 
 local Channel = {}
 
--- Private parts of a channel: channel[own].  So users can hang their own things on it.
-local own = setmetatable({}, { __tostring = function() return "(inside)" end })
-Channel.own = own
-
 local NOTE = {
   VIEW = 0, FAILED = 1, LEFT = 2, CLOSED = 3, ACKED = 4, DONE = 5, SETTLED = 6, TROUBLE = 7,
   ROOM = 8, REJOIN = 9, AGREED = 10, STATE = 11, DRAIN = 12, THAW = 13,
@@ -35,7 +33,7 @@ local NOTE = {
 }
 local CLOSED = 3 -- enum neap_channel_state
 
-local EVENTS = { "message", "batch", "view", "error", "trouble", "writable", "state",
+local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
 local OPTIONS = { "stack", "name", "with", "on" }
 
@@ -51,7 +49,7 @@ local function known(list, key, what)
 end
 
 local function check_handler(event, handler)
-  known(EVENTS, event, "the event")
+  known(EVENTS, aliases.resolve(aliases.channel_events, event), "the event")
   if handler ~= nil and type(handler) ~= "function" and
     not (event == "state" and type(handler) == "table") then
     mistake.raise("on(\"%s\", f) takes a function, not a %s", event, type(handler))
@@ -77,7 +75,7 @@ local function check_options(options)
 end
 
 local function refresh_address(channel)
-  local pointer = channel[own].pointer
+  local pointer = channel[PRIVATE].pointer
   if pointer.stack ~= nil then channel.address = message.address(pointer.stack.self) end
 end
 
@@ -104,19 +102,19 @@ function Channel.open(world, cluster, options)
   if not pointer then return nil, "system", id end
 
   local channel = setmetatable({ name = name, cluster = cluster }, Channel)
-  channel[own] = {
+  channel[PRIVATE] = {
     world = world, id = id, description = ready.description, handlers = {},
     label = label and label[2] or name, -- in a run that is kept
     pointer = ffi.cast("struct neap_channel *", pointer),
     views = {}, peers = {}, by_address = {}, tickets = {}, joiners = {}, leavers = {},
   }
-  channel[own].sending, channel[own].calls = Sending.new(channel), Calls.new(channel)
-  channel[own].receiving = Receiving.new(channel)
-  channel[own].state = State.new(channel)
+  channel[PRIVATE].sending, channel[PRIVATE].calls = Sending.new(channel), Calls.new(channel)
+  channel[PRIVATE].receiving = Receiving.new(channel)
+  channel[PRIVATE].state = State.new(channel)
   channel.stack = Stack.new(channel)
   refresh_address(channel)
   world.channels[id], world.open, world.last_id = channel, world.open + 1, id
-  if world.witness then world.witness:opened(channel) end
+  if world.collector then world.collector:opened(channel) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   return channel
 end
@@ -127,7 +125,7 @@ function Channel.join(world, cluster, options)
   local channel, code, detail = Channel.open(world, cluster, options)
   if not channel then return nil, code, detail end
   local waiter = world:waiter()
-  table.insert(channel[own].joiners, waiter)
+  table.insert(channel[PRIVATE].joiners, waiter)
   local joined
   joined, code, detail = world:wait(waiter)
   if joined then return channel end
@@ -140,10 +138,10 @@ local methods = {}
 
 -- What is inside the channel that a method was called on.
 local function inside_of(channel, method)
-  if type(channel) ~= "table" or not channel[own] then
+  if type(channel) ~= "table" or not channel[PRIVATE] then
     mistake.raise("%s is called with a colon: channel:%s(...)", method, method)
   end
-  return channel[own]
+  return channel[PRIVATE]
 end
 
 -- Of handlers only counts whether messages are taken, and whether there is a policy.
@@ -157,6 +155,7 @@ end
 
 function methods:on(event, handler)
   local inside = inside_of(self, "on")
+  event = aliases.resolve(aliases.channel_events, event)
   check_handler(event, handler)
   if handler and (event == "message" or event == "batch") then
     local other = event == "message" and "batch" or "message"
@@ -196,7 +195,7 @@ end
 
 -- First what was sent before is waited for, as far as the stack can tell and time allows.
 local function leave(channel)
-  local inside, gms = channel[own], channel.gms
+  local inside, gms = channel[PRIVATE], channel.gms
   if channel:is_open() and inside.view then
     channel:flush_sent { timeout = gms and gms.leave_timeout or "1s" }
   end
@@ -240,7 +239,7 @@ end
 
 -- Views, one after the other, in a coroutine of their own.
 local function tell_view(channel, view)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   if not inside.handlers.view then return end
   table.insert(inside.views, view)
   if inside.viewing then return end
@@ -260,7 +259,7 @@ end
 
 -- Who can be sent to, by name and by address; the peers live as long as the kept note.
 local function learn_peers(channel, pointer)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   inside.peers, inside.by_address = {}, {}
   for index = 1, pointer.count do
     local peer = pointer.members[index - 1]
@@ -275,7 +274,7 @@ end
 local notes = {}
 
 notes[NOTE.VIEW] = function(channel, note)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   inside.view = view_of(note.view)
   learn_peers(channel, note.view)
   C.neap_bind_view_keep(inside.pointer, note)
@@ -287,20 +286,20 @@ notes[NOTE.VIEW] = function(channel, note)
   wake_all(inside.joiners, true)
   inside.sending:view_changed()
   inside.calls:view_changed()
-  if inside.world.witness then inside.world.witness:view(channel, inside.view) end
-  if inside.world.door then inside.world.door:view(channel, inside.view) end
+  if inside.world.collector then inside.world.collector:view(channel, inside.view) end
+  if inside.world.repl_server then inside.world.repl_server:view(channel, inside.view) end
   tell_view(channel, inside.view)
   return true
 end
 
 notes[NOTE.FAILED] = function(channel, note)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   inside.failure = { code_text(note.code), ffi.string(note.text) }
   wake_all(inside.joiners, nil, inside.failure[1], inside.failure[2])
 end
 
 notes[NOTE.LEFT] = function(channel)
-  wake_all(channel[own].leavers, true)
+  wake_all(channel[PRIVATE].leavers, true)
 end
 
 notes[NOTE.CLOSED] = function(channel)
@@ -308,18 +307,18 @@ notes[NOTE.CLOSED] = function(channel)
 end
 
 notes[NOTE.ACKED] = function(channel, note)
-  local handle = channel[own].tickets[note.ticket]
+  local handle = channel[PRIVATE].tickets[note.ticket]
   if handle then handle:on_acked(message.name(note.peer), tonumber(note.time)) end
 end
 
 notes[NOTE.DONE] = function(channel, note)
-  local tickets = channel[own].tickets
+  local tickets = channel[PRIVATE].tickets
   local handle = tickets[note.ticket]
   tickets[note.ticket] = nil
   if not handle then return end
   handle:on_done(note.code, Handle.found(note.found))
   if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
-    channel[own].sending:tell_deaf "a synchronous send timed out"
+    channel[PRIVATE].sending:tell_deaf "a synchronous send timed out"
   end
 end
 
@@ -332,19 +331,19 @@ notes[NOTE.AGREED] = function(channel, note)
 end
 
 notes[NOTE.TROUBLE] = function(channel, note)
-  local inside = channel[own]
-  local trouble = { text = ffi.string(note.text) }
-  if note.peer ~= nil then trouble.peer = message.name(note.peer) end
-  inside.last_trouble = trouble
-  if inside.world.witness then inside.world.witness:trouble(channel, trouble.text) end
-  if inside.world.door then inside.world.door:trouble(channel, trouble.text) end
-  local handler = inside.handlers.trouble
-  if handler then inside.world:start(function() inside.receiving:call(handler, trouble) end) end
+  local inside = channel[PRIVATE]
+  local warning = { text = ffi.string(note.text) }
+  if note.peer ~= nil then warning.peer = message.name(note.peer) end
+  inside.last_warning = warning
+  if inside.world.collector then inside.world.collector:warning(channel, warning.text) end
+  if inside.world.repl_server then inside.world.repl_server:warning(channel, warning.text) end
+  local handler = inside.handlers.warning
+  if handler then inside.world:start(function() inside.receiving:call(handler, warning) end) end
 end
 
 -- Who is in the group, and why.
 notes[NOTE.DECISION] = function(channel, note)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   local handler = inside.handlers.decision
   if not handler then return end
   local decision = { text = ffi.string(note.text), peer = message.name(note.peer) }
@@ -352,7 +351,7 @@ notes[NOTE.DECISION] = function(channel, note)
 end
 
 notes[NOTE.ORDER] = function(channel, note)
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   local handler = inside.handlers.membership
   if not handler then return end -- C has been told that there is none.
   local places = policy.answer(note, handler, function(text) inside.receiving:report(text) end)
@@ -362,39 +361,39 @@ notes[NOTE.ORDER] = function(channel, note)
 end
 
 notes[NOTE.ROOM] = function(channel, note)
-  channel[own].sending:on_room(note.peer)
+  channel[PRIVATE].sending:on_room(note.peer)
 end
 
 notes[NOTE.RESET] = function(channel, note)
-  if note.peer ~= nil then channel[own].calls:on_reset(message.address(note.peer)) end
+  if note.peer ~= nil then channel[PRIVATE].calls:on_reset(message.address(note.peer)) end
 end
 
 notes[NOTE.STATE] = function(channel, note)
-  channel[own].state:on_note(note)
+  channel[PRIVATE].state:on_note(note)
 end
 
 notes[NOTE.DRAIN] = function(channel, note)
-  channel[own].state:on_drain(note.number)
+  channel[PRIVATE].state:on_drain(note.number)
 end
 
 notes[NOTE.THAW] = function(channel)
-  channel[own].receiving:serve_waiting()
+  channel[PRIVATE].receiving:serve_waiting()
 end
 
 -- Excluded: the stack starts over under a new address, and so do the senders' workers.
 notes[NOTE.REJOIN] = function(channel)
-  channel[own].receiving:retire()
-  C.neap_bind_view_keep(channel[own].pointer, nil)
-  channel[own].peers, channel[own].by_address = {}, {}
-  channel[own].sending:reset "reset"
-  channel[own].calls:reset "reset"
+  channel[PRIVATE].receiving:retire()
+  C.neap_bind_view_keep(channel[PRIVATE].pointer, nil)
+  channel[PRIVATE].peers, channel[PRIVATE].by_address = {}, {}
+  channel[PRIVATE].sending:reset "reset"
+  channel[PRIVATE].calls:reset "reset"
   changes.reset(channel, "reset")
-  channel[own].state:reset "reset"
+  channel[PRIVATE].state:reset "reset"
   refresh_address(channel)
 end
 
 function Channel:on_messages(slot)
-  self[own].receiving:on_messages(slot)
+  self[PRIVATE].receiving:on_messages(slot)
 end
 
 function Channel:on_note(note)
@@ -405,7 +404,7 @@ end
 -- A layer in Lua raised: the stack stands still, so that one can look at it.  Nobody waits for it
 -- any more.
 function Channel:on_layer_failure(text)
-  local inside = self[own]
+  local inside = self[PRIVATE]
   inside.broken = text
   inside.sending:reset("closed", text)
   inside.calls:reset("closed", text)
@@ -419,9 +418,9 @@ end
 
 -- The stack is gone.  Whoever waits hears it; the handle of C goes when no callback needs it.
 function Channel:shut()
-  local inside = self[own]
+  local inside = self[PRIVATE]
   if inside.closed then return end
-  if inside.world.witness then inside.world.witness:ends(self) end
+  if inside.world.collector then inside.world.collector:ends(self) end
   inside.closed = true
   inside.peers, inside.by_address = {}, {} -- They go with the stack.
   inside.world.open = inside.world.open - 1
@@ -438,12 +437,12 @@ end
 -- The world ends, and takes the handle of C along.
 function Channel:abandon()
   Channel.shut(self)
-  self[own].world.channels[self[own].id] = nil
-  self[own].pointer = nil
+  self[PRIVATE].world.channels[self[PRIVATE].id] = nil
+  self[PRIVATE].pointer = nil
 end
 
 function Channel:bury()
-  local inside = self[own]
+  local inside = self[PRIVATE]
   if not inside.closed or inside.receiving.busy > 0 or not inside.pointer then return end
   core.free(inside.world.handle, inside.id)
   inside.world.channels[inside.id] = nil
@@ -457,13 +456,13 @@ function Channel.__index(channel, key)
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
   local stack = rawget(channel, "stack")
-  return stack and stack[Stack.layer](key)
+  return stack and stack[Stack.layer](key) or rawget(channel, aliases.channel_fields[key])
 end
 
 function Channel.__tostring(channel)
-  local view = channel[own].view
+  local view = channel[PRIVATE].view
   return ("channel %s in %s, %s"):format(channel.name, channel.cluster,
-    channel[own].closed and "closed" or "view " .. (view and view.id or "none yet"))
+    channel[PRIVATE].closed and "closed" or "view " .. (view and view.id or "none yet"))
 end
 
 return Channel

@@ -9,6 +9,7 @@
 -- group until everybody has made it.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local choices = require("neap.base.suggest").choices
 local core = require "neap.core"
@@ -24,14 +25,11 @@ local changes = {}
 local PARAM, GAUGE, TEXT = 1, 2, 3
 local OPTIONS = { "all", "timeout", "wait" }
 
--- When a set takes effect, by the attribute's `live`; a mode, when all have followed.
-changes.LIVE = { now = "at its next use", tick = "at the layer's next round",
-  timer = "its timer starts anew at once", no = "with the stack file only" }
 local MODE = "in its streams, which all follow"
 
 local value, why = ffi.new "struct neap_value", ffi.new "char[512]"
 
-local function inside_of(channel) return channel[require("neap.channel").own] end
+local function inside_of(channel) return channel[PRIVATE] end
 
 local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
@@ -127,7 +125,7 @@ end
 local Entry, Journal = {}, {}
 
 local function effect(row)
-  return row.name == "retransmission" and MODE or changes.LIVE[row.live]
+  return row.name == "retransmission" and MODE or attribute.TAKES_EFFECT[row.live]
 end
 
 local function shown(given)

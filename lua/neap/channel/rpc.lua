@@ -18,6 +18,7 @@
 -- two, or of its time.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -42,9 +43,8 @@ local SCAN_AFTER = 100e6 -- ns between two searches of what waits behind a callb
 local KNOWN = keys.set(OPTIONS)
 
 function Calls.new(channel)
-  local own = require("neap.channel").own
   return setmetatable({
-    channel = channel, inside = channel[own], world = channel[own].world,
+    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
     served = {}, names = {}, serving = 0, scanned = {},
     pending = {}, count = 0, last = 0, -- by number
     answered = {}, -- by address: a ring of the numbers that it was answered last
@@ -204,16 +204,15 @@ local function line_of(problem)
   return (mistake.traceback(problem):match "^[^\n]*")
 end
 
--- What everybody serves who does not say otherwise.
-local function looked_at(channel)
-  local look = require "neap.debug.remote"
-  return function(path) return look.answer(channel, path) end
-end
+--- Services that every channel offers unless the application replaces or removes them, by name.
+--- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
+Calls.default_services = {}
 
 -- Calls the function and answers; whatever is wrong with its result is an answer, too.
 local function serve(self, to, from, number, name, args)
   local f = self.served[name]
-  if f == nil and name == LOOK then f = looked_at(self.channel) end
+  local default = Calls.default_services[name]
+  if f == nil and default then f = function() return default(self.channel, args) end end
   if not f then
     local served = {}
     for _, known in ipairs(self.names) do

@@ -9,6 +9,7 @@
 
 local C = require "neap.base.cdef"
 local Handle = require "neap.channel.pending_send"
+local PRIVATE = require "neap.runtime.private"
 local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -32,9 +33,8 @@ local KNOWN, FLUSH = keys.set(OPTIONS), keys.set { "to", "timeout" }
 local NONE = {}
 
 function Sending.new(channel)
-  local own = require("neap.channel").own
   return setmetatable({
-    channel = channel, inside = channel[own], world = channel[own].world,
+    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, classes = {}, scratch = ffi.new "struct neap_send",
     used = {}, is_used = {}, -- classes of members that were sent to since the last flush
   }, Sending)
@@ -196,7 +196,7 @@ function Sending:try(entry)
     send.timeout = timeout
   end
   local code = C.neap_bind_send(self.inside.pointer, send)
-  if code >= 0 and self.world.witness then self.world.witness:sent(self.channel, send.len) end
+  if code >= 0 and self.world.collector then self.world.collector:sent(self.channel, send.len) end
   if entry.to and code >= 0 and not self.is_used[entry.class] and not entry.to.self then
     self.is_used[entry.class] = true
     table.insert(self.used, entry.class)
@@ -254,8 +254,8 @@ function Sending:tell_deaf(what)
   inside.told_deaf = true
   local text = ("%s, and what arrived at %s waits for a handler: set one with "
     .. "%s:on(\"message\", f)"):format(what, self.channel.name, self.channel.name)
-  if handlers.trouble then
-    self.world:start(function() handlers.trouble { text = text } end)
+  if handlers.warning then
+    self.world:start(function() handlers.warning { text = text } end)
   elseif not self.world.is_sim then
     io.stderr:write("neap: ", text, "\n")
   end

@@ -8,6 +8,7 @@
 -- Nothing is kept here: values are read where they are.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
@@ -92,7 +93,7 @@ function Layer.__index(self, name)
   if op and instance then
     return function(layer_self, ...)
       called_right(layer_self, name)
-      local channel = layer_self[who][require("neap.channel").own]
+      local channel = layer_self[who][PRIVATE]
       watch_op(channel, layer_self[label], name, ...)
       if instance.class.definition.ask then -- C asks, and has a turn that brings the answers.
         core.op(channel.world.handle, channel.id, layer_self[label], name, "")
@@ -145,8 +146,7 @@ end
 
 -- Runs an operation: its answer, or nil, code, detail.  A table is handed on as rows.
 function Stack.operate(channel, layer, name, argument)
-  local own = require("neap.channel").own
-  local inside = channel[own]
+  local inside = channel[PRIVATE]
   live_layer(channel, layer) -- The function may have been taken while it was open.
   if type(argument) == "table" then argument = require("neap.base.format").arguments(argument) end
   watch_op(inside, layer, name, argument)
@@ -175,13 +175,12 @@ function methods:journal() return changes.journal(self[who]) end
 
 -- How far each member's multicasts are applied here, by name: { ann = 10, bob = 2 }.
 function methods:applied()
-  return self[who][require("neap.channel").own].state:applied()
+  return self[who][PRIVATE].state:applied()
 end
 
 -- Names of the layers, top first.
 function methods:layers()
-  local own = require("neap.channel").own
-  local pointer = self[who][own].pointer
+  local pointer = self[who][PRIVATE].pointer
   local names = {}
   if not pointer then return names end
   while true do
@@ -220,15 +219,14 @@ end
 
 function Object.__tostring(self)
   return ("stack %s: %s"):format(
-    self[who][require("neap.channel").own].description.name, table.concat(self:layers(), " "))
+    self[who][PRIVATE].description.name, table.concat(self:layers(), " "))
 end
 
 -- The stack object of a channel.  Layers are made once and found by name.
 function Stack.new(channel)
-  local own = require("neap.channel").own
-  channel[own].settlers, channel[own].asked = {}, {}
+  channel[PRIVATE].settlers, channel[PRIVATE].asked = {}, {}
   local layers = {}
-  for _, layer in ipairs(channel[own].description.layers) do
+  for _, layer in ipairs(channel[PRIVATE].description.layers) do
     layers[layer.name] = setmetatable({ [who] = channel, [label] = layer.name }, Layer)
   end
   return setmetatable({

@@ -9,6 +9,7 @@
 -- A handler for "state" is a table of these four, or a function that gets the whole text at commit.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local choices = require("neap.base.suggest").choices
 local core = require "neap.core"
 local ffi = require "ffi"
@@ -30,9 +31,8 @@ local OPTIONS = { "from", "timeout", "progress" }
 local KNOWN, KNOWN_PARTS = keys.set(OPTIONS), keys.set(PARTS)
 
 function State.new(channel)
-  local own = require("neap.channel").own
   return setmetatable({
-    channel = channel, inside = channel[own], world = channel[own].world, tickets = 0,
+    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world, tickets = 0,
     rows = {}, busy = false, -- what was told of a state, and not worked off yet
     word = ffi.new "struct neap_state_do",
   }, State)

@@ -14,10 +14,10 @@ local VERSION = "0.1" -- as in neap.pc
 
 -- name, arguments, what it does, module, function; more: what help of this one adds.
 local COMMANDS = {
-  { "run", "[--prompt] FILE [ARGS]", "runs a Lua file, arguments in arg", "neap.cli.run",
+  { "run", "[--repl] FILE [ARGS]", "runs a Lua file, arguments in arg", "neap.cli.run",
     more = [[
 
-  --prompt   lets `neap repl --attach` in while the file's neap.run runs, as NEAP_PROMPT=1 does]] },
+  --repl   lets `neap repl --attach` in while the file's neap.run runs, as NEAP_REPL=1 does]] },
   { "repl", "[STACK] [--live | --attach]",
     "the prompt: simulated members, a member of a real group, or one that runs",
     "neap.cli.repl", more = [[
@@ -32,7 +32,7 @@ Lines from a pipe are run one after the other, without a prompt; the code is 1 i
   { "replay", "FILE [--until TIME] [--stop EVENT] [--report PAGE] [--repl]",
     "plays a kept run again; the prompt where it stands", "neap.cli.replay", more = [[
 
-A run is kept by neap.sim { keep = "bug.run" }, sim:keep "bug.run", or keep "bug.run" at the prompt.
+A run is kept by neap.sim { record = "bug.run" }, sim:record "bug.run", or record "bug.run" at the prompt.
 
   --until 1.5s                       stands still then
   --stop 'layer = "nakack", seqno = 5'   stands still when that is about to happen

@@ -50,7 +50,7 @@ local function handlers(self, name)
     view = function(view)
       self.tell(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
     end,
-    trouble = function(trouble) self.tell(("%s   trouble: %s"):format(name, trouble.text)) end,
+    warning = function(warning) self.tell(("%s   warning: %s"):format(name, warning.text)) end,
   }
 end
 
@@ -82,7 +82,7 @@ local function live(options)
   local world = require("neap.runtime.real").new()
   local self = new_session(world)
   words.add(self)
-  neap.prompt_world = world
+  neap.repl_world = world
   local name = options.name or "me"
   local channel, code, detail = require("neap.channel").open(world, options.group,
     { stack = options.stack, name = name, on = handlers(self, name) })

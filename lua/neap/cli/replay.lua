@@ -80,7 +80,7 @@ function command.main(args)
   end
   local limit = options["until"] and tonumber(quantity.ns(options["until"]))
   local state = {}
-  local player = replay.open(replay.read(options.path), { report = true, keep = true,
+  local player = replay.open(replay.read(options.path), { report = true, record = true,
     log = options.report and REPORT_LOG or LOG, handlers = handlers_for(state), now = options.now })
   if options.stop then player.sim:stop_when(event_of(options.stop)) end
   local ok, result = pcall(player.play, player, limit)

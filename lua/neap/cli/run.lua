@@ -1,6 +1,7 @@
 -- neap run FILE [ARGS]: the file as with `luajit FILE`, with `require "neap"` at hand.
 -- neap sim FILE --seeds A..B: the file once per seed; neap.sim {} without a seed takes it.
 
+local aliases = require "neap.base.aliases"
 local mistake = require "neap.base.errors"
 
 local run = {}
@@ -25,7 +26,7 @@ local function run_file(path, args)
   if not chunk then return 1 end
   require "neap" -- Before a neap.lua beside the file, such as Wireshark's, could be taken for it.
   beside(path)
-  args[0], run.file = path, path
+  args[0], args.launcher = path, "neap run"
   rawset(_G, "arg", args)
   local ok, why = xpcall(function() return chunk(unpack(args)) end, function(value)
     if value == nil then return nil end -- It only ends: whoever raised it has told why.
@@ -44,7 +45,7 @@ end
 
 function run.main(args)
   local path = table.remove(args, 1)
-  if path == "--prompt" then
+  if aliases.resolve(aliases.flags, path) == "--repl" then
     require("neap.repl.server").wanted = true
     path = table.remove(args, 1)
   end

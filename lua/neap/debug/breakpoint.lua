@@ -9,9 +9,10 @@
 -- Stops and steps only look: however often time stood still, the run and its hash are the same.
 -- Every act of a member's step or on what is held is an input and part of the hash, as sim:drop is;
 -- its arguments are plain, so that it can be written down and done again at the same place:
--- sim:place() says which that is, and sim:run_to(place) goes there in another run.
+-- sim:position() says which that is, and sim:run_to(place) goes there in another run.
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
@@ -25,7 +26,7 @@ local stopping = {}
 
 local MOVE, COUNTER, COMPLAINT = 0, 1, 2 -- enum neap_stop_kind
 local CHANGES, ABOVE, BELOW = 0, 1, 2    -- enum neap_stop_test
-local OWN = keys.set { "above", "below", "complaint", "counter", "times", "where" }
+local OWN = keys.set { "above", "below", "violation", "counter", "times", "where" }
 local STEP_ROWS = 10000
 local STEPS_MAX = 1000000 -- things to wait for until a member has had its turn
 local LIMIT = "1h"
@@ -72,7 +73,7 @@ end
 
 local function stop_of(sim, options)
   local stop = { kind = MOVE, times = options.times }
-  if options.complaint then
+  if options.violation then
     stop.kind = COMPLAINT
     return stop, {}
   end
@@ -119,6 +120,7 @@ local Sim = {}
 
 -- Time stops when this is about to happen, or has happened: its number, for stop_clear.
 function Sim:stop_when(options)
+  options = aliases.translate(aliases.options.stop_when, options)
   if type(options) == "function" then options = { where = options } end
   if type(options) ~= "table" or next(options) == nil then
     mistake.raise("stop.when takes a table or a function: { layer = \"nakack\", seqno = 5 }")
@@ -187,7 +189,7 @@ function Where:__tostring()
     if self.last and self.last ~= self.seqno then text = text .. ".." .. tostring(self.last) end
     if self.from then text = text .. " from " .. self.from end
     if self.to then text = text .. " to " .. self.to end
-    if self.place then text = ("%s (message %d of %d)"):format(text, self.place, self.count) end
+    if self.index then text = ("%s (message %d of %d)"):format(text, self.index, self.count) end
     if self.why then text = text .. "; " .. self.why end
   end
   if self.stop > 0 then text = text .. "; stop " .. self.stop end
@@ -205,7 +207,7 @@ function Sim:halted() return self.world.halted end
 
 -- What a run gives: true; or nil, "stopped", where.
 function Sim:driven(result)
-  self.world:raise_complaints()
+  self.world:raise_violations()
   if result ~= "halt" then return true end
   return nil, "stopped", self:stopped()
 end
@@ -281,7 +283,7 @@ function Sim:step(member)
     if member ~= nil then return member_step(self, name_of(member), rows) end
     if once(self) == "idle" then rows.empty = "nothing is left to happen" end
   end)
-  self.world:raise_complaints()
+  self.world:raise_violations()
   return rows
 end
 
@@ -297,13 +299,13 @@ function Sim:run_until(f, limit)
     return not f()
   end)
   if self:stopped() then return self:driven(result) end
-  self.world:raise_complaints()
+  self.world:raise_violations()
   if result == "halt" then return true end
   return nil, "timeout"
 end
 
 -- Where this run is: plain numbers that mean the same place in the same run.
-function Sim:place()
+function Sim:position()
   local steps, items = core.place(self.handle)
   return { time = self.world:now(), steps = steps, items = items, halted = self.world.halted }
 end
@@ -317,7 +319,7 @@ end
 function Sim:run_to(place)
   self:outside "run_to"
   if type(place) ~= "table" or type(place.steps) ~= "number" or type(place.time) ~= "number" then
-    mistake.raise("run_to takes what sim:place() gave")
+    mistake.raise("run_to takes what sim:position() gave")
   end
   local how = { steps = place.steps, items = place.items or 0 }
   while place.halted and not is_at(self, place) do
@@ -325,7 +327,7 @@ function Sim:run_to(place)
     if result ~= "halt" then return nil, "timeout", "this run does not come by that place" end
   end
   while not place.halted and self.world:drive(place.time) == "halt" do end
-  self.world:raise_complaints()
+  self.world:raise_violations()
   return true
 end
 

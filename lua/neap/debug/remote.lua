@@ -14,6 +14,7 @@
 --
 -- Each member answers, unless its program says neap.serve(channel, "neap.look", nil).
 
+local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local attrs = require "neap.channel.stack_proxy"
 local core = require "neap.core"
@@ -22,12 +23,13 @@ local keys = require "neap.base.keys"
 local mistake = require "neap.base.errors"
 local nearest = require("neap.base.suggest").nearest
 local quantity = require "neap.base.quantity"
+local rpc = require "neap.channel.rpc"
 
 local look = { NAME = "neap.look" }
 
 local TIMEOUT = "2s"
 
-local function inside_of(channel) return channel[require("neap.channel").own] end
+local function inside_of(channel) return channel[PRIVATE] end
 
 -- ---- who is looked at ---------------------------------------------------------------------------
 
@@ -185,5 +187,7 @@ function look.member(channel, name, options)
   local stack = setmetatable({ [ask_of] = ask, [fields] = {} }, Stack)
   return setmetatable({ [ask_of] = ask, stack = stack }, Member)
 end
+
+rpc.default_services[look.NAME] = look.answer
 
 return look

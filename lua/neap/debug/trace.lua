@@ -8,13 +8,14 @@
 -- after `time`.
 --
 -- It never traces itself: what prompts ask other members (look.lua), and their answers, is shown
--- with own = true only.
+-- with internal = true only.
 --
 -- A row has time (ns), turn, member, layer, move ("up", "down", "event up", "event down", "timer",
 -- "sent", "arrived", "lost", "dropped"), what, and where there is one: header, type, from, to,
 -- seqno and last (of a batch), count, bytes, view, coordinator; text is its line, whose time is
 -- counted from the trace's beginning in a living group.
 
+local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
 local mistake = require "neap.base.errors"
@@ -25,7 +26,7 @@ local trace = {}
 
 local COUNT, TIME = 100, "10s" -- enough to read, too few to be flooded by
 local COUNT_MAX = 1000000
-local OWN = keys.set { "count", "time", "where", "print", "own" }
+local OWN = keys.set { "count", "time", "where", "print", "internal" }
 local KINDS = keys.set { "dropped", "timer", "event", "packet", "view" } -- asked for by naming them
 
 -- How questions of prompts and their answers begin (call.lua).
@@ -96,6 +97,7 @@ end
 -- ---- a trace ------------------------------------------------------------------------------------
 
 local function checked(options)
+  options = aliases.translate(aliases.options.trace, options)
   if options == nil then return {} end
   if type(options) == "function" then return { where = options } end
   if type(options) ~= "table" then
@@ -123,7 +125,7 @@ function trace.new(world, options)
   -- With a predicate rows are counted when it has said yes.
   local most = options.where and COUNT_MAX or count
   local tap, problem = core.tap_open(world.handle, trace.rows(options, OWN), most,
-    quantity.ns(time), not options.own and LOOKS or nil)
+    quantity.ns(time), not options.internal and LOOKS or nil)
   if not tap then mistake.raise("trace: %s", problem) end
   world.last_trace = (world.last_trace or 0) + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,

@@ -1,7 +1,7 @@
 -- neap help [WORD]: a layer, an attribute (nakack.xmit_interval, or xmit_interval of all layers), a
 -- promise, a stack, a call or a command; all that a word is the name of.
 
-local LIVE = require("neap.channel.reconfig").LIVE
+local LIVE = require("neap.runtime.attribute").TAKES_EFFECT
 local calls = require "neap.doc.api"
 local nearest = require("neap.base.suggest").nearest
 local reference = require "neap.doc.reference"

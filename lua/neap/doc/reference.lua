@@ -4,7 +4,7 @@
 -- and the prompt cannot say anything else than what the code does.
 
 local C = require "neap.base.cdef"
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 
 local reference = {}

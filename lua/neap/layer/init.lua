@@ -15,15 +15,17 @@
 -- Nothing here calls C that could call Lua again.
 
 local C = require "neap.base.cdef"
-local attrs = require "neap.channel.stack_proxy"
+local attribute = require "neap.runtime.attribute"
 local class_of = require "neap.layer.class"
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
 local mistake = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local running = require "neap.layer.running"
 local self_of = require "neap.layer.instance"
+local stack = require "neap.stack"
 
 local layer = {}
 
@@ -54,26 +56,9 @@ layer.param, layer.gauge, layer.counter = row "param", row "gauge", row "counter
 
 -- ---- instances ----------------------------------------------------------------------------------
 
--- By address, for operations; the environment of the world keeps them.
-local instances = setmetatable({}, { __mode = "v" })
 local made = 0
 
-local function key_of(pointer)
-  return tonumber(ffi.cast("uintptr_t", ffi.cast("void *", pointer)))
-end
-
--- The instance behind a struct neap_layer, or nil for a layer in C.
-function layer.instance(pointer) return instances[key_of(pointer)] end
-
--- All that run now under this name of a class, in the order of opening.
-function layer.instances(name)
-  local list = {}
-  for _, instance in pairs(instances) do -- any order: each for itself
-    if instance.class.name == name then list[#list + 1] = instance end
-  end
-  table.sort(list, function(a, b) return a.number < b.number end)
-  return list
-end
+layer.instance, layer.instances = running.find, running.of_class
 
 -- Gauges and counters go to C, where everybody reads them.
 local function mirror(instance)
@@ -151,7 +136,7 @@ end
 errands[CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, problem = true, nil
-  instances[key_of(instance.c)] = nil -- The memory may be another layer's before it is collected.
+  running.remove(instance)
   if close then ok, problem = xpcall(close, mistake.traceback, instance.object) end
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
@@ -233,7 +218,7 @@ end
 function layer.read_param(instance, name)
   local pointer = ffi.cast("struct neap_layer *", instance.c)
   local attr = C.neap_bind_attr_find(pointer.class, name)
-  instance.object[name] = attrs.read(pointer, attr)
+  instance.object[name] = attribute.read(pointer, attr)
 end
 
 local function pass(way)
@@ -281,7 +266,7 @@ local function maker(class)
     instance.number = made
     object[inside] = instance
     instance.batch = setmetatable({ [inside] = instance }, Batch)
-    instances[key_of(c)] = instance
+    running.add(instance)
     for _, attr in ipairs(class.rows) do
       if attr.kind == "param" then
         layer.read_param(instance, attr.name)
@@ -310,7 +295,7 @@ function layer.make(name)
     class.maker = maker(class)
     classes.add(class)
     return setmetatable({ name = name, class = class }, {
-      __call = function(_, given) return require("neap.stack").layer(class, given) end,
+      __call = function(_, given) return stack.layer(class, given) end,
       __tostring = function() return "layer " .. name end,
     })
   end

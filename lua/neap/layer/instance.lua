@@ -29,6 +29,7 @@ local message = require "neap.runtime.message"
 local mistake = require "neap.base.errors"
 local nearest = require("neap.base.suggest").nearest
 local quantity = require "neap.base.quantity"
+local running = require "neap.layer.running"
 local view_of = require "neap.runtime.view"
 
 local TIMERS, BATCH = 8, 128 -- NEAP_BIND_TIMERS, BATCH_MAX of mailboxes
@@ -644,7 +645,7 @@ end
 
 -- ---- simulation -------------------------------------------------------------------------------
 
--- A promise is broken: sim:complaints() has it, with this member's name and the time.
+-- A promise is broken: sim:violations() has it, with this member's name and the time.
 function Object:complain(format, ...)
   local text = select("#", ...) > 0 and format:format(...) or format
   C.neap_bind_complain(pointer(self[inside]), text)
@@ -654,7 +655,7 @@ end
 -- self:others() do ... end.  For checkers, who see everybody.
 function Object:others()
   local instance, list = self[inside], {}
-  for _, other in ipairs(require("neap.layer").instances(instance.class.name)) do
+  for _, other in ipairs(running.of_class(instance.class.name)) do
     if other ~= instance and
       other.c.layer.stack.world == instance.c.layer.stack.world then
       list[#list + 1] = other

@@ -8,7 +8,7 @@
 --
 -- `open` is not called again.
 
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local instances = require("neap.layer").instances
 local mistake = require "neap.base.errors"
 local nearest = require("neap.base.suggest").nearest

@@ -108,7 +108,7 @@ local function find(name, mode)
     return nil, ("process %s does not answer: something holds it up, or too many are attached")
       :format(table.concat(silent, ", "))
   elseif not all[1] then
-    return nil, "no process here can be attached to; neap run --prompt FILE starts one"
+    return nil, "no process here can be attached to; neap run --repl FILE starts one"
   end
   return nil, ("nobody is called '%s'%s; there are:\n%s"):format(name,
     nearest(name, table.concat(known, " ")), listed(all))

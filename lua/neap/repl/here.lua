@@ -7,6 +7,7 @@
 -- The caller's locals can be read and written.  It goes on when the prompt ends.  In neap.run the
 -- group goes on while one types: the coroutine that called waits, like any other.
 
+local PRIVATE = require "neap.runtime.private"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 local reader = require "neap.repl.reader"
@@ -35,7 +36,7 @@ local function read_in_run(self, world)
   local breaks = core.line_terminal(0) and core.line_watch(world.handle, true)
   local function sleep_until(f)
     local waiter = world:waiter()
-    world.prompt = function() if f() then waiter.wake() end end
+    world.poll_repl = function() if f() then waiter.wake() end end
     world:wait(waiter)
   end
   reader.read(self, function()
@@ -45,7 +46,7 @@ local function read_in_run(self, world)
     sleep_until(finished)
     watch = watch and core.line_watch(world.handle)
   end)
-  world.prompt = nil
+  world.poll_repl = nil
   if watch then core.line_unwatch(watch) end
   if breaks then core.line_unwatch(breaks) end
 end
@@ -63,7 +64,7 @@ return function(sim)
     self.still = function() if World.current() ~= world then sim:run(0) end end
     self.join = function(name)
       local first = self.members[self.names()[1]]
-      return sim:join(first.cluster, { stack = first[require("neap.channel").own].description,
+      return sim:join(first.cluster, { stack = first[PRIVATE].description,
         name = name })
     end
   end

@@ -5,7 +5,7 @@
 -- it was solved.
 
 local mistake = require "neap.base.errors"
-local neap_of = function() return require "neap" end
+local neap = require "neap.api"
 
 local puzzle = {}
 
@@ -41,7 +41,7 @@ return neap.layer "pairs_up" {
 ]]
 
 local function loaded(text, name)
-  return assert(loadstring(text, "@" .. name))(neap_of())
+  return assert(loadstring(text, "@" .. name))(neap)
 end
 
 -- ---- the puzzles --------------------------------------------------------------------------------
@@ -100,7 +100,6 @@ rows[4] = {
 rows[5] = {
   "eve and fay have a layer of their own.  eve sent 5 messages; the programs have got 4.",
   function(session)
-    local neap = neap_of()
     local layer = loaded(LAYER, "pairs_up.lua")
     local stack = neap.stack(function(s)
       return s.extend("lan", { "lan, two by two.", s.before("gms", layer {}),

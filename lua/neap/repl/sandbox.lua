@@ -7,6 +7,7 @@
 -- A prompt that only reads sees less: nothing that reaches files, other programs or the inside of
 -- the machine.
 
+local api = require "neap.api"
 local core = require "neap.core"
 local mistake = require "neap.base.errors"
 
@@ -114,7 +115,7 @@ local function spawning(words, session)
   if not world or session.limit == 0 then return end
   function words.neap.spawn(f, ...)
     if type(f) ~= "function" then mistake.raise("spawn takes a function") end
-    require("neap.repl.session").watch(session, world:spawn(f, nil, ...))
+    session.watch(world:spawn(f, nil, ...))
   end
 end
 
@@ -154,7 +155,7 @@ return function(session)
     words.dofile, words.loadfile = nil, nil
     words.getmetatable = function() return nil end
   else
-    words.neap = copy_of(require "neap")
+    words.neap = copy_of(api)
     spawning(words, session)
     mend(words, session)
   end

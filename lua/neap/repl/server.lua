@@ -34,7 +34,7 @@ function Door.open(world, limit)
   local door = setmetatable({ world = world, fd = fd, path = path, clients = {},
     limit = type(limit) == "number" and limit / 1e9 or LIMIT }, Door)
   door.watch = core.local_watch(world.handle, fd)
-  world.door = door
+  world.repl_server = door
   return door
 end
 
@@ -135,8 +135,8 @@ function Door:view(channel, view)
     table.concat(view.members, " ")))
 end
 
-function Door:trouble(channel, text)
-  tell(self, ("%s   trouble: %s"):format(channel.name, text))
+function Door:warning(channel, text)
+  tell(self, ("%s   warning: %s"):format(channel.name, text))
 end
 
 -- One too many is sent away: left waiting, it would wake the world without end.
@@ -166,7 +166,7 @@ function Door:close()
   while self.clients[1] do drop(self, self.clients[1]) end
   core.local_unwatch(self.watch)
   core.local_close(self.fd, self.path)
-  self.world.door = nil
+  self.world.repl_server = nil
 end
 
 return Door

@@ -9,7 +9,8 @@
 --
 -- All of it runs under a guard (csrc/bind/interrupt.c): ^C, or a limit in time, ends what loops.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
+local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local mistake = require "neap.base.errors"
@@ -19,6 +20,8 @@ local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
 
 local session = {}
+
+local watch -- defined below
 
 local LINES_MAX = 10000 -- that one chunk prints
 
@@ -54,7 +57,7 @@ end
 -- What a word was given for a member: one, its name, or nothing.
 local function member_of(self, given)
   if given == nil then return first(self) or mistake.raise "there are no members here" end
-  if type(given) == "table" and rawget(given, Channel.own) then return given end
+  if type(given) == "table" and rawget(given, PRIVATE) then return given end
   if type(given) ~= "string" then mistake.raise "that is no member; members() lists them" end
   local names = self.names()
   return self.members[given] or elsewhere(self, given)
@@ -73,6 +76,7 @@ local function environment(self)
     if found then return value end
     value = rawget(self.words, key)
     if value == nil then value = self.lent(self.members[key]) end
+    if value == nil then value = rawget(self.words, aliases.repl_commands[key]) end
     if value == nil then value = rawget(self.base, key) end
     if value == nil and not self.reading then value = rawget(_G, key) end
     if value ~= nil then return value end
@@ -136,7 +140,7 @@ function session.new(options)
   self.env = environment(self)
   self.ask, self.bounded = session.asker(self), session.bounder(self)
   self.watch = function(co)
-    if self.limit > 0 and self.world then session.watch(self, co) end
+    if self.limit > 0 and self.world then watch(self, co) end
   end
   return self
 end
@@ -263,7 +267,7 @@ local function stopped_text(self, why) return STOPPED[why]:format(tostring(self.
 
 -- Where chunks have a limit in time, so has each part of one that waits, and of a coroutine that it
 -- began: the guard, at which the world resumes it.
-local function watch(self, co)
+function watch(self, co)
   local world = self.world
   world.guards = world.guards or setmetatable({}, { __mode = "k" })
   world.guards[co] = function(...)
@@ -275,7 +279,6 @@ local function watch(self, co)
     return true
   end
 end
-session.watch = watch
 
 -- An error becomes text while the guard still stands: its __tostring is the user's code, too.
 local function as_text(ok, ...)

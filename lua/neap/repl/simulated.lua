@@ -2,7 +2,7 @@
 --
 -- The run is kept from its beginning, and what is typed is remembered: word/keep.lua.
 
-local neap = require "neap"
+local neap = require "neap.api"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
 local words = require "neap.repl.commands"
@@ -27,7 +27,7 @@ local function handlers(self, name)
     view = function(view)
       self.tell(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
     end,
-    trouble = function(trouble) self.tell(("%s   trouble: %s"):format(name, trouble.text)) end,
+    warning = function(warning) self.tell(("%s   warning: %s"):format(name, warning.text)) end,
   }
 end
 
@@ -61,9 +61,9 @@ end
 
 -- options: stack, nodes ("ann,bob"), group, seed, loss; print, colour as in session.new (without
 -- print it is silent).  Or nil and why not.
-return function(options)
+local function new_session(options)
   local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = LOG,
-    report = true, keep = true }
+    report = true, record = true }
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
   self.still = function() sim:run(0) end
@@ -88,5 +88,8 @@ return function(options)
   come_together(self, sim)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   remember(self, options)
+  self.script.new_session = new_session -- Lets save.lua verify the script.
   return self
 end
+
+return new_session

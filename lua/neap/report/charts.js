@@ -294,7 +294,7 @@ function drawViews(svg, width, x) {
   }
   for (const mark of marks) {
     const at = run.members.findIndex((member) => run.lanes.indexOf(member.name) === mark.lane);
-    if (at < 0 || !["toggle", "kill", "pause", "resume", "trouble"].includes(mark.kind)) continue;
+    if (at < 0 || !["toggle", "kill", "pause", "resume", "warning"].includes(mark.kind)) continue;
     const sign = glyph(mark.kind);
     sign.setAttribute("x", x(mark.time) - 7);
     sign.setAttribute("y", FRAME.top + at * BAR + (BAR - 20) / 2);

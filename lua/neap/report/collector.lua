@@ -11,6 +11,7 @@
 -- without it.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
@@ -52,7 +53,7 @@ Witness.METRICS = {
 -- Calls of a sim (Sim.WATCHED) that are about one member.
 local ABOUT_ONE = keys.set { "pause", "resume", "kill", "inject_view" }
 
-local function own_of(channel) return channel[require("neap.channel").own] end
+local function own_of(channel) return channel[PRIVATE] end
 
 -- ---- marks --------------------------------------------------------------------------------------
 
@@ -216,7 +217,7 @@ function Witness:view(channel, view)
   if row then row.view = view.id end
 end
 
-function Witness:trouble(channel, text) self:mark("trouble", channel.name, text) end
+function Witness:warning(channel, text) self:mark("warning", channel.name, text) end
 
 -- A message was taken by the stack.
 function Witness:sent(channel, bytes)
@@ -395,7 +396,7 @@ function Witness.new(sim, names)
     ring = ffi.new("struct neap_witness_row[?]", DELIVERIES_MAX), written = 0,
     addresses = {}, address_list = {},
   }, Witness)
-  sim.world.witness = witness
+  sim.world.collector = witness
   return witness
 end
 

@@ -27,7 +27,7 @@ local function delays_of(sim)
   local read = packets.read(sim:log(), sim.world, sim.hosts)
   local lane_of, list = {}, {}
   for index, name in ipairs(read.lanes) do lane_of[name] = index - 1 end
-  local rows = delays.read(sim.world.witness, read, lane_of)
+  local rows = delays.read(sim.world.collector, read, lane_of)
   for at = 4, #rows, 4 do list[#list + 1] = rows[at] end
   table.sort(list)
   return function(share)
@@ -37,7 +37,7 @@ end
 
 -- The rows of one run: { name, text } each.
 local function numbers(sim)
-  local witness, counts, lost = sim.world.witness, sim:counts(), 0
+  local witness, counts, lost = sim.world.collector, sim:counts(), 0
   for _, name in ipairs(require("neap.base.keys").sorted(counts.lost)) do
     lost = lost + counts.lost[name]
   end
@@ -51,7 +51,7 @@ local function numbers(sim)
   local share = delays_of(sim)
   rows[#rows + 1] = { "delay 50 %", share(0.5) }
   rows[#rows + 1] = { "delay 99 %", share(0.99) }
-  rows[#rows + 1] = { "complaints", ("%d"):format(#sim:complaints()) }
+  rows[#rows + 1] = { "complaints", ("%d"):format(#sim:violations()) }
   return rows
 end
 
@@ -59,7 +59,7 @@ return function(runs)
   local columns, lines = {}, {}
   for index, run in ipairs(type(runs) == "table" and runs or {}) do
     local sim = type(run) == "table" and run[2]
-    if type(sim) ~= "table" or not sim.world or not sim.world.witness then
+    if type(sim) ~= "table" or not sim.world or not sim.world.collector then
       mistake.raise("beside takes runs of sims that are watched: "
         .. "{ { \"nak\", neap.sim { report = true } }, ... }")
     end

@@ -125,7 +125,7 @@ function showMessage(message, place) {
 const SIGNS = [["view", "came to a view"], ["toggle", "from nak to ack, or back"],
   ["setting", "something else was set"], ["kill", "killed"], ["end", "closed"],
   ["dropped", "a layer dropped a message"],
-  ["pause", "stands still"], ["trouble", "told of trouble"], ["cut", "the network was changed"]];
+  ["pause", "stands still"], ["warning", "warning"], ["cut", "the network was changed"]];
 
 // How to go about it, and what the signs in the diagram say.
 function showHint() {

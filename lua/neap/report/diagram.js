@@ -329,7 +329,7 @@ function drawMark(mark, y, words) {
   pen.beginPath();
   pen.arc(x, y, 10, 0, 7);
   pen.fill();
-  pen.strokeStyle = { kill: tones.bad, dropped: tones.bad, trouble: tones.warn,
+  pen.strokeStyle = { kill: tones.bad, dropped: tones.bad, warning: tones.warn,
     toggle: tones.again, view: tones.accent }[mark.kind] || tones.ink;
   pen.lineWidth = 2;
   pen.stroke(markPath(mark.kind, x, y));
@@ -360,7 +360,7 @@ function markWords(mark) {
   if (mark.kind === "kill") return "killed";
   if (mark.kind === "end") return "closed";
   if (mark.kind === "dropped") return `dropped ${mark.text.split(":")[0]}`;
-  if (mark.kind === "trouble") return mark.text;
+  if (mark.kind === "warning") return mark.text;
   return mark.lane < 0 ? `${mark.kind} ${mark.text}` : mark.kind;
 }
 

@@ -12,7 +12,8 @@
 -- and the page says what is missing.  Texts of the run are hostile: they are in the JSON only
 -- (json.lua), and the page shows them as text.
 
-local classes = require "neap.layer.loader"
+local PRIVATE = require "neap.runtime.private"
+local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
 local ffi = require "ffi"
@@ -73,7 +74,7 @@ end
 
 -- Rows of members: those that a witness saw, or those that are open now.
 local function member_rows(sim)
-  local rows, witness = {}, sim.world.witness
+  local rows, witness = {}, sim.world.collector
   local open = {}
   for _, channel in ipairs(open_channels(sim)) do open[channel.name] = channel end
   local function add(name, stack, layers, last_view)
@@ -85,11 +86,10 @@ local function member_rows(sim)
     for _, row in ipairs(witness.rows) do add(row.name, row.stack, row.layers, row.view) end
     return rows
   end
-  local own = require("neap.channel").own
   for _, channel in ipairs(open_channels(sim)) do
     local layers = {}
-    for index, layer in ipairs(channel[own].description.layers) do layers[index] = layer.name end
-    add(channel.name, channel[own].description.name, layers)
+    for index, layer in ipairs(channel[PRIVATE].description.layers) do layers[index] = layer.name end
+    add(channel.name, channel[PRIVATE].description.name, layers)
   end
   return rows
 end
@@ -106,7 +106,7 @@ local function verdicts_of(sim, members)
       end
     end
   end
-  return { checkers = checkers, complaints = sim:complaints(),
+  return { checkers = checkers, complaints = sim:violations(),
     checked = sim.world.pointer.checking and true or false }
 end
 
@@ -142,7 +142,7 @@ local function log_of(sim, events)
 end
 
 local function told(sim, options)
-  local witness, members = sim.world.witness, member_rows(sim)
+  local witness, members = sim.world.collector, member_rows(sim)
   local rows, before, full = log_of(sim, options.events or EVENTS)
   local read = packets.read(rows, sim.world, sim.hosts)
   local lane_of = {}

@@ -201,12 +201,12 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   setting: "M2 4h12M2 8h12M2 12h12M5 2v4M11 6v4M7 10v4", kill: "M3 3 13 13M13 3 3 13",
   dropped: "M8 2a6 6 0 1 0 .01 0M4 12l8-8",
   end: "M3 3h10v10H3z", pause: "M5 3v10M11 3v10", resume: "M4 3 13 8 4 13z",
-  trouble: "M8 2 14.5 13.5H1.5zM8 6v4", cut: "M8 1v5M8 10v5M3 8h10",
+  warning: "M8 2 14.5 13.5H1.5zM8 6v4", cut: "M8 1v5M8 10v5M3 8h10",
   partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8" };
 
 function glyph(kind) {
   const svg = drawn("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
-  const tone = { kill: "bad", dropped: "bad", end: "soft", trouble: "warn", toggle: "two",
+  const tone = { kill: "bad", dropped: "bad", end: "soft", warning: "warn", toggle: "two",
     view: "accent" }[kind];
   svg.append(drawn("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${tone || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));

@@ -1,6 +1,7 @@
 -- attribute: one attribute of a running layer, as Lua sees it: quantity, word, number or boolean.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
 local mistake = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -10,6 +11,10 @@ local attribute = {}
 -- A name that cannot clash with a layer's: stack[attribute.LAYER](name) is the layer, or nil.
 attribute.LAYER = {}
 
+--- Describes when a new value takes effect, by the parameter's `live` setting.
+attribute.TAKES_EFFECT = { now = "at its next use", tick = "at the layer's next round",
+  timer = "its timer starts anew at once", no = "with the stack file only" }
+
 local COUNTER = 3
 local NUMBER, BOOL, REAL = 0, 1, 4
 local TIME, SIZE = 1, 2
@@ -18,7 +23,7 @@ local reading, why = ffi.new "struct neap_reading", ffi.new "char[512]"
 
 -- The layer in C, or an error.
 function attribute.layer(channel, name)
-  local inside = channel[require("neap.channel").own]
+  local inside = channel[PRIVATE]
   if not inside.pointer or inside.pointer.stack == nil then
     local between = inside.pointer and channel:is_open() -- See neap_channel: reopen.
     mistake.raise(between and "%s has no stack now: it tries to begin anew" or "%s is closed",
@@ -79,7 +84,7 @@ local written = ffi.new "struct neap_value"
 
 -- The value that this text stands for; the text itself where no such layer is any more.
 function attribute.from_text(channel, layer_name, name, text)
-  local inside = channel[require("neap.channel").own]
+  local inside = channel[PRIVATE]
   local layer = inside.pointer and C.neap_bind_layer_of(inside.pointer, layer_name) or nil
   local attr = layer ~= nil and C.neap_bind_attr_find(layer.class, name) or nil
   if attr == nil or attribute.parse(attr, text, written) then return text end

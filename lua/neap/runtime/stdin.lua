@@ -51,8 +51,8 @@ end
 -- For who drives the world: takes what is there, for whoever waits for it: a prompt in a script, or
 -- one that is attached, read_line.
 function input.poll(world)
-  if world.door then world.door:serve() end
-  if world.prompt then return world.prompt() end
+  if world.repl_server then world.repl_server:serve() end
+  if world.poll_repl then return world.poll_repl() end
   local state = world.lines
   if not state or not state.watch or not core.line_input() then return end
   more(state)

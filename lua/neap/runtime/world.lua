@@ -214,7 +214,7 @@ local function layers_that_failed(world)
   end
 end
 
-function World:raise_complaints()
+function World:raise_violations()
   layers_that_failed(self) -- Those that raised when they closed, and nothing came after.
   local complaints = self.complaints
   if #complaints == 0 then return end
@@ -322,7 +322,7 @@ end
 
 -- The same in pieces where a witness looks (lua/neap/report/collector.lua).
 local function step_of_c(world, limit, settle, how)
-  local witness = world.witness
+  local witness = world.collector
   if not witness or limit == FOREVER then return run_c(world, limit, settle, how) end
   while true do
     -- After ^C on to the next thing, where C halts: there may be none for years.

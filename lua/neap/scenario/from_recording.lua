@@ -7,6 +7,7 @@
 --
 -- A run that still fails like this can be made short (shrink.lua).
 
+local PRIVATE = require "neap.runtime.private"
 local Record = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
@@ -23,7 +24,7 @@ local GET = 1 -- enum neap_state_word
 
 -- The name of a member by its address, in the view of this channel; nil: nobody knows.
 local function name_of(player, label, address)
-  local inside = player.channels[label][require("neap.channel").own]
+  local inside = player.channels[label][PRIVATE]
   local peer = address and inside.by_address[address]
   return peer and message.name(peer)
 end

@@ -8,8 +8,8 @@
 --       members = { "ann", "bob" }, stack = "lan", seeds = 20,
 --       net = { loss = 0.2, jitter = "2ms" },
 --       schedule = { at "0ms" { "send", "ann", "1" }, { "send", "ann", "2" } },
---       never = { ["2 before 1"] = function(m) return m.bob.got[1] == "2" end },
---       eventually = { function(m) return #m.bob.got == 2 end },
+--       never = { ["2 before 1"] = function(m) return m.bob.received[1] == "2" end },
+--       eventually = { function(m) return #m.bob.received == 2 end },
 --     }
 --
 -- Members join first, without faults; the schedule's time begins when all are in one view.  With
@@ -21,6 +21,7 @@
 -- the files of a report and of the kept run.  In a spec of busted or anywhere else.
 
 local Sim = require "neap.sim"
+local aliases = require "neap.base.aliases"
 local choices = require("neap.base.suggest").choices
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
@@ -34,7 +35,7 @@ local stacks = require "neap.stack"
 local scenario = { at = schedule.at }
 
 local OPTIONS = { "members", "stack", "stacks", "with", "seeds", "net", "schedule", "always",
-  "never", "eventually", "direct", "within", "lasts", "checkers", "on", "shrink", "report" }
+  "never", "eventually", "direct", "within", "holds_for", "checkers", "on", "shrink", "report" }
 local KNOWN = keys.set(OPTIONS)
 local MEMBERS, SEEDS, TRIES = { "ann", "bob", "cho" }, 20, 300
 local TOGETHER = 300   -- tenths of virtual seconds until all have to be in one view
@@ -157,7 +158,7 @@ local function go(run, goal)
     return not failed
   end
   world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
-  world:raise_complaints()
+  world:raise_violations()
   if not failed then holds() end -- Nothing may have happened, or only in the application.
   return failed
 end
@@ -179,7 +180,7 @@ local function begin(run)
       name = name, on = on })
     if not channel then mistake.raise("%s cannot join: %s, %s", name, code, tostring(detail)) end
     if not run.m[name] then table.insert(run.names, name) end
-    run.m[name], channel.got = channel, got
+    run.m[name], channel.received = channel, got
     return channel
   end
   for _, name in ipairs(case.members) do run.join(name) end
@@ -205,11 +206,11 @@ local function finish(run, now)
       if other then return other end
     end
   until not failed
-  return go(run, now + ns(spec.lasts or "1s"))
+  return go(run, now + ns(spec.holds_for or "1s"))
 end
 
 local function told(run)
-  local lines = run.sim:complaints()
+  local lines = run.sim:violations()
   if lines[1] then return failure("checker", lines[1]:match "^[^:]*", lines[1]) end
 end
 
@@ -219,7 +220,7 @@ local function play(spec, case, options)
   local run = { spec = spec, case = case, m = {}, names = {}, always = conditions(spec.always),
     never = conditions(spec.never), eventually = conditions(spec.eventually) }
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
-    log = options.log, keep = options.keep, report = options.report }
+    log = options.log, record = options.record, report = options.report }
   local failed
   local ok, problem = xpcall(function()
     begin(run)
@@ -255,8 +256,8 @@ local KINDS = {
 
 local function again(seed)
   local _, file = mistake.where()
-  local by_command = require("neap.cli.run").file -- Then busted alone may not find Neap.
-  local busted = package.loaded.busted and not by_command and "busted" or "neap run"
+  -- Under `neap run`, arg.launcher is set; plain busted might not find Neap then.
+  local busted = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
   return ("NEAP_SEED=%d %s %s"):format(seed, busted, file)
 end
 
@@ -283,7 +284,7 @@ end
 -- Runs it once more, kept and with a log, and says all there is to say.
 local function tell(spec, case, first)
   local base = os.tmpname()
-  local failed, run = play(spec, case, { log = LOG, keep = base .. ".run", report = true })
+  local failed, run = play(spec, case, { log = LOG, record = base .. ".run", report = true })
   failed = failed or first
   local whole = case.whole
   local lines = {
@@ -329,6 +330,7 @@ end
 
 -- Plays all seeds: nil, or the first failure: { text, seed, case, kind, what, at }.
 function scenario.try(spec)
+  spec = aliases.translate(aliases.options.scenario, spec)
   check(spec)
   spec = with_checkers(spec)
   for _, seed in ipairs(seeds_of(spec.seeds)) do

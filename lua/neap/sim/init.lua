@@ -4,6 +4,7 @@
 local Channel = require "neap.channel"
 local Record = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
+local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
@@ -11,7 +12,9 @@ local mistake = require "neap.base.errors"
 local nearest = require("neap.base.suggest").nearest
 local quantity = require "neap.base.quantity"
 
-local Sim = {}
+require "neap.debug.remote" -- Lets other members inspect the channels of this process.
+
+local Sim = aliases.install(aliases.methods.sim, {})
 Sim.__index = Sim
 
 local DROP, DELAY, DUPLICATE = 0, 1, 2 -- enum neap_rule_act
@@ -68,7 +71,7 @@ function Sim:set(settings)
 end
 
 -- Options that are no settings of the network.  One that changes a run stands in its record, too.
-local OWN = keys.set { "seed", "log", "checking", "direct", "report", "keep" }
+local OWN = keys.set { "seed", "log", "checking", "direct", "report", "record" }
 
 -- true, or what is drawn over time besides: { "third.dropped" }.
 local function check_report(report)
@@ -83,6 +86,7 @@ end
 
 -- neap.sim { seed = 7, loss = 0.1 }
 function Sim.new(options)
+  options = aliases.translate(aliases.options.sim, options)
   options = options or {}
   if type(options) ~= "table" then mistake.raise("sim takes a table: { seed = 7 }") end
   local seed, settings = options.seed or Sim.default_seed, {}
@@ -93,8 +97,8 @@ function Sim.new(options)
   if type(log) ~= "number" or not (log >= 0 and log <= LOG_MAX) or log ~= math.floor(log) then
     mistake.raise("log is a number of packets to remember, 0 to %d", LOG_MAX)
   end
-  if options.keep ~= nil and options.keep ~= true and type(options.keep) ~= "string" then
-    mistake.raise("keep is the name of a file, or true, not %s", tostring(options.keep))
+  if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then
+    mistake.raise("record is the name of a file, or true, not %s", tostring(options.record))
   end
   check_report(options.report)
   for _, name in ipairs(keys.sorted(options)) do
@@ -113,10 +117,10 @@ function Sim.new(options)
     Sim)
   world.sim, sim.divided, sim.chances = sim, {}, {}
   sim.ruled = {} -- Rules by their number: what, given, cleared.
-  if options.keep then Record.new(world) end
+  if options.record then Record.new(world) end
   sim:set(settings)
   sim.settings, sim.fresh = settings, sim:hash()
-  if type(options.keep) == "string" then sim:keep(options.keep) end
+  if type(options.record) == "string" then sim:record(options.record) end
   if options.report then require("neap.report.collector").new(sim, options.report) end
   return sim
 end
@@ -324,7 +328,7 @@ function Sim:settle()
   local limit = self.world:now() + HOUR
   local result = self.world:drive(limit, true)
   if result ~= "time" then return self:driven(result) end
-  self.world:raise_complaints()
+  self.world:raise_violations()
   mistake.raise("not settled after a virtual hour (seed %d); what is left:\n%s", self.seed,
     core.sim_pending(self.handle))
 end
@@ -341,7 +345,7 @@ function Sim:now() return self.world:now() end
 function Sim:hash() return core.sim_hash(self.handle) end
 
 -- What checkers (the layers check_...) have found wrong so far: a list of lines.
-function Sim:complaints()
+function Sim:violations()
   local lines = {}
   for line in core.sim_complaints(self.handle):gmatch "[^\n]+" do lines[#lines + 1] = line end
   return lines
@@ -361,12 +365,12 @@ end
 function Sim:report(path, options) return require("neap.report").write(self, path, options) end
 
 -- The run as a file that `neap replay` plays again (record.lua).  Before anything happens: from its
--- beginning to its end, as with neap.sim { keep = path }.  Later, in a run that is kept, as it is.
-function Sim:keep(path)
-  if type(path) ~= "string" then mistake.raise("keep takes the name of a file") end
+-- beginning to its end, as with neap.sim { record = path }.  Later, in a run that is kept, as it is.
+function Sim:record(path)
+  if type(path) ~= "string" then mistake.raise("record takes the name of a file") end
   local recorder, fresh = self.world.recorder, self:hash() == self.fresh and not self.world.last_id
   if not recorder and not fresh then
-    mistake.raise("a run is kept from its beginning: neap.sim { keep = \"%s\" }", path)
+    mistake.raise("a run is kept from its beginning: neap.sim { record = \"%s\" }", path)
   elseif not recorder then
     Record.new(self.world)
     self:set(self.settings)
@@ -399,8 +403,8 @@ for _, name in ipairs(Sim.WATCHED) do
   Sim[name] = function(sim, ...)
     local world = world_of(sim, name)
     if world.watched then world:input(Record.call(name, ...)) end
-    if not world.witness then return f(sim, ...) end
-    return world.witness:did(name, { n = select("#", ...), ... }, f(sim, ...))
+    if not world.collector then return f(sim, ...) end
+    return world.collector:did(name, { n = select("#", ...), ... }, f(sim, ...))
   end
 end
 

@@ -2,7 +2,9 @@
 --
 --     schedule = function(draw) return { { "send", draw:pick { "ann", "bob" }, "x" } } end
 
-local Draw = {}
+local aliases = require "neap.base.aliases"
+
+local Draw = aliases.install(aliases.methods.random, {})
 Draw.__index = Draw
 
 -- Park and Miller's generator: 31 bits, exact in a double.
@@ -19,7 +21,7 @@ function Draw:below(bound)
 end
 
 function Draw:between(low, high) return low + self:below(high - low + 1) end
-function Draw:yes(probability) return self:below(1000000) < probability * 1000000 end
+function Draw:chance(probability) return self:below(1000000) < probability * 1000000 end
 function Draw:pick(list) return list[self:below(#list) + 1] end
 
 return Draw

@@ -12,10 +12,11 @@
 -- the prompt) leaves the record, and the entries behind are not played.
 
 local C = require "neap.base.cdef"
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local Record = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
-local classes = require "neap.layer.loader"
+local aliases = require "neap.base.aliases"
+local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local files = require "neap.sim.recording"
 local mistake = require "neap.base.errors"
@@ -23,7 +24,6 @@ local stacks = require "neap.stack"
 
 local replay = {}
 
-local own = Channel.own
 local FOREVER = math.huge
 
 local Player = {}
@@ -61,7 +61,7 @@ function acts.layer(self, entry)
   elseif not class and entry.text then
     class_of(entry)
   elseif not class and tostring(entry.file):find "%.so$" then
-    require("neap.layer.loader").plugin(entry.file)
+    require("neap.stack.classes").plugin(entry.file)
   elseif not class then
     mistake.raise("the layer %s is not there: it was made in %s", name, tostring(entry.file))
   end
@@ -93,14 +93,14 @@ function acts.join(self, entry)
     name = entry.name })
   if not channel then return end
   self.channels[entry[2]] = channel
-  channel[own].label = entry[2]
+  channel[PRIVATE].label = entry[2]
 end
 
 -- The channel of an entry, and what is inside it.
 local function channel_of(self, entry)
   local channel = self.channels[entry[2]]
   if not channel then self:astray "there is no such channel" end
-  return channel, channel[own]
+  return channel, channel[PRIVATE]
 end
 
 function acts.takes(self, entry)
@@ -300,15 +300,16 @@ end
 -- ---- playing ------------------------------------------------------------------------------------
 
 -- Begins to play entries; options: handlers = { ann = { message = f } }, log = packets,
--- report = true (watched for one), keep = true (it can be kept as it goes on from here),
+-- report = true (watched for one), record = true (it can be kept as it goes on from here),
 -- now = true: layers in Lua are those of now,
 -- watch = f(entry, time, message or nil): called before each is done,
 -- stop = true: it is not driven on behind the last.
 function replay.open(entries, options)
+  options = aliases.translate(aliases.options.sim, options)
   options = options or {}
   local head = entries[1]
   local ok, sim = pcall(Sim.new, { seed = head.seed, checking = head.checking,
-    direct = head.direct, log = options.log, report = options.report, keep = options.keep })
+    direct = head.direct, log = options.log, report = options.report, record = options.record })
   if not ok then files.told(head, sim) end
   local last = entries[#entries]
   local self = setmetatable({

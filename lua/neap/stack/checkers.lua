@@ -3,7 +3,7 @@
 -- A checker is a layer called check_...: what it needs is what it watches.  It stands above the
 -- topmost layer that gives one of these words.
 
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local stacks = require "neap.stack"
 

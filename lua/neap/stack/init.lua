@@ -15,7 +15,7 @@
 -- where `at` is "file:line".  Nothing is opened before everything was checked, attributes and
 -- promises by C (neap_stack_check), which gets lines that are numbers of places in this file.
 
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
 local mistake = require "neap.base.errors"

@@ -18,6 +18,7 @@
 
 local Answer = require "neap.why.answer"
 local Handle = require "neap.channel.pending_send"
+local PRIVATE = require "neap.runtime.private"
 local Scene = require "neap.why.snapshot"
 local change = require "neap.why.change"
 local join = require "neap.why.join"
@@ -35,7 +36,7 @@ local KEPT_LONG = 0.5 -- of the window: then what is kept is worth a word
 -- ---- what is asked about ------------------------------------------------------------------------
 
 local function is_channel(value)
-  return type(value) == "table" and rawget(value, require("neap.channel").own) ~= nil
+  return type(value) == "table" and rawget(value, PRIVATE) ~= nil
 end
 
 local function channel_of(value, question)
@@ -151,7 +152,7 @@ local function wrongs(scene, answer)
       end
     end
   end
-  for _, line in ipairs(scene.sim and scene.sim:complaints() or {}) do
+  for _, line in ipairs(scene.sim and scene.sim:violations() or {}) do
     answer:add("a checker complains: %s", line):attempt "ladder()"
   end
 end

@@ -5,6 +5,7 @@
 -- message is sent and no stack runs, so a run is the same whether somebody asked or not.
 
 local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
@@ -15,7 +16,7 @@ Scene.__index = Scene
 
 local NAMED = 6 -- members that a sentence names
 
-local function own_of(channel) return channel[require("neap.channel").own] end
+local function own_of(channel) return channel[PRIVATE] end
 Scene.inside = own_of
 
 function Scene.of(world)

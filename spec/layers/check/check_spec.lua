@@ -76,7 +76,7 @@ local function complaints_of(stack, body, options)
   g.sim:run "1s"
   g.ann:send("after", options)
   g.sim:run "1s"
-  return table.concat(g.sim:complaints(), "\n")
+  return table.concat(g.sim:violations(), "\n")
 end
 
 describe("the checkers", function()
@@ -100,7 +100,7 @@ describe("the checkers", function()
       end
       g.sim:run "30s"
       for _, name in ipairs(g.names) do g[name].stack.check_fifo:settled() end
-      assert.same({}, g.sim:complaints())
+      assert.same({}, g.sim:violations())
       for _, name in ipairs(g.names) do
         for _, layer in ipairs { "check_fifo", "check_frag" } do
           assert(g[name].stack[layer].marked > 0)
@@ -124,9 +124,9 @@ describe("the checkers", function()
     g.sim:run "1s"
     g.ann:send "lost"
     g.sim:run "1s"
-    assert.same({}, g.sim:complaints())
+    assert.same({}, g.sim:violations())
     g.ann.stack.check_fifo:settled()
-    assert.matches("of ann's %d+ multicasts #%d+ never came", g.sim:complaints()[1])
+    assert.matches("of ann's %d+ multicasts #%d+ never came", g.sim:violations()[1])
   end)
 
   it("see unicasts that never come", function()
@@ -135,9 +135,9 @@ describe("the checkers", function()
     g.sim:run "1s"
     g.ann:send("lost", { to = "bob" })
     g.sim:run "1s"
-    assert.same({}, g.sim:complaints())
+    assert.same({}, g.sim:violations())
     g.ann.stack.check_fifo:settled()
-    assert.matches("of ann's %d+ unicasts #%d+ never came", g.sim:complaints()[1])
+    assert.matches("of ann's %d+ unicasts #%d+ never came", g.sim:violations()[1])
   end)
 
   it("see bodies that come out otherwise", function()
@@ -158,7 +158,7 @@ describe("the checkers", function()
     local g = group.new { stack = lying("swaps", "check_stable"), names = { "ann", "bob" } }
     for _, body in ipairs { "first", "late", "late" } do g.ann:send(body) end
     g.sim:run "1s"
-    local text = table.concat(g.sim:complaints(), "\n")
+    local text = table.concat(g.sim:violations(), "\n")
     assert.matches("bob check_fifo: of ann's multicasts #%d+ came, #%d+ was due", text)
     assert.matches("bob check_fifo: of ann's multicasts #%d+ came again or late", text)
   end)
@@ -166,16 +166,16 @@ describe("the checkers", function()
   it("see a synchronous send that returns without having been delivered", function()
     local g = group.new { stack = lying("loses", "rsvp") }
     assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "delivery" }) end)))
-    assert.matches("send 1 ended, and %a+ has not got it", table.concat(g.sim:complaints(), "\n"))
+    assert.matches("send 1 ended, and %a+ has not got it", table.concat(g.sim:violations(), "\n"))
   end)
 
   it("see what was said to be complete and never rises", function()
     local g = group.new { stack = lying("loses", "rsvp") }
     assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "completion" }) end)))
-    assert.same({}, g.sim:complaints())
+    assert.same({}, g.sim:violations())
     g.sim:run "3s" -- It could have been in a buffer.
     assert.matches("send 1 ended, and %a+ still has not got what came before it",
-      table.concat(g.sim:complaints(), "\n"))
+      table.concat(g.sim:violations(), "\n"))
   end)
 
   it("see a synchronous send that returns though the message is nowhere, or alone", function()
@@ -189,7 +189,7 @@ describe("the checkers", function()
       g.sim:run "2s"
       assert.same({}, handle.missing)
       assert.matches("send 1 ended, and bob has not got it",
-        table.concat(g.sim:complaints(), "\n"))
+        table.concat(g.sim:violations(), "\n"))
     end
   end)
 
@@ -199,7 +199,7 @@ describe("the checkers", function()
     end }
     assert.is_true((g:call(function() return g.ann:send("slow", { rsvp = "delivery" }) end)))
     assert.matches("send 1 ended, and %a+ is not done with it",
-      table.concat(g.sim:complaints(), "\n"))
+      table.concat(g.sim:violations(), "\n"))
   end)
 
   -- Dee joins, and nobody tells the coordinator that the view is there: its digest stays promised.
@@ -218,7 +218,7 @@ describe("the checkers", function()
     end
     g.sim:run "2s"
     assert(g.ann.stack.check_stable.freed > 0)
-    return table.concat(g.sim:complaints(), "\n")
+    return table.concat(g.sim:violations(), "\n")
   end
 
   it("see what is freed though it was promised", function()
@@ -232,6 +232,6 @@ describe("the checkers", function()
     g.sim:inject_view("bob", { "bob" })
     g.sim:inject_view("cho", { "bob", "cho" })
     g.sim:run "10ms"
-    assert.matches("check_view: bob|%d+ has other members somewhere else", g.sim:complaints()[1])
+    assert.matches("check_view: bob|%d+ has other members somewhere else", g.sim:violations()[1])
   end)
 end)

@@ -61,7 +61,7 @@ local function story(name)
   assert.is_true(ok)
   members.bob:send "new"
   sim:run "1s"
-  return table.concat(sim:complaints(), "\n"), members
+  return table.concat(sim:violations(), "\n"), members
 end
 
 local function complaints_of(name)

@@ -1,5 +1,6 @@
 -- A membership policy: the application says in which order members stand in the next view.
 
+local PRIVATE = require "neap.runtime.private"
 local membership = require "support.membership"
 local policy = require "neap.channel.policy"
 
@@ -141,8 +142,8 @@ describe("a membership policy", function()
   it("that says nothing holds up a change for policy_timeout only", function()
     local group, troubles = group_with(backwards), {}
     group:form { "ann", "bob" } -- bob is first now
-    group.channels.bob:on("trouble", function(trouble) table.insert(troubles, trouble.text) end)
-    group.channels.bob[require("neap.channel").own].handlers.membership = nil -- It is still on.
+    group.channels.bob:on("warning", function(trouble) table.insert(troubles, trouble.text) end)
+    group.channels.bob[PRIVATE].handlers.membership = nil -- It is still on.
     group:join "cho"
     local time = group:wait({ "ann", "bob", "cho" }, 3e9)
     assert.is_true(time > 0.5e9 and time < 0.7e9, ("%d ms"):format(time / 1e6))

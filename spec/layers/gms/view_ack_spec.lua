@@ -1,6 +1,6 @@
 -- A coordinator that asks synchronously whether all members have its view (view_ack = "rsvp").
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local build = require "support.build"
 local group = require "support.group"
 local neap = require "neap"
@@ -67,7 +67,7 @@ describe("gms, view_ack = rsvp", function()
   it("counts on acks where a member could not answer", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
-    g.ann[Channel.own].by_address[g.cho.address].generation = 0 -- as if it were not Neap's
+    g.ann[PRIVATE].by_address[g.cho.address].generation = 0 -- as if it were not Neap's
     local before, refused = gms.installs, g.ann.stack.rsvp.refused
     g:join "dee"
     g.sim:run "3s"
@@ -118,7 +118,7 @@ describe("gms, view_ack = rsvp", function()
       g.sim:run "20s"
       assert.equal(3, #g.bob:view().members)
       assert.equal(g.bob:view().id, g.dee:view().id)
-      assert.same({}, g.sim:complaints())
+      assert.same({}, g.sim:violations())
       g.sim:close()
     end)
   end)

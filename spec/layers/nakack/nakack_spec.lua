@@ -204,7 +204,7 @@ describe("nakack", function()
       local troubles = 0
       g.sim:drop { from = "ann", to = "bob", layer = "gms", type = "view" }
       g:join("dee", { with = with })
-      g.dee:on("trouble", function() troubles = troubles + 1 end)
+      g.dee:on("warning", function() troubles = troubles + 1 end)
       g.sim:cut { from = "bob", to = "dee" }
       for i = 1, 50 do
         send(g, "bob", i, i)
@@ -225,7 +225,7 @@ describe("nakack", function()
   it("names the gap when what is missing is gone, and asks no more", group.modes(function(mode)
     local g = new { with = { stable = { interval = mode == "nak" and "100ms" or "20s" } } }
     local troubles = {}
-    g.bob:on("trouble", function(text) troubles[#troubles + 1] = text end)
+    g.bob:on("warning", function(text) troubles[#troubles + 1] = text end)
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2", times = 1 }
     for _, name in ipairs { "ann", "cho" } do -- Stable is what these two have.
       g.sim:inject_view(name, { "ann", "cho" })

@@ -83,7 +83,7 @@ describe("replay", function()
         sim:run "5s"
         sim:settle()
         for _, name in ipairs(ALL) do check_once(got, name, 40) end
-        assert.same({}, sim:complaints())
+        assert.same({}, sim:violations())
         assert.equal(0, tonumber(members.cho.nakack.waiting))
         assert.equal(0, tonumber(members.cho.frag.partials))
         sim:close()
@@ -153,7 +153,7 @@ describe("replay", function()
       sim:run "5s"
       sim:settle()
       assert.same({ "first", "third", "second" }, has.cho)
-      assert.same({}, sim:complaints())
+      assert.same({}, sim:violations())
     end
   end)
 

@@ -1,6 +1,6 @@
 -- Who is waited for, how it ends, and how many there may be.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -18,7 +18,7 @@ local function timed(g, f)
   return took, unpack(results, 1, 4)
 end
 
-local function inside(g, name) return g[name][Channel.own] end
+local function inside(g, name) return g[name][PRIVATE] end
 
 -- From now on this member of `who`'s group is taken for one that is not Neap's: it gets no headers
 -- of our own, and answers as its own stack says.

@@ -411,7 +411,7 @@ describe("a joiner", function()
       return s.extend(settings_group.stack, { "Without flow control.", s.remove "mfc" })
     end) })
     local troubles = {}
-    g.dee:on("trouble", function(trouble) table.insert(troubles, trouble.text) end)
+    g.dee:on("warning", function(trouble) table.insert(troubles, trouble.text) end)
     g.sim:run "3s"
     assert.same({
       "settings: what the group has set cannot be set here: the stack has no layer called 'mfc'",

@@ -128,7 +128,7 @@ describe("stable", function()
       local troubles = {}
       local g = group.new { stack = SUSPENDING, with = quiet({ suspend_max = "5s" }) }
       for _, name in ipairs(g.names) do
-        g[name]:on("trouble", function(t) troubles[#troubles + 1] = t.text end)
+        g[name]:on("warning", function(t) troubles[#troubles + 1] = t.text end)
         g[name].stack.suspender:begin(given)
       end
       for i = 1, 10 do g.ann:send(tostring(i)) end

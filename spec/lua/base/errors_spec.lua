@@ -26,7 +26,7 @@ end
 describe("who is new", function()
   it("is told that a synchronous send waited for a handler of its own sender", function()
     local told = {}
-    local sim, ann = alone { trouble = function(trouble) told[#told + 1] = trouble.text end }
+    local sim, ann = alone { warning = function(trouble) told[#told + 1] = trouble.text end }
     ann:send("x", { rsvp = "reception", wait = false })
     sim:run "1s"
     assert.same({}, told)
@@ -87,7 +87,7 @@ describe("who is new", function()
     local function trouble_of(field, f)
       local layer = neap.layer "slip" { doc = "Slips.", [field] = f }
       local sim, told = neap.sim {}, nil
-      sim:join("g", { on = { error = function() end, trouble = function(t) told = t.text end },
+      sim:join("g", { on = { error = function() end, warning = function(t) told = t.text end },
         stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", layer {}) }) end) })
       sim:run "1s"
       assert.is_nil(told:find "\n", told)

@@ -1,5 +1,6 @@
 -- neap.call and neap.serve: who asks has an answer, or hears why there is none.
 
+local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
@@ -222,13 +223,12 @@ describe("neap.call", function()
   end)
 
   it("counts what it cannot read, and goes on", function()
-    local own = require("neap.channel").own
     for _, text in ipairs { "?", "!", "?d1;", "?d1;s4:name", "?nnn", "?d1;d2;n", "!d1;t",
       "x", "?T1:tt" } do
       m.ann:send("\0neap call " .. text, { to = "bob" })
     end
     sim:run "1s"
-    assert.equal(8, m.bob[own].calls.unread)
+    assert.equal(8, m.bob[PRIVATE].calls.unread)
     assert.same({}, m.bob.got)
     assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
   end)

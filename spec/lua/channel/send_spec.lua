@@ -364,7 +364,7 @@ describe("a member without a handler", function()
     local sim, told = require("neap").sim { seed = 1, latency = "1ms" }, {}
     local ann = sim:join("g", { stack = "lan", name = "ann",
       with = { nakack = { window_bytes = "10KB" } },
-      on = { trouble = function(trouble) told[#told + 1] = trouble.text end } })
+      on = { warning = function(trouble) told[#told + 1] = trouble.text end } })
     sim:run "5s"
     local sent = 0
     for _ = 1, 50 do

@@ -283,7 +283,7 @@ describe("a sim that stood still", function()
       sim:stop_when { member = "bob", direction = "up" }
       sim:stop_when { timer = true, member = "cho" }
       while sim.world:drive(goal) == "halt" do
-        places[#places + 1] = sim:place()
+        places[#places + 1] = sim:position()
         states[#states + 1] = sim:hash() .. " " .. tostring(sim:held())
       end
     end

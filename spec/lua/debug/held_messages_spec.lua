@@ -102,7 +102,7 @@ describe("what is held", function()
   it("is kept, and plays again to the same hash", function()
     local replay = require "neap.sim.replay"
     local path = os.tmpname()
-    local sim = require("neap").sim { seed = 4, latency = "1ms", keep = path }
+    local sim = require("neap").sim { seed = 4, latency = "1ms", record = path }
     local ann = sim:join("g", { stack = "lan", name = "ann" })
     sim:join("g", { stack = "lan", name = "bob" })
     sim:run "3s"
@@ -143,7 +143,7 @@ describe("what is held", function()
       end
       for i = 1, 5 do g.ann:send(tostring(i)) end
       if n == 1 then g.sim:run "1s" else g.sim:run_to(place) end
-      place = place or g.sim:place()
+      place = place or g.sim:position()
       if n < 3 then
         g.sim:held_edit(3, { body = "x", nakack = { seqno = 3 } })
         g.sim:held_delay(4, "7ms")

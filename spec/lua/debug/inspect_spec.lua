@@ -1,12 +1,12 @@
 -- What can be looked at without touching it (csrc/bind/inspect.c), and what layers say of
 -- themselves when they are asked what they wait for.
 
-local Channel = require "neap.channel"
+local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local group = require "support.group"
 
 local function look(g, name, layer, op, argument)
-  return core.look(g.sim.world.handle, g[name][Channel.own].id, layer, op, argument)
+  return core.look(g.sim.world.handle, g[name][PRIVATE].id, layer, op, argument)
 end
 
 -- A synchronous send while bob is stopped.  `looks`: everything is looked at after each step.
@@ -22,8 +22,8 @@ local function story(looks)
       look(g, name, "stable", "held_back_by")
       look(g, name, "rsvp", "waiting")
       look(g, name, "gms", "doing")
-      core.gate(g.sim.world.handle, g[name][Channel.own].id)
-      core.inboxes(g.sim.world.handle, g[name][Channel.own].id)
+      core.gate(g.sim.world.handle, g[name][PRIVATE].id)
+      core.inboxes(g.sim.world.handle, g[name][PRIVATE].id)
     end
     g.cho:send "more"
     g.ann:send "and more"
@@ -40,7 +40,7 @@ describe("looking", function()
 
   it("shows what bounds the sends, and that somebody waits for room", function()
     local g = group.new { with = { mfc = { max_credits = "10KB", max_block_time = 0 } } }
-    local id = g.ann[Channel.own].id
+    local id = g.ann[PRIVATE].id
     g.sim:pause "bob"
     local sent = 0
     while g.ann:send(("x"):rep(1000), { block = false }) do sent = sent + 1 end
@@ -59,7 +59,7 @@ describe("looking", function()
 
   it("shows what waits for the application", function()
     local g = group.new {}
-    local id = g.bob[Channel.own].id
+    local id = g.bob[PRIVATE].id
     g.bob:on("message", nil)
     for i = 1, 3 do g.ann:send(("x"):rep(i)) end
     g.sim:run "10ms"

@@ -98,7 +98,7 @@ describe("a trace", function()
     local look = require "neap.debug.remote"
     local function shown(own)
       local said, count = nil, 0
-      local _, rows = traced({ layer = "app", direction = "up", own = own }, function(g)
+      local _, rows = traced({ layer = "app", direction = "up", internal = own }, function(g)
         said = g:call(function() return look.member(g.ann, "bob"):view().id end)
       end)
       assert.equal("ann|2", said)

@@ -437,12 +437,12 @@ describe("a layer in Lua", function()
     m.ann:send "x"
     sim:run "10ms"
     m.ann[check.name]:compare()
-    assert.same({}, sim:complaints())
+    assert.same({}, sim:violations())
     sim:drop { to = "cho" }
     m.ann:send "x"
     sim:run "10ms"
     m.ann[check.name]:compare()
-    local lines = sim:complaints()
+    local lines = sim:violations()
     assert.equal(1, #lines)
     assert.truthy(lines[1]:find("^ann " .. check.name .. ": cho has seen 1, not 2, at 0.02"),
       lines[1])
@@ -464,7 +464,7 @@ describe("a layer in Lua", function()
     local from, oob, trouble = {}, nil, nil
     m.bob:on("message", function(msg) from[#from + 1] = msg.from end)
     m.ann:on("message", function(msg) oob = oob or msg.oob end)
-    m.bob:on("trouble", function(t) trouble = t.peer .. " " .. t.text end)
+    m.bob:on("warning", function(t) trouble = t.peer .. " " .. t.text end)
     m.ann:send("x", { loopback = false })
     sim:run "1s"
     assert.same({ "bob" }, from)

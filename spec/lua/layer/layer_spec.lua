@@ -324,7 +324,7 @@ describe("a layer in Lua", function()
       end,
     }
     local sim, m = over(alarm)
-    m.bob:on("trouble", function(t) trouble = t.text end)
+    m.bob:on("warning", function(t) trouble = t.text end)
     m.ann:send "x"
     sim:settle()
     assert.equal("it burns", trouble)

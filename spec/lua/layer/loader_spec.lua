@@ -162,7 +162,7 @@ describe("a plug-in", function()
     local ann = sim:join("g", { stack = stack, name = "ann" })
     local bob = sim:join("g", { stack = stack, name = "bob",
       on = { message = function(m) got[#got + 1] = m.body end } })
-    ann:on("trouble", function(t) trouble = t.peer .. " " .. t.text end)
+    ann:on("warning", function(t) trouble = t.peer .. " " .. t.text end)
     sim:drop { layer = "counting", number = 4 }
     for i = 1, 5 do ann:send(tostring(i), { loopback = false }) end
     sim:settle()

@@ -29,9 +29,9 @@ neap.run(function()
       beats = beats + 1
     end
   end)
-  bob:on("trouble", print)
+  bob:on("warning", print)
   neap.sleep "60s"
-end, { prompt = os.getenv "NEAP_SAN" and "1s" or "300ms" })
+end, { repl = os.getenv "NEAP_SAN" and "1s" or "300ms" })
 print "over"
 ]]
 
@@ -192,11 +192,11 @@ describe("an attached prompt #real", function()
     local path = build.write("attach/door.lua", "require('neap').run(function() "
       .. "print('doors', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")
     local doors = {}
-    for index, words in ipairs { "run", "run --prompt" } do
+    for index, words in ipairs { "run", "run --repl" } do
       doors[index] = build.run(("XDG_RUNTIME_DIR=%s %s %s %s"):format(home, build.neap, words,
         path))
     end
-    doors[3] = build.run(("NEAP_PROMPT=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
+    doors[3] = build.run(("NEAP_REPL=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
       path))
     assert.same({ "doors\t1\n", "doors\t2\n", "doors\t2\n" }, doors) -- One is the member's.
   end)
@@ -210,6 +210,6 @@ describe("an attached prompt #real", function()
     assert.equal(0, member:wait())
     text, code = attach("bob", "1\n")
     assert.equal(1, code)
-    has(text, "no process here can be attached to; neap run --prompt FILE starts one")
+    has(text, "no process here can be attached to; neap run --repl FILE starts one")
   end)
 end)

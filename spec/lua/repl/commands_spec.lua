@@ -40,7 +40,7 @@ describe("^C", function()
         self:pass_down(m)
       end,
     }
-    finally(function() require("neap.layer.loader").remove "busy_at_the_time" end)
+    finally(function() require("neap.stack.classes").remove "busy_at_the_time" end)
     local stack = neap.stack(function(s) return s.extend("lan", { s.before("rsvp", busy {}) }) end)
     assert.equal("1", answer({ "n = ann.nakack.sent ann:send 'x' run '1h'", "run '9ms'",
       "ann.nakack.sent - n" }, { stack = stack }))

@@ -90,7 +90,7 @@ describe("a session at the prompt", function()
   it("is kept, and replays to the same hash", function()
     for _, text in ipairs(BY_HAND) do say(text) end
     local path = file ".run"
-    assert.equal("kept: neap replay " .. path, say(("keep %q"):format(path)))
+    assert.equal("kept: neap replay " .. path, say(("record %q"):format(path)))
     local player = replay.open(replay.read(path))
     assert.equal("end", player:play())
     assert.is_true(player.same)
@@ -174,9 +174,9 @@ describe("a session at the prompt", function()
 
   it("is not saved where nobody can write", function()
     assert.truthy(say 'save "/dev/full"':find("cannot be saved: /dev/full", 1, true))
-    assert.truthy(say 'keep "/dev/full"':find("cannot be kept: /dev/full", 1, true))
+    assert.truthy(say 'record "/dev/full"':find("cannot be kept: /dev/full", 1, true))
     assert.truthy(say 'save "/nowhere/x.lua"':find("cannot be saved: /nowhere", 1, true))
-    assert.truthy(say 'keep "/nowhere/x.run"':find("the run cannot be kept: /nowhere", 1, true))
+    assert.truthy(say 'record "/nowhere/x.run"':find("the run cannot be kept: /nowhere", 1, true))
     assert.truthy(say 'save(7)':find("save takes the name of a file", 1, true))
   end)
 end)
@@ -198,7 +198,7 @@ describe("a session at a terminal #real", function()
     assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
     assert.equal("false\n", t:ask "cho:is_open()")
     local run, spec = file ".run", file "_spec.lua"
-    assert.truthy(t:ask(("keep %q"):format(run)):find("kept: neap replay ", 1, true))
+    assert.truthy(t:ask(("record %q"):format(run)):find("kept: neap replay ", 1, true))
     assert.truthy(t:ask(("save %q"):format(spec)):find("saved: what was typed", 1, true))
     local hash = t:ask "sim:hash()":match "%x+"
     local text, code = build.run(build.neap .. " replay " .. run)
@@ -241,7 +241,7 @@ describe("neap replay", function()
     say 'for i = 1, 3 do ann:send(i) run "10ms" end'
     say 'settle()'
     path = file ".run"
-    say(("keep %q"):format(path))
+    say(("record %q"):format(path))
     self.sim:close()
   end)
 

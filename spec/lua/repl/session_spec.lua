@@ -159,7 +159,7 @@ return require("neap").layer "endless" {
     has(t:ask "ann:send 'x'", "closed")
     assert.equal("true", t:ask "bob:send 'x'")
     t:ask "run '10ms'"
-    require("neap.layer.loader").remove "endless"
+    require("neap.stack.classes").remove "endless"
     t:close()
   end)
 
@@ -206,7 +206,7 @@ describe("a prompt that only reads", function()
     has(t:ask "ann.stack.stable.interval", "20s")
     has(t:ask "ann.stabel", "did you mean 'stable'")
     t:close()
-    require("neap.layer.loader").remove "looked_at"
+    require("neap.stack.classes").remove "looked_at"
   end)
 end)
 
@@ -245,7 +245,7 @@ describe("reload", function()
   setup(function() package.path = build.scratch .. "/layers/?.lua;" .. package.path end)
   teardown(function()
     package.path = before
-    require("neap.layer.loader").remove "reloaded"
+    require("neap.stack.classes").remove "reloaded"
   end)
 
   it("gives running layers new code, and they keep their state", function()

@@ -22,7 +22,7 @@ describe("at a terminal #real", function()
   end)
 
   it("others are looked at, nothing is changed by that, and who is dead is a row", function()
-    local run = "run --prompt " .. build.write("needs.lua", ([[
+    local run = "run --repl " .. build.write("needs.lua", ([[
       local neap = require "neap"
       neap.run(function()
         neap.join(%q, { stack = "lan", name = arg[1] })

@@ -46,7 +46,7 @@ describe("a witness", function()
 
   it("has at most a thousand samples, in which no peak is forgotten", function()
     local sim, members = group(options { report = true })
-    local witness, window = sim.world.witness, nil
+    local witness, window = sim.world.collector, nil
     for number, metric in ipairs(witness.metrics) do
       if metric.name == "window" then window = number end
     end
@@ -271,7 +271,7 @@ end)
 describe("a kept run", function()
   it("has a page like the run itself", function()
     local path = build.write("kept.run", "")
-    local sim = story { keep = path }
+    local sim = story { record = path }
     local hash = sim:hash()
     sim:close()
     local page = build.write("kept.html", "")

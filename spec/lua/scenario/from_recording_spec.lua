@@ -13,7 +13,7 @@ neap.layer "swallows_seven" {
 
 -- Many inputs, one of which matters.
 local function kept(stack, inputs)
-  local sim = neap.sim { seed = 5, latency = "1ms", loss = 0.02, keep = true }
+  local sim = neap.sim { seed = 5, latency = "1ms", loss = 0.02, record = true }
   local m = {}
   for _, name in ipairs { "ann", "bob", "cho" } do
     m[name] = sim:join("chat", { stack = stack, name = name, on = {

@@ -70,8 +70,8 @@ describe("a scenario", function()
         at "1ms" { "set", "ann", { nakack = { retransmission = "ack" } } },
         at "3ms" (function(m, sim) told[#told + 1] = m.ann.name .. sim.seed end),
       },
-      never = { ["2 before 1"] = function(m) return m.bob and m.bob.got[1] == "2" end },
-      eventually = { function(m) return #m.bob.got == 2 end },
+      never = { ["2 before 1"] = function(m) return m.bob and m.bob.received[1] == "2" end },
+      eventually = { function(m) return #m.bob.received == 2 end },
     }
     assert.same({ "ann1", "ann2", "ann3", "ann4", "ann5" }, told)
   end)
@@ -138,7 +138,7 @@ describe("a scenario", function()
     local failed = fails {
       "never five", seeds = 1, members = { "ann", "bob" }, report = false,
       schedule = { { "send", "ann", "1" }, at "1s" { "send", "ann", "2" } },
-      always = function(m) return not m.bob or #m.bob.got < 2 end,
+      always = function(m) return not m.bob or #m.bob.received < 2 end,
     }
     assert.equal("always", failed.kind)
     assert.is_nil(failed.html)
@@ -172,7 +172,7 @@ describe("a scenario", function()
       return fails(changes)
     end
     assert.truthy(with { schedule = { function(m) m.ann:nonsense() end } }.text:find "nonsense")
-    assert.truthy(with { eventually = function(m) return m.eve.got end }.text:find "'eve'")
+    assert.truthy(with { eventually = function(m) return m.eve.received end }.text:find "'eve'")
     assert.truthy(with { schedule = { { "send", "ann", "x" } },
       on = function() return { message = function() error "in a callback" end } end,
     }.text:find "in a callback")
@@ -204,7 +204,7 @@ end)
 
 describe("a scenario in which no packet moves", function()
   it("asks always and never all the same", function()
-    local failed = scenario.try { "quiet", seeds = 1, report = false, lasts = "1ms",
+    local failed = scenario.try { "quiet", seeds = 1, report = false, holds_for = "1ms",
       never = function() return true end }
     assert.equal("never", failed and failed.kind)
     os.remove(failed.text:match "neap replay (%S+)")

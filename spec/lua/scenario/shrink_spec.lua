@@ -115,7 +115,7 @@ describe("draw", function()
     end
     assert.same({ [3] = true, [4] = true, [5] = true, [6] = true }, seen)
     local yes = 0
-    for _ = 1, 1000 do yes = yes + (one:yes(0.2) and 1 or 0) end
+    for _ = 1, 1000 do yes = yes + (one:chance(0.2) and 1 or 0) end
     assert.is_true(yes > 150 and yes < 250)
     assert.truthy(("ab"):find(one:pick { "a", "b" }))
   end)

@@ -1,7 +1,7 @@
 -- replay: a run that was kept is played again without anything of the application, to the same
 -- hash.  What its callbacks did has to come at the same places, or C would be given other calls.
 
-local classes = require "neap.layer.loader"
+local classes = require "neap.stack.classes"
 local neap = require "neap"
 local random = require "support.random"
 local replay = require "neap.sim.replay"
@@ -23,7 +23,7 @@ end
 
 -- Entries of a run, and what it ended with.
 local function kept(story, ...)
-  local sim = neap.sim { seed = 7, latency = "1ms", keep = true }
+  local sim = neap.sim { seed = 7, latency = "1ms", record = true }
   story(sim, ...)
   local entries = sim.world.recorder.entries
   sim:close()
@@ -106,7 +106,7 @@ end
 
 local function drawn(seed)
   local draw = random.new(seed)
-  local sim = neap.sim { seed = seed, latency = "1ms", jitter = "2ms", keep = true,
+  local sim = neap.sim { seed = seed, latency = "1ms", jitter = "2ms", record = true,
     loss = draw:below(2) * 0.05 }
   local m = {}
   for index = 1, 2 + draw:below(3) do
@@ -136,7 +136,7 @@ describe("a kept run", function()
     seeds.each(10, function(seed)
       local entries = drawn(seed)
       assert.is_true(#entries > 20)
-      local player = again(entries, { keep = true })
+      local player = again(entries, { record = true })
       if seed % 3 == 0 then again(player.sim.world.recorder.entries) end
     end)
   end)
@@ -149,7 +149,7 @@ describe("a kept run", function()
       local plan = swarm.plan(seed)
       plan.has.small_inboxes = false -- set behind the back of everybody
       neap.sim = function(options) -- luacheck: ignore
-        options.keep = true
+        options.record = true
         sims[#sims + 1] = made(options)
         return sims[#sims]
       end
@@ -162,7 +162,7 @@ describe("a kept run", function()
 
   it("is a file of one table a line, and the same from there", function()
     local path = file()
-    local sim = neap.sim { seed = 3, latency = "1ms", keep = path }
+    local sim = neap.sim { seed = 3, latency = "1ms", record = path }
     local ann = pair(sim, { message = function() neap.sleep "2ms" end })
     ann:send "a \"quoted\" line\nand \0 bytes \255"
     sim:settle()
@@ -178,7 +178,7 @@ describe("a kept run", function()
 
   it("has the error that its program ended with", function()
     local path = file()
-    local sim = neap.sim { seed = 3, latency = "1ms", keep = path }
+    local sim = neap.sim { seed = 3, latency = "1ms", record = path }
     local ann = pair(sim, { message = function() error "boom" end })
     ann:send "x"
     local ok, problem = pcall(sim.run, sim, "1s")
@@ -287,7 +287,7 @@ describe("a kept run", function()
         sim:run "10ms"
       end
     end)
-    local player = replay.open(entries, { keep = true })
+    local player = replay.open(entries, { record = true })
     player:play(1.025e9)
     player.channels.bob:on("message", function(m)
       if m.body == "why" then player.channels.bob:send "because" end
@@ -395,13 +395,13 @@ return neap.layer "kept_third" { doc = "Drops a third.", peer = function() retur
   it("begins before anybody comes, or not at all", function()
     local sim = neap.sim { seed = 1 }
     local path = file()
-    assert.is_true(sim:keep(path))
+    assert.is_true(sim:record(path))
     sim:close()
     again(replay.read(path))
     os.remove(path)
     sim = neap.sim { seed = 1 }
     pair(sim, {})
-    local ok, problem = pcall(sim.keep, sim, path)
+    local ok, problem = pcall(sim.record, sim, path)
     assert.is_false(ok)
     assert.truthy(problem:find("a run is kept from its beginning", 1, true), problem)
     sim:close()
@@ -409,7 +409,7 @@ return neap.layer "kept_third" { doc = "Drops a third.", peer = function() retur
 
   it("that somebody edited is told at its line", function()
     local text
-    local sim = neap.sim { seed = 1, latency = "1ms", keep = true }
+    local sim = neap.sim { seed = 1, latency = "1ms", record = true }
     join(sim, "ann", {}):send "x"
     sim:run "2s"
     text = sim.world.recorder:all()

@@ -1,12 +1,13 @@
 -- keep: the run as a file, and what was typed.
 
 local mistake = require "neap.base.errors"
+local save = require "neap.repl.save"
 
 local keep = { title = "Keeping", simulated = true }
 
 keep.rows = {
-  { "keep", "keep \"bug.run\"", "the run so far as a file: neap replay bug.run plays it again",
-    example = "keep(os.tmpname())" },
+  { "record", "record \"bug.run\"", "the run so far as a file: neap replay bug.run plays it again",
+    example = "record(os.tmpname())" },
   { "save", "save \"bug.lua\"", "what was typed, as a script that does it again; "
     .. "save \"bug_spec.lua\": as a spec for busted", example = "save(os.tmpname())" },
 }
@@ -22,17 +23,17 @@ local function path_of(path, word)
 end
 
 function keep.add(session, word)
-  word("keep", function(path)
-    session.sim:keep(path_of(path, "keep"))
+  word("record", function(path)
+    session.sim:record(path_of(path, "record"))
     return ("kept: neap replay %s"):format(path)
   end)
   word("save", function(path)
     path_of(path, "save")
     if not session.world.recorder then
-      mistake.raise("a run is kept from its beginning: neap.sim { keep = true }")
+      mistake.raise("a run is kept from its beginning: neap.sim { record = true }")
     end
     local way
-    session.ask(function() way = require("neap.repl.script").save(session, path) end)
+    session.ask(function() way = save.write(session, path) end)
     return ("saved: %s"):format(WAYS[way])
   end)
 end

@@ -22,7 +22,7 @@ time.rows = {
     .. "header fields, ranges as \"5..9\", where = a function, times" },
   { "stop", "stop.when { counter = \"bob.nakack.xmit_reqs_sent\" }",
     "when it changes; with above = or below = a number, when it comes to be" },
-  { "stop", "stop.when { complaint = true }", "when a checker finds something wrong" },
+  { "stop", "stop.when { violation = true }", "when a checker finds something wrong" },
   { "stop", "stop()", "lists them; stop.clear(2) ends one, stop.clear() all" },
   { "held", "held()", "the messages in the mailbox where time stands, headers decoded" },
   { "held", "held.edit(1, { body = \"x\", nakack = { seqno = 7 } })",
@@ -99,7 +99,7 @@ end
 function time.add(session, word)
   local sim = session.sim
   keep_still(session)
-  sim:stop_when { complaint = true }
+  sim:stop_when { violation = true }
   word("run", function(duration)
     local result = moved(session, function() return sim:run(duration) end)
     if result ~= true then return result end

@@ -12,7 +12,7 @@ local see = { title = "See" }
 see.rows = {
   { "trace", "trace { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = \"5..9\" }",
     "a line for each move that fits; filters as stop.when has; shows count = 100 lines, counts "
-    .. "the others, ends after time = \"10s\"; own = true shows the prompt's questions, too" },
+    .. "the others, ends after time = \"10s\"; internal = true shows the prompt's questions, too" },
   { "trace", "trace(function(row) return row.bytes > 1000 end)", "rows that a function says yes to",
     example = "trace { where = function(row) return row.bytes and row.bytes > 10 end }" },
   { "trace", "trace { dropped = true }", "messages that a layer loses, and which layer" },

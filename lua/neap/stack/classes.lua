@@ -10,18 +10,18 @@ local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local nearest = require("neap.base.suggest").nearest
 
-local loader = {}
+local classes = {}
 local known, names = {}, {}
 
 -- A class is { name, class (the C struct), maker (of instances; nil for C), layer (Lua) }.
-function loader.add(class)
+function classes.add(class)
   if not known[class.name] then names[#names + 1] = class.name end
   known[class.name] = class
   return class
 end
 
 -- Forgets a class written in Lua; stacks that have it go on.
-function loader.remove(name)
+function classes.remove(name)
   known[name] = nil
   for index, other in ipairs(names) do
     if other == name then return table.remove(names, index) end
@@ -32,7 +32,7 @@ do
   local index = 0
   local class = C.neap_bind_class(index)
   while class ~= nil do
-    loader.add { name = ffi.string(class.name), class = class }
+    classes.add { name = ffi.string(class.name), class = class }
     index = index + 1
     class = C.neap_bind_class(index)
   end
@@ -40,7 +40,7 @@ do
 end
 
 -- The class of this name or nil; an error in the file that should make it is raised.
-function loader.find(name)
+function classes.find(name)
   if known[name] then return known[name] end
   if not name:match "^[%w_]+$" then return nil end
   if not package.searchpath("neap.layers." .. name, package.path) then return nil end
@@ -49,7 +49,7 @@ function loader.find(name)
 end
 
 -- Names of those that are loaded, in the order in which they came.
-function loader.names() return names end
+function classes.names() return names end
 
 -- What a stack's own words are called; layers cannot be.
 local WORDS = "set undo layers metrics applied journal insert remove stack extend env before after "
@@ -80,13 +80,13 @@ local function plugin(path)
   if not name:match "^%a[%w_]*$" or (" " .. WORDS .. " "):find(" " .. name .. " ", 1, true) then
     raise("%s: a layer cannot be called '%s'", path, name)
   end
-  local there = loader.find(name)
+  local there = classes.find(name)
   if there then raise("%s: there is a layer '%s' already: %s", path, name, origin(there)) end
-  return loader.add { name = name, class = c, file = path }
+  return classes.add { name = name, class = c, file = path }
 end
 
 -- The class in this shared object.  A copy of a path, or the same one again, is the same layer.
-function loader.plugin(path)
+function classes.plugin(path)
   if not readable(path) then
     local folder, name = path:match "^(.*/)([^/]*)$"
     raise("no file %s%s", path, readable(folder or ".") and "" or
@@ -124,12 +124,12 @@ end
 
 -- The class of this name in a file; nil when there is none.  `beside`: the stack file's folder;
 -- nil: nobody names a layer for sure, so only folders that are meant for layers are looked into.
-function loader.find_file(name, beside)
+function classes.find_file(name, beside)
   if not name:match "^[%a][%w_]*$" then return nil end
   for _, folder in ipairs(folders(beside)) do
     if readable(folder .. name .. ".lua") then return in_lua(folder .. name .. ".lua", name) end
     if readable(folder .. name .. ".so") then
-      local class = loader.plugin(folder .. name .. ".so")
+      local class = classes.plugin(folder .. name .. ".so")
       if class.name == name then return class end
       raise("%s%s.so has a layer called '%s'%s", folder, name, class.name,
         nearest(name, class.name))
@@ -137,4 +137,4 @@ function loader.find_file(name, beside)
   end
 end
 
-return loader
+return classes

@@ -1,0 +1,103 @@
+-- Checks that the dependencies between Lua modules go one way. A `require` inside a function counts
+-- like one at the top of a file.
+
+local lfs = require "lfs"
+
+-- The entries of lua/neap. A module may use its own entry and the entries before it.
+local ORDER = { "base", "wire", "runtime", "stack", "layer", "doc", "channel", "blocks", "why",
+  "report", "debug", "sim", "scenario", "api", "repl", "init", "embed", "layers", "cli" }
+
+local function rank(module)
+  local entry = module:match "^neap%.([^.]+)" or "init"
+  for index, name in ipairs(ORDER) do
+    if name == entry then return index end
+  end
+  error(("%s is not covered by ORDER"):format(module))
+end
+
+-- Lists the Neap modules that Lua source requires. Comment lines and long strings are ignored,
+-- because they contain examples and templates.
+local function required_by(source)
+  local code = ("\n" .. source):gsub("\n *%-%-[^\n]*", ""):gsub("%[(=*)%[.-%]%1%]", "")
+  local modules = {}
+  for name in code:gmatch "require[%s(,]*[\"'](neap[%w_.]*)[\"']" do
+    modules[#modules + 1] = name
+  end
+  return modules
+end
+
+-- Builds a graph: a list of module names that also maps each name to the modules it requires.
+local function scan(directory, graph)
+  for entry in lfs.dir(directory) do
+    local path = directory .. "/" .. entry
+    if entry:find "%.lua$" then
+      local module = path:match("^lua/(.*)%.lua$"):gsub("/init$", ""):gsub("/", ".")
+      local file = assert(io.open(path))
+      graph[#graph + 1], graph[module] = module, required_by(file:read "*a")
+      file:close()
+    elseif not entry:find "^%." and lfs.attributes(path, "mode") == "directory" then
+      scan(path, graph)
+    end
+  end
+  table.sort(graph)
+  return graph
+end
+
+local function upward_edges(graph)
+  local edges = {}
+  for _, module in ipairs(graph) do
+    local own_rank = rank(module)
+    for _, used in ipairs(graph[module]) do
+      if graph[used] and rank(used) > own_rank then edges[#edges + 1] = module .. " > " .. used end
+    end
+  end
+  return edges
+end
+
+local function cycles(graph)
+  local found, path, depth, done = {}, {}, {}, {}
+  local function visit(module)
+    if done[module] or not graph[module] then return end
+    if depth[module] then
+      found[#found + 1] = table.concat(path, " > ", depth[module]) .. " > " .. module
+      return
+    end
+    table.insert(path, module)
+    depth[module] = #path
+    for _, used in ipairs(graph[module]) do visit(used) end
+    table.remove(path)
+    done[module] = true
+  end
+  for _, module in ipairs(graph) do visit(module) end
+  return found
+end
+
+describe("dependencies between Lua modules #once", function()
+  local graph = scan("lua/neap", {})
+
+  it("follow the order of the directories", function()
+    assert.is_true(#graph["neap.channel"] > 0)
+    assert.same({}, upward_edges(graph))
+  end)
+
+  it("have no cycles", function()
+    assert.same({}, cycles(graph))
+  end)
+
+  it("never use a deprecated module path", function()
+    local deprecated = require("neap.base.aliases").modules
+    for _, module in ipairs(graph) do
+      for _, used in ipairs(graph[module]) do assert.is_nil(deprecated[used], module) end
+    end
+  end)
+
+  it("include a require inside a function", function()
+    local faulty = {
+      "neap.base.a", "neap.sim",
+      ["neap.base.a"] = required_by 'return function() return require("neap.sim").new end',
+      ["neap.sim"] = required_by '-- require "neap.sim"\nlocal a = require "neap.base.a"',
+    }
+    assert.same({ "neap.base.a > neap.sim" }, upward_edges(faulty))
+    assert.same({ "neap.base.a > neap.sim > neap.base.a" }, cycles(faulty))
+  end)
+end)
