@@ -33,7 +33,7 @@ struct neap;        /* a loop with its Lua state */
 struct neap_member; /* one member's handle on a group */
 
 /* Negative results. */
-enum neap_error {
+enum neap_status {
   NEAP_E_TIMEOUT = -1,
   NEAP_E_CLOSED = -2,
   NEAP_E_NOT_JOINED = -3,

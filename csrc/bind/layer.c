@@ -148,7 +148,7 @@ static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
     if (m->present & l->layer.heads)
       neap_msg_free(m);
     else
-      neap_drop(&l->layer, m);
+      neap_drop_msg(&l->layer, m);
   }
 }
 

@@ -98,7 +98,7 @@ void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
 void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
 /* Frees a message that was meant to go on: traces, stops and reports say who dropped it. */
-void neap_drop(struct neap_layer *layer, struct neap_msg *m);
+void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);

@@ -219,7 +219,7 @@ void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m)
   neap_pass_down(layer, &batch);
 }
 
-void neap_drop(struct neap_layer *layer, struct neap_msg *m)
+void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m)
 {
   if (NEAP_TRACED(layer->stack->world)) neap_trace_dropped(layer, m);
   neap_msg_free(m);

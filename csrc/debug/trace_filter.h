@@ -7,7 +7,7 @@
  *     direction=up   or down
  *     event=view     events, of this name if one is given; timer, packet ("sent", "arrived",
  *                    "lost"): the same
- *     dropped        messages that a layer loses (neap_drop)
+ *     dropped        messages that a layer loses (neap_drop_msg)
  *     view=5         events that bring a view, of this number if one is given
  *
  * and all others which message, as rules do: from, to, body, header (whose), type, seqno and every

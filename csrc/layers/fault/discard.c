@@ -59,7 +59,7 @@ static uint32_t thin_out(struct discard *d, struct neap_batch *batch, double cha
     m->next = NULL;
     batch->count--;
     batch->bytes -= m->len;
-    neap_drop(&d->layer, m);
+    neap_drop_msg(&d->layer, m);
   }
   batch->last = last;
   return before - batch->count;

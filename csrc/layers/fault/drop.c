@@ -140,7 +140,7 @@ static void sieve(struct drop *d, struct neap_batch *batch, bool up, struct neap
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
     if (lost(d, m, up))
-      neap_drop(&d->layer, m);
+      neap_drop_msg(&d->layer, m);
     else
       neap_batch_push(out, m);
   }
