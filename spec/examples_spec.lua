@@ -1,7 +1,7 @@
 -- Each example runs and says what it is there to say.
 
 local build = require "support.build"
-local json = require "support.json"
+local dkjson = require "dkjson"
 
 local function example(name, arguments, input)
   local command = ("timeout 60 %s run examples/%s %s"):format(build.neap, name, arguments or "")
@@ -104,7 +104,7 @@ describe("examples", function()
   local function page(name, path)
     local text = example(name, path)
     local file = assert(io.open(path))
-    local run = json.read(file:read "*a":match 'id="run">(.-)</script>')
+    local run = assert(dkjson.decode(file:read "*a":match 'id="run">(.-)</script>', 1, dkjson.null))
     file:close()
     local kinds = {}
     for _, mark in ipairs(run.marks) do kinds[mark[2]] = (kinds[mark[2]] or 0) + 1 end

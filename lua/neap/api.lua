@@ -6,7 +6,7 @@ local capture = require "neap.runtime.capture"
 local input = require "neap.runtime.stdin"
 local layer = require "neap.layer"
 local map = require "neap.blocks.map"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 
@@ -16,7 +16,7 @@ local neap = {}
 local function world_for(what)
   local world = World.current() or neap.repl_world
   if not world then
-    mistake.raise("%s is called inside neap.run(function() ... end) or sim:spawn", what)
+    errors.raise("%s is called inside neap.run(function() ... end) or sim:spawn", what)
   end
   return world
 end
@@ -33,7 +33,7 @@ end
 
 local function calls_of(channel, what)
   local inside = type(channel) == "table" and channel[PRIVATE]
-  if not inside then mistake.raise("%s takes a channel first: neap.%s(ann, ...)", what, what) end
+  if not inside then errors.raise("%s takes a channel first: neap.%s(ann, ...)", what, what) end
   return inside.calls
 end
 
@@ -57,11 +57,11 @@ function neap.assert(ok, ...)
   elseif type(detail) == "table" and not getmetatable(detail) then
     detail = nil
   end
-  mistake.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")
+  errors.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")
 end
 
 function neap.spawn(f, ...)
-  if type(f) ~= "function" then mistake.raise("spawn takes a function") end
+  if type(f) ~= "function" then errors.raise("spawn takes a function") end
   world_for("spawn"):spawn(f, nil, ...)
 end
 

@@ -7,13 +7,12 @@
 --       ann:send "hello"
 --     end)
 
+local Options = require "neap.base.options"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local input = require "neap.runtime.stdin"
-local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local neap = require "neap.api"
-local nearest = require("neap.base.suggest").nearest
 local quantity = require "neap.base.quantity"
 
 -- The prompt, here and now, with the caller's locals (repl/here.lua); returns when it ends.
@@ -24,14 +23,7 @@ function neap.repl(sim) return require "neap.repl.here"(sim) end
 -- place of true: so long what is typed there may hold the members up.
 local function has_door(options)
   options = aliases.translate(aliases.options.run, options)
-  if options == nil then options = {} end
-  if type(options) ~= "table" then
-    mistake.raise("run's options are a table: { repl = true }")
-  end
-  local unknown = keys.unknown(options, { repl = true })
-  if unknown ~= nil then
-    mistake.raise("run has no option '%s'%s", tostring(unknown), nearest(unknown, { "repl" }))
-  end
+  options = Options.check("run", options, { repl = "any" })
   if options.repl ~= nil then
     return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
@@ -41,9 +33,9 @@ end
 -- Runs f in the real world until it has returned and no channel is open, or until neap.stop().
 -- Raises what f raised.  { repl = true }: a prompt can be attached to it.
 function neap.run(f, options)
-  if type(f) ~= "function" then mistake.raise("run takes a function") end
+  if type(f) ~= "function" then errors.raise("run takes a function") end
   local with_door = has_door(options)
-  if World.current() then mistake.raise("neap.run is called inside a world already") end
+  if World.current() then errors.raise("neap.run is called inside a world already") end
   local world = require("neap.runtime.real").new()
   local door = with_door and require("neap.repl.server").open(world, with_door)
   local ended, problem, raised = false, nil, false
@@ -52,7 +44,7 @@ function neap.run(f, options)
     ended = true
   end, function(value, way)
     ended, raised, problem = true, true, value
-    mistake.passed_on = { value = value, way = way } -- Raised again, it has lost its traceback.
+    errors.rethrown = { value = value, traceback = way } -- Raised again, it has lost its traceback.
   end)
   local result = world:drive(math.huge, false, function()
     input.poll(world)

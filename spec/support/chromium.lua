@@ -11,8 +11,8 @@
 -- ends with them, and after LIMIT seconds in any case.
 
 local build = require "support.build"
-local json = require "support.json"
-local written = require "neap.base.json"
+local dkjson = require "dkjson"
+local json = require "neap.base.json"
 
 local LIMIT = 60
 local ALONE = "--headless --disable-gpu --no-first-run --disable-background-networking "
@@ -42,7 +42,7 @@ local function answer_of(page)
   while true do
     local byte = page.from:read(1)
     assert(byte, "chromium ended")
-    if byte == "\0" then return json.read(table.concat(parts)) end
+    if byte == "\0" then return assert(dkjson.decode(table.concat(parts), 1, dkjson.null)) end
     parts[#parts + 1] = byte
   end
 end
@@ -50,7 +50,7 @@ end
 -- Sends a command and waits for its answer; what is told meanwhile is kept in page.told.
 function Page:call(method, parameters)
   self.last = self.last + 1
-  self.to:write(written { id = self.last, method = method, params = parameters or { none = 0 },
+  self.to:write(json.encode { id = self.last, method = method, params = parameters or { none = 0 },
     sessionId = self.session }, "\0")
   self.to:flush()
   while true do
@@ -150,7 +150,7 @@ end
 
 function Page:close()
   self.session = nil
-  self.to:write(written { id = self.last + 1, method = "Browser.close", params = { none = 0 } },
+  self.to:write(json.encode { id = self.last + 1, method = "Browser.close", params = { none = 0 } },
     "\0")
   self.to:flush()
   while self.from:read(4096) do end -- Until it is gone.

@@ -3,7 +3,7 @@
 -- The files speak the names of the implementation that made them.  What a header's field is called
 -- there and here stands in `fields`, by class id; a function makes several of one.
 
-local json = require "support.json"
+local dkjson = require "dkjson"
 
 local golden = {}
 
@@ -21,14 +21,16 @@ end
 
 function golden.records(name)
   local rows = {}
-  for line in golden.text(name):gmatch "[^\n]+" do rows[#rows + 1] = json.read(line) end
+  for line in golden.text(name):gmatch "[^\n]+" do
+    rows[#rows + 1] = assert(dkjson.decode(line, 1, dkjson.null))
+  end
   return rows
 end
 
 -- ---- values ----
 
 local function given(value)
-  if value ~= json.null then return value end
+  if value ~= dkjson.null then return value end
 end
 
 golden.non_null = given

@@ -2,14 +2,14 @@
 --
 --     local t = repl_session.new { "ann", "bob" }      t:ask "members()"  ->  what it prints
 
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local neap = require "neap"
 local session = require "neap.repl.session"
 local words = require "neap.repl.commands"
 
 -- What stops a chunk stops code that is not Neap's own; who prints for it has to count as that.
 local collector = load("local t = ... return function(text) table.insert(t.out, text) end",
-  mistake.ours .. "typed")
+  errors.source_prefix .. "typed")
 
 local Typed = {}
 Typed.__index = Typed

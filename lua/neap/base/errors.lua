@@ -1,18 +1,37 @@
--- mistake: errors of the user are raised at the user's line, however deep we found out.
+-- Usage errors and tracebacks.
+--
+-- An invalid argument is often detected several calls deep inside Neap. This module walks up the
+-- call stack and reports it at the application's line instead. Layers written in Lua count as
+-- application code, including those shipped in neap/layers/.
 
-local here = debug.getinfo(1, "S").source:match "^(.*/)base/errors%.lua$" or "@./"
-local layers = here .. "layers/"
+local errors = {}
 
-local mistake = { ours = here } -- what names of our files begin with
+--- The common prefix of the chunk names of Neap's modules, including the leading "@".
+errors.source_prefix = debug.getinfo(1, "S").source:match "^(.*/)base/errors%.lua$" or "@./"
 
--- "file:line" of the nearest frame that is not ours; nil when `last`, a function, comes first.
-function mistake.where(last)
-  for level = 2, 60 do
+--- The last error that was caught in a coroutine and raised again outside it, which loses the
+--- traceback. `neap run` prints the traceback saved here.
+---@type { value: any, traceback: string }?
+errors.rethrown = nil
+
+local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layers/"
+local MAX_FRAMES = 60 -- More than any call chain inside Neap.
+
+local function is_internal(source)
+  return source:sub(1, #PREFIX) == PREFIX and source:sub(1, #LAYERS_PREFIX) ~= LAYERS_PREFIX
+end
+
+--- Finds the innermost stack frame that belongs to the application.
+---@param boundary? function stop and return nil on reaching a frame of this function
+---@return string? location "file:line", or "?" if all frames are internal
+---@return string? file
+---@return integer? line
+function errors.where(boundary)
+  for level = 2, MAX_FRAMES do
     local frame = debug.getinfo(level, "Slf")
     if not frame then break end
-    if last and frame.func == last then return nil end
-    local ours = frame.source:sub(1, #here) == here and frame.source:sub(1, #layers) ~= layers
-    if not ours and frame.currentline > 0 then
+    if boundary and frame.func == boundary then return nil end
+    if not is_internal(frame.source) and frame.currentline > 0 then
       return ("%s:%d"):format(frame.short_src, frame.currentline), frame.short_src,
         frame.currentline
     end
@@ -20,49 +39,53 @@ function mistake.where(last)
   return "?", "?", 0
 end
 
-local place -- where what raises now is told to be; nil: where it is
+local location_override -- Set for the duration of errors.at().
 
-function mistake.raise(format, ...)
-  error(("%s: " .. format):format(place or mistake.where(), ...), 0)
+--- Raises a usage error, prefixed with the application's file and line.
+---@param format string as for string.format
+---@param ... any
+function errors.raise(format, ...)
+  error(("%s: " .. format):format(location_override or errors.where(), ...), 0)
 end
 
--- f(...), whose mistakes stand at `where`: a call in a `return` leaves no frame to find.
-function mistake.at(where, f, ...)
-  local before = place
-  place = where
+--- Calls f(...) and reports its usage errors at `location`. This is needed when the application's
+--- frame is no longer on the stack, for example after a tail call. f must not yield.
+---@param location string "file:line"
+---@param f function
+---@return any result the first result of f
+function errors.at(location, f, ...)
+  local previous = location_override
+  location_override = location
   local ok, result = pcall(f, ...)
-  place = before
+  location_override = previous
   if not ok then error(result, 0) end
   return result
 end
 
--- A traceback without the lines of Neap's own files, unless there are no others.
-function mistake.trimmed(problem)
-  local ours = here:sub(2)
-  local head, trace = problem:match "^(.-\nstack traceback:)(.*)$"
-  if not head then return problem end
+--- Removes C frames and Neap's own frames from a traceback, unless no frame would remain.
+---@param text string an error message, optionally followed by a traceback
+---@return string
+function errors.trimmed(text)
+  local message, trace = text:match "^(.-\nstack traceback:)(.*)$"
+  if not message then return text end
   local lines = {}
   for line in trace:gmatch "\n([^\n]+)" do
-    local none = line:find "^%s*%[C%]" or line:find "^%s*%.%.%.$" or line == "stack traceback:"
-    if not none and not line:find(ours, 1, true) then
-      lines[#lines + 1] = line
-    end
+    local is_noise = line:find "^%s*%[C%]" or line:find "^%s*%.%.%.$" or line == "stack traceback:"
+    if not is_noise and not line:find(PREFIX:sub(2), 1, true) then lines[#lines + 1] = line end
   end
-  return #lines > 0 and head .. "\n" .. table.concat(lines, "\n") or problem
+  return #lines > 0 and message .. "\n" .. table.concat(lines, "\n") or text
 end
 
--- Any error value as text, with where it came from.
-function mistake.traceback(value)
-  local text
-  if type(value) == "string" then
-    text = value
-  else
-    local ok, shown = pcall(tostring, value)
-    text = ok and shown or "(an error that cannot be shown)"
-    local own = type(value) == "table" and rawget(value, "message")
-    if type(own) == "string" then text = own end
+--- Message handler for xpcall: converts any error value to a string and appends a traceback.
+---@param value any for a table with a string field `message`, that field is used
+---@return string
+function errors.traceback(value)
+  local text = type(value) == "table" and rawget(value, "message") or value
+  if type(text) ~= "string" then
+    local ok, converted = pcall(tostring, value)
+    text = ok and converted or "(error value cannot be converted to a string)"
   end
   return debug.traceback(text, 2)
 end
 
-return mistake
+return errors

@@ -1,44 +1,104 @@
--- rows: a table as one line of names and values, as operations in C read it (debug/match.h).
---
---     { layer = "nakack", seqno = 5, body = "x y" }   ->   body="x y" layer="nakack" seqno=5
+-- Text formatting: name lists, wrapped paragraphs, aligned columns and operation arguments.
 
+local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local format = {}
 
-local function escaped(char)
+local MAX_NAMES = 10 -- Longer lists are abbreviated, to fit on one line.
+local ABBREVIATED_NAMES = 3
+
+--- Joins names with spaces, abbreviating a long list to "ann bob cho and 197 more".
+---@param names string[]
+---@return string
+function format.names(names)
+  if #names <= MAX_NAMES then return table.concat(names, " ") end
+  return ("%s and %d more"):format(table.concat(names, " ", 1, ABBREVIATED_NAMES),
+    #names - ABBREVIATED_NAMES)
+end
+
+--- Breaks long lines at spaces. A word that is longer than a line is not split.
+---@param text string
+---@param width integer maximum line length in bytes
+---@param indent string prefix of continuation lines
+---@return string
+function format.wrap(text, width, indent)
+  local lines = {}
+  for line in (text .. "\n"):gmatch "([^\n]*)\n" do
+    while #line > width do
+      local at = width + 1
+      while at > #indent + 1 and line:sub(at, at) ~= " " do at = at - 1 end
+      if at <= #indent + 1 then at = line:find(" ", width, true) or #line + 1 end
+      lines[#lines + 1] = line:sub(1, at - 1):gsub("%s+$", "")
+      line = indent .. line:sub(at):gsub("^%s+", "")
+      if line == indent then break end
+    end
+    if line ~= indent or line == "" then lines[#lines + 1] = line end
+  end
+  return table.concat(lines, "\n")
+end
+
+--- Formats a table with aligned columns, indented by two spaces.
+---@param rows string[][]
+---@param width? integer wrap the last column at this line length. If the other columns take most
+---  of the line, a last cell that does not fit starts on a new line.
+---@return string
+function format.columns(rows, width)
+  local widths, last_start = {}, 3
+  for _, row in ipairs(rows) do
+    for c = 1, #row - 1 do widths[c] = math.max(widths[c] or 0, #row[c]) end
+  end
+  for _, column in ipairs(widths) do last_start = last_start + column + 2 end
+  local lines = {}
+  for _, row in ipairs(rows) do
+    local cells = { " " }
+    for c = 1, #row - 1 do cells[#cells + 1] = row[c] .. (" "):rep(widths[c] - #row[c] + 1) end
+    local prefix, last = table.concat(cells, " "), row[#row]
+    if not width or #prefix + 1 + #last <= width then
+      lines[#lines + 1] = prefix .. " " .. last
+    elseif last_start < width * 0.6 then
+      lines[#lines + 1] = format.wrap(prefix .. " " .. last, width, (" "):rep(last_start - 1))
+    else
+      lines[#lines + 1] = prefix:gsub("%s+$", "")
+      lines[#lines + 1] = format.wrap("      " .. last, width, "      ")
+    end
+  end
+  return table.concat(lines, "\n")
+end
+
+local function escape(char)
   if char == '"' or char == "\\" then return "\\" .. char end
   return ("\\x%02x"):format(char:byte())
 end
 
-local function value_text(name, value)
+local function format_value(name, value)
   if type(value) == "boolean" then return tostring(value) end
   if type(value) == "number" then return ("%.17g"):format(value) end
   if quantity.is(value) then value = tostring(value) end
-  if type(value) ~= "string" then mistake.raise("%s: a %s is no value", name, type(value)) end
-  return '"' .. value:gsub('[%z\1-\31"\\]', escaped) .. '"'
+  if type(value) ~= "string" then
+    errors.raise("field '%s' must be a string, number, boolean, duration or size, got %s", name,
+      type(value))
+  end
+  return '"' .. value:gsub('[%z\1-\31"\\]', escape) .. '"'
 end
 
-function format.arguments(given)
+--- Formats a table in the `name=value` syntax that layer operations and message matchers parse.
+--- Raises a usage error for a key or value that the syntax cannot express.
+---
+---     { layer = "nakack", seqno = 5, body = "x y" }  -->  body="x y" layer="nakack" seqno=5
+---@param fields table<string, any>
+---@return string
+function format.arguments(fields)
   local parts = {}
-  for index, name in ipairs(keys.sorted(given)) do
+  for index, name in ipairs(keys.sorted(fields)) do
     if type(name) ~= "string" or not name:match "^[%w_]+$" then
-      mistake.raise("'%s' is no name of a row", tostring(name))
+      errors.raise("invalid field name '%s': expected a string of letters, digits and underscores",
+        tostring(name))
     end
-    parts[index] = name .. "=" .. value_text(name, given[name])
+    parts[index] = name .. "=" .. format_value(name, fields[name])
   end
   return table.concat(parts, " ")
-end
-
--- few: names in a line that stays short however many there are: "ann bob cho and 197 more".
-
-local ALL, SOME = 10, 3 -- so many are all named; of more, so many
-
-function format.names(names)
-  if #names <= ALL then return table.concat(names, " ") end
-  return ("%s and %d more"):format(table.concat(names, " ", 1, SOME), #names - SOME)
 end
 
 return format

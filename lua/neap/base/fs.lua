@@ -1,14 +1,104 @@
--- write_file: all of a text into a file: true; or nil and why, also where the disk is full.
+-- File system helpers. All of them block, so they are for start-up and tools only.
+
+local ffi = require "ffi"
+local lfs = require "lfs"
+
+ffi.cdef "unsigned umask(unsigned mask);" -- LuaFileSystem cannot set permissions.
 
 local fs = {}
 
-function fs.write_file(path, text)
-  local file, problem = io.open(path, "wb")
-  if not file then return nil, problem end
-  local _, unwritten = file:write(text)
-  local _, unclosed = file:close()
-  if unwritten or unclosed then return nil, ("%s: %s"):format(path, unwritten or unclosed) end
+--- Reads a whole file.
+---@param path string
+---@return string? contents
+---@return string? error includes the path
+function fs.read_file(path)
+  local file, open_error = io.open(path, "rb")
+  if not file then return nil, open_error end
+  local contents, read_error = file:read "*a"
+  file:close()
+  if not contents then return nil, ("%s: %s"):format(path, read_error) end
+  return contents
+end
+
+--- Creates or replaces a file. Also reports errors that only show on close, such as a full disk.
+---@param path string
+---@param contents string
+---@return true? ok
+---@return string? error includes the path
+function fs.write_file(path, contents)
+  local file, open_error = io.open(path, "wb")
+  if not file then return nil, open_error end
+  local _, write_error = file:write(contents)
+  local _, close_error = file:close()
+  local err = write_error or close_error
+  if err then return nil, ("%s: %s"):format(path, err) end
   return true
+end
+
+--- Returns the type of a directory entry, following symbolic links.
+---@param path string
+---@return string? type "file", "directory", "socket" and so on; nil if the path does not exist
+function fs.type(path)
+  return (lfs.attributes(path, "mode"))
+end
+
+--- Lists a directory, omitting names that start with a dot.
+---@param directory string
+---@return string[] names sorted; empty if the directory cannot be read
+function fs.list(directory)
+  local names = {}
+  local ok, next_name, handle = pcall(lfs.dir, directory)
+  if not ok then return names end
+  for name in next_name, handle do
+    if name:sub(1, 1) ~= "." then names[#names + 1] = name end
+  end
+  table.sort(names)
+  return names
+end
+
+--- Lists the files in a directory and its subdirectories, in a fixed order.
+---@param directory string
+---@param pattern string Lua pattern that a file's name must match
+---@return string[] paths each starts with `directory`
+function fs.find(directory, pattern)
+  local paths = {}
+  local function visit(parent)
+    for _, name in ipairs(fs.list(parent)) do
+      local path = parent .. "/" .. name
+      if fs.type(path) == "directory" then
+        visit(path)
+      elseif name:find(pattern) then
+        paths[#paths + 1] = path
+      end
+    end
+  end
+  visit(directory)
+  return paths
+end
+
+--- Creates a directory and any missing parents, like `mkdir -p`.
+---@param path string
+---@return true? ok
+---@return string? error
+function fs.make_directory(path)
+  if fs.type(path) == "directory" then return true end
+  local parent = path:match "^(.*[^/])/+[^/]+/*$"
+  if parent then fs.make_directory(parent) end
+  return lfs.mkdir(path)
+end
+
+--- Creates an empty file and any missing parent directories, accessible only to the current user.
+--- An existing file is left unchanged.
+---@param path string
+---@return true? ok
+---@return string? error
+function fs.create_private_file(path)
+  local previous_mask = ffi.C.umask(tonumber("077", 8))
+  fs.make_directory(path:match "^(.+)/" or ".")
+  local file, err = io.open(path, "a")
+  ffi.C.umask(previous_mask)
+  if not file then return nil, err end
+  return file:close()
 end
 
 return fs

@@ -1,11 +1,12 @@
--- json: Lua values as JSON that can stand in a page, whatever bytes they hold.
+-- JSON encoder for reports, `neap decode --json` and the benchmarks.
 --
--- Nothing in it can end a script element or begin another: < > & are written as escapes, as is
--- everything that is not ASCII; bytes that are no UTF-8 become U+FFFD.  Objects have their keys in
--- the order of the alphabet.  A table is a list when it has a first item or no keys at all; `false`
--- in a list stands for null.
+-- Unlike cjson and dkjson, it writes integers up to 2^53 exactly and produces valid JSON for
+-- arbitrary bytes: invalid UTF-8 becomes U+FFFD. The output is ASCII with <, > and & escaped, so
+-- it is safe inside an HTML script element. Object keys are sorted.
 
 local keys = require "neap.base.keys"
+
+local json = {}
 
 local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["\n"] = "\\n", ["\t"] = "\\t" }
 
@@ -13,8 +14,9 @@ local function escape(c)
   return ESCAPES[c] or ("\\u%04x"):format(c:byte())
 end
 
--- The code point at this place and how many bytes it has; U+FFFD for what is no UTF-8.
-local function code_at(text, at)
+-- Decodes the multi-byte sequence at `at`. Returns the code point and its length in bytes, or
+-- U+FFFD and 1 if the sequence is invalid.
+local function decode_utf8(text, at)
   local first = text:byte(at)
   local length = first >= 0xF0 and first < 0xF5 and 4 or first >= 0xE0 and first < 0xF0 and 3
     or first >= 0xC2 and first < 0xE0 and 2 or 1
@@ -25,18 +27,18 @@ local function code_at(text, at)
     if not byte or byte < 0x80 or byte > 0xBF then return 0xFFFD, 1 end
     code = code * 64 + byte - 0x80
   end
-  local least = length == 4 and 0x10000 or length == 3 and 0x800 or 0x80
-  if code < least or code > 0x10FFFF or code >= 0xD800 and code < 0xE000 then return 0xFFFD, 1 end
+  local min = length == 4 and 0x10000 or length == 3 and 0x800 or 0x80
+  if code < min or code > 0x10FFFF or code >= 0xD800 and code < 0xE000 then return 0xFFFD, 1 end
   return code, length
 end
 
-local function unicode(text)
+local function escape_non_ascii(text)
   local parts, at = {}, 1
   while at <= #text do
     local stop = text:find("[\128-\255]", at)
     parts[#parts + 1] = text:sub(at, (stop or #text + 1) - 1)
     if not stop then break end
-    local code, length = code_at(text, stop)
+    local code, length = decode_utf8(text, stop)
     if code > 0xFFFF then
       code = code - 0x10000
       parts[#parts + 1] = ("\\u%04x\\u%04x"):format(0xD800 + math.floor(code / 1024),
@@ -49,51 +51,64 @@ local function unicode(text)
   return table.concat(parts)
 end
 
-local function quoted(text)
+local function quote(text)
   local plain = text:gsub('[%c"\\<>&\127]', escape)
-  if plain:find "[\128-\255]" then plain = unicode(plain) end
+  if plain:find "[\128-\255]" then plain = escape_non_ascii(plain) end
   return '"' .. plain .. '"'
 end
 
-local function number(value)
+local function format_number(value, float_format)
   if value ~= value or value == math.huge or value == -math.huge then return "null" end
   if value == math.floor(value) and math.abs(value) < 2 ^ 53 then return ("%d"):format(value) end
-  return ("%.6g"):format(value)
+  return float_format:format(value)
 end
 
 local write
 
-local function list(value, parts)
-  parts[#parts + 1] = "["
-  for index = 1, #value do
-    if index > 1 then parts[#parts + 1] = "," end
-    write(value[index] ~= false and value[index] or nil, parts)
+local function write_array(out, array)
+  out[#out + 1] = "["
+  for index = 1, #array do
+    if index > 1 then out[#out + 1] = "," end
+    write(out, array[index] or nil)
   end
-  parts[#parts + 1] = "]"
+  out[#out + 1] = "]"
 end
 
-local function object(value, names, parts)
-  parts[#parts + 1] = "{"
-  for index, name in ipairs(names) do
-    parts[#parts + 1] = (index > 1 and "," or "") .. quoted(tostring(name)) .. ":"
-    write(value[name], parts)
+local function write_object(out, object)
+  out[#out + 1] = "{"
+  for index, name in ipairs(keys.sorted(object)) do
+    out[#out + 1] = (index > 1 and "," or "") .. quote(tostring(name)) .. ":"
+    write(out, object[name])
   end
-  parts[#parts + 1] = "}"
+  out[#out + 1] = "}"
 end
 
-function write(value, parts)
+function write(out, value)
   local kind = type(value)
   if kind == "table" then
-    local names = value[1] == nil and keys.sorted(value) or {}
-    if #names > 0 then return object(value, names, parts) end
-    return list(value, parts)
+    if value[1] == nil and next(value) ~= nil then return write_object(out, value) end
+    write_array(out, value)
+  elseif kind == "number" then
+    out[#out + 1] = format_number(value, out.float_format)
+  elseif kind == "boolean" then
+    out[#out + 1] = tostring(value)
+  elseif kind == "nil" then
+    out[#out + 1] = "null"
+  else
+    out[#out + 1] = quote(tostring(value))
   end
-  parts[#parts + 1] = kind == "string" and quoted(value) or kind == "number" and number(value)
-    or kind == "boolean" and tostring(value) or kind == "nil" and "null" or quoted(tostring(value))
 end
 
-return function(value)
-  local parts = {}
-  write(value, parts)
-  return table.concat(parts)
+--- Encodes a value on one line. A table is an array if it is empty or has an element 1. Because a
+--- Lua array cannot hold nil, `false` in an array is written as null, as are NaN and infinities.
+--- Values without a JSON type are converted with tostring().
+---@param value any must not contain cycles
+---@param digits? integer significant digits of non-integers (default 6)
+---@return string
+function json.encode(value, digits)
+  local out = { float_format = ("%%.%dg"):format(digits or 6) }
+  write(out, value)
+  return table.concat(out)
 end
+
+return json

@@ -1,12 +1,16 @@
--- keys: the keys of a table that somebody wrote down, in the order of the alphabet.  The one place
--- that walks a table as it comes: the order of `pairs` differs from run to run, so nothing may see
--- it.
+-- Helpers for table keys.
+--
+-- The order of `pairs` differs between processes. Code whose behaviour depends on the order of
+-- iteration uses keys.sorted() instead, so that a seed reproduces a simulation.
 
 local keys = {}
 
+--- Returns the keys of a table, sorted by type name and then by value.
+---@param t table
+---@return any[]
 function keys.sorted(t)
   local list = {}
-  for key in pairs(t) do list[#list + 1] = key end -- any order: sorted right after
+  for key in pairs(t) do list[#list + 1] = key end -- any order: sorted below
   table.sort(list, function(a, b)
     local kind = type(a)
     if kind ~= type(b) then return kind < type(b) end -- "boolean" < "number" < "string"
@@ -16,15 +20,21 @@ function keys.sorted(t)
   return list
 end
 
--- The first key, in that order, that is not in `known`; nil when all are.
+--- Returns the alphabetically first key of `t` that is not in `known`, or nil if there is none.
+---@param t table
+---@param known table<any, any> set of valid keys
+---@return any
 function keys.unknown(t, known)
   local found
-  for key in pairs(t) do -- any order: the first by name is found
+  for key in pairs(t) do -- any order: the minimum does not depend on it
     if not known[key] and (found == nil or tostring(key) < tostring(found)) then found = key end
   end
   return found
 end
 
+--- Converts a list to a set.
+---@param list any[]
+---@return table<any, true>
 function keys.set(list)
   local set = {}
   for _, key in ipairs(list) do set[key] = true end
@@ -35,7 +45,9 @@ local RESERVED = keys.set { "and", "break", "do", "else", "elseif", "end", "fals
   "function", "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true",
   "until", "while" }
 
--- Can it be written without brackets?
+--- Tests whether a key is a valid Lua identifier, so that it can be written as `t.key`.
+---@param key any
+---@return boolean
 function keys.is_name(key)
   return type(key) == "string" and key:find "^[%a_][%w_]*$" ~= nil and not RESERVED[key]
 end

@@ -1,36 +1,50 @@
--- quantity: durations and sizes as values that print with their unit.
+-- Durations and sizes that carry their unit.
 --
---     local q = ann.stack.stable.interval     20s
---     q * 2, q + "500ms", q > "1s"            40s  20.5s  true
---     q.ns                                    20000000000
+-- A plain number other than 0 is rejected wherever a duration or size is expected, because its
+-- unit would be ambiguous. Parsing and formatting are done in C, as for layer attributes.
 --
--- A bare number for a time or a size is a mistake that names the unit; 0 is the exception.  The
--- metatables keep nothing of this file's state: a C type has one for the life of the process.
+-- The values are FFI structs. An FFI type and its metatable can be defined only once per Lua
+-- state, so both definitions are guarded in case this module is loaded again.
+
+--- A length of time. Wherever one is expected, a string such as "50ms" or the number 0 is also
+--- accepted. Durations can be compared, added, subtracted, and multiplied or divided by a number.
+---
+---     local interval = channel.stack.stable.interval
+---     print(interval, interval * 2, interval + "500ms", interval > "1s")  --> 20s 40s 20.5s true
+---@class neap.Duration
+---@field ns number the duration in nanoseconds
+
+--- A number of bytes. Wherever one is expected, a string such as "4MB" or the number 0 is also
+--- accepted. Sizes support the same operators as durations.
+---@class neap.Size
+---@field bytes number the size in bytes
 
 local C = require "neap.base.cdef"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local mistake = require "neap.base.errors"
 
 if not pcall(ffi.typeof, "struct neap_time") or not pcall(ffi.sizeof, "struct neap_time") then
   ffi.cdef "struct neap_time { uint64_t number; }; struct neap_size { uint64_t number; };"
 end
 
 local quantity = {}
-local out, why, text = ffi.new "uint64_t[1]", ffi.new "char[256]", ffi.new "char[64]"
-local MAX = 2 ^ 53
+local out, message, text = ffi.new "uint64_t[1]", ffi.new "char[256]", ffi.new "char[64]"
+local MAX_EXACT = 2 ^ 53
 
--- A 64-bit number as a plain one, or as it is where that would round.
+--- Converts an unsigned 64-bit integer to a Lua number, unless that would lose precision.
+---@param number ffi.cdata*|number
+---@return number|ffi.cdata*
 local function exact(number)
-  return number <= MAX and tonumber(number) or number
+  return number <= MAX_EXACT and tonumber(number) or number
 end
 quantity.exact = exact
 
 local kinds = {
   ns = {
-    type = ffi.typeof "struct neap_time", unit = "ns", what = "a time", example = "50ms",
+    type = ffi.typeof "struct neap_time", unit = "ns", name = "duration", example = "50ms",
   },
   bytes = {
-    type = ffi.typeof "struct neap_size", unit = "bytes", what = "a size", example = "4MB",
+    type = ffi.typeof "struct neap_size", unit = "bytes", name = "size", example = "4MB",
   },
 }
 
@@ -39,54 +53,55 @@ local function kind_of(value)
   if ffi.istype(kinds.bytes.type, value) then return kinds.bytes end
 end
 
--- The number in `value` (text, a quantity, or 0) as uint64_t; nil and why.
+-- Converts a string, a quantity of the given kind or 0 to a uint64_t. Returns nil and a message
+-- for any other value.
 local function read(kind, value)
   if type(value) == "string" then
-    if C.neap_bind_quantity_parse(value, kind.unit, out, why, 256) < 0 then
-      return nil, ffi.string(why)
+    if C.neap_bind_quantity_parse(value, kind.unit, out, message, 256) < 0 then
+      return nil, ffi.string(message)
     end
     return out[0]
   end
-  local same = kind_of(value)
-  if same == kind then return value.number end
+  local actual = kind_of(value)
+  if actual == kind then return value.number end
   if value == 0 then return 0ULL end
   if type(value) == "number" then
-    return nil, ("%s needs a unit: \"%s\", not %s"):format(kind.what, kind.example, value)
+    return nil, ("%s %s needs a unit, as in \"%s\""):format(kind.name, value, kind.example)
   end
-  return nil, ("%s such as \"%s\" is wanted, not %s"):format(kind.what, kind.example,
-    same and same.what .. ", " .. tostring(value) or value == nil and "nothing"
-      or "a " .. type(value))
+  return nil, ("expected a %s such as \"%s\", got %s"):format(kind.name, kind.example,
+    actual and actual.name .. " " .. tostring(value) or type(value))
 end
 
-local function wanted(kind, value)
-  local number, problem = read(kind, value)
-  if not number then mistake.raise("%s", problem) end
+local function read_or_raise(kind, value)
+  local number, err = read(kind, value)
+  if not number then errors.raise("%s", err) end
   return number
 end
 
--- One side of an operation whose other side is a quantity.
+-- Converts an operand of an arithmetic or comparison operator, or raises a usage error.
 local function operand(kind, value)
   if type(value) == "number" and value ~= 0 then
-    mistake.raise("%s needs a unit: \"%s\", not %s; the plain number of %s is its .%s",
-      kind.what, kind.example, value, kind.what, kind.unit)
+    errors.raise("%s %s needs a unit, as in \"%s\"; use .%s to convert a %s to a number",
+      kind.name, value, kind.example, kind.unit, kind.name)
   end
-  return wanted(kind, value)
+  return read_or_raise(kind, value)
 end
 
-local function pair(a, b)
+local function operands(a, b)
   local kind = kind_of(a) or kind_of(b)
   return kind, operand(kind, a), operand(kind, b)
 end
 
-local function made(kind, number)
+local function new_rounded(kind, number)
   if not (number >= 0 and number < 2 ^ 63) then
-    mistake.raise("%s cannot be %s", kind.what, number < 0 and "negative" or "that large")
+    errors.raise("resulting %s is %s: %g %s", kind.name, number < 0 and "negative" or "too large",
+      number, kind.unit)
   end
   return kind.type(math.floor(number + 0.5))
 end
 
 local function less(a, b)
-  local _, x, y = pair(a, b)
+  local _, x, y = operands(a, b)
   return x < y
 end
 
@@ -94,7 +109,7 @@ local methods = {}
 
 function methods.__index(q, key)
   if key == kind_of(q).unit then return exact(q.number) end
-  mistake.raise("%s has no field '%s'; its number is .%s", kind_of(q).what, tostring(key),
+  errors.raise("a %s has no field '%s'; use .%s to get its value", kind_of(q).name, tostring(key),
     kind_of(q).unit)
 end
 
@@ -114,29 +129,31 @@ function methods.__eq(a, b)
 end
 
 function methods.__add(a, b)
-  local kind, x, y = pair(a, b)
+  local kind, x, y = operands(a, b)
   return kind.type(x + y)
 end
 
 function methods.__sub(a, b)
-  local kind, x, y = pair(a, b)
-  if x < y then mistake.raise("%s cannot be negative", kind.what) end
+  local kind, x, y = operands(a, b)
+  if x < y then errors.raise("resulting %s is negative: %s - %s", kind.name, a, b) end
   return kind.type(x - y)
 end
 
 function methods.__mul(a, b)
   local kind, q, factor = kind_of(a), a, b
   if type(a) == "number" then kind, q, factor = kind_of(b), b, a end
-  if type(factor) ~= "number" then mistake.raise("%s is multiplied by numbers only", kind.what) end
-  return made(kind, tonumber(q.number) * factor)
+  if type(factor) ~= "number" then
+    errors.raise("a %s can only be multiplied by a number, got %s", kind.name, factor)
+  end
+  return new_rounded(kind, tonumber(q.number) * factor)
 end
 
--- By a number: a quantity; by a quantity: how often it fits.
+-- Dividing by a number gives a quantity. Dividing by a quantity gives their ratio.
 function methods.__div(a, b)
   local kind = kind_of(a)
-  if not kind then mistake.raise("only a number or its like divides a quantity") end
-  if type(b) == "number" then return made(kind, tonumber(a.number) / b) end
-  return tonumber(a.number) / tonumber(wanted(kind, b))
+  if not kind then errors.raise("cannot divide a %s by a %s", type(a), kind_of(b).name) end
+  if type(b) == "number" then return new_rounded(kind, tonumber(a.number) / b) end
+  return tonumber(a.number) / tonumber(read_or_raise(kind, b))
 end
 
 for _, kind in ipairs { kinds.ns, kinds.bytes } do pcall(ffi.metatype, kind.type, methods) end
@@ -146,7 +163,9 @@ local SCALES = {
   bytes = { { 1e9, "GB" }, { 1e6, "MB" }, { 1e3, "kB" } },
 }
 
--- For reading: six digits at most, 2.0019ms for 2001895ns.
+--- Formats a quantity for display, rounded to six digits: "2.0019ms" instead of "2001895ns".
+---@param q neap.Duration|neap.Size
+---@return string
 function quantity.short(q)
   local exactly, number = tostring(q), tonumber(q.number)
   if #exactly <= 8 then return exactly end
@@ -156,25 +175,51 @@ function quantity.short(q)
   return exactly
 end
 
-function quantity.time(number) return kinds.ns.type(number) end
-function quantity.size(number) return kinds.bytes.type(number) end
+--- Creates a duration.
+---@param ns number|ffi.cdata* nanoseconds
+---@return neap.Duration
+function quantity.time(ns) return kinds.ns.type(ns) end
+
+--- Creates a size.
+---@param bytes number|ffi.cdata*
+---@return neap.Size
+function quantity.size(bytes) return kinds.bytes.type(bytes) end
+
+--- Tests whether a value is a duration or a size.
+---@param value any
+---@return boolean
 function quantity.is(value) return kind_of(value) ~= nil end
+
+--- Returns the base unit of a quantity.
+---@param q neap.Duration|neap.Size
+---@return "ns"|"bytes"
 function quantity.unit(q) return kind_of(q).unit end
 
--- Nanoseconds or bytes as a plain number; what is not one is the caller's mistake.  A time can be
--- added to what a clock says, and is rounded where it is longer than a hundred days.
+--- Converts a duration argument to nanoseconds, or raises a usage error. The upper limit ensures
+--- that adding the result to a clock value cannot overflow.
+---@param value string|neap.Duration|0
+---@return number ns exact up to 2^53 (104 days)
 function quantity.ns(value)
-  local number = tonumber(wanted(kinds.ns, value))
-  if number >= 2 ^ 62 then mistake.raise("%s cannot be that large", kinds.ns.what) end
+  local number = tonumber(read_or_raise(kinds.ns, value))
+  if number >= 2 ^ 62 then
+    errors.raise("duration %s is too large: the limit is 2^62 ns (146 years)", value)
+  end
   return number
 end
 
-function quantity.bytes(value) return exact(wanted(kinds.bytes, value)) end
+--- Converts a size argument to bytes, or raises a usage error.
+---@param value string|neap.Size|0
+---@return number|ffi.cdata* bytes a uint64_t above 2^53
+function quantity.bytes(value) return exact(read_or_raise(kinds.bytes, value)) end
 
--- The same without raising: nil and why.
+--- Converts a duration or size to its base unit without raising errors.
+---@param value any
+---@param unit "ns"|"bytes"
+---@return number|ffi.cdata*|nil number
+---@return string? error
 function quantity.read(value, unit)
-  local number, problem = read(kinds[unit], value)
-  if not number then return nil, problem end
+  local number, err = read(kinds[unit], value)
+  if not number then return nil, err end
   return exact(number)
 end
 

@@ -1,87 +1,92 @@
--- value: values of Lua as bytes and back: nil, booleans, numbers, strings, 64-bit numbers, times
--- and sizes, and tables of these.  Equal values give equal bytes.
+-- Serialization of Lua values for transmission between members.
 --
---     n   t   f         nil, true, false
---     d1.5;             a number, also dinf; d-inf; dnan;
---     i-7;  u7;         64 bits, with and without sign
---     m20; z4000;       a time in nanoseconds, a size in bytes
---     s5:hello          a string
---     T2:<key><value>.. a table with so many pairs: booleans, numbers, strings
+-- The encoding is canonical: table keys are sorted, so equal values give equal bytes.
 --
--- Both sides are bounded: DEPTH tables in one another, BYTES in all.  Neither raises: the caller
--- knows whose mistake it is.
+--     n  t  f              nil, true, false
+--     d1.5;                number, including dinf; d-inf; and dnan;
+--     i-7;  u7;            signed and unsigned 64-bit integer
+--     m20;  z4000;         duration in nanoseconds, size in bytes
+--     s5:hello             string, prefixed with its length
+--     T2:<key><value>...   table, prefixed with its number of entries
+--
+-- The decoder handles untrusted input: it limits the nesting depth and checks every length
+-- against the remaining bytes.
 
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
-local value = {}
+local serialize = {}
 
-local DEPTH, BYTES = 32, 1000000 -- 1 MB: beyond that a state or pieces are better
-value.DEPTH, value.BYTES = DEPTH, BYTES
+local MAX_DEPTH = 32 -- Also stops the encoder on a cyclic table.
+local MAX_BYTES = 1000000 -- Larger data should use state transfer or several messages.
 
 local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
 
--- ---- writing ------------------------------------------------------------------------------------
+-- Encoding. Each writer returns the text to append, or nil if the value is not supported.
 
 local writers = {}
 
-local function refuse(...) error({ problem = string.format(...) }) end
+local function fail(...) error({ message = string.format(...) }) end
 
-local function write(out, what, given, depth)
-  local writer = writers[type(given)]
-  local text = writer and writer(out, what, given, depth)
-  if not text then refuse("%s: a %s cannot be sent", what, type(given)) end
+local function write(out, path, value, depth)
+  local writer = writers[type(value)]
+  local text = writer and writer(out, path, value, depth)
+  if not text then fail("%s: cannot serialize a %s", path, type(value)) end
   out[#out + 1] = text
   out.bytes = out.bytes + #text
-  if out.bytes > BYTES then refuse("%s: more than %d bytes in all", what, BYTES) end
+  if out.bytes > MAX_BYTES then fail("%s: serialized size exceeds %d bytes", path, MAX_BYTES) end
 end
 
 writers["nil"] = function() return "n" end
-function writers.boolean(_, _, given) return given and "t" or "f" end
-function writers.string(_, _, given) return ("s%d:%s"):format(#given, given) end
+function writers.boolean(_, _, value) return value and "t" or "f" end
+function writers.string(_, _, value) return ("s%d:%s"):format(#value, value) end
 
-function writers.number(_, _, given)
-  if given ~= given then return "dnan;" end
-  if given == math.huge then return "dinf;" elseif given == -math.huge then return "d-inf;" end
-  return ("d%.17g;"):format(given)
+function writers.number(_, _, value)
+  if value ~= value then return "dnan;" end
+  if value == math.huge then return "dinf;" elseif value == -math.huge then return "d-inf;" end
+  return ("d%.17g;"):format(value)
 end
 
-function writers.cdata(_, _, given)
-  if ffi.istype(signed, given) then return "i" .. tostring(given):match "^-?%d+" .. ";" end
-  if ffi.istype(unsigned, given) then return "u" .. tostring(given):match "^%d+" .. ";" end
-  if not quantity.is(given) then return nil end
-  local kind = quantity.unit(given) == "ns" and "m" or "z"
-  return kind .. tostring(given.number):match "^%d+" .. ";"
+function writers.cdata(_, _, value)
+  if ffi.istype(signed, value) then return "i" .. tostring(value):match "^-?%d+" .. ";" end
+  if ffi.istype(unsigned, value) then return "u" .. tostring(value):match "^%d+" .. ";" end
+  if not quantity.is(value) then return nil end
+  local kind = quantity.unit(value) == "ns" and "m" or "z"
+  return kind .. tostring(value.number):match "^%d+" .. ";"
 end
 
-function writers.table(out, what, given, depth)
-  if depth >= DEPTH then refuse("%s: tables lie more than %d deep", what, DEPTH) end
-  local names = keys.sorted(given)
+function writers.table(out, path, value, depth)
+  if depth >= MAX_DEPTH then fail("%s: table nesting exceeds %d levels", path, MAX_DEPTH) end
+  local names = keys.sorted(value)
   out[#out + 1] = ("T%d:"):format(#names)
   out.bytes = out.bytes + #out[#out]
   for _, name in ipairs(names) do
     if type(name) == "table" or type(name) == "cdata" then
-      refuse("%s: a %s as a key cannot be sent", what, type(name))
+      fail("%s: cannot serialize a %s as a table key", path, type(name))
     end
-    write(out, what, name, depth + 1)
-    write(out, ("%s.%s"):format(what, tostring(name)), given[name], depth + 1)
+    write(out, path, name, depth + 1)
+    write(out, ("%s.%s"):format(path, tostring(name)), value[name], depth + 1)
   end
   return ""
 end
 
--- The bytes of a value, or nil and what cannot be sent, which begins with `what`.
-function value.write(given, what)
+--- Serializes a value. Table keys must be booleans, numbers or strings.
+---@param value any
+---@param path? string name of the value in error messages (default "value")
+---@return string? bytes
+---@return string? error names the offending element, as in "args.f: cannot serialize a function"
+function serialize.write(value, path)
   local out = { bytes = 0 }
-  local ok, why = pcall(write, out, what or "the value", given, 0)
+  local ok, err = pcall(write, out, path or "value", value, 0)
   if ok then return table.concat(out) end
-  if type(why) ~= "table" then error(why, 0) end
-  return nil, why.problem
+  if type(err) ~= "table" then error(err, 0) end
+  return nil, err.message
 end
 
--- ---- reading ------------------------------------------------------------------------------------
+-- Decoding. Each reader returns the value and the position after it. Because nil is a valid
+-- value, malformed input is indicated by a missing position.
 
--- A reader gives the value and where the next one begins; no second result: it cannot be read.
 local readers = {}
 
 local function read(text, at, depth)
@@ -100,15 +105,14 @@ reader("d", function(text, at)
   local digits, last = text:match("^([-+%.%dainfe]+);()", at)
   if not digits or #digits > 32 then return nil end
   if digits == "nan" then return 0 / 0, last end
-  if digits == "inf" then return math.huge, last elseif digits == "-inf" then
-    return -math.huge, last
-  end
+  if digits == "inf" then return math.huge, last end
+  if digits == "-inf" then return -math.huge, last end
   local number = tonumber(digits)
   if number then return number, last end
 end)
 
--- Up to 20 digits as 64 bits, and where it ends.
-local function digits_at(text, at)
+-- Reads up to 20 decimal digits and a semicolon as a uint64_t.
+local function read_uint64(text, at)
   local digits, last = text:match("^(%d+);()", at)
   if not digits or #digits > 20 then return nil end
   local number = 0ULL
@@ -116,24 +120,24 @@ local function digits_at(text, at)
   return number, last
 end
 
-reader("u", digits_at)
+reader("u", read_uint64)
 reader("i", function(text, at)
   local minus = text:sub(at, at) == "-"
-  local number, last = digits_at(text, minus and at + 1 or at)
+  local number, last = read_uint64(text, minus and at + 1 or at)
   if not number then return nil end
   number = ffi.cast(signed, number)
   return minus and -number or number, last
 end)
 
-local function quantity_of(make)
+local function quantity_reader(make)
   return function(text, at)
-    local number, last = digits_at(text, at)
+    local number, last = read_uint64(text, at)
     if number then return make(number), last end
   end
 end
 
-reader("m", quantity_of(quantity.time))
-reader("z", quantity_of(quantity.size))
+reader("m", quantity_reader(quantity.time))
+reader("z", quantity_reader(quantity.size))
 
 reader("s", function(text, at)
   local digits, from = text:match("^(%d+):()", at)
@@ -145,22 +149,26 @@ end)
 reader("T", function(text, at, depth)
   local digits, from = text:match("^(%d+):()", at)
   local count = digits and #digits <= 8 and tonumber(digits)
-  if not count or depth >= DEPTH or count * 2 > #text - from + 1 then return nil end
+  if not count or depth >= MAX_DEPTH or count * 2 > #text - from + 1 then return nil end
   local result = {}
   for _ = 1, count do
-    local name, given
+    local name, value
     name, from = read(text, from, depth + 1)
     if not from or name == nil or name ~= name or type(name) == "table" then return nil end
-    given, from = read(text, from, depth + 1)
+    value, from = read(text, from, depth + 1)
     if not from then return nil end
-    result[name] = given
+    result[name] = value
   end
   return result, from
 end)
 
--- The value that begins at `at`, and where the next one begins; nil when there is none.
-function value.read(text, at)
+--- Deserializes one value. Never raises an error.
+---@param text string
+---@param at? integer start position (default 1)
+---@return any value
+---@return integer? next position after the value; nil if the input is malformed
+function serialize.read(text, at)
   return read(text, at or 1, 0)
 end
 
-return value
+return serialize

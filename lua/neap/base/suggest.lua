@@ -1,23 +1,33 @@
--- nearest: "did you mean".
+-- Spelling suggestions to append to error messages. The matching is done in C, so that C and Lua
+-- make the same suggestions.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 
 local suggest = {}
 
-local text = ffi.new "char[64]"
+local buffer = ffi.new "char[64]"
 
--- " (did you mean 'word'?)", or "" when no word is near.
-function suggest.nearest(wanted, words)
-  if type(words) == "table" then words = table.concat(words, " ") end
-  C.neap_bind_nearest(tostring(wanted), words, text, 64)
-  return text[0] == 0 and "" or (" (did you mean '%s'?)"):format(ffi.string(text))
+local function join(candidates)
+  return type(candidates) == "table" and table.concat(candidates, " ") or candidates
 end
 
-function suggest.choices(wanted, words)
-  if type(words) == "table" then words = table.concat(words, " ") end
-  local near = suggest.nearest(wanted, words)
-  return near ~= "" and near or "; there are: " .. words
+--- Suggests the candidate that is most similar to an unknown name.
+---@param name any
+---@param candidates string[]|string a list, or names separated by spaces
+---@return string suffix " (did you mean 'x'?)", or "" if no candidate is similar
+function suggest.nearest(name, candidates)
+  C.neap_bind_nearest(tostring(name), join(candidates), buffer, ffi.sizeof(buffer))
+  return buffer[0] == 0 and "" or (" (did you mean '%s'?)"):format(ffi.string(buffer))
+end
+
+--- Like nearest(), but lists all candidates if none is similar. Use it for short lists.
+---@param name any
+---@param candidates string[]|string
+---@return string suffix
+function suggest.choices(name, candidates)
+  local suffix = suggest.nearest(name, candidates)
+  return suffix ~= "" and suffix or "; expected one of: " .. join(candidates)
 end
 
 return suggest

@@ -20,7 +20,7 @@
 
 local PRIVATE = require "neap.runtime.private"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local Map = {}
 Map.__index = Map
@@ -65,7 +65,7 @@ local function tell(map, key, value, before, by)
   local inside = map[own]
   if value == before then return end
   for _, f in ipairs(inside.watchers) do
-    local ok, problem = xpcall(f, mistake.traceback, key, value, before, by)
+    local ok, problem = xpcall(f, errors.traceback, key, value, before, by)
     if not ok then table.insert(inside.problems, problem) end
   end
 end
@@ -239,7 +239,7 @@ end
 -- ---- what users call ----------------------------------------------------------------------------
 
 local function check_key(key)
-  if type(key) ~= "string" then mistake.raise("a key is a string, not a %s", type(key)) end
+  if type(key) ~= "string" then errors.raise("a key is a string, not a %s", type(key)) end
 end
 
 -- As a send: { rsvp = true } waits until everybody has it.
@@ -248,7 +248,7 @@ local function write(map, key, value, options)
   check_key(key)
   if type(options) == "table"
     and (options.to ~= nil or options.loopback == false or options.reliable == false) then
-    mistake.raise("a change of a map is for every member: no to, loopback or reliable")
+    errors.raise("a change of a map is for every member: no to, loopback or reliable")
   end
   inside.clock = inside.clock + 1
   local entry = { stamp = inside.clock, by = inside.channel.address, value = value }
@@ -256,7 +256,7 @@ local function write(map, key, value, options)
 end
 
 function Map:put(key, value, options)
-  if type(value) ~= "string" then mistake.raise("a value is a string, not a %s", type(value)) end
+  if type(value) ~= "string" then errors.raise("a value is a string, not a %s", type(value)) end
   return write(self, key, value, options)
 end
 
@@ -282,7 +282,7 @@ end
 
 -- f(key, value, before, by): value nil: removed; before nil: it is new; by: the writer's address.
 function Map:watch(f)
-  if type(f) ~= "function" then mistake.raise("watch takes a function") end
+  if type(f) ~= "function" then errors.raise("watch takes a function") end
   table.insert(self[own].watchers, f)
 end
 
@@ -310,14 +310,14 @@ end
 
 -- The map's own handlers, and the user's for all else.
 local function handlers_of(map, given)
-  if type(given) ~= "table" then mistake.raise("on is a table of handlers") end
+  if type(given) ~= "table" then errors.raise("on is a table of handlers") end
   local on = {
     message = function(msg) on_message(map, msg) end,
     state = function(text) set_state(map, text) end,
   }
   for _, event in ipairs(keys.sorted(given)) do
     if on[event] or event == "batch" or event == "state_request" then
-      mistake.raise("a map handles '%s' itself: watch = f hears of each change", event)
+      errors.raise("a map handles '%s' itself: watch = f hears of each change", event)
     end
     on[event] = given[event]
   end
@@ -335,7 +335,7 @@ return function(join, group, options)
     watchers = {}, problems = {} }
   map[own] = inside
   if type(options) ~= "table" then
-    mistake.raise("map is called as map(\"group\", { stack = \"state\", name = \"ann\" })")
+    errors.raise("map is called as map(\"group\", { stack = \"state\", name = \"ann\" })")
   end
   local given = {}
   for _, key in ipairs(keys.sorted(options)) do given[key] = options[key] end
@@ -347,7 +347,7 @@ return function(join, group, options)
   if not channel then return nil, code, detail end
   if not keys.set(channel.stack:layers()).state_transfer then
     channel:close()
-    mistake.raise("a map needs the layer state_transfer: stack = \"state\"")
+    errors.raise("a map needs the layer state_transfer: stack = \"state\"")
   end
   inside.channel, inside.address = channel, channel.address
   map.channel = channel

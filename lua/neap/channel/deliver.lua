@@ -16,7 +16,7 @@ local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
 local is_call = require("neap.channel.rpc").is
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local Receiving = {}
 Receiving.__index = Receiving
@@ -41,13 +41,13 @@ function Receiving:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
   if not handler then return self.world:complain(text) end
-  local ok, problem = xpcall(handler, mistake.traceback, text)
+  local ok, problem = xpcall(handler, errors.traceback, text)
   if not ok then self.world:complain(problem) end
 end
 
 -- Calls a handler of the user's.
 function Receiving:call(handler, value)
-  local ok, text = xpcall(handler, mistake.traceback, value)
+  local ok, text = xpcall(handler, errors.traceback, value)
   if not ok then self:report(text) end
 end
 
@@ -111,7 +111,7 @@ local function one(self, worker, handler)
   local box = message.box(m)
   worker.from_self, worker.call = m.from.self, number(self)
   worker.box, worker.since = box, self.world:now()
-  local ok, text = xpcall(handler, mistake.traceback, box)
+  local ok, text = xpcall(handler, errors.traceback, box)
   box.m = nil
   return finish(self, worker, mark, ok, text)
 end
@@ -140,7 +140,7 @@ local function many(self, worker, handler)
   end
   worker.call = number(self)
   worker.box, worker.since = boxes[1], self.world:now()
-  local ok, text = xpcall(handler, mistake.traceback, list)
+  local ok, text = xpcall(handler, errors.traceback, list)
   for index = 1, #boxes do boxes[index].m = nil end
   if call and not worker.retired then asked(self, call) end
   return finish(self, worker, mark, ok, text)

@@ -8,6 +8,7 @@
 local C = require "neap.base.cdef"
 local Calls = require "neap.channel.rpc"
 local Handle = require "neap.channel.pending_send"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Receiving = require "neap.channel.deliver"
 local Sending = require "neap.channel.send"
@@ -15,13 +16,13 @@ local Stack = require "neap.channel.stack_proxy"
 local aliases = require "neap.base.aliases"
 local changes = require "neap.channel.reconfig"
 local State = require "neap.channel.state"
-local choices = require("neap.base.suggest").choices
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local policy = require "neap.channel.policy"
+local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
 local Channel = {}
@@ -35,7 +36,7 @@ local CLOSED = 3 -- enum neap_channel_state
 
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
-local OPTIONS = { "stack", "name", "with", "on" }
+local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
 
 local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
@@ -45,31 +46,29 @@ local function known(list, key, what)
   for _, name in ipairs(list) do
     if name == key then return end
   end
-  mistake.raise("%s '%s' is not known%s", what, tostring(key), choices(key, list))
+  errors.raise("%s '%s' is not known%s", what, tostring(key), suggest.choices(key, list))
 end
 
 local function check_handler(event, handler)
   known(EVENTS, aliases.resolve(aliases.channel_events, event), "the event")
   if handler ~= nil and type(handler) ~= "function" and
     not (event == "state" and type(handler) == "table") then
-    mistake.raise("on(\"%s\", f) takes a function, not a %s", event, type(handler))
+    errors.raise("on(\"%s\", f) takes a function, not a %s", event, type(handler))
   end
   if event == "state" then State.check_handler(handler) end
 end
 
 local function check_options(options)
-  if type(options) ~= "table" then
-    mistake.raise("join is called as join(\"group\", { stack = \"lan\", name = \"ann\" })")
+  options = Options.check("join", options, OPTIONS)
+  if options.stack == nil then
+    errors.raise("join: option 'stack' is required, as in join(\"group\", { stack = \"lan\" })")
   end
-  for _, key in ipairs(keys.sorted(options)) do known(OPTIONS, key, "the option") end
-  if options.stack == nil then mistake.raise("join needs a stack: { stack = \"lan\" }") end
-  if options.name ~= nil and (type(options.name) ~= "string" or #options.name > 63) then
-    mistake.raise("a name is a string of at most 63 bytes")
+  if options.name and #options.name > 63 then
+    errors.raise("join: option 'name' must be at most 63 bytes long, got %d", #options.name)
   end
   if options.on == nil then return end
-  if type(options.on) ~= "table" then mistake.raise("on is a table of handlers") end
   if options.on.message and options.on.batch then
-    mistake.raise("a message goes to one of the two: on.message or on.batch")
+    errors.raise("a message goes to one of the two: on.message or on.batch")
   end
   for _, event in ipairs(keys.sorted(options.on)) do check_handler(event, options.on[event]) end
 end
@@ -83,7 +82,7 @@ end
 -- cannot open.
 function Channel.open(world, cluster, options)
   if type(cluster) ~= "string" or cluster == "" or #cluster > 63 then
-    mistake.raise("a group has a name of 1 to 63 bytes")
+    errors.raise("a group has a name of 1 to 63 bytes")
   end
   check_options(options)
   local stacks = require "neap.stack"
@@ -139,7 +138,7 @@ local methods = {}
 -- What is inside the channel that a method was called on.
 local function inside_of(channel, method)
   if type(channel) ~= "table" or not channel[PRIVATE] then
-    mistake.raise("%s is called with a colon: channel:%s(...)", method, method)
+    errors.raise("%s is called with a colon: channel:%s(...)", method, method)
   end
   return channel[PRIVATE]
 end
@@ -160,7 +159,7 @@ function methods:on(event, handler)
   if handler and (event == "message" or event == "batch") then
     local other = event == "message" and "batch" or "message"
     if inside.handlers[other] then
-      mistake.raise("there is a handler for \"%s\": a message goes to one of the two", other)
+      errors.raise("there is a handler for \"%s\": a message goes to one of the two", other)
     end
     inside.world:defer(function()
       if inside.world.watched then inside.world:input { "serve", inside.label } end

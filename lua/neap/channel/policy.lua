@@ -10,7 +10,7 @@
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local view_of = require "neap.runtime.view"
 
 local policy = {}
@@ -57,7 +57,7 @@ function policy.answer(note, handler, report)
     members[index], addresses[index] = change.members[index], change.addresses[index]
   end
   local places, problem
-  local ok, answer = xpcall(handler, mistake.traceback, change)
+  local ok, answer = xpcall(handler, errors.traceback, change)
   if ok then
     places, problem = policy.places(members, addresses, answer)
   else

@@ -9,21 +9,21 @@
 -- group until everybody has made it.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
-local choices = require("neap.base.suggest").choices
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local Record = require "neap.runtime.recorder"
+local suggest = require "neap.base.suggest"
 
 local changes = {}
 
 local PARAM, GAUGE, TEXT = 1, 2, 3
-local OPTIONS = { "all", "timeout", "wait" }
+local OPTIONS = { all = "any", timeout = "any", wait = "any" }
 
 local MODE = "in its streams, which all follow"
 
@@ -61,15 +61,15 @@ local function plan(channel, layer_name, name, given)
 end
 
 local function raise_all(problems)
-  if #problems == 1 then mistake.raise("%s", problems[1]) end
+  if #problems == 1 then errors.raise("%s", problems[1]) end
   if #problems == 0 then return end
-  mistake.raise("set has %d problems:\n  %s", #problems, table.concat(problems, "\n  "))
+  errors.raise("set has %d problems:\n  %s", #problems, table.concat(problems, "\n  "))
 end
 
 -- Rows from the stack's shape, { stable = { interval = "5s" } }, in the order of the alphabet.
 local function plans_of(channel, shape)
   if type(shape) ~= "table" then
-    mistake.raise("set takes the stack's shape: { stable = { interval = \"5s\" } }")
+    errors.raise("set takes the stack's shape: { stable = { interval = \"5s\" } }")
   end
   local plans, problems = {}, {}
   for _, layer in ipairs(keys.sorted(shape)) do
@@ -77,7 +77,7 @@ local function plans_of(channel, shape)
     if not channel.stack[attribute.LAYER](layer) then
       problems[#problems + 1] = ("the stack has no layer called '%s'%s"):format(tostring(layer),
         layer == "all" and ": options come second, set({ ... }, { all = true })"
-        or nearest(layer, channel.stack:layers()))
+        or suggest.nearest(layer, channel.stack:layers()))
     elseif type(settings) ~= "table" then
       problems[#problems + 1] = ("%s is followed by its settings: { %s = { name = value } }")
         :format(layer, layer)
@@ -357,10 +357,10 @@ end
 -- did (a prompt) hangs a function on the world.
 function changes.assign(channel, layer, name, given)
   local row, problem = plan(channel, layer, name, given)
-  if not row then mistake.raise("%s", problem) end
+  if not row then errors.raise("%s", problem) end
   local code
   code, problem = hand_over(channel, { row }, {})
-  if code < 0 then mistake.raise("%s", problem ~= "" and problem or code_text(code)) end
+  if code < 0 then errors.raise("%s", problem ~= "" and problem or code_text(code)) end
   local told = inside_of(channel).world.told
   if told then told(last_entry(channel, function() return true end)) end
 end
@@ -377,16 +377,10 @@ end
 
 -- ann.stack:set(shape, options): true and the journal's entry, or nil, code, detail.
 function changes.set(channel, shape, options)
-  options = options or {}
-  if type(options) ~= "table" then mistake.raise("set's options are a table: { all = true }") end
-  for _, key in ipairs(keys.sorted(options)) do
-    if not keys.set(OPTIONS)[key] then
-      mistake.raise("set has no option '%s'%s", tostring(key), choices(key, OPTIONS))
-    end
-  end
+  options = Options.check("set", options, OPTIONS)
   for _, key in ipairs { "timeout", "wait" } do
     if options[key] ~= nil and not options.all then
-      mistake.raise("%s is for { all = true }, where others have to agree", key)
+      errors.raise("%s is for { all = true }, where others have to agree", key)
     end
   end
   local plans = plans_of(channel, shape)

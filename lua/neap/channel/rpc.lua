@@ -18,15 +18,15 @@
 -- two, or of its time.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
-local value = require "neap.base.serialize"
+local suggest = require "neap.base.suggest"
+local serialize = require "neap.base.serialize"
 
 local Calls = {}
 Calls.__index = Calls
@@ -37,10 +37,9 @@ local NAME_MAX = 64
 local PENDING_MAX = 1024 -- questions of this member that wait
 local SERVING_MAX = 256  -- questions of others whose functions wait
 local TIMEOUT = "5s"
-local OPTIONS = { "timeout", "loopback" }
+local OPTIONS = { timeout = "any", loopback = "any" }
 local LOOK = "neap.look" -- lua/neap/debug/remote.lua
 local SCAN_AFTER = 100e6 -- ns between two searches of what waits behind a callback
-local KNOWN = keys.set(OPTIONS)
 
 function Calls.new(channel)
   return setmetatable({
@@ -109,15 +108,9 @@ end
 
 local function check(name, options)
   if type(name) ~= "string" or #name == 0 or #name > NAME_MAX then
-    mistake.raise("what is called has a name of 1 to %d bytes", NAME_MAX)
+    errors.raise("what is called has a name of 1 to %d bytes", NAME_MAX)
   end
-  if type(options) ~= "table" then
-    mistake.raise("the options of a call are a table: { timeout = \"2s\" }")
-  end
-  local unknown = keys.unknown(options, KNOWN)
-  if unknown ~= nil then
-    mistake.raise("call has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
-  end
+  Options.check("call", options, OPTIONS)
 end
 
 -- Sends the question; its time runs meanwhile, so nobody waits for this.
@@ -143,8 +136,8 @@ function Calls:call(to, name, args, options)
   options = options or {}
   check(name, options)
   local limit = quantity.ns(options.timeout or TIMEOUT)
-  local text, problem = value.write(args, "args")
-  if not text then mistake.raise("%s", problem) end
+  local text, problem = serialize.write(args, "args")
+  if not text then errors.raise("%s", problem) end
   self.world:must_wait "call"
   if self.count >= PENDING_MAX then
     return nil, "would block", ("%d calls wait already"):format(self.count)
@@ -159,7 +152,7 @@ function Calls:call(to, name, args, options)
     looks = name == LOOK and to ~= nil }
   self.pending[call.number] = call
   ask(self, call, to and keys.sorted(by_address)[1], ("%s%s%s%s%s"):format(MARK,
-    call.looks and "@" or "?", value.write(call.number), value.write(name), text),
+    call.looks and "@" or "?", serialize.write(call.number), serialize.write(name), text),
     options.loopback)
   self.world:wait(call.waiter, limit > 0 and limit or nil)
   settle_all(self, call, "no answer", "not within " .. tostring(options.timeout or TIMEOUT))
@@ -172,7 +165,7 @@ end
 function Calls:serve(name, f)
   check(name, {})
   if f ~= nil and type(f) ~= "function" then
-    mistake.raise("serve takes a name and a function, not a %s", type(f))
+    errors.raise("serve takes a name and a function, not a %s", type(f))
   end
   if self.served[name] == nil and f then table.insert(self.names, name) end
   self.served[name] = f or false
@@ -188,7 +181,7 @@ local function remember(self, to, number)
 end
 
 local function answer(self, to, number, text)
-  local body = ("%s!%s%s"):format(MARK, value.write(number), text)
+  local body = ("%s!%s%s"):format(MARK, serialize.write(number), text)
   local ok, code = self.channel:send(body, { to = to })
   if ok then remember(self, to, number) end
   return ok, code
@@ -196,12 +189,12 @@ end
 
 local function refuse(self, to, number, code, detail)
   return answer(self, to, number,
-    ("%s%s%s"):format(value.write(false), value.write(code), value.write(detail)))
+    ("%s%s%s"):format(serialize.write(false), serialize.write(code), serialize.write(detail)))
 end
 
 -- A mistake's first line; the rest of a traceback is of the machine that made it.
 local function line_of(problem)
-  return (mistake.traceback(problem):match "^[^\n]*")
+  return (errors.traceback(problem):match "^[^\n]*")
 end
 
 --- Services that every channel offers unless the application replaces or removes them, by name.
@@ -219,13 +212,13 @@ local function serve(self, to, from, number, name, args)
       if self.served[known] then served[#served + 1] = known end
     end
     return refuse(self, to, number, "refused",
-      ("%s does not serve '%s'%s"):format(self.channel.name, name, nearest(name, served)))
+      ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served)))
   end
   local ok, result = xpcall(f, line_of, args, from)
   if not ok then return refuse(self, to, number, "error", result:sub(1, 1000)) end
-  local text, problem = value.write(result, "its result")
+  local text, problem = serialize.write(result, "its result")
   if not text then return refuse(self, to, number, "error", problem) end
-  local _, code = answer(self, to, number, value.write(true) .. text)
+  local _, code = answer(self, to, number, serialize.write(true) .. text)
   if code == "too big" then refuse(self, to, number, code, "its result") end
 end
 
@@ -243,13 +236,13 @@ local function on_answer(self, from, number, ok, text, at)
   local row = call and call.by_address[from]
   if not row then return end -- Too late.
   local first, second
-  first, at = value.read(text, at)
+  first, at = serialize.read(text, at)
   if not at then
     self.unread = self.unread + 1
     return settle(self, call, row, { code = "error", detail = "its answer cannot be read" })
   end
   if ok then return settle(self, call, row, { value = first }) end
-  second = value.read(text, at)
+  second = serialize.read(text, at)
   settle(self, call, row, { code = tostring(first), detail = second })
 end
 
@@ -263,10 +256,10 @@ end
 local function read(self, text, address, name)
   local kind, second, third = text:sub(HEAD, HEAD), nil, nil
   if kind == "@" then kind = "?" end
-  local number, at = value.read(text, HEAD + 1)
-  if at then second, at = value.read(text, at) end
+  local number, at = serialize.read(text, HEAD + 1)
+  if at then second, at = serialize.read(text, at) end
   if at and kind == "!" then return on_answer(self, address, number, second, text, at) end
-  if at then third, at = value.read(text, at) end
+  if at then third, at = serialize.read(text, at) end
   if at and kind == "?" and type(number) == "number" and type(second) == "string" then
     return self.world:start(on_question, self, address, name, number, second, third)
   end

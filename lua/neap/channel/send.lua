@@ -9,14 +9,14 @@
 
 local C = require "neap.base.cdef"
 local Handle = require "neap.channel.pending_send"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local Sending = {}
 Sending.__index = Sending
@@ -27,9 +27,9 @@ local QUEUE_MAX = 64 -- messages that callbacks may leave in one class
 local ACK_ON = { reception = 0, completion = 1, delivery = 2 }
 local AS_THE_STACK, ANY_TIME = 255, 18446744073709551615ULL
 local DEAF_TIME = 1e9 -- ns that a send waits before a missing handler is blamed
-local OPTIONS = { "to", "rsvp", "timeout", "wait", "oob", "loopback", "reliable", "block" }
-local FLAGS = { "wait", "oob", "loopback", "reliable", "block" }
-local KNOWN, FLUSH = keys.set(OPTIONS), keys.set { "to", "timeout" }
+local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
+  oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
+local FLUSH_OPTIONS = { to = "any", timeout = "any" }
 local NONE = {}
 
 function Sending.new(channel)
@@ -45,29 +45,13 @@ end
 local function text_of(body)
   if body == nil or type(body) == "string" then return body end
   if type(body) == "number" then return tostring(body) end
-  mistake.raise("a message's body is a string or nil, not a %s", type(body))
-end
-
-local function check_options(options)
-  if type(options) ~= "table" then
-    mistake.raise("the options of a send are a table: { to = \"bob\" }")
-  end
-  local unknown = keys.unknown(options, KNOWN)
-  if unknown ~= nil then
-    mistake.raise("send has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
-  end
-  for index = 1, #FLAGS do
-    local value = options[FLAGS[index]]
-    if value ~= nil and type(value) ~= "boolean" then
-      mistake.raise("%s is true or false, not %s", FLAGS[index], tostring(value))
-    end
-  end
+  errors.raise("a message's body is a string or nil, not a %s", type(body))
 end
 
 -- The peer by name or address; nil, code, detail.
 function Sending:peer(to)
   if type(to) == "table" and to.stack then to = to.address end -- a channel
-  if type(to) ~= "string" then mistake.raise("to is a name or an address, not a %s", type(to)) end
+  if type(to) ~= "string" then errors.raise("to is a name or an address, not a %s", type(to)) end
   local peer = self.inside.by_address[to]
   if peer then return peer end
   local found = self.inside.peers[to]
@@ -79,7 +63,7 @@ function Sending:peer(to)
   if #found == 1 then return found[1] end
   local addresses = {}
   for index, one in ipairs(found) do addresses[index] = message.address(one) end
-  mistake.raise("the name '%s' is ambiguous: say which address: %s", to,
+  errors.raise("the name '%s' is ambiguous: say which address: %s", to,
     table.concat(addresses, " "))
 end
 
@@ -88,8 +72,8 @@ local function ack_on_of(value, rsvp)
   if value == true then return rsvp and ACK_ON[rsvp.ack_on] or AS_THE_STACK end
   local number = ACK_ON[value]
   if not number then
-    mistake.raise("rsvp is true, \"reception\", \"completion\" or \"delivery\", not %s%s",
-      tostring(value), nearest(value, "reception completion delivery"))
+    errors.raise("rsvp is true, \"reception\", \"completion\" or \"delivery\", not %s%s",
+      tostring(value), suggest.nearest(value, "reception completion delivery"))
   end
   return number
 end
@@ -98,7 +82,7 @@ end
 function Sending:entry(body, options)
   local entry = { body = text_of(body), flags = 0, class = "all" }
   if options == NONE then return entry end
-  check_options(options)
+  Options.check("send", options, SEND_OPTIONS)
   if options.to ~= nil then
     local peer, code, detail = self:peer(options.to)
     if not peer then return nil, code, detail end
@@ -113,7 +97,7 @@ function Sending:entry(body, options)
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, rsvp)
     entry.timeout = timeout and quantity.ns(timeout)
   elseif options.timeout ~= nil then
-    mistake.raise("timeout goes with rsvp")
+    errors.raise("timeout goes with rsvp")
   end
   return entry
 end
@@ -479,16 +463,8 @@ end
 
 -- Waits until everything is there that was sent before: to one, or to everybody and to each.
 function Sending:flush(options)
-  if options == nil then options = NONE end
-  if type(options) ~= "table" then
-    mistake.raise("flush_sent takes a table, if anything: { to = \"bob\", timeout = \"1s\" }")
-  end
+  options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:must_wait "flush_sent"
-  local unknown = keys.unknown(options, FLUSH)
-  if unknown ~= nil then
-    mistake.raise("flush_sent has no option '%s'%s", tostring(unknown),
-      choices(unknown, "to timeout"))
-  end
   if options.to == nil then return flush_all(self, options.timeout) end
   local handle, code, detail = flush_one(self, options.to, options.timeout)
   if not handle then return nil, code, detail end

@@ -13,11 +13,12 @@ local attribute = require "neap.runtime.attribute"
 local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local Record = require "neap.runtime.recorder"
+local suggest = require "neap.base.suggest"
 
 local Stack = {}
 
@@ -81,7 +82,7 @@ local who, label = {}, {} -- private keys of a layer: its channel, its name
 -- By a colon: otherwise nobody is asked.
 local function called_right(value, name)
   if debug.getmetatable(value) == Layer then return end
-  mistake.raise("%s is called with a colon: ann.nakack:windows()", name)
+  errors.raise("%s is called with a colon: ann.nakack:windows()", name)
 end
 
 function Layer.__index(self, name)
@@ -108,7 +109,8 @@ function Layer.__index(self, name)
   end
   local known = names_of(layer.class)
   for _, op_name in ipairs(ops_of(layer.class)) do known[#known + 1] = op_name end
-  mistake.raise("%s has no attribute '%s'%s", self[label], tostring(name), nearest(name, known))
+  errors.raise("%s has no attribute '%s'%s", self[label], tostring(name),
+    suggest.nearest(name, known))
 end
 
 function Layer.__newindex(self, name, given)
@@ -119,7 +121,6 @@ local WIDTH = 80 -- of what is printed
 
 -- What there is: attributes with their values, then the operations.
 function Layer.__tostring(self)
-  local help = require "neap.doc.help"
   local layer, lines = live_layer(self[who], self[label]), {}
   local sentence = ("%s - %s"):format(self[label], ffi.string(layer.class.doc))
   for row, name in rows(layer.class) do
@@ -131,8 +132,8 @@ function Layer.__tostring(self)
   for index, name in ipairs(ops_of(layer.class)) do
     lines[#lines + 1] = { name .. "()", "", ffi.string(layer.class.ops[index - 1].doc) }
   end
-  sentence = help.fold(sentence, WIDTH, "  ")
-  return lines[1] and sentence .. "\n" .. help.columns(lines, WIDTH) or sentence
+  sentence = format.wrap(sentence, WIDTH, "  ")
+  return lines[1] and sentence .. "\n" .. format.columns(lines, WIDTH) or sentence
 end
 
 -- Is this the stack of a channel?
@@ -163,7 +164,7 @@ local methods = {}
 -- Several at once, all or nothing: { stable = { interval = "5s" } }.  With { all = true } at every
 -- member of the group, or at none.
 function methods:set(shape, options)
-  if not (self and self[who]) then mistake.raise("set is called with a colon: stack:set {...}") end
+  if not (self and self[who]) then errors.raise("set is called with a colon: stack:set {...}") end
   return changes.set(self[who], shape, options)
 end
 
@@ -209,11 +210,11 @@ function Object.__index(self, name)
   if layer then return layer end
   local known = self:layers()
   for _, method in ipairs(keys.sorted(methods)) do known[#known + 1] = method end
-  mistake.raise("the stack has no layer called '%s'%s", tostring(name), nearest(name, known))
+  errors.raise("the stack has no layer called '%s'%s", tostring(name), suggest.nearest(name, known))
 end
 
 function Object.__newindex(_, name)
-  mistake.raise("a layer is not assigned to; its attributes are: stack.%s.name = value",
+  errors.raise("a layer is not assigned to; its attributes are: stack.%s.name = value",
     tostring(name))
 end
 

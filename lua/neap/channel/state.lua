@@ -9,13 +9,12 @@
 -- A handler for "state" is a table of these four, or a function that gets the whole text at commit.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local choices = require("neap.base.suggest").choices
 local core = require "neap.core"
 local ffi = require "ffi"
-local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local State = {}
@@ -26,9 +25,9 @@ local GET, DROP, TOOK, SET, BEGIN, PIECE, WHOLE, BROKEN, FAILED = 1, 2, 3, 4, 5,
 local ASKED, READ, WAS_READ, WRITE, DONE, REFUSE, ROOM, UNWANTED = 10, 11, 12, 13, 14, 15, 16, 17
 local READY = 18
 local TIMEOUT, REFUSED = -1, -7 -- enum neap_code
-local PARTS = { "begin", "chunk", "commit", "abort" }
-local OPTIONS = { "from", "timeout", "progress" }
-local KNOWN, KNOWN_PARTS = keys.set(OPTIONS), keys.set(PARTS)
+local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
+  abort = "function" }
+local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 
 function State.new(channel)
   return setmetatable({
@@ -40,17 +39,7 @@ end
 
 -- A handler for "state" as it may be set.
 function State.check_handler(handler)
-  if type(handler) ~= "table" then return end
-  local unknown = keys.unknown(handler, KNOWN_PARTS)
-  if unknown ~= nil then
-    mistake.raise("the handler for \"state\" has no '%s'%s", tostring(unknown),
-      choices(unknown, PARTS))
-  end
-  for _, name in ipairs(PARTS) do
-    if handler[name] ~= nil and type(handler[name]) ~= "function" then
-      mistake.raise("\"state\": %s is a function, not a %s", name, type(handler[name]))
-    end
-  end
+  if type(handler) == "table" then Options.check('on("state")', handler, HANDLER_FIELDS) end
 end
 
 -- Tells C; 0 or a negative code.
@@ -95,14 +84,14 @@ local function out_of(self, session)
   local out = {}
   function out.write(_, chunk)
     if type(chunk) ~= "string" then
-      mistake.raise("out:write takes a string, not a %s", type(chunk))
+      errors.raise("out:write takes a string, not a %s", type(chunk))
     end
     return write(self, session, chunk)
   end
   -- How many bytes it is going to be, for who shows progress.
   function out.size(_, bytes)
     if type(bytes) == "string" or not tonumber(bytes) or bytes < 0 then
-      mistake.raise("out:size takes a number of bytes, not %s", tostring(bytes))
+      errors.raise("out:size takes a number of bytes, not %s", tostring(bytes))
     end
     session.total = bytes
   end
@@ -116,7 +105,7 @@ end
 
 local function serve(self, session, handler)
   if digest(self, READ, session.ticket) < 0 then return end
-  local ok, result = xpcall(handler, mistake.traceback, out_of(self, session))
+  local ok, result = xpcall(handler, errors.traceback, out_of(self, session))
   if self.inside.closed or session.stopped then return end
   if not ok then
     self.inside.receiving:report(result)
@@ -171,7 +160,7 @@ end
 -- Calls a function of the user's, if there is one; false: it raised.
 local function try(self, f, ...)
   if not f then return true end
-  local ok, text = xpcall(f, mistake.traceback, ...)
+  local ok, text = xpcall(f, errors.traceback, ...)
   if not ok then self.inside.receiving:report(text) end
   return ok
 end
@@ -305,19 +294,6 @@ function State:on_drain(number)
   end)
 end
 
-local function check_options(options)
-  if type(options) ~= "table" then
-    mistake.raise("the options of get_state are a table: { from = \"bob\", timeout = \"5s\" }")
-  end
-  local unknown = keys.unknown(options, KNOWN)
-  if unknown ~= nil then
-    mistake.raise("get_state has no option '%s'%s", tostring(unknown), choices(unknown, OPTIONS))
-  end
-  if options.progress ~= nil and type(options.progress) ~= "function" then
-    mistake.raise("progress is a function, not a %s", type(options.progress))
-  end
-end
-
 -- Why this could not work, or nil.
 local function hopeless(self)
   if self.inside.closed then return "closed" end
@@ -336,7 +312,7 @@ end
 -- True and { from =, bytes = }, or nil, code, detail.
 function State:get(options)
   options = options or {}
-  check_options(options)
+  Options.check("get_state", options, OPTIONS)
   local limit = tonumber(quantity.ns(options.timeout or 0))
   local code, detail = hopeless(self)
   if code then return nil, code, detail end

@@ -3,7 +3,8 @@
 
 local core = require "neap.core"
 local ffi = require "ffi"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 
@@ -48,7 +49,7 @@ local function check_rules(name, description, problems)
   for _, layer in ipairs(member and description.layers or {}) do
     if without[layer.name] then
       local rule, at = effective(layer, { name = "when" })
-      local ok, problem = pcall(mistake.at, at, function() member.stack[layer.name].when = rule end)
+      local ok, problem = pcall(errors.at, at, function() member.stack[layer.name].when = rule end)
       if not ok then problems[#problems + 1] = problem end
     end
   end
@@ -83,7 +84,7 @@ function check.show(args)
   local problems, description = stack.problems(args[1])
   for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
   if #problems > 0 then return 1 end
-  local columns = require("neap.doc.help").columns
+  local columns = format.columns
   local base = description.name ~= args[1] and (" (from %s)"):format(description.name) or ""
   io.write(("%s%s - %s\n"):format(args[1], base, description.sentence or ""))
   for _, layer in ipairs(description.layers) do

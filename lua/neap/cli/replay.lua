@@ -3,7 +3,7 @@
 -- Plays a kept run again and says whether it comes to the same hash.  At a time, at an event, or at
 -- the end, a page about it (lua/neap/report) and the prompt.
 
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local show = require "neap.repl.show"
@@ -20,9 +20,9 @@ local function options_of(args)
       options[word] = true
     elseif word == "until" or word == "stop" or word == "report" then
       index = index + 1
-      options[word] = args[index] or mistake.raise("--%s is followed by its value", word)
+      options[word] = args[index] or errors.raise("--%s is followed by its value", word)
     elseif args[index]:sub(1, 1) == "-" or options.path then
-      mistake.raise("no option %s; see neap help replay", args[index])
+      errors.raise("no option %s; see neap help replay", args[index])
     else
       options.path = args[index]
     end
@@ -36,7 +36,7 @@ local function event_of(text)
   local chunk = loadstring("return {" .. text .. "}", "=stop")
   local ok, event = pcall(chunk and setfenv(chunk, {}) or error)
   if not ok or next(event) == nil then
-    mistake.raise("--stop is followed by what fits: --stop 'layer = \"nakack\", seqno = 5'")
+    errors.raise("--stop is followed by what fits: --stop 'layer = \"nakack\", seqno = 5'")
   end
   return event
 end
@@ -64,7 +64,7 @@ end
 -- The error is the program's, and the program is not there.
 local function tell_error(raised)
   print(("the error of then, at %s: %s"):format(quantity.short(quantity.time(raised.time)),
-    mistake.trimmed(raised.text)))
+    errors.trimmed(raised.text)))
 end
 
 local function tell(sim, options)

@@ -2,7 +2,7 @@
 -- neap sim FILE --seeds A..B: the file once per seed; neap.sim {} without a seed takes it.
 
 local aliases = require "neap.base.aliases"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local run = {}
 
@@ -30,8 +30,8 @@ local function run_file(path, args)
   rawset(_G, "arg", args)
   local ok, why = xpcall(function() return chunk(unpack(args)) end, function(value)
     if value == nil then return nil end -- It only ends: whoever raised it has told why.
-    local before = mistake.passed_on
-    if before and rawequal(before.value, value) then return before.way end
+    local before = errors.rethrown
+    if before and rawequal(before.value, value) then return before.traceback end
     return type(value) == "string" and value:find "\nstack traceback:" and value
       or debug.traceback(tostring(value), 2)
   end)
@@ -39,7 +39,7 @@ local function run_file(path, args)
   if why == nil then return 1 end
   require("neap.runtime.recorder").ended_by(tostring(why))
   io.stdout:flush()
-  io.stderr:write("neap: ", mistake.trimmed(tostring(why)), "\n")
+  io.stderr:write("neap: ", errors.trimmed(tostring(why)), "\n")
   return 1
 end
 

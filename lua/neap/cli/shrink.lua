@@ -5,7 +5,7 @@
 -- its own.
 
 local loose = require "neap.scenario.from_recording"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
@@ -21,21 +21,21 @@ local function options_of(args)
     local word = args[index]:match "^%-%-(%w+)$"
     if word == "out" or word == "tries" then
       index = index + 1
-      options[word] = args[index] or mistake.raise("--%s is followed by its value", word)
+      options[word] = args[index] or errors.raise("--%s is followed by its value", word)
     elseif args[index]:sub(1, 1) == "-" or options.path then
-      mistake.raise("no option %s; see neap help shrink", args[index])
+      errors.raise("no option %s; see neap help shrink", args[index])
     else
       options.path = args[index]
     end
     index = index + 1
   end
-  options.tries = tonumber(options.tries) or mistake.raise("--tries is a number")
+  options.tries = tonumber(options.tries) or errors.raise("--tries is a number")
   return options
 end
 
 local function write(path, text)
   local file, problem = io.open(path, "w")
-  if not file then mistake.raise("cannot write: %s", problem) end
+  if not file then errors.raise("cannot write: %s", problem) end
   file:write(text)
   file:close()
 end

@@ -12,13 +12,14 @@
 -- sim:position() says which that is, and sim:run_to(place) goes there in another run.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
 
@@ -43,7 +44,7 @@ local function counter_of(options)
   member, layer = member or name_of(options.member), layer or options.layer
   counter = counter or options.counter
   if type(member) ~= "string" or type(layer) ~= "string" then
-    mistake.raise("a counter is that of a layer: { counter = \"bob.nakack.missing\" }")
+    errors.raise("a counter is that of a layer: { counter = \"bob.nakack.missing\" }")
   end
   return member, layer, counter
 end
@@ -54,11 +55,11 @@ local function check_counter(sim, member, layer, counter)
     local open = sim.world.channels[id]
     if open and open.name == member and open:is_open() then channel = open end
   end
-  if not channel then mistake.raise("nobody is called '%s'", member) end
+  if not channel then errors.raise("nobody is called '%s'", member) end
   local value = channel.stack[layer][counter] -- It raises what it does not know.
   if quantity.is(value) then return end
   if type(value) ~= "number" and type(value) ~= "boolean" then
-    mistake.raise("%s.%s is no number", layer, counter)
+    errors.raise("%s.%s is no number", layer, counter)
   end
 end
 
@@ -67,7 +68,7 @@ local function limit_of(value)
   if type(value) == "string" then
     return quantity.read(value, "bytes") or quantity.ns(value)
   end
-  if type(value) ~= "number" then mistake.raise("above and below are numbers") end
+  if type(value) ~= "number" then errors.raise("above and below are numbers") end
   return value
 end
 
@@ -79,7 +80,7 @@ local function stop_of(sim, options)
   end
   if not options.counter then
     if options.above ~= nil or options.below ~= nil then
-      mistake.raise("above and below are limits of a counter: { counter = ..., above = 3 }")
+      errors.raise("above and below are limits of a counter: { counter = ..., above = 3 }")
     end
     return stop, trace.rows(options, OWN)
   end
@@ -122,20 +123,19 @@ local Sim = {}
 function Sim:stop_when(options)
   options = aliases.translate(aliases.options.stop_when, options)
   if type(options) == "function" then options = { where = options } end
-  if type(options) ~= "table" or next(options) == nil then
-    mistake.raise("stop.when takes a table or a function: { layer = \"nakack\", seqno = 5 }")
+  options = Options.check("stop_when", options,
+    { where = "function", times = "number", ["*"] = "any" })
+  if next(options) == nil then
+    errors.raise("stop_when: expected a condition, such as { layer = \"nakack\", seqno = 5 }")
   end
-  if options.where ~= nil and type(options.where) ~= "function" then
-    mistake.raise("where is a function: { where = function(move) return move.bytes > 9 end }")
-  end
-  if options.times ~= nil and not (type(options.times) == "number" and options.times >= 1) then
-    mistake.raise("times is a number above 0")
+  if options.times and (options.times < 1 or options.times ~= options.times) then
+    errors.raise("stop_when: option 'times' must be at least 1, got %s", options.times)
   end
   local stop, rows = stop_of(self, options)
   local note = stop.kind == MOVE and trace.place(self.world, options) or nil
   local id, problem = core.stop_add(self.handle, rows, stop,
     options.where and looking(self.world, options.where))
-  if not id then mistake.raise("stop.when: %s", problem) end
+  if not id then errors.raise("stop.when: %s", problem) end
   self.stop_list = self.stop_list or {}
   table.insert(self.stop_list, { id = id, when = described(options) })
   return id, note
@@ -152,7 +152,7 @@ end
 
 -- One of them, or all.
 function Sim:stop_clear(id)
-  if id ~= nil and type(id) ~= "number" then mistake.raise("stop_clear takes a stop's number") end
+  if id ~= nil and type(id) ~= "number" then errors.raise("stop_clear takes a stop's number") end
   local rest, cleared = {}, false
   for _, stop in ipairs(self.stop_list or {}) do
     if id == nil or stop.id == id then
@@ -252,7 +252,7 @@ end
 -- others stand still.  false: there was nothing to do; nil, code: it cannot.
 function Sim:step_paused(member)
   local name = name_of(member)
-  if type(name) ~= "string" then mistake.raise("step_paused takes a member") end
+  if type(name) ~= "string" then errors.raise("step_paused takes a member") end
   local code = core.sim_step(self.handle, name)
   if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)) end
   for _, t in ipairs(self.world.traces) do t:take() end
@@ -261,12 +261,12 @@ function Sim:step_paused(member)
 end
 
 local function member_step(sim, name, rows)
-  if type(name) ~= "string" then mistake.raise("step takes a member") end
+  if type(name) ~= "string" then errors.raise("step takes a member") end
   local done, code = sim:step_paused(name)
   if done == false then rows.empty = ("nothing waits for %s"):format(name) end
   if done ~= nil then return end
   local before = core.turns(sim.handle, name)
-  if not before then mistake.raise("nobody is called '%s' (%s)", name, code) end
+  if not before then errors.raise("nobody is called '%s' (%s)", name, code) end
   local left = STEPS_MAX -- It is not paused: the others go on as well.
   once(sim, nil, function()
     left = left - 1
@@ -292,7 +292,7 @@ end
 function Sim:run_until(f, limit)
   self:outside "run_until"
   if type(f) ~= "function" then
-    mistake.raise("run_until takes a function: run_until(function() return #got == 5 end)")
+    errors.raise("run_until takes a function: run_until(function() return #got == 5 end)")
   end
   if f() then return true end
   local result = once(self, self.world:now() + quantity.ns(limit or LIMIT), function()
@@ -319,7 +319,7 @@ end
 function Sim:run_to(place)
   self:outside "run_to"
   if type(place) ~= "table" or type(place.steps) ~= "number" or type(place.time) ~= "number" then
-    mistake.raise("run_to takes what sim:position() gave")
+    errors.raise("run_to takes what sim:position() gave")
   end
   local how = { steps = place.steps, items = place.items or 0 }
   while place.halted and not is_at(self, place) do
@@ -390,10 +390,10 @@ end
 
 local function act(sim, name, place, ...)
   if type(place) ~= "number" then
-    mistake.raise("held_%s takes the place of a message, from 1: sim:held() shows them", name)
+    errors.raise("held_%s takes the place of a message, from 1: sim:held() shows them", name)
   end
   local ok, problem = core.held_do(sim.handle, name, place, ...)
-  if not ok then mistake.raise("%s", problem) end
+  if not ok then errors.raise("%s", problem) end
   return true
 end
 
@@ -405,7 +405,7 @@ function Sim:held_delay(place, time) return act(self, "delay", place, quantity.n
 
 local function edit_header(sim, place, header, fields)
   if type(fields) ~= "table" then
-    mistake.raise("%s: fields are expected: { %s = { seqno = 7 } }", header, header)
+    errors.raise("%s: fields are expected: { %s = { seqno = 7 } }", header, header)
   end
   for _, name in ipairs(keys.sorted(fields)) do
     local value = fields[name]
@@ -418,11 +418,11 @@ end
 -- { body = "x", nakack = { seqno = 7, type = "xmit_rsp" } }
 function Sim:held_edit(place, changes)
   if type(changes) ~= "table" or next(changes) == nil then
-    mistake.raise("held_edit takes changes: held_edit(1, { body = \"x\", nakack = { seqno = 7 } })")
+    errors.raise("held_edit takes changes: held_edit(1, { body = \"x\", nakack = { seqno = 7 } })")
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      if type(changes.body) ~= "string" then mistake.raise("body: a string is expected") end
+      if type(changes.body) ~= "string" then errors.raise("body: a string is expected") end
       act(self, "body", place, changes.body)
     else
       edit_header(self, place, tostring(name), changes[name])

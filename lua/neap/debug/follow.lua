@@ -19,7 +19,7 @@
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local follow = {}
 
@@ -35,15 +35,15 @@ local function wanted_of(what)
     return { from = what.from, to = what.to, seqno = what.seqno }
   end
   if type(what) ~= "table" or type(what.from) ~= "string" and type(what.from) ~= "table" then
-    mistake.raise("follow takes a message, or { from = \"ann\", seqno = 5 }")
+    errors.raise("follow takes a message, or { from = \"ann\", seqno = 5 }")
   end
   local function name(value)
     local found = type(value) == "table" and value.name or value
     if found == nil or type(found) == "string" then return found end
-    mistake.raise("from and to are members: { from = \"ann\", to = \"bob\", seqno = 5 }")
+    errors.raise("from and to are members: { from = \"ann\", to = \"bob\", seqno = 5 }")
   end
   if type(what.seqno) ~= "number" and type(what.body) ~= "string" then
-    mistake.raise("which one? { from = \"ann\", seqno = 5 } or { from = \"ann\", body = \"x\" }")
+    errors.raise("which one? { from = \"ann\", seqno = 5 } or { from = \"ann\", body = \"x\" }")
   end
   return { from = name(what.from), to = name(what.to), seqno = what.seqno, body = what.body }
 end
@@ -120,7 +120,7 @@ local function find_body(self, packets)
     end
   end
   if self.wanted.seqno then return end
-  mistake.raise("no packet that is remembered has such a body from %s", self.wanted.from)
+  errors.raise("no packet that is remembered has such a body from %s", self.wanted.from)
 end
 
 -- All seqnos of it: its pieces, if it is one.

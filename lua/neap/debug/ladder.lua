@@ -11,8 +11,8 @@
 --
 -- In a large group the last packets' ends have lanes, and all others share one: "+193".
 
-local few = require("neap.base.format").names
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 
 local ladder = {}
 
@@ -194,7 +194,7 @@ local function remarks(group, usual, rows)
     end
   end
   for index, text in ipairs(list) do
-    list[index] = few(names[text]) .. ": " .. text
+    list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > LANES then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
   local what = role(group[1].text)
@@ -209,7 +209,7 @@ function ladder.text(rows, members, options)
   for name, wanted in pairs(KINDS) do -- any order: each for itself
     local value = options[name]
     if value ~= nil and type(value) ~= wanted then
-      mistake.raise("ladder: %s is a %s, not a %s", name, wanted, type(value))
+      errors.raise("ladder: %s is a %s, not a %s", name, wanted, type(value))
     end
   end
   local groups, usual, last = grouped(rows, options), usual_time(rows), options.last or DEFAULT

@@ -20,10 +20,10 @@ local attrs = require "neap.channel.stack_proxy"
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local rpc = require "neap.channel.rpc"
+local suggest = require "neap.base.suggest"
 
 local look = { NAME = "neap.look" }
 
@@ -61,7 +61,7 @@ end
 local function layer_named(channel, name)
   local names = channel.stack:layers()
   if keys.set(names)[name] then return channel.stack[name] end
-  mistake.raise("%s has no layer '%s'%s", channel.name, name, nearest(name, names))
+  errors.raise("%s has no layer '%s'%s", channel.name, name, suggest.nearest(name, names))
 end
 
 local function ops_of(class)
@@ -78,11 +78,11 @@ local function operation(channel, name, op, argument)
   local looks = attribute.layer(channel, name).class.looks
   looks = looks ~= nil and ffi.string(looks) or ""
   if not (" " .. looks .. " "):find(" " .. op .. " ", 1, true) then
-    mistake.raise("%s:%s() is not asked of others: it may change something", name, op)
+    errors.raise("%s:%s() is not asked of others: it may change something", name, op)
   end
   local text = core.look(inside_of(channel).world.handle, inside_of(channel).id, name, op,
     argument)
-  return text or mistake.raise("%s has no operation '%s'", name, op)
+  return text or errors.raise("%s has no operation '%s'", name, op)
 end
 
 local function layer(channel, name)
@@ -94,7 +94,7 @@ end
 
 -- What this member says to a path; raises what is wrong with it.
 function look.answer(channel, path)
-  if type(path) ~= "string" then mistake.raise("a path is wanted, such as \"nakack\"") end
+  if type(path) ~= "string" then errors.raise("a path is wanted, such as \"nakack\"") end
   if answers[path] then return answers[path](channel) end
   local name, op, argument = path:match "^([%w_]+):([%w_]+) ?(.*)$"
   if name then return operation(channel, name, op, argument) end
@@ -115,14 +115,14 @@ local function asker(channel, name, limit)
       { timeout = left })
     if not code then return value end
     if code == "no answer" or code == "timeout" then
-      mistake.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
+      errors.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
     end
-    mistake.raise("%s", detail and tostring(detail) or code)
+    errors.raise("%s", detail and tostring(detail) or code)
   end
 end
 
 local function only_read()
-  mistake.raise("others are only looked at: what they are set to is for them, or for all: "
+  errors.raise("others are only looked at: what they are set to is for them, or for all: "
     .. "ann.stack:set({ ... }, { all = true })")
 end
 
@@ -142,7 +142,7 @@ function Layer.__index(self, key)
   end
   local names = keys.sorted(known.values)
   for _, op in ipairs(known.ops) do names[#names + 1] = op end
-  mistake.raise("%s has no attribute '%s'%s", known.name, tostring(key), nearest(key, names))
+  errors.raise("%s has no attribute '%s'%s", known.name, tostring(key), suggest.nearest(key, names))
 end
 
 function Layer.__tostring(self) return self[fields].text end

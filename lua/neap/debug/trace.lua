@@ -15,12 +15,13 @@
 -- seqno and last (of a batch), count, bytes, view, coordinator; text is its line, whose time is
 -- counted from the trace's beginning in a living group.
 
+local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local trace = {}
 
@@ -47,7 +48,7 @@ local function row_value(name, value)
     return ("%d..%d"):format(value[1], value[2])
   end
   if type(value) == "number" or type(value) == "string" then return value end
-  mistake.raise("%s: a %s is no value", tostring(name), type(value))
+  errors.raise("%s: a %s is no value", tostring(name), type(value))
 end
 
 -- { name, value, ... } for C, of all names that are not in `own`.
@@ -55,7 +56,7 @@ function trace.rows(options, own)
   local rows = {}
   for _, name in ipairs(keys.sorted(options)) do
     if KINDS[name] and options[name] == false then
-      mistake.raise("%s = false selects nothing: leave it out, or say where = a function", name)
+      errors.raise("%s = false selects nothing: leave it out, or say where = a function", name)
     elseif not own[name] then
       rows[#rows + 1] = tostring(name)
       rows[#rows + 1] = row_value(name, options[name])
@@ -80,7 +81,7 @@ local function check_layer(world, wanted)
     end
   end)
   if known or not names[2] then return end
-  mistake.raise("no layer is called '%s'%s", tostring(wanted), nearest(wanted, names))
+  errors.raise("no layer is called '%s'%s", tostring(wanted), suggest.nearest(wanted, names))
 end
 
 -- Of whom and where it is: a layer has to be there, and of a member who is not a note is given.
@@ -91,27 +92,19 @@ function trace.place(world, options)
   each_member(world, function(channel) names[#names + 1] = channel.name end)
   for _, name in ipairs(names) do if name == wanted then return nil end end
   return ("nobody is called '%s' so far%s: it holds when one joins"):format(wanted,
-    nearest(wanted, names))
+    suggest.nearest(wanted, names))
 end
 
 -- ---- a trace ------------------------------------------------------------------------------------
 
 local function checked(options)
   options = aliases.translate(aliases.options.trace, options)
-  if options == nil then return {} end
   if type(options) == "function" then return { where = options } end
-  if type(options) ~= "table" then
-    mistake.raise("trace takes a table: trace { member = \"bob\", layer = \"nakack\" }")
-  end
-  local count, where, show = options.count, options.where, options.print
-  if count ~= nil and not (type(count) == "number" and count >= 1 and count <= COUNT_MAX) then
-    mistake.raise("count is a number of rows, 1 to %d", COUNT_MAX)
-  end
-  if where ~= nil and type(where) ~= "function" then
-    mistake.raise("where is a function: { where = function(row) return row.bytes > 1000 end }")
-  end
-  if show ~= nil and type(show) ~= "function" then
-    mistake.raise("print is a function: { print = function(text, row) ... end }")
+  options = Options.check("trace", options,
+    { count = "number", where = "function", print = "function", ["*"] = "any" })
+  local count = options.count
+  if count and not (count >= 1 and count <= COUNT_MAX) then
+    errors.raise("trace: option 'count' must be between 1 and %d, got %s", COUNT_MAX, count)
   end
   return options
 end
@@ -126,7 +119,7 @@ function trace.new(world, options)
   local most = options.where and COUNT_MAX or count
   local tap, problem = core.tap_open(world.handle, trace.rows(options, OWN), most,
     quantity.ns(time), not options.internal and LOOKS or nil)
-  if not tap then mistake.raise("trace: %s", problem) end
+  if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = (world.last_trace or 0) + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,
     limit = tostring(time), show = options.print or to_output, shown = 0, suppressed = 0 }, Trace)
@@ -141,7 +134,7 @@ local function wanted(self, row)
   if not self.where then return true end
   local ok, answer = pcall(self.where, row)
   if ok then return answer end
-  self.failed = mistake.traceback(answer):match "^[^\n]*"
+  self.failed = errors.traceback(answer):match "^[^\n]*"
 end
 
 -- What clocks of a machine say is a long number that tells nothing: a line has the time since the

@@ -3,8 +3,8 @@
 
 local LIVE = require("neap.runtime.attribute").TAKES_EFFECT
 local calls = require "neap.doc.api"
-local nearest = require("neap.base.suggest").nearest
 local reference = require "neap.doc.reference"
+local suggest = require "neap.base.suggest"
 
 local help = {}
 
@@ -157,7 +157,8 @@ local function member_text(layer, wanted)
     if op.name == wanted then return ("%s.%s() - %s"):format(layer.name, op.name, op.doc) end
     names[#names + 1] = op.name
   end
-  return nil, ("%s has no attribute '%s'%s"):format(layer.name, wanted, nearest(wanted, names))
+  return nil, ("%s has no attribute '%s'%s"):format(layer.name, wanted,
+    suggest.nearest(wanted, names))
 end
 
 local function promise_text(word)
@@ -186,7 +187,7 @@ function help.text(word, width)
   add(calls.about(called))
   if not out[1] then add(calls.mentioning(called)) end
   if out[1] then return table.concat(out, "\n\n") end
-  return nil, ("nothing is called '%s'%s"):format(word, nearest(called, known_words()))
+  return nil, ("nothing is called '%s'%s"):format(word, suggest.nearest(called, known_words()))
 end
 
 return help

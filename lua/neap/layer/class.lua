@@ -2,12 +2,12 @@
 -- functions.  Everything that C points to is kept in the class for as long as anybody uses it.
 
 local C = require "neap.base.cdef"
-local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local KINDS = { param = 1, gauge = 2, counter = 3 }
 local LIVE = { no = 0, now = 1, tick = 2, timer = 3 }
@@ -30,11 +30,11 @@ local function number_of(layer, row, value, what)
   if value == nil then return 0 end
   if row.unit == "ns" or row.unit == "bytes" then
     local number, problem = quantity.read(value, row.unit)
-    if not number then mistake.raise("%s.%s: %s: %s", layer, row.name, what, problem) end
+    if not number then errors.raise("%s.%s: %s: %s", layer, row.name, what, problem) end
     return number
   end
   if type(value) ~= "number" then
-    mistake.raise("%s.%s: %s is a number, not a %s", layer, row.name, what, type(value))
+    errors.raise("%s.%s: %s is a number, not a %s", layer, row.name, what, type(value))
   end
   return value
 end
@@ -55,26 +55,26 @@ local function choice_of(layer, row)
     if word == row.default then return index end
     index = index + 1
   end
-  mistake.raise("%s.%s: the default %s is none of: %s", layer, row.name, tostring(row.default),
+  errors.raise("%s.%s: the default %s is none of: %s", layer, row.name, tostring(row.default),
     row.choices)
 end
 
 -- One row; `c` is its struct neap_attr.
 local function attr(layer, row, index, c, methods)
   if methods[row.name] then
-    mistake.raise("%s: an attribute cannot be called '%s': layers have a method of that name",
+    errors.raise("%s: an attribute cannot be called '%s': layers have a method of that name",
       layer, row.name)
   end
   if type(row.doc) ~= "string" then
-    mistake.raise("%s.%s needs a doc line", layer, row.name)
+    errors.raise("%s.%s needs a doc line", layer, row.name)
   end
   if row.live and not LIVE[row.live] then
-    mistake.raise("%s.%s: live is no, now, tick or timer, not %s", layer, row.name,
+    errors.raise("%s.%s: live is no, now, tick or timer, not %s", layer, row.name,
       tostring(row.live))
   end
   for _, field in ipairs { "unit", "words", "choices" } do
     if row[field] ~= nil and type(row[field]) ~= "string" then
-      mistake.raise("%s.%s: %s is a string, not a %s", layer, row.name, field, type(row[field]))
+      errors.raise("%s.%s: %s is a string, not a %s", layer, row.name, field, type(row[field]))
     end
   end
   row.type = row.kind == "param" and type_of(row) or NUMBER
@@ -100,12 +100,12 @@ end
 
 local function attrs_of(layer, rows, methods)
   if #rows > ATTRS_MAX then
-    mistake.raise("%s has %d attributes; a layer in Lua has at most %d", layer, #rows, ATTRS_MAX)
+    errors.raise("%s has %d attributes; a layer in Lua has at most %d", layer, #rows, ATTRS_MAX)
   end
   local list, metrics = ffi.new("struct neap_attr[?]", #rows + 1), {}
   for index, row in ipairs(rows) do
     if type(row) ~= "table" or not KINDS[row.kind] then
-      mistake.raise("%s: attrs are written param { ... }, gauge { ... } or counter { ... }", layer)
+      errors.raise("%s: attrs are written param { ... }, gauge { ... } or counter { ... }", layer)
     end
     attr(layer, row, index - 1, list[index - 1], methods)
     if row.kind ~= "param" then metrics[#metrics + 1] = { name = row.name, index = index - 1 } end
@@ -117,23 +117,23 @@ end
 
 local function check_fields(layer, definition)
   if type(definition) ~= "table" then
-    mistake.raise("neap.layer \"%s\" is followed by a table", layer)
+    errors.raise("neap.layer \"%s\" is followed by a table", layer)
   end
   for _, key in ipairs(keys.sorted(definition)) do
     local known, wanted = false, "function"
     for _, field in ipairs(FIELDS) do known = known or field == key end
     if WORDS[key] then wanted = "string" elseif TABLES[key] then wanted = "table" end
     if not known then
-      mistake.raise("%s: a layer has no field '%s'%s", layer, tostring(key),
-        choices(tostring(key), FIELDS))
+      errors.raise("%s: a layer has no field '%s'%s", layer, tostring(key),
+        suggest.choices(tostring(key), FIELDS))
     end
     if type(definition[key]) ~= wanted then
-      mistake.raise("%s: %s is a %s, not a %s", layer, key, wanted, type(definition[key]))
+      errors.raise("%s: %s is a %s, not a %s", layer, key, wanted, type(definition[key]))
     end
   end
-  if not definition.doc then mistake.raise("%s: a layer says in doc what it promises", layer) end
+  if not definition.doc then errors.raise("%s: a layer says in doc what it promises", layer) end
   if definition.up and definition.each_up or definition.down and definition.each_down then
-    mistake.raise("%s: a direction has one form: the batch or each message", layer)
+    errors.raise("%s: a direction has one form: the batch or each message", layer)
   end
 end
 
@@ -157,7 +157,7 @@ local function ops_of(layer, ops)
   for index, name in ipairs(names) do
     local op = ops[name]
     if type(op) ~= "table" or type(op.doc) ~= "string" or type(op.run) ~= "function" then
-      mistake.raise("%s: an operation is written %s = { doc = \"...\", run = function(self) end }",
+      errors.raise("%s: an operation is written %s = { doc = \"...\", run = function(self) end }",
         layer, tostring(name))
     end
     list[index - 1].name, list[index - 1].doc = name, op.doc
@@ -179,7 +179,7 @@ local function unseen_of(layer, words)
   local bits = 0
   for word in (words or ""):gmatch "%S+" do
     if not UNSEEN[word] then
-      mistake.raise("%s: unseen says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
+      errors.raise("%s: unseen says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
         layer, word)
     end
     bits = bit.bor(bits, UNSEEN[word])

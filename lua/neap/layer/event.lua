@@ -16,7 +16,7 @@
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local view_of = require "neap.runtime.view"
 
@@ -107,7 +107,7 @@ local function kind_of(name)
       text = C.neap_bind_event_name(number)
     end
   end
-  return kinds[name] or mistake.raise("there is no event called '%s'", tostring(name))
+  return kinds[name] or errors.raise("there is no event called '%s'", tostring(name))
 end
 
 local function digest_from(rows, peer_of)
@@ -115,7 +115,7 @@ local function digest_from(rows, peer_of)
   for index, row in ipairs(rows) do
     peers[index] = peer_of(row.address or row.name)
     if not peers[index] or not row.delivered or row.delivered > (row.received or row.delivered) then
-      mistake.raise("a digest has rows { address =, delivered =, received = }, received not below")
+      errors.raise("a digest has rows { address =, delivered =, received = }, received not below")
     end
   end
   local digest = C.neap_bind_digest(#rows)
@@ -143,7 +143,7 @@ local function fill(c, fields, peer_of)
   if fields.digest then c.digest = digest_from(fields.digest, peer_of) end
   if fields.found then c.found = found_from(fields.found, peer_of) end
   if fields.place and not C.neap_bind_addr_parse(fields.place, c.place) then
-    mistake.raise("place: '%s' is no address", tostring(fields.place))
+    errors.raise("place: '%s' is no address", tostring(fields.place))
   end
 end
 
@@ -152,18 +152,18 @@ local function check(kind, number, fields)
   local payload = " " .. ffi.string(C.neap_bind_event_payload(number)) .. " "
   local asks = payload:find(" ask ", 1, true)
   if asks and not fields.query then
-    mistake.raise("the event '%s' is a question: { query = true }", kind)
+    errors.raise("the event '%s' is a question: { query = true }", kind)
   end
   for _, word in ipairs { "view", "receipts", "tally" } do
     if payload:find(" " .. word .. " ", 1, true) then
-      mistake.raise("the event '%s' is for those who make a %s: a layer in Lua cannot", kind,
+      errors.raise("the event '%s' is for those who make a %s: a layer in Lua cannot", kind,
         word == "view" and word or "run of " .. word)
     end
   end
   for _, word in ipairs(asks and { "peer" } or { "digest", "msg", "peer", "found" }) do
     if payload:find(" " .. word .. " ", 1, true) and not OPTIONAL[kind .. " " .. word]
       and fields[word] == nil and not (word == "peer" and fields.address) then
-      mistake.raise("the event '%s' has to have: %s", kind, word)
+      errors.raise("the event '%s' has to have: %s", kind, word)
     end
   end
 end
@@ -176,7 +176,7 @@ function event.write(kind, fields, peer_of)
   c.ticket = fields.ticket or 0
   c.peer = peer_of(fields.address or fields.peer)
   if fields.msg ~= nil then
-    if fields.msg.m == nil then mistake.raise("this message was passed on, freed or not held") end
+    if fields.msg.m == nil then errors.raise("this message was passed on, freed or not held") end
     c.msg = fields.msg.m
   end
   fill(c, fields, peer_of)

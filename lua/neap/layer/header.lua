@@ -11,9 +11,9 @@
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local header = {}
 
@@ -48,7 +48,7 @@ local function present_when(layer, field, fields, c)
       return
     end
   end
-  mistake.raise("%s: field %s depends on '%s', which is no earlier field", layer, field[1],
+  errors.raise("%s: field %s depends on '%s', which is no earlier field", layer, field[1],
     tostring(when[1]))
 end
 
@@ -70,12 +70,12 @@ end
 local function check_field(layer, index, field)
   if type(field) ~= "table" or type(field[1]) ~= "string" or
     not field[1]:match "^[%a_][%w_]*$" then
-    mistake.raise("%s: field %d of the header needs a name: { \"seq\", \"clong\", \"doc\" }",
+    errors.raise("%s: field %d of the header needs a name: { \"seq\", \"clong\", \"doc\" }",
       layer, index)
   end
   if not FORMS[field[2]] then
-    mistake.raise("%s: the field %s has no form '%s'%s", layer, field[1], tostring(field[2]),
-      nearest(tostring(field[2]), FORM_NAMES))
+    errors.raise("%s: the field %s has no form '%s'%s", layer, field[1], tostring(field[2]),
+      suggest.nearest(tostring(field[2]), FORM_NAMES))
   end
 end
 
@@ -126,7 +126,7 @@ local function put_one(m, head, member, form, given)
   elseif ctype == ADDR then
     ffi.fill(head[member], ffi.sizeof(ADDR))
     if given and not C.neap_bind_addr_parse(given, head[member]) then
-      mistake.raise("'%s' is no address", tostring(given))
+      errors.raise("'%s' is no address", tostring(given))
     end
   elseif ctype == SEQ2 then
     head[member].a, head[member].b = given and given[1] or 0, given and given[2] or 0
@@ -148,7 +148,7 @@ local function accessors(fields, struct)
   local Head = {}
   function Head.__index(head, name)
     local member = members[name]
-    if not member then mistake.raise("the header has no field '%s'", tostring(name)) end
+    if not member then errors.raise("the header has no field '%s'", tostring(name)) end
     local value = head[member]
     if type(value) == "cdata" then return shown(forms[name], value) end
     return value
@@ -170,7 +170,7 @@ local function accessors(fields, struct)
     end
     if bytes <= BYTES_MAX then return end
     m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
-    mistake.raise("a header of %d bytes; at most %d, what is larger goes into the body", bytes,
+    errors.raise("a header of %d bytes; at most %d, what is larger goes into the body", bytes,
       BYTES_MAX)
   end
   local function get(m, slot, at)
@@ -196,7 +196,7 @@ local function one(layer, definition, doc, c)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil
   if type(id) ~= "number" or id < 0 or id > 32767 or id ~= math.floor(id) then
-    mistake.raise("%s: headers need an id, yours from 2048 on: headers = { id = 2048, ... }", layer)
+    errors.raise("%s: headers need an id, yours from 2048 on: headers = { id = 2048, ... }", layer)
   end
   local fields = {}
   for index = name and 2 or 1, #definition do
@@ -210,7 +210,7 @@ local function one(layer, definition, doc, c)
     fields = known_fields(rows[0], count[0])
     ffi.copy(c, known, ffi.sizeof "struct neap_header")
   elseif id < 1024 then
-    mistake.raise("%s: the header id %d is none of the known ones; yours are from 2048 on", layer,
+    errors.raise("%s: the header id %d is none of the known ones; yours are from 2048 on", layer,
       id)
   end
   local struct = struct_of(fields)
@@ -231,19 +231,19 @@ end
 function header.of(layer, definition, doc)
   local list = definition.id and { definition } or definition
   if #list == 0 or #list > HEADERS_MAX then
-    mistake.raise("%s: headers = { id = 2048, ... }, or a list of 1 to %d of them", layer,
+    errors.raise("%s: headers = { id = 2048, ... }, or a list of 1 to %d of them", layer,
       HEADERS_MAX)
   end
   local headers, all = ffi.new("struct neap_header[?]", #list + 1), {}
   for index, definition_of_one in ipairs(list) do
     if type(definition_of_one) ~= "table" then
-      mistake.raise("%s: header %d is no table", layer, index)
+      errors.raise("%s: header %d is no table", layer, index)
     end
     local it = one(layer, definition_of_one, doc, headers[index - 1])
     it.index = index - 1
     all[index] = it
     if #list > 1 and not it.name then
-      mistake.raise("%s: one of several headers begins with its name", layer)
+      errors.raise("%s: one of several headers begins with its name", layer)
     end
     if it.name then all[it.name] = it end
   end

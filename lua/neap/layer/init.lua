@@ -21,7 +21,7 @@ local classes = require "neap.stack.classes"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local self_of = require "neap.layer.instance"
@@ -45,7 +45,7 @@ local next_message, IN_HAND = self_of.next_message, self_of.IN_HAND
 local function row(kind)
   return function(t)
     if type(t) ~= "table" or type(t[1]) ~= "string" then
-      mistake.raise("%s is written %s { \"name\", doc = \"...\" }", kind, kind)
+      errors.raise("%s is written %s { \"name\", doc = \"...\" }", kind, kind)
     end
     t.kind, t.name = kind, t[1]
     return t
@@ -137,7 +137,7 @@ errands[CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, problem = true, nil
   running.remove(instance)
-  if close then ok, problem = xpcall(close, mistake.traceback, instance.object) end
+  if close then ok, problem = xpcall(close, errors.traceback, instance.object) end
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
     free(box.m)
@@ -195,7 +195,7 @@ errands[EVENT] = function(instance)
   end
   settle(instance)
   return VERDICTS[verdict or 0] or
-    mistake.raise("an event handler says \"stop\", \"answer\" or nothing, not %s",
+    errors.raise("an event handler says \"stop\", \"answer\" or nothing, not %s",
       tostring(verdict))
 end
 
@@ -285,12 +285,12 @@ end
 -- neap.layer "name" { ... }: registers the layer and returns its constructor.
 function layer.make(name)
   if type(name) ~= "string" or not name:match "^[%a][%w_]*$" then
-    mistake.raise("a layer's name is one word: neap.layer \"third\" { ... }")
+    errors.raise("a layer's name is one word: neap.layer \"third\" { ... }")
   end
-  local where = mistake.where()
+  local where = errors.where()
   local source = debug.getinfo(2, "S").source
   return function(definition)
-    local class = mistake.at(where, class_of, name, definition, self_of.Object)
+    local class = errors.at(where, class_of, name, definition, self_of.Object)
     class.source = source
     class.maker = maker(class)
     classes.add(class)

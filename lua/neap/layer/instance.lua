@@ -26,10 +26,10 @@ local event = require "neap.layer.event"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
+local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
 local TIMERS, BATCH = 8, 128 -- NEAP_BIND_TIMERS, BATCH_MAX of mailboxes
@@ -50,13 +50,13 @@ local Object = {}
 Object.__index = Object
 
 local function no_message()
-  mistake.raise "no message is given: each_up = function(self, m) self:pass_up(m) end"
+  errors.raise "no message is given: each_up = function(self, m) self:pass_up(m) end"
 end
 
 local function live(box)
   if not box then no_message() end
   if box.m == nil then
-    mistake.raise(type(box) == "cdata" and "this message was passed on, freed or not held"
+    errors.raise(type(box) == "cdata" and "this message was passed on, freed or not held"
       or "this is no message; of a batch: for m in batch:each() do")
   end
   return box.m
@@ -89,7 +89,7 @@ end
 -- The layer no longer has it: the message, for whoever has it now.
 local function part(instance, box)
   local m = live(box)
-  if box.place == IN_EVENT then mistake.raise("this message belongs to the event: clone it") end
+  if box.place == IN_EVENT then errors.raise("this message belongs to the event: clone it") end
   if box.place == IN_HAND then loosen(instance, box) end
   if box.place > 0 then unhold(instance, box) else instance.open = instance.open - 1 end
   box.m = nil
@@ -215,7 +215,7 @@ local function peer_named(instance, to, lenient)
   local peer = known_members(instance)[to]
   if peer then return peer end
   if peer == false then
-    mistake.raise("two members are called '%s': say it by address", tostring(to))
+    errors.raise("two members are called '%s': say it by address", tostring(to))
   end
   peer = C.neap_bind_peer_find(ffi.cast("struct neap_layer *", instance.c), tostring(to))
   if peer ~= nil then return peer end
@@ -223,7 +223,7 @@ local function peer_named(instance, to, lenient)
     if instance.names[slot] == to then return instance.peers[slot] end
   end
   if lenient then return nil end
-  mistake.raise("nobody called '%s' is in the view of %s", tostring(to), instance.class.name)
+  errors.raise("nobody called '%s' is in the view of %s", tostring(to), instance.class.name)
 end
 
 -- Flags and marks of a message, as options say.
@@ -286,8 +286,8 @@ end
 local function header_of(instance, name)
   local it = instance.header[name or 1]
   if it then return it end
-  if not name then mistake.raise("%s has no headers", instance.class.name) end
-  mistake.raise("%s has no header '%s'", instance.class.name, tostring(name))
+  if not name then errors.raise("%s has no headers", instance.class.name) end
+  errors.raise("%s has no header '%s'", instance.class.name, tostring(name))
 end
 
 -- Writes the layer's header: fields that are left out are 0, or nothing.  Gives the message.
@@ -297,8 +297,8 @@ function Object:put(box, fields, name)
   if instance.strict then
     local unknown = keys.unknown(fields, it.known)
     if unknown ~= nil then
-      mistake.raise("the header of %s has no field '%s'%s", instance.class.name,
-        tostring(unknown), nearest(unknown, it.names))
+      errors.raise("the header of %s has no field '%s'%s", instance.class.name,
+        tostring(unknown), suggest.nearest(unknown, it.names))
     end
   end
   local layer = instance.c.layer
@@ -368,14 +368,14 @@ local function timer_of(instance, f)
       return number
     end
   end
-  mistake.raise("%s waits for %d things already", instance.class.name, TIMERS)
+  errors.raise("%s waits for %d things already", instance.class.name, TIMERS)
 end
 
 -- f(self) is called after `delay`; asked again for the same f, that moves.  { background = true }:
 -- for heartbeats and periodic checks, which sim:settle does not wait for.
 function Object:after(delay, f, options)
   local instance = self[inside]
-  if type(f) ~= "function" then mistake.raise("after takes a time and a function") end
+  if type(f) ~= "function" then errors.raise("after takes a time and a function") end
   C.neap_bind_timer_start(instance.c, timer_of(instance, f), quantity.ns(delay),
     options ~= nil and options.background == true)
 end
@@ -443,7 +443,7 @@ function Object:event_down(kind, fields) send_event(self, kind, fields, false) e
 -- In an event's handler: it goes on now, before what follows; the handler says "stop".
 function Object:pass_event()
   local c = self[inside].c
-  if c.event == nil then mistake.raise("pass_event is called inside the handler of an event") end
+  if c.event == nil then errors.raise("pass_event is called inside the handler of an event") end
   C.neap_bind_event_pass(c)
 end
 
@@ -523,7 +523,7 @@ local function claim(run, seqno)
     run.low = run.low + 1
   end
   if seqno <= applied or seqno > applied + AHEAD_MAX or run.out[seqno] then
-    mistake.raise("#%.0f is no seqno to come: applied is #%.0f", seqno, applied)
+    errors.raise("#%.0f is no seqno to come: applied is #%.0f", seqno, applied)
   end
   run.out[seqno] = true
 end
@@ -533,7 +533,7 @@ function Run:give(box, seqno)
   live(box)
   claim(self, seqno)
   if not C.neap_bind_receipt_attach(self.c, live(box), seqno) then
-    mistake.raise("this message has a receipt already")
+    errors.raise("this message has a receipt already")
   end
 end
 
@@ -563,7 +563,7 @@ Tally.__index = Tally
 -- This message's bytes are counted when it is done with.
 function Tally:give(box)
   if not C.neap_bind_byte_counter_attach(self.c, live(box)) then
-    mistake.raise("this message is counted already")
+    errors.raise("this message is counted already")
   end
 end
 
@@ -639,7 +639,7 @@ end
 function Object:pending_value(name)
   local instance = self[inside]
   local attr = C.neap_bind_attr_find(instance.c.layer.class, name)
-  if attr == nil then mistake.raise("%s has no param '%s'", instance.class.name, name) end
+  if attr == nil then errors.raise("%s has no param '%s'", instance.class.name, name) end
   return quantity.exact(C.neap_bind_pending_value(pointer(instance), attr))
 end
 

@@ -10,9 +10,9 @@
 
 local classes = require "neap.stack.classes"
 local instances = require("neap.layer").instances
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local Record = require "neap.runtime.recorder"
+local suggest = require "neap.base.suggest"
 
 -- ---- what may not change ------------------------------------------------------------------------
 
@@ -49,7 +49,7 @@ local function check(old, new)
   for what, of in next, { attributes = attributes_of, headers = headers_of,
     operations = operations_of } do -- any order: each raises for itself
     if of(old) ~= of(new) then
-      mistake.raise("%s has other %s now: that needs a new stack, not a reload", new.name, what)
+      errors.raise("%s has other %s now: that needs a new stack, not a reload", new.name, what)
     end
   end
 end
@@ -100,10 +100,10 @@ local function run_file(class)
   local path = class.source:match "^@(.*)"
   if not path then return end -- Typed at a prompt: what was typed last is the new code.
   local chunk, problem = loadfile(path)
-  if not chunk then mistake.raise("%s: %s", class.name, problem) end
+  if not chunk then errors.raise("%s: %s", class.name, problem) end
   local result = chunk()
   if classes.find(class.name) == class then
-    mistake.raise("%s makes no layer %s any more", path, class.name)
+    errors.raise("%s makes no layer %s any more", path, class.name)
   end
   for module, value in next, package.loaded do -- any order: each for itself
     if type(value) == "table" and rawget(value, "class") == class then
@@ -124,12 +124,12 @@ end
 
 -- Gives each running instance of the layer the code of its file as it is now; how many there were.
 function reload.layer(name)
-  if type(name) ~= "string" then mistake.raise("reload takes the name of a layer in Lua") end
+  if type(name) ~= "string" then errors.raise("reload takes the name of a layer in Lua") end
   local class = classes.find(name)
   if not class then
-    mistake.raise("no layer called '%s'%s", name, nearest(name, classes.names()))
+    errors.raise("no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
   end
-  if not class.source then mistake.raise("%s is written in C", name) end
+  if not class.source then errors.raise("%s is written in C", name) end
   local running = instances(name)
   run_file(class)
   reload.adopt(running, classes.find(name))

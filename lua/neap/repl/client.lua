@@ -7,10 +7,10 @@ local Editor = require "neap.repl.editor"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local history = require "neap.repl.history"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
+local suggest = require "neap.base.suggest"
 
 local attach = {}
 
@@ -111,14 +111,14 @@ local function find(name, mode)
     return nil, "no process here can be attached to; neap run --repl FILE starts one"
   end
   return nil, ("nobody is called '%s'%s; there are:\n%s"):format(name,
-    nearest(name, table.concat(known, " ")), listed(all))
+    suggest.nearest(name, table.concat(known, " ")), listed(all))
 end
 
 -- ---- prompting ----------------------------------------------------------------------------------
 
 local function run(link, text)
   ask(link, "run", text, "done")
-  local _, stopped, result = core.line_guard(nil, 0, mistake.ours, await, link, "done")
+  local _, stopped, result = core.line_guard(nil, 0, errors.source_prefix, await, link, "done")
   if stopped then
     core.line_above "(not waited for; the member ends it by itself)\n"
     return core.line_terminal(0) and "done" or "over"

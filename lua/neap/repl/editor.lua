@@ -12,6 +12,7 @@
 -- typed again.
 
 local core = require "neap.core"
+local format = require "neap.base.format"
 
 local Editor = {}
 Editor.__index = Editor
@@ -97,7 +98,6 @@ end
 
 -- Words with a note each on a line of its own; bare ones side by side.
 local function listed(found)
-  local help = require "neap.doc.help"
   local rows, noted, wide = {}, false, 0
   for index, word in ipairs(found.shown) do
     if index > LIST_MAX then break end
@@ -107,7 +107,7 @@ local function listed(found)
   end
   local more = #found.shown > LIST_MAX and ("\n  ... and %d more"):format(#found.shown - LIST_MAX)
     or ""
-  if noted then return help.columns(rows, core.line_width()) .. more end
+  if noted then return format.columns(rows, core.line_width()) .. more end
   local each, lines, line = math.max(1, math.floor((core.line_width() - 2) / wide)), {}, "  "
   for index, row in ipairs(rows) do
     line = line .. row[1] .. (" "):rep(wide - #row[1])

@@ -1,6 +1,7 @@
 -- guide: help as it stands at a prompt: 80 columns wide.
 
 local attrs = require "neap.channel.stack_proxy"
+local format = require "neap.base.format"
 local help = require "neap.doc.help"
 local reference = require "neap.doc.reference"
 
@@ -18,11 +19,11 @@ function guide.lines(rows)
   local pad = (" "):rep(column + 4)
   for _, row in ipairs(rows) do
     if #row[1] <= column then
-      lines[#lines + 1] = help.fold(("  %s%s%s"):format(row[1], (" "):rep(column + 2 - #row[1]),
+      lines[#lines + 1] = format.wrap(("  %s%s%s"):format(row[1], (" "):rep(column + 2 - #row[1]),
         row[2]), WIDTH, pad)
     else
       lines[#lines + 1] = "  " .. row[1]
-      lines[#lines + 1] = help.fold(pad .. row[2], WIDTH, pad)
+      lines[#lines + 1] = format.wrap(pad .. row[2], WIDTH, pad)
     end
   end
   return table.concat(lines, "\n")
@@ -63,7 +64,7 @@ function guide.text(word)
   if not text then return nil, problem end
   local example = typed(word)
   if example then text = text .. "\nfor instance: " .. example end
-  return help.fold(text, WIDTH, "  ")
+  return format.wrap(text, WIDTH, "  ")
 end
 
 return guide

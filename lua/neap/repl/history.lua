@@ -7,6 +7,8 @@
 -- prompt that is killed has it, and two at once do not lose each other's.  What begins with a space
 -- is not kept: for secrets.
 
+local fs = require "neap.base.fs"
+
 local history = {}
 
 local KEPT = 1000 -- entries that are read; twice as many make the file be written anew
@@ -20,15 +22,13 @@ local function plain(line)
   return (line:gsub("\\(.)", function(c) return c == "n" and "\n" or c end))
 end
 
-local function quoted(path) return "'" .. path:gsub("'", "'\\''") .. "'" end
-
 -- The file for this folder; nil where there is no place for one.
 local function path_of(folder)
   local home, state = os.getenv "HOME", os.getenv "XDG_STATE_HOME"
   if not state or state == "" then state = home and home .. "/.local/state" end
   if not state or not folder or folder == "" then return nil end
   local room = state .. "/neap/history"
-  return room .. "/" .. folder:gsub("/", "%%"), room
+  return room .. "/" .. folder:gsub("/", "%%")
 end
 
 local function read(path)
@@ -54,9 +54,9 @@ end
 
 -- The history of a folder, that of the process if none is given.
 function history.open(folder)
-  local path, room = path_of(folder or os.getenv "PWD")
+  local path = path_of(folder or os.getenv "PWD")
   local all = path and read(path) or {}
-  local self = setmetatable({ path = path, room = room, entries = newest(all),
+  local self = setmetatable({ path = path, entries = newest(all),
     there = #all > 0 }, History)
   if #all > 2 * KEPT then write(path, self.entries, "w") end
   return self
@@ -67,7 +67,7 @@ function History:add(text)
   table.insert(self.entries, text)
   if not self.path then return end
   if not self.there then -- The first one: for nobody else's eyes.
-    os.execute(("umask 077; mkdir -p %s; : >>%s"):format(quoted(self.room), quoted(self.path)))
+    fs.create_private_file(self.path)
     self.there = true
   end
   write(self.path, { text }, "a")

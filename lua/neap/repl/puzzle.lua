@@ -4,7 +4,7 @@
 -- what a user would say; why(), trace and ladder() say the rest, and spec/puzzles/ has for each how
 -- it was solved.
 
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local neap = require "neap.api"
 
 local puzzle = {}
@@ -127,13 +127,13 @@ end
 -- Makes the trouble, and says what a user would say of it.
 function puzzle.begin(session, number)
   if number == nil then return list() end
-  local row = rows[number] or mistake.raise("there are puzzles 1 to %d", #rows)
+  local row = rows[number] or errors.raise("there are puzzles 1 to %d", #rows)
   if session.puzzle then
-    mistake.raise("puzzle(%d) is being solved here: neap repl begins anew", session.puzzle)
+    errors.raise("puzzle(%d) is being solved here: neap repl begins anew", session.puzzle)
   end
   for _, name in ipairs { "ann", "bob", "cho" } do
     if not session.members[name] then
-      mistake.raise("a puzzle is for ann, bob and cho, as in: neap repl")
+      errors.raise("a puzzle is for ann, bob and cho, as in: neap repl")
     end
   end
   session.puzzle = number

@@ -6,12 +6,12 @@
 
 local attrs = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local reading = {}
 
 local function refuse(what)
-  mistake.raise("%s changes something, and this prompt only reads: neap repl --attach --write",
+  errors.raise("%s changes something, and this prompt only reads: neap repl --attach --write",
     what)
 end
 reading.refuse = refuse

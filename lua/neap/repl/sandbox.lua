@@ -9,7 +9,7 @@
 
 local api = require "neap.api"
 local core = require "neap.core"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local COPIED = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
 local READABLE = { "string", "table", "math", "bit", "coroutine" }
@@ -23,7 +23,7 @@ local function copy_of(library)
   return copy
 end
 
-local function refused(why) return function() mistake.raise("%s", why) end end
+local function refused(why) return function() errors.raise("%s", why) end end
 
 -- ---- code from text -----------------------------------------------------------------------------
 
@@ -66,7 +66,7 @@ local LOOKING = { getinfo = true, getlocal = true, getupvalue = true, traceback 
 
 local function is_ours(f)
   local source = debug.getinfo(f, "S").source
-  return source:sub(1, 1) ~= "=" and (source:sub(1, #mistake.ours) == mistake.ours)
+  return source:sub(1, 1) ~= "=" and (source:sub(1, #errors.source_prefix) == errors.source_prefix)
     or debug.getinfo(f, "S").what == "C"
 end
 
@@ -75,7 +75,7 @@ local function mend(words, session)
   words.os.exit = refused(exit)
   words.io.read, words.io.stdin = refused(INPUT), nil
   function words.io.lines(path, ...)
-    if path == nil then mistake.raise(INPUT) end
+    if path == nil then errors.raise(INPUT) end
     return io.lines(path, ...)
   end
   function words.io.write(...) session.write(...) end
@@ -89,7 +89,7 @@ local function mend(words, session)
   words.debug.getmetatable = words.getmetatable
   function words.setfenv(f, env)
     if type(f) == "number" then return setfenv(f > 0 and f + 1 or f, env) end
-    if type(f) == "function" and is_ours(f) then mistake.raise("this function is Neap's own") end
+    if type(f) == "function" and is_ours(f) then errors.raise("this function is Neap's own") end
     return setfenv(f, env)
   end
   function words.require(name)
@@ -114,7 +114,7 @@ local function spawning(words, session)
   local world = session.world
   if not world or session.limit == 0 then return end
   function words.neap.spawn(f, ...)
-    if type(f) ~= "function" then mistake.raise("spawn takes a function") end
+    if type(f) ~= "function" then errors.raise("spawn takes a function") end
     session.watch(world:spawn(f, nil, ...))
   end
 end

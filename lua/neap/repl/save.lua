@@ -5,10 +5,10 @@
 
 local Record = require "neap.runtime.recorder"
 local aliases = require "neap.base.aliases"
+local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
-local write_file = require("neap.base.fs").write_file
 
 local save = {}
 
@@ -19,7 +19,7 @@ local save = {}
 local function follow(self, f, serve)
   local failed
   local co = coroutine.create(function()
-    local ok, problem = xpcall(f, mistake.traceback)
+    local ok, problem = xpcall(f, errors.traceback)
     if not ok then failed = problem end
   end)
   local function resume()
@@ -55,7 +55,7 @@ function save.execute(self, f)
   end }))
   local failed, over = follow(self, f, call)
   if failed then error(failed, 0) end
-  if not over then mistake.raise "a part of it waits: write meanwhile(function() ... end)" end
+  if not over then errors.raise "a part of it waits: write meanwhile(function() ... end)" end
   return self
 end
 
@@ -179,8 +179,8 @@ function save.write(self, path)
   else
     text = LUA:format(when, told "local session =", hash)
   end
-  local ok, problem = write_file(path, text)
-  if not ok then mistake.raise("the session cannot be saved: %s", problem) end
+  local ok, problem = fs.write_file(path, text)
+  if not ok then errors.raise("the session cannot be saved: %s", problem) end
   return way
 end
 

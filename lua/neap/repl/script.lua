@@ -8,7 +8,7 @@
 --       try(function() ann:nonsense() end)                       it failed
 --     end)
 
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local save = require "neap.repl.save"
 local simulated = require "neap.repl.simulated"
 
@@ -20,7 +20,7 @@ local script = {}
 ---@return table session its simulation is still open
 function script.run(options, f)
   local session, problem = simulated(options)
-  if not session then mistake.raise("%s", problem) end
+  if not session then errors.raise("%s", problem) end
   return save.execute(session, f)
 end
 

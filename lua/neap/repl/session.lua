@@ -13,11 +13,11 @@ local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local reading = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
 
 local session = {}
 
@@ -48,7 +48,7 @@ local function elsewhere(self, name)
   local view = member and member:view()
   for _, other in ipairs(view and view.members or {}) do
     if other == name then
-      mistake.raise("%s runs elsewhere: on(%q, \"why\"), on(%q, \"nakack\"), diff(%q, %q)", name,
+      errors.raise("%s runs elsewhere: on(%q, \"why\"), on(%q, \"nakack\"), diff(%q, %q)", name,
         name, name, name, member.name)
     end
   end
@@ -56,12 +56,12 @@ end
 
 -- What a word was given for a member: one, its name, or nothing.
 local function member_of(self, given)
-  if given == nil then return first(self) or mistake.raise "there are no members here" end
+  if given == nil then return first(self) or errors.raise "there are no members here" end
   if type(given) == "table" and rawget(given, PRIVATE) then return given end
-  if type(given) ~= "string" then mistake.raise "that is no member; members() lists them" end
+  if type(given) ~= "string" then errors.raise "that is no member; members() lists them" end
   local names = self.names()
   return self.members[given] or elsewhere(self, given)
-    or mistake.raise("nobody is called '%s'%s", given, nearest(given, names))
+    or errors.raise("nobody is called '%s'%s", given, suggest.nearest(given, names))
 end
 
 -- Globals of the prompt: locals of a caller, its own words, members, then Lua's; what is unknown is
@@ -81,9 +81,9 @@ local function environment(self)
     if value == nil and not self.reading then value = rawget(_G, key) end
     if value ~= nil then return value end
     elsewhere(self, key)
-    local close = nearest(tostring(key), complete.globals(self))
+    local close = suggest.nearest(tostring(key), complete.globals(self))
     if close ~= "" then
-      mistake.raise("nothing is called '%s'%s", tostring(key), gone(self, key) or close)
+      errors.raise("nothing is called '%s'%s", tostring(key), gone(self, key) or close)
     end
     return nil
   end, __newindex = function(_, key, value)
@@ -177,7 +177,7 @@ end
 -- What may have been meant by a name that nobody knows; "" for one that is known elsewhere.
 local function near(self, name)
   if gone(self, name) then return gone(self, name) end
-  local close = nearest(name, complete.known(self))
+  local close = suggest.nearest(name, complete.known(self))
   return close:match "'(.*)'" == name and "" or close
 end
 
@@ -232,7 +232,7 @@ end
 
 -- What came out; a value that cannot be shown is a failure of the chunk, not of the prompt.
 local function report(self, text, outcome)
-  local ok, problem = xpcall(told, mistake.traceback, self, text, outcome)
+  local ok, problem = xpcall(told, errors.traceback, self, text, outcome)
   self.failed = not (ok and outcome[1])
   if ok or core.line_stopped() then return end -- Its end is told by who called it.
   ok, problem = pcall(problem_text, self, text, problem)
@@ -273,7 +273,7 @@ function watch(self, co)
   world.guards[co] = function(...)
     if core.line_guarded() then return coroutine.resume(...) end -- It is a part of the chunk.
     local _, stopped, ok, problem = uncompiled(core.line_guard, world.handle, self.limit,
-      mistake.ours, coroutine.resume, ...)
+      errors.source_prefix, coroutine.resume, ...)
     if not stopped then return ok, problem end
     self.print(self.paint("bad", stopped_text(self, stopped)))
     return true
@@ -294,7 +294,7 @@ local function bounded(self, f)
     local co = coroutine.create(function(...) return as_text(pcall(f, ...)) end)
     local result
     if self.limit > 0 and self.world and not core.line_guarded() then
-      result = pack(uncompiled(core.line_guard, self.world.handle, self.limit, mistake.ours,
+      result = pack(uncompiled(core.line_guard, self.world.handle, self.limit, errors.source_prefix,
         coroutine.resume, co, ...))
       if result[2] then error(stopped_text(self, result[2]), 0) end
       result = pack(unpack(result, 3, result.n))
@@ -302,7 +302,7 @@ local function bounded(self, f)
       result = pack(coroutine.resume(co, ...))
     end
     if not result[1] then error(result[2], 0) end
-    if coroutine.status(co) ~= "dead" then mistake.raise("this function cannot wait") end
+    if coroutine.status(co) ~= "dead" then errors.raise("this function cannot wait") end
     return unpack(result, 2, result.n)
   end
 end
@@ -310,7 +310,7 @@ end
 -- A table that is raised is shown by what is in it.
 local function traceback(problem)
   local bare = type(problem) == "table" and not getmetatable(problem) and not problem.message
-  return mistake.traceback(bare and show.value(problem) or problem)
+  return errors.traceback(bare and show.value(problem) or problem)
 end
 
 -- Runs a chunk to its end, or until it waits for something that needs time; what comes out of it
@@ -375,7 +375,7 @@ function session.run(self, text)
   if self.runs then self.runs(text) end
   if self.world then self.world.told = function(entry) self.print(tostring(entry)) end end
   local ok, stopped, over = uncompiled(core.line_guard, self.world and self.world.handle,
-    self.limit, mistake.ours, execute, self, text, chunk)
+    self.limit, errors.source_prefix, execute, self, text, chunk)
   tidy_up(self)
   note_locals(self, text)
   self.printed = 0 -- How it ended is said, however much it has printed.
@@ -411,7 +411,7 @@ function session.asker(self)
   return function(f)
     if coroutine.running() and not self.driving then
       if coroutine.running() ~= self.served then
-        mistake.raise "time is moved by the line itself: a coroutine or a callback has neap.sleep"
+        errors.raise "time is moved by the line itself: a coroutine or a callback has neap.sleep"
       end
       self.request = function()
         self.driving = true

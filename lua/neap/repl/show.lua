@@ -8,6 +8,7 @@
 -- its place.
 
 local core = require "neap.core"
+local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
@@ -156,7 +157,7 @@ local function columns(list, limits)
     rows[#rows + 1] = cells
   end
   if limits ~= NONE then squeeze(rows, limits.width - 2) end
-  local text = require("neap.doc.help").columns(rows)
+  local text = format.columns(rows)
   if count <= limits.entries then return text end
   return ("%s\n  ... and %d more; full(...) shows all"):format(text, count - limits.entries)
 end

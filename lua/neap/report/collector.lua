@@ -18,7 +18,7 @@ local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local nearest = require("neap.base.suggest").nearest
+local suggest = require "neap.base.suggest"
 
 local Witness = {}
 Witness.__index = Witness
@@ -134,7 +134,8 @@ local function learn(metric, channel, layer, name)
     if row.name == name then found = row end
   end
   if not found then
-    metric.problem = ("%s has no attribute '%s'%s"):format(layer, name, nearest(name, known))
+    metric.problem = ("%s has no attribute '%s'%s"):format(layer, name,
+      suggest.nearest(name, known))
     return
   end
   metric.counter, metric.unit, metric.doc = found.kind == "counter", found.unit, found.doc

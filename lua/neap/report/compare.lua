@@ -10,7 +10,7 @@
 -- Delays are those of messages whose first sending the log still has.
 
 local delays = require "neap.report.delays"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local packets = require "neap.report.packets"
 local quantity = require "neap.base.quantity"
 
@@ -60,12 +60,12 @@ return function(runs)
   for index, run in ipairs(type(runs) == "table" and runs or {}) do
     local sim = type(run) == "table" and run[2]
     if type(sim) ~= "table" or not sim.world or not sim.world.collector then
-      mistake.raise("beside takes runs of sims that are watched: "
+      errors.raise("beside takes runs of sims that are watched: "
         .. "{ { \"nak\", neap.sim { report = true } }, ... }")
     end
     columns[index] = { head = tostring(run[1]), rows = numbers(sim) }
   end
-  if not columns[1] then mistake.raise("beside takes a list of runs") end
+  if not columns[1] then errors.raise("beside takes a list of runs") end
   local head = { ("%-14s"):format "" }
   for _, column in ipairs(columns) do head[#head + 1] = ("%12s"):format(column.head:sub(1, 12)) end
   lines[1] = table.concat(head)

@@ -12,25 +12,24 @@
 -- and the page says what is missing.  Texts of the run are hostile: they are in the JSON only
 -- (json.lua), and the page shows them as text.
 
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
 local ffi = require "ffi"
+local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local packets = require "neap.report.packets"
-local write_file = require("neap.base.fs").write_file
 
 local report = {}
 
 local EVENTS = 20000 -- packets on links, the last ones
 local EVENTS_MAX = 200000
-local OPTIONS = { "title", "events" }
-local OPTION_SET = keys.set(OPTIONS)
+local OPTIONS = { title = "string", events = "number" }
 local SCRIPTS = { "model.js", "scale.js", "diagram.js", "touch.js", "details.js", "charts.js",
   "summary.js", "page.js" }
 
@@ -178,19 +177,9 @@ local function escaped(text)
 end
 
 local function check(options)
-  if type(options) ~= "table" then
-    mistake.raise("report takes a table: { title = \"a toggle under load\" }")
-  end
-  local unknown = keys.unknown(options, OPTION_SET)
-  if unknown ~= nil then
-    mistake.raise("report has no option '%s'%s", tostring(unknown), nearest(unknown, OPTIONS))
-  end
-  if options.title ~= nil and type(options.title) ~= "string" then
-    mistake.raise("title is a string, not a %s", type(options.title))
-  end
-  local events = options.events
-  if events ~= nil and not (type(events) == "number" and events >= 1 and events <= EVENTS_MAX) then
-    mistake.raise("events is a number of packets, 1 to %d", EVENTS_MAX)
+  local events = Options.check("report", options, OPTIONS).events
+  if events and not (events >= 1 and events <= EVENTS_MAX) then
+    errors.raise("report: option 'events' must be between 1 and %d, got %s", EVENTS_MAX, events)
   end
 end
 
@@ -198,14 +187,14 @@ end
 function report.html(sim, options)
   options = options or {}
   check(options)
-  if sim.world.finished then mistake.raise "a report is made before its sim is closed" end
+  if sim.world.finished then errors.raise "a report is made before its sim is closed" end
   local scripts = {}
   for index, name in ipairs(SCRIPTS) do scripts[index] = text_of(name) end
   local parts = {
     title = escaped(options.title or ("Neap, seed %d"):format(sim.seed)),
     style = text_of "style.css",
     script = "(() => {\n\"use strict\";\n" .. table.concat(scripts, "\n") .. "})();",
-    data = json(told(sim, options)),
+    data = json.encode(told(sim, options)),
   }
   return (text_of("page.html"):gsub("{{(%w+)}}", parts))
 end
@@ -213,9 +202,9 @@ end
 -- Writes it: true, or nil, "system" and why.
 function report.write(sim, path, options)
   if type(path) ~= "string" or path == "" then
-    mistake.raise("report takes a file to write: report \"run.html\"")
+    errors.raise("report takes a file to write: report \"run.html\"")
   end
-  local ok, why = write_file(path, report.html(sim, options))
+  local ok, why = fs.write_file(path, report.html(sim, options))
   if ok then return true end
   return nil, "system", why
 end

@@ -73,7 +73,7 @@ return function(sim, options)
     clock[event.host] = (clock[event.host] or 0) + 1
     if not event.of then event.clock = copied(clock, names) end
     lines[#lines + 1] = (event.of and "gets " or "sends ") .. words(event.row)
-    lines[#lines + 1] = event.host .. " " .. json(clock)
+    lines[#lines + 1] = event.host .. " " .. json.encode(clock)
   end
   return table.concat(lines, "\n") .. "\n"
 end

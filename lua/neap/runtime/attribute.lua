@@ -3,7 +3,7 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local attribute = {}
@@ -26,11 +26,11 @@ function attribute.layer(channel, name)
   local inside = channel[PRIVATE]
   if not inside.pointer or inside.pointer.stack == nil then
     local between = inside.pointer and channel:is_open() -- See neap_channel: reopen.
-    mistake.raise(between and "%s has no stack now: it tries to begin anew" or "%s is closed",
+    errors.raise(between and "%s has no stack now: it tries to begin anew" or "%s is closed",
       channel.name)
   end
   local layer = C.neap_bind_layer_of(inside.pointer, name)
-  if layer == nil then mistake.raise("%s has no layer '%s' now", channel.name, name) end
+  if layer == nil then errors.raise("%s has no layer '%s' now", channel.name, name) end
   return layer
 end
 

@@ -7,22 +7,19 @@
 -- In simulated time each packet is there once, as it was sent, also when it is lost on its way; in
 -- real time what came is there too.
 
+local Options = require "neap.base.options"
 local core = require "neap.core"
-local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local BYTES = 64 * 1024 * 1024
 local BYTES_MIN, BYTES_MAX = 1024, 2 ^ 40
 
 local function bytes_of(options)
-  if type(options) ~= "table" then mistake.raise("capture takes a table: { bytes = \"10MB\" }") end
-  for _, name in ipairs(keys.sorted(options)) do
-    if name ~= "bytes" then mistake.raise("capture has no option '%s': bytes", tostring(name)) end
-  end
+  Options.check("capture", options, { bytes = "any" })
   local bytes = options.bytes == nil and BYTES or quantity.bytes(options.bytes)
   if bytes < BYTES_MIN or bytes > BYTES_MAX then
-    mistake.raise("bytes is the file's bound, 1 KB to 1 TB")
+    errors.raise("bytes is the file's bound, 1 KB to 1 TB")
   end
   return bytes
 end
@@ -34,7 +31,7 @@ return function(world, path, options)
     return frames and { frames = frames, bytes = bytes, dropped = dropped } or nil
   end
   if type(path) ~= "string" or path == "" then
-    mistake.raise("capture takes a file to write, or false to end it: capture \"run.pcapng\"")
+    errors.raise("capture takes a file to write, or false to end it: capture \"run.pcapng\"")
   end
   local bytes, calendar = bytes_of(options or {}), world.calendar
   local ok, why = core.capture(world.handle, path, bytes, calendar and calendar() or 0,

@@ -4,11 +4,11 @@
 -- The metatable keeps nothing of this file's state: a C type has one for the life of the process.
 
 local C = require "neap.base.cdef"
-local choices = require("neap.base.suggest").choices
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local message = {}
 
@@ -55,9 +55,10 @@ end
 
 local function no_field(key)
   if type(key) == "table" then -- The private key of a layer: the message was taken for self.
-    mistake.raise("a layer calls with a colon: self:pass_up(m)")
+    errors.raise("a layer calls with a colon: self:pass_up(m)")
   end
-  mistake.raise("a message has no field '%s'%s", tostring(key), choices(key, keys.sorted(fields)))
+  errors.raise("a message has no field '%s'%s", tostring(key),
+    suggest.choices(key, keys.sorted(fields)))
 end
 
 local Box = {}
@@ -66,13 +67,13 @@ function Box.__index(box, key)
   local field = fields[key]
   if not field then no_field(key) end
   if box.m == nil then
-    mistake.raise("this message is no longer valid: its callback has returned, or it was passed on")
+    errors.raise("this message is no longer valid: its callback has returned, or it was passed on")
   end
   return field(box.m)
 end
 
 function Box.__newindex(_, key)
-  mistake.raise("a message cannot be changed (field '%s'): somebody else may hold it",
+  errors.raise("a message cannot be changed (field '%s'): somebody else may hold it",
     tostring(key))
 end
 

@@ -16,10 +16,10 @@
 -- A file is written as the run goes, so that a run that ends in an assertion has all of it.
 
 local core = require "neap.core"
+local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
-local write_file = require("neap.base.fs").write_file
 
 local Record = {}
 Record.__index = Record
@@ -286,14 +286,14 @@ end
 
 -- Into a file, as it is now.
 function Record:save(path)
-  local ok, problem = write_file(path, self:all())
-  if not ok then mistake.raise("the run cannot be kept: %s", problem) end
+  local ok, problem = fs.write_file(path, self:all())
+  if not ok then errors.raise("the run cannot be kept: %s", problem) end
 end
 
 -- Into a file from now on, to the end of the run.
 function Record:follow(path)
   local file, problem = io.open(path, "wb")
-  if not file then mistake.raise("the run cannot be kept: %s", problem) end
+  if not file then errors.raise("the run cannot be kept: %s", problem) end
   file:write(HEAD)
   self.file, self.written, self.path = file, 0, path
   self:flush()

@@ -13,7 +13,7 @@ local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local World = {}
 World.__index = World
@@ -56,14 +56,14 @@ function World.new(handle, env)
     standing = false, -- and C in the middle of things
     traces = {},      -- who takes rows of what moves (trace.lua)
   }, World)
-  env[1] = mistake.traceback
+  env[1] = errors.traceback
   env[2] = failed(world.layer_failures)
   return world
 end
 
 -- Ends everything in it; twice is fine.  What C had is gone then, and nobody may look at it.
 function World:finish()
-  if self.driving then mistake.raise("this world cannot end from inside: call neap.stop()") end
+  if self.driving then errors.raise("this world cannot end from inside: call neap.stop()") end
   if self.finished then return end
   self.finished, self.ended_at = true, self:now()
   for id = 1, self.last_id or 0 do
@@ -97,7 +97,7 @@ function World:resume(co, ...)
   current = before
   if recorder then recorder:came_back(taking) end
   if ok then return end
-  local text = mistake.traceback(problem):match "^(.-)\nstack traceback:"
+  local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
   text = debug.traceback(co, text or tostring(problem))
   local task = tasks[co]
   if task and task.failed then
@@ -152,9 +152,9 @@ end
 local function explain(world, what)
   local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
   if current and current ~= world then
-    mistake.raise("%s belongs to another world than this coroutine", what)
+    errors.raise("%s belongs to another world than this coroutine", what)
   end
-  mistake.raise("%s waits: call it inside %s", what, where)
+  errors.raise("%s waits: call it inside %s", what, where)
 end
 
 function World:must_wait(what)
@@ -200,7 +200,7 @@ function World:complain(text)
   if self.say then
     self.say("neap: " .. text)
   elseif not self.is_sim then
-    io.stderr:write("neap: ", mistake.trimmed(text), "\n")
+    io.stderr:write("neap: ", errors.trimmed(text), "\n")
   end
 end
 
@@ -294,8 +294,8 @@ end
 -- a stop; with `how.once` after one thing, unless how.again() says to go on; with `how.steps` and
 -- `how.items` at that place.
 function World:drive(goal, settle, finished, how)
-  if self.finished then mistake.raise("this world is closed") end
-  if self.driving then mistake.raise("this world is being driven already") end
+  if self.finished then errors.raise("this world is closed") end
+  if self.driving then errors.raise("this world is being driven already") end
   local recorder = self.recorder
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
@@ -377,7 +377,7 @@ end
 -- The condition of a stop is asked in the middle of a turn (stopping.lua).
 function World:not_in_turn()
   if not self.in_turn then return end
-  mistake.raise "a condition only reads attributes: do this when time has stopped"
+  errors.raise "a condition only reads attributes: do this when time has stopped"
 end
 
 -- Something comes from outside, in a world that is watched: whoever keeps the run writes it down,

@@ -20,12 +20,12 @@
 -- A failure is made as short as it gets (shrink.lua) and raised with seed, schedule, ladder, and
 -- the files of a report and of the kept run.  In a spec of busted or anywhere else.
 
+local Options = require "neap.base.options"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
-local choices = require("neap.base.suggest").choices
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local promises = require "neap.stack.checkers"
 local quantity = require "neap.base.quantity"
 local schedule = require "neap.sim.schedule"
@@ -34,9 +34,10 @@ local stacks = require "neap.stack"
 
 local scenario = { at = schedule.at }
 
-local OPTIONS = { "members", "stack", "stacks", "with", "seeds", "net", "schedule", "always",
-  "never", "eventually", "direct", "within", "holds_for", "checkers", "on", "shrink", "report" }
-local KNOWN = keys.set(OPTIONS)
+local OPTIONS = { "string", members = "any", stack = "any", stacks = "any", with = "any",
+  seeds = "any", net = "any", schedule = "any", always = "function|table", never = "function|table",
+  eventually = "function|table", direct = "any", within = "any", holds_for = "any",
+  checkers = "any", on = "any", shrink = "any", report = "any" }
 local MEMBERS, SEEDS, TRIES = { "ann", "bob", "cho" }, 20, 300
 local TOGETHER = 300   -- tenths of virtual seconds until all have to be in one view
 local LOG = 20000      -- packets, of the run that is told
@@ -50,37 +51,30 @@ local CALM = { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 
 local function check_lists(spec)
   for _, key in ipairs { "members", "net", "stacks", "with" } do
     if spec[key] ~= nil and type(spec[key]) ~= "table" then
-      mistake.raise("%s is a table, not a %s", key, type(spec[key]))
+      errors.raise("%s is a table, not a %s", key, type(spec[key]))
     end
   end
   for _, name in ipairs(spec.members or {}) do
-    if type(name) ~= "string" then mistake.raise("a %s is no name of a member", type(name)) end
+    if type(name) ~= "string" then errors.raise("a %s is no name of a member", type(name)) end
   end
   local seeds = spec.seeds
   if type(seeds) == "table" and #seeds > 0 or seeds == nil then return end
   if type(seeds) ~= "number" or seeds < 1 or seeds ~= seeds then
-    mistake.raise("seeds is how many there are, from 1 on, or a list of them")
+    errors.raise("seeds is how many there are, from 1 on, or a list of them")
   end
 end
 
 local function check(spec)
   if type(spec) ~= "table" then
-    mistake.raise("a scenario is a table: scenario { \"...\", ... }")
+    errors.raise("a scenario is a table: scenario { \"...\", ... }")
   end
   if type(spec[1]) ~= "string" then
-    mistake.raise("a scenario begins with the sentence that it shows")
+    errors.raise("a scenario begins with the sentence that it shows")
   end
-  for _, key in ipairs(keys.sorted(spec)) do
-    if key ~= 1 and not KNOWN[key] then
-      mistake.raise("a scenario has no '%s'%s", tostring(key), choices(tostring(key), OPTIONS))
-    end
-  end
+  Options.check("scenario", spec, OPTIONS)
   for _, key in ipairs { "always", "never", "eventually" } do
-    if spec[key] ~= nil and type(spec[key]) ~= "function" and type(spec[key]) ~= "table" then
-      mistake.raise("%s is a function, or a table of them by name", key)
-    end
     for _, f in pairs(type(spec[key]) == "table" and spec[key] or {}) do -- any order: each alone
-      if type(f) ~= "function" then mistake.raise("%s has a %s in it", key, type(f)) end
+      if type(f) ~= "function" then errors.raise("%s has a %s in it", key, type(f)) end
     end
   end
   check_lists(spec)
@@ -104,7 +98,7 @@ local function ns(time) return quantity.ns(time) end
 -- Seeds as a list: NEAP_SEED=7 is that one only.
 local function seeds_of(given)
   local only = os.getenv "NEAP_SEED"
-  if only then return { tonumber(only) or mistake.raise("NEAP_SEED is a number") } end
+  if only then return { tonumber(only) or errors.raise("NEAP_SEED is a number") } end
   if type(given) == "table" then return given end
   local list = {}
   for seed = 1, given or SEEDS do list[seed] = seed end
@@ -178,7 +172,7 @@ local function begin(run)
     local stack = spec.stacks[name] or spec.stack
     local channel, code, detail = run.sim:join("scenario", { stack = stack, with = spec.with,
       name = name, on = on })
-    if not channel then mistake.raise("%s cannot join: %s, %s", name, code, tostring(detail)) end
+    if not channel then errors.raise("%s cannot join: %s, %s", name, code, tostring(detail)) end
     if not run.m[name] then table.insert(run.names, name) end
     run.m[name], channel.received = channel, got
     return channel
@@ -234,7 +228,7 @@ local function play(spec, case, options)
       end)
     end
     failed = go(run, start + last) or finish(run, start + last)
-  end, mistake.traceback)
+  end, errors.traceback)
   failed = failed or told(run)
   if not ok and not failed then failed = failure("error", problem:match "^[^\n]*", problem) end
   if failed then failed.at = run.sim:now() end
@@ -255,7 +249,7 @@ local KINDS = {
 }
 
 local function again(seed)
-  local _, file = mistake.where()
+  local _, file = errors.where()
   -- Under `neap run`, arg.launcher is set; plain busted might not find Neap then.
   local busted = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
   return ("NEAP_SEED=%d %s %s"):format(seed, busted, file)
@@ -292,7 +286,7 @@ local function tell(spec, case, first)
       quantity.short(quantity.time(failed.at)), failed.what),
   }
   if failed.detail and failed.detail ~= failed.what then
-    lines[#lines + 1] = mistake.trimmed(failed.detail)
+    lines[#lines + 1] = errors.trimmed(failed.detail)
   end
   lines[#lines + 1] = ("%s; shrunk to %d of %d steps, in %d runs:"):format(
     table.concat(case.members, " "), #case.steps, whole, case.tries)

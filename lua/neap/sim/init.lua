@@ -8,9 +8,9 @@ local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 require "neap.debug.remote" -- Lets other members inspect the channels of this process.
 
@@ -27,7 +27,7 @@ Sim.default_seed = 1
 
 local function world_of(sim, what)
   if type(sim) == "table" and sim.world then return sim.world end
-  mistake.raise("%s is called with a colon: sim:%s(...)", what, what)
+  errors.raise("%s is called with a colon: sim:%s(...)", what, what)
 end
 
 -- ---- settings -----------------------------------------------------------------------------------
@@ -35,7 +35,7 @@ end
 -- Of what Record.plain gave: a call has to mean the same now and when it is played again.
 local function as_text(name, value)
   if type(value) == "number" or type(value) == "string" then return value end
-  mistake.raise("%s: a %s is no value", name, type(value))
+  errors.raise("%s: a %s is no value", name, type(value))
 end
 
 local CHANCES = keys.set { "loss", "duplicate", "reorder" }
@@ -50,20 +50,20 @@ end
 
 -- Network settings from now on.  { from = "ann", to = "bob", loss = 1 }: of that link only.
 function Sim:set(settings)
-  if type(settings) ~= "table" then mistake.raise("set takes a table: { loss = 0.1 }") end
+  if type(settings) ~= "table" then errors.raise("set takes a table: { loss = 0.1 }") end
   local names = core.sim_names()
   settings = Record.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
-    mistake.raise("a link has both ends: { from = \"ann\", to = \"bob\", ... }")
+    errors.raise("a link has both ends: { from = \"ann\", to = \"bob\", ... }")
   end
   for _, name in ipairs(keys.sorted(settings)) do
     if name ~= "from" and name ~= "to" then
       if not (" " .. names):find(" " .. tostring(name) .. " ", 1, true) then
-        mistake.raise("a sim has no setting '%s'%s", tostring(name), nearest(name, names))
+        errors.raise("a sim has no setting '%s'%s", tostring(name), suggest.nearest(name, names))
       end
       local ok, problem = core.sim_set(self.handle, name, as_text(name, settings[name]),
         settings.from, settings.to)
-      if not ok then mistake.raise("%s", problem) end
+      if not ok then errors.raise("%s", problem) end
       if CHANCES[name] then note_chance(self, name, settings) end
     end
   end
@@ -78,7 +78,7 @@ local function check_report(report)
   if report == nil or type(report) == "boolean" then return end
   for _, name in ipairs(type(report) == "table" and report or { report }) do
     if type(report) ~= "table" or type(name) ~= "string" or not name:match "^[%w_]+%.[%w_]+$" then
-      mistake.raise("report is true or false, or names attributes: { \"nakack.waiting\" }, not %s",
+      errors.raise("report is true or false, or names attributes: { \"nakack.waiting\" }, not %s",
         tostring(name))
     end
   end
@@ -88,17 +88,17 @@ end
 function Sim.new(options)
   options = aliases.translate(aliases.options.sim, options)
   options = options or {}
-  if type(options) ~= "table" then mistake.raise("sim takes a table: { seed = 7 }") end
+  if type(options) ~= "table" then errors.raise("sim takes a table: { seed = 7 }") end
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or options.report and REPORT_LOG or 0
   if type(seed) ~= "number" or seed < 0 or seed ~= math.floor(seed) then
-    mistake.raise("seed is a whole number from 0 on")
+    errors.raise("seed is a whole number from 0 on")
   end
   if type(log) ~= "number" or not (log >= 0 and log <= LOG_MAX) or log ~= math.floor(log) then
-    mistake.raise("log is a number of packets to remember, 0 to %d", LOG_MAX)
+    errors.raise("log is a number of packets to remember, 0 to %d", LOG_MAX)
   end
   if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then
-    mistake.raise("record is the name of a file, or true, not %s", tostring(options.record))
+    errors.raise("record is the name of a file, or true, not %s", tostring(options.record))
   end
   check_report(options.report)
   for _, name in ipairs(keys.sorted(options)) do
@@ -149,7 +149,7 @@ end
 
 local function member(name, what)
   if type(name) == "table" and name.name then return name.name end
-  if type(name) ~= "string" then mistake.raise("%s takes the name of a member", what) end
+  if type(name) ~= "string" then errors.raise("%s takes the name of a member", what) end
   return name
 end
 
@@ -158,7 +158,7 @@ local function to_member(sim, f, name, what)
   name = member(name, what)
   local ok, code = code_of(f(sim.handle, name))
   if ok or sim.met[name] then return ok, code end
-  return ok, code, ("nobody is called '%s'%s"):format(name, nearest(name, sim.hosts))
+  return ok, code, ("nobody is called '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
 end
 
 function Sim:pause(name) return to_member(self, core.sim_pause, name, "pause") end
@@ -169,7 +169,7 @@ function Sim:kill(name) return to_member(self, core.sim_kill, name, "kill") end
 
 function Sim:inject_view(name, members)
   if type(members) ~= "table" then
-    mistake.raise("inject_view takes a name and a list: inject_view(\"bob\", { \"bob\" })")
+    errors.raise("inject_view takes a name and a list: inject_view(\"bob\", { \"bob\" })")
   end
   local code, problem = core.sim_view(self.handle, member(name, "inject_view"), members)
   if code >= 0 then return true end
@@ -185,7 +185,7 @@ local function strangers(sim, names)
   for _, name in ipairs(names) do
     if not sim.met[name] then
       lines[#lines + 1] = ("nobody is called '%s' so far%s: it holds when one joins")
-        :format(name, nearest(name, sim.hosts))
+        :format(name, suggest.nearest(name, sim.hosts))
     end
   end
   return lines[1] and table.concat(lines, "\n") or nil
@@ -202,7 +202,7 @@ end
 
 local function rule(sim, act, what, options)
   if type(options) ~= "table" then
-    mistake.raise("%s takes a table: { from = \"ann\", to = \"bob\" }", what)
+    errors.raise("%s takes a table: { from = \"ann\", to = \"bob\" }", what)
   end
   options = Record.plain(options)
   local rows = {}
@@ -213,7 +213,7 @@ local function rule(sim, act, what, options)
     rows[#rows + 1] = as_text(name, value)
   end
   local id, problem = core.sim_rule(sim.handle, act, rows)
-  if not id then mistake.raise("%s: %s", what, problem) end
+  if not id then errors.raise("%s: %s", what, problem) end
   sim.ruled[id] = { what = what, given = options }
   return id, strangers(sim, ends_of(options))
 end
@@ -225,14 +225,14 @@ function Sim:duplicate(options) return rule(self, DUPLICATE, "duplicate", option
 
 local function rule_id(id, what)
   if type(id) == "number" then return id end
-  mistake.raise("%s takes what drop, delay or duplicate gave", what)
+  errors.raise("%s takes what drop, delay or duplicate gave", what)
 end
 
 -- How often a rule has hit, also after it was cleared.
 function Sim:hits(id)
   rule_id(id, "hits")
   local hits = core.sim_hits(self.handle, id)
-  if hits < 0 then mistake.raise("there never was a rule %s", tostring(id)) end
+  if hits < 0 then errors.raise("there never was a rule %s", tostring(id)) end
   return hits
 end
 
@@ -254,7 +254,7 @@ function Sim:partition(...)
   for group = 1, select("#", ...) do
     local names = select(group, ...)
     if type(names) ~= "table" then
-      mistake.raise("partition takes lists: partition({ \"ann\" }, { \"bob\" })")
+      errors.raise("partition takes lists: partition({ \"ann\" }, { \"bob\" })")
     end
     local first = #named + 1
     for _, name in ipairs(names) do
@@ -270,7 +270,7 @@ end
 
 function Sim:cut(options)
   if type(options) ~= "table" or options.from == nil or options.to == nil then
-    mistake.raise("cut takes both ends: { from = \"ann\", to = \"bob\" }")
+    errors.raise("cut takes both ends: { from = \"ann\", to = \"bob\" }")
   end
   local from, to = member(options.from, "cut"), member(options.to, "cut")
   core.sim_cut(self.handle, from, to)
@@ -289,12 +289,12 @@ end
 function Sim:inject(options)
   local given = type(options) == "table" and options or {}
   if type(given.from) ~= "string" or type(given.bytes) ~= "string" then
-    mistake.raise("inject takes a host and bytes: " ..
+    errors.raise("inject takes a host and bytes: " ..
       "{ from = \"fay\", to = \"bob\", bytes = \"...\" }")
   end
   local to = given.to ~= nil and member(given.to, "inject") or nil
   local place, problem = core.sim_inject(self.handle, given.from, to, given.bytes)
-  if not place then mistake.raise("inject: %s", problem) end
+  if not place then errors.raise("inject: %s", problem) end
   meet(self, given.from)
   return place
 end
@@ -303,7 +303,7 @@ end
 
 local function outside(sim, what)
   if World.current() == world_of(sim, what) then
-    mistake.raise("%s moves the time of this sim, and is called outside of it", what)
+    errors.raise("%s moves the time of this sim, and is called outside of it", what)
   end
 end
 
@@ -329,14 +329,14 @@ function Sim:settle()
   local result = self.world:drive(limit, true)
   if result ~= "time" then return self:driven(result) end
   self.world:raise_violations()
-  mistake.raise("not settled after a virtual hour (seed %d); what is left:\n%s", self.seed,
+  errors.raise("not settled after a virtual hour (seed %d); what is left:\n%s", self.seed,
     core.sim_pending(self.handle))
 end
 
 -- A coroutine in virtual time; an error in it comes out of run and settle.
 function Sim:spawn(f, ...)
   local world = world_of(self, "spawn")
-  if type(f) ~= "function" then mistake.raise("spawn takes a function") end
+  if type(f) ~= "function" then errors.raise("spawn takes a function") end
   world:spawn(f, nil, ...)
 end
 
@@ -367,10 +367,10 @@ function Sim:report(path, options) return require("neap.report").write(self, pat
 -- The run as a file that `neap replay` plays again (record.lua).  Before anything happens: from its
 -- beginning to its end, as with neap.sim { record = path }.  Later, in a run that is kept, as it is.
 function Sim:record(path)
-  if type(path) ~= "string" then mistake.raise("record takes the name of a file") end
+  if type(path) ~= "string" then errors.raise("record takes the name of a file") end
   local recorder, fresh = self.world.recorder, self:hash() == self.fresh and not self.world.last_id
   if not recorder and not fresh then
-    mistake.raise("a run is kept from its beginning: neap.sim { record = \"%s\" }", path)
+    errors.raise("a run is kept from its beginning: neap.sim { record = \"%s\" }", path)
   elseif not recorder then
     Record.new(self.world)
     self:set(self.settings)

@@ -4,7 +4,7 @@
 -- told at its line, also when that comes out only where it is played.
 
 local Record = require "neap.runtime.recorder"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 
 local entries = {}
 
@@ -40,7 +40,7 @@ local function entry_of(line, where)
   local chunk = is_plain(line) and loadstring("return " .. line, "=" .. where)
   local ok, entry = pcall(chunk and setfenv(chunk, {}) or error)
   if not ok or type(entry) ~= "table" or type(entry[1]) ~= "string" then
-    mistake.raise("%s is no entry of a kept run", where)
+    errors.raise("%s is no entry of a kept run", where)
   end
   local problem = problem_of(entry)
   if problem then error(("%s: %s"):format(where, problem), 0) end
@@ -62,9 +62,9 @@ function entries.parse(text, path)
     end
   end
   local head = list[1]
-  if not head or head[1] ~= "neap run" then mistake.raise("%s is no kept run of Neap", path) end
+  if not head or head[1] ~= "neap run" then errors.raise("%s is no kept run of Neap", path) end
   if head[2] ~= Record.VERSION then
-    mistake.raise("%s is a kept run of version %s; this is %d", path, tostring(head[2]),
+    errors.raise("%s is a kept run of version %s; this is %d", path, tostring(head[2]),
       Record.VERSION)
   end
   return list
@@ -73,11 +73,11 @@ end
 -- The entries of a file.
 function entries.read(path)
   local file, problem = io.open(path, "rb")
-  if not file then mistake.raise("no kept run: %s", problem) end
+  if not file then errors.raise("no kept run: %s", problem) end
   local text
   text, problem = file:read "*a"
   file:close()
-  if not text then mistake.raise("no kept run: %s: %s", path, problem) end -- a folder
+  if not text then errors.raise("no kept run: %s: %s", path, problem) end -- a folder
   return entries.parse(text, path)
 end
 

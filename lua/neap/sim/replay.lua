@@ -19,7 +19,7 @@ local aliases = require "neap.base.aliases"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local files = require "neap.sim.recording"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local stacks = require "neap.stack"
 
 local replay = {}
@@ -44,10 +44,10 @@ end
 local function class_of(entry)
   local name, before = entry[2], classes.find(entry[2])
   local chunk, problem = loadstring(entry.text, "@" .. tostring(entry.file))
-  if not chunk then mistake.raise("%s: %s", name, problem) end
+  if not chunk then errors.raise("%s: %s", name, problem) end
   chunk()
   local class = classes.find(name)
-  if class == before then mistake.raise("%s makes no layer %s", tostring(entry.file), name) end
+  if class == before then errors.raise("%s makes no layer %s", tostring(entry.file), name) end
   if before then classes.add(before) end
   return class
 end
@@ -63,7 +63,7 @@ function acts.layer(self, entry)
   elseif not class and tostring(entry.file):find "%.so$" then
     require("neap.stack.classes").plugin(entry.file)
   elseif not class then
-    mistake.raise("the layer %s is not there: it was made in %s", name, tostring(entry.file))
+    errors.raise("the layer %s is not there: it was made in %s", name, tostring(entry.file))
   end
 end
 

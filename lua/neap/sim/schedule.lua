@@ -8,10 +8,10 @@
 -- Each step runs in a coroutine of its own, so one that waits holds nobody up.
 
 local Record = require "neap.runtime.recorder"
-local choices = require("neap.base.suggest").choices
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 
 local schedule = {}
 
@@ -23,7 +23,7 @@ function schedule.at(time)
   return function(step)
     if type(step) == "function" then step = { step } end
     if type(step) ~= "table" then
-      mistake.raise("at is followed by a step: at \"1s\" { \"heal\" }")
+      errors.raise("at is followed by a step: at \"1s\" { \"heal\" }")
     end
     step.at = ns
     return step
@@ -66,22 +66,22 @@ end
 local function check(step, index)
   if type(step) == "function" then step = { step } end
   if type(step) ~= "table" then
-    mistake.raise("step %d is a %s, not { \"send\", \"ann\", \"x\" }", index, type(step))
+    errors.raise("step %d is a %s, not { \"send\", \"ann\", \"x\" }", index, type(step))
   end
   local what = step[1]
   if type(what) ~= "function" and not IS[what] then
-    mistake.raise("step %d: nobody can '%s'%s", index, tostring(what),
-      choices(tostring(what), KNOWN))
+    errors.raise("step %d: nobody can '%s'%s", index, tostring(what),
+      suggest.choices(tostring(what), KNOWN))
   end
   if OF_MEMBER[what] and type(step[2]) ~= "string" then
-    mistake.raise("step %d: %s is followed by the name of a member", index, what)
+    errors.raise("step %d: %s is followed by the name of a member", index, what)
   end
   return step
 end
 
 -- Steps with their times, in their order, from what somebody wrote.
 function schedule.read(list)
-  if type(list) ~= "table" then mistake.raise("a schedule is a list of steps") end
+  if type(list) ~= "table" then errors.raise("a schedule is a list of steps") end
   local steps, now = {}, 0
   for index, given in ipairs(list) do
     local step, copy = check(given, index), {}
@@ -105,7 +105,7 @@ function schedule.perform(step, run)
   if what == "net" then return run.sim:set(step[2]) end
   if not members[what] then return run.sim[what](run.sim, unpack(step, 2)) end
   local channel = run.m[step[2]]
-  if not channel then mistake.raise("%s: there is no %s", what, step[2]) end
+  if not channel then errors.raise("%s: there is no %s", what, step[2]) end
   if channel:is_open() then return members[what](channel, run, unpack(step, 3)) end
 end
 

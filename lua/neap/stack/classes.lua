@@ -8,7 +8,7 @@
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
-local nearest = require("neap.base.suggest").nearest
+local suggest = require "neap.base.suggest"
 
 local classes = {}
 local known, names = {}, {}
@@ -132,7 +132,7 @@ function classes.find_file(name, beside)
       local class = classes.plugin(folder .. name .. ".so")
       if class.name == name then return class end
       raise("%s%s.so has a layer called '%s'%s", folder, name, class.name,
-        nearest(name, class.name))
+        suggest.nearest(name, class.name))
     end
   end
 end

@@ -18,10 +18,10 @@
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local stack_file = require "neap.stack.loader"
 local stack_spec = require "neap.stack.native"
+local suggest = require "neap.base.suggest"
 
 local stack = {}
 
@@ -156,7 +156,7 @@ end
 local function place(description, edit, name, problems)
   local index, layer = named(description.layers, name)
   if not index then
-    told(problems, edit.at, "the stack has no layer called '%s'%s%s", name, nearest(name,
+    told(problems, edit.at, "the stack has no layer called '%s'%s%s", name, suggest.nearest(name,
       names_of(description.layers)), is_layer(edit) and "; before(...) puts one in" or "")
   end
   return index, layer
@@ -311,7 +311,7 @@ local function environment(file, problems, at, beside)
       if bad then return unknown_layer() end
       told(problems, at(), "no layer called '%s'%s", name, package.searchpath(name, package.path)
         and (", but a file: local %s = require \"%s\" comes first"):format(name, name)
-        or nearest(name, classes.names()):match ".+"
+        or suggest.nearest(name, classes.names()):match ".+"
         or (", and no %s.lua or %s.so beside this file"):format(name, name))
       return unknown_layer()
     end,
@@ -324,7 +324,7 @@ end
 -- A layer made by neap.layer, called: third { n = 3 }.
 function stack.layer(class, given)
   local problems = {}
-  local layer = layer_of(class, given, mistake.where(), problems)
+  local layer = layer_of(class, given, errors.where(), problems)
   raise_all(problems, class.name)
   return layer
 end
@@ -351,7 +351,7 @@ local function run(chunk, file, problems)
   local before = #problems
   setfenv(chunk, e)
   local ok, result = call(function(problem)
-    return type(problem) == "string" and problem or mistake.traceback(problem)
+    return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   if not ok then
     -- What an unknown name led to is no news.
@@ -370,7 +370,7 @@ local loading = {} -- paths of files that run right now
 
 local function load_file(path, at, problems)
   if loading[path] then
-    told(problems, at or mistake.where(), "%s extends itself", stack_file.shown(path))
+    told(problems, at or errors.where(), "%s extends itself", stack_file.shown(path))
     return nil
   end
   local chunk, problem = loadfile(path)
@@ -392,19 +392,19 @@ function stack.load(what, problems, at)
     return run(what, debug.getinfo(what, "S").short_src, problems)
   end
   if type(what) ~= "string" then
-    told(problems, at or mistake.where(), "a stack is a name, a path or a description, not a %s",
+    told(problems, at or errors.where(), "a stack is a name, a path or a description, not a %s",
       type(what))
     return nil
   end
   local path = stack_file.path(what)
   if path and not stack_file.readable(path) then
-    told(problems, at or mistake.where(), "no stack file %s", path)
+    told(problems, at or errors.where(), "no stack file %s", path)
     return nil
   elseif not path then
     local near = stack_file.readable(what .. ".lua")
       and (" (a file is called by its path: %s.lua)"):format(what)
-      or nearest(what, stack_file.names())
-    told(problems, at or mistake.where(), "no stack called '%s'%s in %s", what, near,
+      or suggest.nearest(what, stack_file.names())
+    told(problems, at or errors.where(), "no stack called '%s'%s in %s", what, near,
       table.concat(stack_file.folders(), ", "))
     return nil
   end
@@ -415,7 +415,7 @@ end
 
 -- Changes in the stack's own shape: { fd_all = { timeout = "2s" } }.
 local function with(description, changes, problems)
-  local new, at = copy(description), mistake.where()
+  local new, at = copy(description), errors.where()
   if type(changes) ~= "table" then
     told(problems, at, "with is a table of layers: { fd_all = { timeout = \"2s\" } }")
     return new

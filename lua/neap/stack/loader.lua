@@ -1,7 +1,8 @@
 -- stack_file: finds files of stacks, and knows at which line one is while it runs.
 
 local core = require "neap.core"
-local mistake = require "neap.base.errors"
+local fs = require "neap.base.fs"
+local errors = require "neap.base.errors"
 
 local stack_file = {}
 
@@ -49,11 +50,7 @@ end
 function stack_file.names()
   local names = {}
   for _, folder in ipairs(stack_file.folders()) do
-    local listing = io.popen(("ls '%s' 2>/dev/null"):format(folder:gsub("'", "'\\''")))
-    for line in listing and listing:lines() or function() end do
-      names[#names + 1] = line:match "^(.*)%.lua$"
-    end
-    if listing then listing:close() end
+    for _, file in ipairs(fs.list(folder)) do names[#names + 1] = file:match "^(.*)%.lua$" end
   end
   return names
 end
@@ -99,9 +96,9 @@ function stack_file.followed(chunk, body)
   end
   local function on() debug.sethook(follow, "l", steps < STEPS and STEP or 1) end
   local function at()
-    if not running then return (mistake.where()) end
+    if not running then return (errors.where()) end
     restore() -- What follows is ours.
-    local where = mistake.where(body)
+    local where = errors.where(body)
     steps = steps + 1 -- The count begins anew.
     on()
     return where or ("%s:%d"):format(about.short_src,

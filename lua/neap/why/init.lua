@@ -24,7 +24,7 @@ local change = require "neap.why.change"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local message = require "neap.why.message"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
 local suspect = require "neap.why.suspect"
@@ -41,7 +41,7 @@ end
 
 local function channel_of(value, question)
   if is_channel(value) then return value end
-  mistake.raise("%s takes a member: %s(ann)", question, question)
+  errors.raise("%s takes a member: %s(ann)", question, question)
 end
 
 -- Where a member is looked at that has closed its channel.
@@ -74,7 +74,7 @@ end)
 -- seqno: of one of its multicasts.
 ask("message", function(scene, channel, seqno)
   if type(seqno) ~= "number" or seqno < 1 or seqno > 2 ^ 53 or seqno % 1 ~= 0 then
-    mistake.raise("why.message takes a member and a seqno: why.message(ann, 6)")
+    errors.raise("why.message takes a member and a seqno: why.message(ann, 6)")
   end
   return message.explain(scene, channel, seqno)
 end)
@@ -83,7 +83,7 @@ end)
 function why.suspected(name, at)
   if is_channel(name) then name, at = name.name, at or name end
   if type(name) ~= "string" then
-    mistake.raise("why.suspected takes a name, and a member to ask: why.suspected(\"bob\", ann)")
+    errors.raise("why.suspected takes a name, and a member to ask: why.suspected(\"bob\", ann)")
   end
   local channel = channel_of(at, "why.suspected")
   local scene, watchers = Scene.of(Scene.inside(channel).world), {}
@@ -202,7 +202,7 @@ local function whatever(_, value, at)
     Scene.of(value.world), value.channel, value) end
   if is_channel(value) then return of_member(value) end
   if value ~= nil then
-    mistake.raise("why takes a member, or a send that is under way: why(ann), why(send)")
+    errors.raise("why takes a member, or a send that is under way: why(ann), why(send)")
   end
   return everything(Scene.inside(channel_of(at, "why")).world)
 end

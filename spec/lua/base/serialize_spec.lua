@@ -3,11 +3,11 @@
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
 local random = require "support.random"
-local value = require "neap.base.serialize"
+local serialize = require "neap.base.serialize"
 
 local function back(given)
-  local text = assert(value.write(given))
-  local got, at = value.read(text)
+  local text = assert(serialize.write(given))
+  local got, at = serialize.read(text)
   assert.equal(#text + 1, at)
   return got
 end
@@ -47,7 +47,7 @@ describe("value", function()
     for _ = 1, 500 do
       local one = any(r, 4)
       assert.same(one, back(one))
-      assert.equal(value.write(one), value.write(back(one)))
+      assert.equal(serialize.write(one), serialize.write(back(one)))
     end
   end)
 
@@ -61,7 +61,7 @@ describe("value", function()
       ["more than 1000000 bytes in all"] = ("x"):rep(1000000),
       ["args: a cdata cannot be sent"] = ffi.new "char[3]",
     } do
-      local text, why = value.write(given, "args")
+      local text, why = serialize.write(given, "args")
       assert.is_nil(text)
       assert(why:find(what, 1, true), why)
     end
@@ -70,14 +70,14 @@ describe("value", function()
   it("reads nothing from what was cut short or changed, or reads a value", function()
     local r, nothing = random.new(3), 0
     for _ = 1, 2000 do
-      local text = value.write(any(r, 3))
+      local text = serialize.write(any(r, 3))
       if r:below(2) == 0 then
         text = text:sub(1, r:below(#text))
       else
         local at = r:below(#text) + 1
         text = text:sub(1, at - 1) .. string.char(r:below(256)) .. text:sub(at + 1)
       end
-      local _, at = value.read(text)
+      local _, at = serialize.read(text)
       if not at then nothing = nothing + 1 end
       assert(not at or at <= #text + 1)
     end
@@ -87,7 +87,7 @@ describe("value", function()
   it("reads no more than is there, however much is said to be", function()
     for _, text in ipairs { "T99999999:", "T4:d1;d2;", "s5:abcd", "s99999999:x", "d;", "dx;", "",
       "u999999999999999999999;", "Tx:", "T1:nt", "T1:dnan;t", ("T1:t"):rep(40), "q", "m-1;" } do
-      local got, at = value.read(text)
+      local got, at = serialize.read(text)
       assert(got == nil and at == nil, text)
     end
   end)

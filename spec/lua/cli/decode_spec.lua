@@ -7,7 +7,7 @@ local dissect = require "neap.wire.dissect"
 local form = require "neap.wire.field"
 local frames = require "support.frames"
 local golden = require "support.golden"
-local json = require "support.json"
+local dkjson = require "dkjson"
 
 local ANN = "4a470000-0000-0001-8000-000000000001"
 
@@ -184,7 +184,7 @@ describe("neap decode", function()
       local rows, n = golden.records(name .. ".jsonl"), 0
       for line in text:gmatch "[^\n]+" do
         n = n + 1
-        local item = json.read(line)
+        local item = assert(dkjson.decode(line, 1, dkjson.null))
         assert.same({ rows[n].frame, rows[n].from }, { item.frame, item.from })
         local messages = item.packet and item.packet.messages or { item.message }
         for m, message in ipairs(messages) do

@@ -2,10 +2,10 @@
 -- shows is asked in report_page_spec.
 
 local build = require "support.build"
-local json = require "support.json"
+local dkjson = require "dkjson"
 local neap = require "neap"
 local sample = require "fixtures.sample_report"
-local written = require "neap.base.json"
+local json = require "neap.base.json"
 
 local group, options, story, told = sample.group, sample.options, sample.run, sample.page_data
 local packets_called, marks_of = sample.packets_labelled, sample.marks_of
@@ -36,7 +36,7 @@ describe("a witness", function()
       local series = run.samples.members[1].series[number]
       assert.equal(#times, #series)
       for _, value in ipairs(series) do
-        if metric.name == "window" and value ~= json.null then most = math.max(most, value) end
+        if metric.name == "window" and value ~= dkjson.null then most = math.max(most, value) end
         if metric.name == "sent" then sent = value end
       end
     end
@@ -278,7 +278,7 @@ describe("a kept run", function()
     local text, code = build.run(("%s replay %s --report %s"):format(build.neap, path, page))
     assert(code == 0 and text:find(hash) and text:find("kept.html is there", 1, true), text)
     local file = io.open(page)
-    local run = json.read(file:read "*a":match 'id="run">(.-)</script>')
+    local run = assert(dkjson.decode(file:read "*a":match 'id="run">(.-)</script>', 1, dkjson.null))
     file:close()
     assert.equal(hash, run.hash)
     assert.equal("kept.run", run.title)
@@ -316,7 +316,7 @@ describe("a log for ShiViz", function()
     local own, sends, gets = {}, 0, 0
     local sent = {} -- who sent this, and how far its own clock was
     for event, name, clock in text:gmatch "([^\n]*)\n(%S+) ({[^\n]*})\n" do
-      local counts = json.read(clock)
+      local counts = assert(dkjson.decode(clock, 1, dkjson.null))
       assert.equal((own[name] or 0) + 1, counts[name])
       own[name] = counts[name]
       local what = event:match "^%l+ (.*)"
@@ -345,11 +345,11 @@ describe("json for a page", function()
     local bytes = {}
     for byte = 0, 127 do bytes[#bytes + 1] = string.char(byte) end
     local text = table.concat(bytes) .. "\195\164\226\130\172\240\159\140\138"
-    local out = written { text = text, list = { 1, 2.5, false, "x" }, none = {}, [1] = nil }
+    local out = json.encode { text = text, list = { 1, 2.5, false, "x" }, none = {}, [1] = nil }
     assert(not out:find "[^\32-\126]" and not out:find "[<>&]", out)
-    local back = json.read(out)
+    local back = assert(dkjson.decode(out, 1, dkjson.null))
     assert.equal(text, back.text)
-    assert.same({ 1, 2.5, json.null, "x" }, back.list)
+    assert.same({ 1, 2.5, dkjson.null, "x" }, back.list)
   end)
 
   it("has a mark for what is no UTF-8", function()
@@ -357,7 +357,7 @@ describe("json for a page", function()
     for given, expected in pairs { ["a\255b"] = "a" .. mark .. "b", ["\195"] = mark,
       ["\192\128"] = mark .. mark, ["\237\160\128"] = mark .. mark .. mark,
       ["\226\130x"] = mark .. mark .. "x" } do
-      assert.equal(expected, json.read(written { t = given }).t)
+      assert.equal(expected, assert(dkjson.decode(json.encode { t = given }, 1, dkjson.null)).t)
     end
   end)
 end)

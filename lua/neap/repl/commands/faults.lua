@@ -6,7 +6,7 @@
 
 local Record = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 
 local disturb = { title = "Disturb", changes = true }
@@ -53,7 +53,7 @@ end
 local function rule_of(session, id)
   local rule = ruled(session)[id]
   if rule and not rule.cleared then return rule end
-  mistake.raise("there is no rule %s; rules() lists them", tostring(id))
+  errors.raise("there is no rule %s; rules() lists them", tostring(id))
 end
 
 local function hits_of(session, id)
@@ -105,11 +105,11 @@ end
 
 local function network(sim, word)
   word("loss", function(chance)
-    if chance == nil then mistake.raise("loss takes a chance: loss(0.1)") end
+    if chance == nil then errors.raise("loss takes a chance: loss(0.1)") end
     return sim:set { loss = chance }
   end)
   word("latency", function(time)
-    if time == nil then mistake.raise("latency takes a time: latency \"5ms\"") end
+    if time == nil then errors.raise("latency takes a time: latency \"5ms\"") end
     return sim:set { latency = time }
   end)
   word("partition", function(...) return sim:partition(...) end)
@@ -121,9 +121,9 @@ end
 local function check_name(session, name)
   local word = rawget(session.words, name)
   if not name:match "^[%a_][%w_]*$" or not load("local " .. name .. " = 1") then
-    mistake.raise("a member called %q could not be typed here: letters, digits and _", name)
+    errors.raise("a member called %q could not be typed here: letters, digits and _", name)
   elseif word ~= nil and not (type(word) == "table" and word.stack) then
-    mistake.raise("a member called %q could not be typed here: that is a word already", name)
+    errors.raise("a member called %q could not be typed here: that is a word already", name)
   end
 end
 
@@ -132,14 +132,14 @@ local function members(session, word)
   for _, name in ipairs { "pause", "resume", "kill" } do
     word(name, function(member)
       local ok, code, detail = sim[name](sim, name_of(member))
-      if not ok and detail then mistake.raise("%s (%s)", detail, code) end
+      if not ok and detail then errors.raise("%s (%s)", detail, code) end
       return ok, code
     end)
   end
   word("join", function(name)
-    if type(name) ~= "string" then mistake.raise("join takes a name: join \"dee\"") end
+    if type(name) ~= "string" then errors.raise("join takes a name: join \"dee\"") end
     local there = session.members[name]
-    if there and there:is_open() then mistake.raise("%s is here already", name) end
+    if there and there:is_open() then errors.raise("%s is here already", name) end
     check_name(session, name)
     return session.join(name)
   end)
@@ -152,7 +152,7 @@ local LAYERS = {}
 
 function LAYERS.drop(member, options)
   local id, code, detail = member.drop:rule(options)
-  if not id then mistake.raise("%s", tostring(detail or code)) end
+  if not id then errors.raise("%s", tostring(detail or code)) end
   return function()
     return tonumber(member.drop:list():match("%f[%d]" .. id .. ": [^\n]-, (%d+) hits")) or 0
   end, function() return member.drop:clear(id) end
@@ -186,12 +186,12 @@ end
 local function layered_rule(session, word)
   return function(options)
     if type(options) ~= "table" then
-      mistake.raise("%s takes a table: %s { layer = \"nakack\", times = 1 }", word, word)
+      errors.raise("%s takes a table: %s { layer = \"nakack\", times = 1 }", word, word)
     end
     options = Record.plain(options)
     each_rule(session, function(rule, id)
       if rule.what ~= word or word == "drop" then return end
-      mistake.raise("the layer %s has one rule at a time: clear(%d) first", word, id)
+      errors.raise("the layer %s has one rule at a time: clear(%d) first", word, id)
     end)
     local hits, ends = {}, {}
     for _, name in ipairs(session.names()) do
@@ -202,7 +202,7 @@ local function layered_rule(session, word)
       end
     end
     if not hits[1] then
-      mistake.raise("no stack here has the layer %s: extend(\"lan\", { \"...\", before(\"udp\", "
+      errors.raise("no stack here has the layer %s: extend(\"lan\", { \"...\", before(\"udp\", "
         .. "%s {}) }) in a stack file makes one", word, word)
     end
     table.insert(ruled(session), { what = word, given = options, hits = function()
@@ -225,7 +225,7 @@ function disturb.add(session, word)
   word("rules", function() return list(session) end)
   word("hits", function(id)
     if type(id) ~= "number" then
-      mistake.raise("hits takes a rule's number: hits(1)")
+      errors.raise("hits takes a rule's number: hits(1)")
     end
     return hits_of(session, id)
   end)

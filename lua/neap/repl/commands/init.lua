@@ -17,10 +17,10 @@
 
 local examples = require "neap.repl.examples"
 local guide = require "neap.repl.guide"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
 local reading = require "neap.repl.readonly"
 local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
 
 local words = {}
 
@@ -108,7 +108,7 @@ end
 local function topic_of(about)
   if type(about) == "string" then return about end
   local name = type(about) == "table" and guide.name_of(about)
-  return name or mistake.raise("help takes a word: help \"nakack\"")
+  return name or errors.raise("help takes a word: help \"nakack\"")
 end
 
 -- A word's own lines, then what the tables say.
@@ -122,8 +122,8 @@ local function help_for(session, about)
   local text, problem = guide.text(about)
   if #rows > 0 then return shown(rows) .. (text and "\n\n" .. text or "") end
   if text then return text end
-  mistake.raise("%s%s", problem,
-    problem:find "did you mean" and "" or nearest(about, words.names(session)))
+  errors.raise("%s%s", problem,
+    problem:find "did you mean" and "" or suggest.nearest(about, words.names(session)))
 end
 
 local function examples_for(session, about)
@@ -138,7 +138,7 @@ local function examples_for(session, about)
   if lines[1] then return table.concat(lines, "\n\n") end
   local known = words.names(session)
   for _, row in ipairs(examples.topics()) do known[#known + 1] = row[1] end
-  mistake.raise("there are no examples of '%s'%s", tostring(about), nearest(about, known))
+  errors.raise("there are no examples of '%s'%s", tostring(about), suggest.nearest(about, known))
 end
 
 local function changes_something(name)
@@ -179,7 +179,7 @@ function words.add(session)
     for _, row in ipairs(room.rows) do
       if not session.sim and (room.simulated or row.simulated) then
         local function refuse()
-          mistake.raise("%s is for simulated members: neap repl without --live or --attach", row[1])
+          errors.raise("%s is for simulated members: neap repl without --live or --attach", row[1])
         end
         session.words[row[1]] = setmetatable({}, { __call = refuse, __index = refuse,
           __tostring = refuse })

@@ -1,6 +1,6 @@
 -- look: who is here, what they believe, what they are made of.
 
-local few = require("neap.base.format").names
+local format = require "neap.base.format"
 local reading = require "neap.repl.readonly"
 
 local look = { title = "Look" }
@@ -22,7 +22,7 @@ local function members(session)
     local view = member:view()
     list[index] = { name = name, view = (view and view.id or "none")
       .. (member:is_open() and "" or ", gone"),
-      members = view and few(view.members) or "",
+      members = view and format.names(view.members) or "",
       coordinator = view and view.coordinator or "" }
   end
   return list

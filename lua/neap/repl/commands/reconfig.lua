@@ -1,7 +1,7 @@
 -- change: what members do, and what they are made of, while they run.
 
+local Options = require "neap.base.options"
 local ffi = require "ffi"
-local mistake = require "neap.base.errors"
 
 local change = { title = "Change", changes = true }
 
@@ -58,10 +58,7 @@ end
 
 function change.add(session, word)
   word("set", function(shape, options)
-    options = options or {}
-    if type(options) ~= "table" then
-      mistake.raise("set's options are a table: { timeout = \"2s\" }")
-    end
+    options = Options.check("set", options, { ["*"] = "any" })
     options.all = options.all ~= false
     return session.member().stack:set(shape, options)
   end)

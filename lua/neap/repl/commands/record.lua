@@ -1,6 +1,6 @@
 -- keep: the run as a file, and what was typed.
 
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local save = require "neap.repl.save"
 
 local keep = { title = "Keeping", simulated = true }
@@ -18,7 +18,7 @@ local WAYS = {
 }
 
 local function path_of(path, word)
-  if type(path) ~= "string" then mistake.raise("%s takes the name of a file", word) end
+  if type(path) ~= "string" then errors.raise("%s takes the name of a file", word) end
   return path
 end
 
@@ -30,7 +30,7 @@ function keep.add(session, word)
   word("save", function(path)
     path_of(path, "save")
     if not session.world.recorder then
-      mistake.raise("a run is kept from its beginning: neap.sim { record = true }")
+      errors.raise("a run is kept from its beginning: neap.sim { record = true }")
     end
     local way
     session.ask(function() way = save.write(session, path) end)

@@ -4,13 +4,13 @@
 -- by lua/neap/debug/remote.lua: the function runs here, with a member that is read like a channel.  Nothing
 -- is changed, and who does not answer in time is a row that says so.
 
-local few = require("neap.base.format").names
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
 local look = require "neap.debug.remote"
 local reading = require "neap.repl.readonly"
 local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
 
 local remote = { title = "Look at others" }
 
@@ -30,14 +30,14 @@ remote.rows = {
 -- A channel of this session, or nil and the channel that can ask for it.
 local function local_one(session, who)
   if type(who) == "table" and who.stack then return who end
-  if type(who) ~= "string" then mistake.raise("that is no member; members() lists them") end
+  if type(who) ~= "string" then errors.raise("that is no member; members() lists them") end
   if session.members[who] then return session.members[who] end
   local first = session.member()
   local view = first:view()
   for _, name in ipairs(view and view.members or {}) do
     if name == who then return nil, first end
   end
-  mistake.raise("nobody is called '%s'%s", who, nearest(who, view and view.members
+  errors.raise("nobody is called '%s'%s", who, suggest.nearest(who, view and view.members
     or session.names()))
 end
 
@@ -45,7 +45,7 @@ end
 local function reader(f)
   if type(f) == "function" then return f end
   if type(f) ~= "string" then
-    mistake.raise("what is to be looked at is a function or a path such as \"nakack.sent\"")
+    errors.raise("what is to be looked at is a function or a path such as \"nakack.sent\"")
   end
   local steps = {}
   for step in f:gmatch "[%w_]+" do steps[#steps + 1] = step end
@@ -53,7 +53,7 @@ local function reader(f)
     local value = member
     for index, step in ipairs(steps) do
       if type(value) ~= "table" then
-        mistake.raise("%s has no %s: %s is %s", member.name, f, table.concat(steps, ".", 1,
+        errors.raise("%s has no %s: %s is %s", member.name, f, table.concat(steps, ".", 1,
           index - 1), tostring(value))
       end
       local next_value = value[step]
@@ -71,7 +71,7 @@ end
 -- The time that others have.
 local function limit_of(options)
   if options ~= nil and type(options) ~= "table" then
-    mistake.raise("the options are a table: { timeout = \"2s\" }")
+    errors.raise("the options are a table: { timeout = \"2s\" }")
   end
   local timeout = options and options.timeout or TIMEOUT
   quantity.ns(timeout) -- It raises what is none.
@@ -119,7 +119,7 @@ end
 
 local function on(session, who, f, options)
   local name = type(who) == "table" and who.name or who
-  if name == nil then mistake.raise("that is no member; members() lists them") end
+  if name == nil then errors.raise("that is no member; members() lists them") end
   local row = gather(session, { name }, f, limit_of(options))[1]
   if row.ok then return row.value end
   return nil, short(row.value)
@@ -173,12 +173,12 @@ local function facts(session, member)
   local rows = {}
   member = session.raw(member)
   local elsewhere = member.params ~= nil
-  if not elsewhere and not member:is_open() then mistake.raise("%s is closed", member.name) end
+  if not elsewhere and not member:is_open() then errors.raise("%s is closed", member.name) end
   local params = elsewhere and member:params() or look.answer(member, "params")
   for name, value in pairs(params) do rows[name] = value end -- any order: it is a table
   local view = member:view()
   rows["(layers)"] = table.concat(member.stack:layers(), " ")
-  rows["(view)"] = view and ("%s { %s }"):format(view.id, few(view.members)) or "none"
+  rows["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
   return rows
 end
 
@@ -201,7 +201,7 @@ local function add_by_value(rows, key, names, lists)
     table.insert(holders[value], name)
   end
   for _, value in ipairs { unpack(values, 1, COLUMNS) } do
-    rows[#rows + 1] = { name = key, value = value, who = few(holders[value]) }
+    rows[#rows + 1] = { name = key, value = value, who = format.names(holders[value]) }
   end
   if #values <= COLUMNS then return end
   rows[#rows + 1] = { name = key, value = ("(%d more values)"):format(#values - COLUMNS), who = "" }
@@ -211,11 +211,11 @@ local function diff(session, ...)
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
     local who = select(index, ...)
-    if who == nil then mistake.raise("that is no member; members() lists them") end
+    if who == nil then errors.raise("that is no member; members() lists them") end
     names[index] = type(who) == "table" and who.name or who
   end
   if #names == 0 then names = alive(session) end
-  if #names == 1 then mistake.raise("diff compares members: diff(ann, bob)") end
+  if #names == 1 then errors.raise("diff compares members: diff(ann, bob)") end
   local function compared(member) return facts(session, member) end
   local problems, keys_seen = {}, {}
   for index, row in ipairs(gather(session, names, compared, TIMEOUT)) do

@@ -4,7 +4,7 @@
 -- A checker's complaint stops it from the beginning: that is stop 1.
 
 local core = require "neap.core"
-local mistake = require "neap.base.errors"
+local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local time = { title = "Time", simulated = true }
@@ -66,7 +66,7 @@ local function add_stops(session, word)
   stop.list = function() return stops_of(session) end
   stop.clear = function(id)
     if not sim:stop_clear(id) and id ~= nil then
-      mistake.raise("there is no stop %s; stop() lists them", tostring(id))
+      errors.raise("there is no stop %s; stop() lists them", tostring(id))
     end
   end
 end

@@ -1,10 +1,11 @@
 -- see: what moves, as lines; the run as a picture; the life of one message.
 
+local Options = require "neap.base.options"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
-local mistake = require "neap.base.errors"
-local nearest = require("neap.base.suggest").nearest
+local errors = require "neap.base.errors"
+local suggest = require "neap.base.suggest"
 local trace = require "neap.debug.trace"
 
 local see = { title = "See" }
@@ -25,8 +26,7 @@ see.rows = {
 }
 
 local TOLD = keys.set { "id", "count", "shown", "more", "ended" } -- of a trace
-local LADDER = { "background", "last", "layer", "member" }
-local LADDER_SET = keys.set(LADDER)
+local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any" }
 
 -- ladder(50), ladder "bob", ladder(bob), ladder { layer = "nakack" }
 local function ladder_shape(options)
@@ -34,10 +34,7 @@ local function ladder_shape(options)
   if type(options) == "string" then return { member = options } end
   if type(options) ~= "table" then return nil end
   if options.stack then return { member = options.name } end
-  local unknown = keys.unknown(options, LADDER_SET)
-  if unknown ~= nil then
-    mistake.raise("ladder has no option '%s'%s", tostring(unknown), nearest(unknown, LADDER))
-  end
+  Options.check("ladder", options, LADDER_OPTIONS)
   if type(options.member) == "table" then options.member = options.member.name end
   return options
 end
@@ -54,10 +51,10 @@ local function ladder_options(session, options)
   options = ladder_shape(options)
   local last, member = options and options.last, options and options.member
   if type(last) == "number" and not (last >= 1 and last == math.floor(last)) then
-    mistake.raise("ladder: last is a number of packets, 1 or more")
+    errors.raise("ladder: last is a number of packets, 1 or more")
   end
   if type(member) == "string" and not session.sim.met[member] then
-    mistake.raise("nobody is called '%s'%s", member, nearest(member, session.sim.hosts))
+    errors.raise("nobody is called '%s'%s", member, suggest.nearest(member, session.sim.hosts))
   end
   if options and type(options.layer) == "string" then check_layer(session, options.layer) end
   return options

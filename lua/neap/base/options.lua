@@ -1,0 +1,55 @@
+-- Validation of option tables.
+--
+-- A schema maps each option name to the Lua types it accepts, separated by "|", or to "any" if
+-- the caller validates the value itself. Every option may be omitted. The entry "*", if present,
+-- applies to all names that are not listed.
+--
+--     options = Options.check("get_state", options, { from = "any", progress = "function" })
+--
+-- Checking valid options allocates nothing, because channel:send() does it for every message.
+
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local suggest = require "neap.base.suggest"
+
+local Options = {}
+
+local function accepts(types, value)
+  if not types then return false end
+  return types == "any" or types == type(value) or types:find(type(value), 1, true) ~= nil
+end
+
+-- Reports the first invalid option in key order, so that the message is the same in every run.
+local function raise_first_invalid(operation, options, schema)
+  for _, name in ipairs(keys.sorted(options)) do
+    local types = schema[name] or schema["*"]
+    if not types then
+      local names = { unpack(keys.sorted(schema), #schema + 1) } -- Omits positional entries.
+      errors.raise("%s: unknown option '%s'%s", operation, tostring(name),
+        suggest.choices(name, names))
+    elseif not accepts(types, options[name]) then
+      errors.raise("%s: option '%s' must be a %s, got %s", operation, name,
+        types:gsub("|", " or "), type(options[name]))
+    end
+  end
+end
+
+--- Checks the names and types of options. Raises a usage error at the application's line.
+---@param operation string name of the function, used as the prefix of error messages
+---@param options table? the caller's argument
+---@param schema table<string, string>
+---@return table options the same table, or a new empty one if `options` is nil
+function Options.check(operation, options, schema)
+  if options == nil then return {} end
+  if type(options) ~= "table" then
+    errors.raise("%s: options must be a table, got %s", operation, type(options))
+  end
+  for name, value in pairs(options) do -- any order: errors are reported in key order
+    if not accepts(schema[name] or schema["*"], value) then
+      raise_first_invalid(operation, options, schema)
+    end
+  end
+  return options
+end
+
+return Options
