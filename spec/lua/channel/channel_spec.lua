@@ -276,9 +276,9 @@ describe("join", function()
   before_each(function() sim = neap.sim { seed = 1 } end)
 
   it("knows its options", function()
-    fails("the option 'stak' is not known (did you mean 'stack'?)", sim.join, sim, "g",
+    fails("join: unknown option 'stak' (did you mean 'stack'?)", sim.join, sim, "g",
       { stak = "lan" })
-    fails("join needs a stack", sim.join, sim, "g", {})
+    fails("join: option 'stack' is required", sim.join, sim, "g", {})
     fails("a group has a name", sim.join, sim, "", { stack = "bare" })
     fails("a name is a string", sim.join, sim, "g", { stack = "bare", name = 5 })
   end)

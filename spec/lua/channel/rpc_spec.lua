@@ -115,7 +115,7 @@ describe("neap.call", function()
     assert.truthy(detail:find("rpc_spec.lua:%d+: no tea$"), detail)
     assert.equal("error", (select(2, told("bad", { 1 }))))
     _, code, detail = told "odd"
-    assert.equal("error: its result.at.1: a function cannot be sent", code .. ": " .. detail)
+    assert.equal("error: its result.at.1: cannot serialize a function", code .. ": " .. detail)
     _, code, detail = told "nam"
     assert.equal("refused: bob does not serve 'nam' (did you mean 'name'?)", code .. ": " .. detail)
     neap.serve(m.bob, "bad", nil)
@@ -239,7 +239,7 @@ describe("neap.call", function()
     fails("a name of 1 to 64 bytes", neap.serve, m.ann, "", print)
     fails("no option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
-    fails("args.1: a function cannot be sent", neap.call, m.ann, "bob", "x", { print })
+    fails("args.1: cannot serialize a function", neap.call, m.ann, "bob", "x", { print })
     fails("call", neap.call, m.ann, "bob", "name") -- Outside a coroutine.
   end)
 end)

@@ -96,7 +96,7 @@ describe("stack:set", function()
       m.ann.stack, { stabel = {} })
     fails("followed by its settings", m.ann.stack.set, m.ann.stack, { stable = "5s" })
     fails("set takes the stack's shape", m.ann.stack.set, m.ann.stack, "x")
-    fails("set has no option 'al' (did you mean 'all'?)", m.ann.stack.set, m.ann.stack, {},
+    fails("set: unknown option 'al' (did you mean 'all'?)", m.ann.stack.set, m.ann.stack, {},
       { al = true })
   end)
 

@@ -194,7 +194,7 @@ describe("a sim stops", function()
     fails("does not go with events", sim.stop_when, sim, { event = true, seqno = 5 })
     fails("timers and packets have no direction", sim.stop_when, sim,
       { timer = true, direction = "up" })
-    fails("takes a table or a function", sim.stop_when, sim, {})
+    fails("stop_when: expected a condition", sim.stop_when, sim, {})
     fails("packet: sent, arrived or lost", sim.stop_when, sim, { packet = "gone" })
   end)
 end)

@@ -77,9 +77,9 @@ describe("a trace", function()
     for _, row in ipairs(rows) do assert.is_true(row.time <= 6005e6) end
     assert.truthy(text:find("trace 1 ended after 5ms$"), text)
     assert.equal(100, #select(2, traced {}))
-    fails("count is a number of rows", traced, { count = 0 })
+    fails("option 'count' must be between 1 and", traced, { count = 0 })
     fails("no layer called 'nakak' has a header", traced, { header = "nakak" })
-    fails("where is a function", traced, { where = 5 })
+    fails("option 'where' must be a function", traced, { where = 5 })
   end)
 
   it("leaves the run as it is", function()

@@ -21,7 +21,7 @@ describe("neap.layer", function()
       make { doc = "x", attrs = { param { "n", default = 1, live = "soon", doc = "x" } } })
     fails("layers have a method of that name",
       make { doc = "x", attrs = { param { "hold", default = 1, doc = "x" } } })
-    fails("the default: a time needs a unit",
+    fails("the default: duration 5 needs a unit",
       make { doc = "x", attrs = { param { "n", unit = "ns", default = 5, doc = "x" } } })
     fails("bad.n: unit is a string, not a number",
       make { doc = "x", attrs = { param { "n", default = 1, unit = 5, doc = "x" } } })

@@ -91,7 +91,7 @@ describe("at the prompt", function()
       "there is no stop 9; stop() lists them",
       "trace 2: 0 rows", "cho      app            up         ", "nakack msg #1..2 x2 from ann",
       "bob < ann: other", "bob < ann: two", "trace 2: 1 rows", "nothing is traced", "true",
-      "stop.when takes a table or a function", 'stop.when { violation = true }')
+      "stop_when: expected a condition", 'stop.when { violation = true }')
   end)
 
   it("a living group is traced above the line #real", function()

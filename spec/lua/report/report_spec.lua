@@ -244,7 +244,7 @@ describe("the report", function()
   it("says at the caller's line what is wrong", function()
     local sim = neap.sim {}
     for text, call in pairs {
-      ["report_spec.lua:%d+: report has no option 'titel' %(did you mean 'title'"] = function()
+      ["report_spec.lua:%d+: report: unknown option 'titel' %(did you mean 'title'"] = function()
         sim:report("x.html", { titel = "x" })
       end,
       ["report_spec.lua:%d+: report takes a file to write"] = function() sim:report() end,

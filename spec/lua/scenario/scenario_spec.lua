@@ -181,11 +181,11 @@ describe("a scenario", function()
   it("says what is wrong with what was written", function()
     for text, spec in pairs {
       ["a scenario begins with the sentence"] = { seeds = 1 },
-      ["a scenario has no 'member' (did you mean 'members'?)"] = { "x", member = {} },
+      ["scenario: unknown option 'member' (did you mean 'members'?)"] = { "x", member = {} },
       ["step 1: nobody can 'sent' (did you mean 'send'?)"] = { "x", schedule = { { "sent" } } },
       ["step 1: kill is followed by the name of a member"] = { "x", schedule = { { "kill" } } },
       ["no layer called 'lann'"] = { "x", stack = function(s) return s.lann {} end },
-      ["never is a function, or a table of them by name"] = { "x", never = 3 },
+      ["option 'never' must be a function or table, got number"] = { "x", never = 3 },
       ["always has a number in it"] = { "x", always = { all = 5 } },
       ["members is a table, not a number"] = { "x", members = 5 },
       ["a table is no name of a member"] = { "x", members = { {} } },

@@ -31,7 +31,7 @@ describe("a sim", function()
     assert.equal(0, sim:now())
     sim:run "2s"
     assert.equal(2e9, sim:now())
-    fails("a time needs a unit", sim.run, sim, 2)
+    fails("duration 2 needs a unit", sim.run, sim, 2)
   end)
 
   it("settles when only background work is left", function()
