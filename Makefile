@@ -1,193 +1,232 @@
-# make            builds everything into build/ and installs nothing
-# make run        installs what is missing, builds, shows the main job
-# make repl       three simulated members and a prompt; time stands still until told to run
-# make test       installs, builds, lints, runs every spec with its variants
-# make sim SEEDS=1..1000    the swarm         make soak    real sockets under load
-# make fuzz SECONDS=120     any bytes through the decoder      make mutants   every known fault
-# make fuzz-live SECONDS=300   a living group among packets of its own, changed, under sanitizers
-# make fuzz-prompt SEEDS=1..50  random and hostile lines into a prompt, 200 each, under sanitizers
-# make bench, make install PREFIX= DESTDIR=, make clean
-#
-# BUILD=folder builds elsewhere; SAN=1 with sanitizers;
-# V=1 prints the commands as they are.
+# Builds, tests and installs Neap. `make help` lists the targets and variables.
 
 BUILD ?= build
 PREFIX ?= /usr/local
-CC = gcc
 OPT ?= -O2 -g
-SEEDS ?= 1..1000
-SECONDS ?= 120
-CFLAGS = -std=c11 -D_GNU_SOURCE $(OPT) -fPIC -fvisibility=hidden -pthread -Wall -Wextra -Wshadow \
-  -Wconversion -Werror -Icsrc $(shell pkg-config --cflags luajit libuv 2>/dev/null)
-ifdef SAN
-CFLAGS += -fsanitize=address,undefined -fno-omit-frame-pointer
-LDSAN = -fsanitize=address,undefined
-endif
+PKG_CONFIG ?= pkg-config
+JOBS ?= $(shell nproc 2>/dev/null || echo 2)
+VERSION = 0.1
 
-# "CC csrc/core/msg.c" instead of a command of many lines; nothing with make -s.
+# CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
+pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
+SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
+WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers
+LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit libuv libedit)
+ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -pthread $(if $(SAN),$(SANITIZE)) $(CFLAGS)
+COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)
+LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
+LIBS = $(call pkg,--libs libuv libedit) -ldl -lm $(LDLIBS)
+
+# Prints "CC file" instead of the whole command, unless V=1. Prints nothing under `make -s`.
 ifneq ($(V),1)
 SILENT = $(findstring s,$(filter-out --%,$(firstword -$(MAKEFLAGS))))
-SAY = @$(if $(SILENT),,echo "$(1)";)
+brief = @$(if $(SILENT),,echo "$(1)";)
 endif
 
-SRC = $(wildcard csrc/base/*.c csrc/schema/*.c csrc/core/*.c csrc/wire/*.c csrc/channel/*.c \
-  csrc/debug/*.c csrc/layers/*.c csrc/layers/*/*.c csrc/sim/*.c \
-  csrc/real/*.c csrc/bind/*.c)
+# Targets that install packages build in a sub-make, because pkg-config must run afterwards.
+SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS))
+DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' sh spec/support/deps.sh
+WITH_BUILD = NEAP_LIB=$(BUILD)/lib
+
+# ---- Building ----
+
+SRC = $(filter-out csrc/api/%,$(wildcard csrc/*/*.c csrc/layers/*/*.c))
 OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o)
+ENGINE_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ))
 
-all: $(BUILD)/lib/neap/core.so $(BUILD)/neap $(BUILD)/lib/libneap.so
+## all: build the Lua module, the C library and the neap command into build/
+all: $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.so $(BUILD)/neap
 
-# No Lua library: whoever loads the module brings its own machine.
+$(BUILD)/obj/%.o: csrc/%.c | check-libraries
+	@mkdir -p $(@D)
+	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
+
+$(BUILD)/obj/spec/%.o: spec/%.c
+	@mkdir -p $(@D)
+	$(call brief,CC $<)$(COMPILE) -Ispec -MMD -MP -c -o $@ $<
+
+# The module links no Lua library: it uses the interpreter that loads it.
 $(BUILD)/lib/neap/core.so: $(OBJ)
 	@mkdir -p $(@D)
-	$(call SAY,LD $@)$(CC) -shared $(LDSAN) -o $@.new $^ -luv -ledit -ldl -lm && mv $@.new $@
+	$(call brief,LD $@)$(LINK) -shared -o $@.new $^ $(LIBS) && mv $@.new $@
 
-$(BUILD)/obj/%.o: csrc/%.c
+# Both take: the output file, the directory that contains lua/, the one that contains neap/core.so.
+build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -DNEAP_DEFAULT_LIB='"$(3)"' \
+  -shared -o "$(1)" csrc/api/neap.c $(call pkg,--libs luajit) -ldl $(LDLIBS)
+write_launcher = relative() { realpath -m --relative-to="$$(dirname "$(1)")" "$$1"; }; \
+  sed -e "s|@ROOT@|$$(relative "$(2)")|" -e "s|@LIB@|$$(relative "$(3)")|" \
+  lua/neap/cli/neap.sh.in >"$(1)" && chmod 755 "$(1)"
+
+# Changes when the tree is moved or copied, so that files that contain its path are rebuilt.
+$(BUILD)/source-dir: FORCE
 	@mkdir -p $(@D)
-	$(call SAY,CC $<)$(CC) $(CFLAGS) -MMD -MP -c -o $@ $<
+	@echo "$(CURDIR)" | cmp -s - $@ || echo "$(CURDIR)" >$@
 
-# For C programs: a shell around a Lua state, core.so and the Lua files, found where they are now.
-ROOT_NOW ?= $(CURDIR)
-LIB_NOW ?= $(abspath $(BUILD))/lib
-$(BUILD)/lib/libneap.so: csrc/api/neap.c csrc/neap.h
+$(BUILD)/lib/libneap.so: csrc/api/neap.c csrc/neap.h $(BUILD)/source-dir | check-libraries
 	@mkdir -p $(@D)
-	$(call SAY,CC $<)$(CC) $(CFLAGS) -Icsrc -DNEAP_DEFAULT_ROOT='"$(ROOT_NOW)"' \
-	  -DNEAP_DEFAULT_LIB='"$(LIB_NOW)"' -shared $(LDSAN) -o $@ $< $(shell pkg-config --libs luajit) -ldl
+	$(call brief,CC $<)$(call build_libneap,$@,$(CURDIR),$(abspath $(BUILD))/lib)
 
-# The command, which finds its parts from where it stands.
-$(BUILD)/neap: Makefile
-	@mkdir -p $(@D); if [ -d $@ ]; then rm -rf $@; fi
-	@{ echo '#!/bin/sh'; \
-	  echo '# neap: the command.  See neap help.'; \
-	  echo 'build=$$(dirname "$$(readlink -f "$$0")")'; \
-	  echo 'export NEAP_LIB="$${NEAP_LIB:-$$build/lib}" NEAP_ROOT="$${NEAP_ROOT:-$(CURDIR)}"'; \
-	  echo 'export NEAP_COMMAND="$$(readlink -f "$$0")"'; \
-	  echo 'exec luajit $$NEAP_LUAJIT "$$NEAP_ROOT/lua/neap/cli/main.lua" "$$@"'; } > $@
-	@chmod +x $@
+$(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
+	@$(call write_launcher,$@,.,$(BUILD)/lib)
 
+check-libraries:
+	@$(PKG_CONFIG) --exists luajit libuv libedit 2>/dev/null || { echo "neap: pkg-config cannot" \
+	  "find luajit, libuv and libedit; 'make deps' installs or lists what is missing" >&2; exit 1; }
+
+## deps: install the packages needed to build and run Neap, or list them if apt is missing
 deps:
-	@sh spec/support/deps.sh
-	@[ -e $(BUILD)/lib/neap/core.so ] || echo "neap: building, for a minute or so" >&2
+	@$(DEPS) build
 
-run: deps
-	@$(MAKE) --no-print-directory -s all
+built: deps
+	@[ -e $(BUILD)/lib/neap/core.so ] || echo "neap: building with $(JOBS) jobs" >&2
+	+@$(SUBMAKE) all
+
+## run: install dependencies, build, and run a demonstration with three processes
+run: built
 	@$(BUILD)/neap run examples/demo.lua
 
-repl: deps
-	@$(MAKE) --no-print-directory -s all
+## repl: open a REPL on a simulated group of three members
+repl: built
 	@$(BUILD)/neap repl
 
-test: deps
-	@$(MAKE) --no-print-directory -s -j2 all
-	@$(MAKE) --no-print-directory -s -j2 BUILD=build/san SAN=1 OPT="-O1 -g" all
-	@luajit spec/support/test.lua
+# ---- Installing ----
 
-sim: deps
-	@$(MAKE) --no-print-directory -s all
-	@$(BUILD)/neap run spec/swarm/main.lua $(SEEDS)
+DEST = $(DESTDIR)$(PREFIX)
 
-# The programs that measure: the same objects in a program of their own, without Lua.
-BENCH_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ)) \
-  $(patsubst spec/%.c,$(BUILD)/obj/%.o,$(wildcard spec/bench/*.c))
-$(BUILD)/obj/bench/%.o: spec/bench/%.c
-	@mkdir -p $(@D)
-	$(call SAY,CC $<)$(CC) $(CFLAGS) -Ispec -MMD -MP -c -o $@ $<
-$(BUILD)/neap-bench: $(BENCH_OBJ)
-	$(call SAY,LD $@)$(CC) $(LDSAN) -o $@ $^ -luv -lm
+## install: install under PREFIX (default /usr/local), staged in DESTDIR if that is set
+install: all
+	install -d "$(DEST)/bin" "$(DEST)/include/neap" "$(DEST)/lib/pkgconfig" "$(DEST)/share/neap"
+	cp -r lua stacks "$(DEST)/share/neap/"
+	install -D -m 755 $(BUILD)/lib/neap/core.so "$(DEST)/lib/neap/lib/neap/core.so"
+	install -m 644 csrc/neap.h "$(DEST)/include/"
+	for f in $$(cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
+	  api/plugin.*); do install -D -m 644 csrc/$$f "$(DEST)/include/neap/$$f" || exit; done
+	$(call build_libneap,$(DEST)/lib/libneap.so,$(PREFIX)/share/neap,$(PREFIX)/lib/neap/lib)
+	$(call write_launcher,$(DEST)/bin/neap,$(DEST)/share/neap,$(DEST)/lib/neap/lib)
+	sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@VERSION@|$(VERSION)|' csrc/api/neap.pc.in \
+	  >"$(DEST)/lib/pkgconfig/neap.pc"
 
-# The same where moves cannot be traced at all: what tracing costs while nobody traces.
-BLIND = core/mailbox core/engine core/world
-$(BUILD)/blind/%.o: csrc/%.c
-	@mkdir -p $(@D)
-	$(call SAY,CC $<)$(CC) $(CFLAGS) -DNEAP_UNTRACED -MMD -MP -c -o $@ $<
-$(BUILD)/neap-bench-blind: $(filter-out $(BLIND:%=$(BUILD)/obj/%.o),$(BENCH_OBJ)) \
-  $(BLIND:%=$(BUILD)/blind/%.o)
-	$(call SAY,LD $@)$(CC) $(LDSAN) -o $@ $^ -luv -lm
+# ---- Testing ----
 
-bench: deps
-	@$(MAKE) --no-print-directory -s all $(BUILD)/neap-bench $(BUILD)/neap-bench-blind
-	@$(BUILD)/neap run spec/bench/main.lua
+C_FILES = $(shell find csrc spec examples -name '*.[ch]')
 
-soak: deps
-	@$(MAKE) --no-print-directory -s all
+# LuaJIT is not instrumented, so the sanitizer runtimes have to be preloaded. These are gcc's.
+WITH_SANITIZERS = NEAP_LIB=$(BUILD)/san/lib NEAP_SAN=1 UBSAN_OPTIONS=halt_on_error=1 \
+  LD_PRELOAD=$$(gcc -print-file-name=libasan.so):$$(gcc -print-file-name=libubsan.so)
+
+built-for-tests:
+	@$(DEPS) build test
+	+@$(SUBMAKE) WERROR=1 all
+
+built-with-sanitizers: built-for-tests
+	+@$(SUBMAKE) WERROR=1 BUILD=$(BUILD)/san SAN=1 CC=gcc OPT="-O1 -g" all
+
+## test: run the linters and every spec, with three seeds per scenario
+test: lint
+	@$(WITH_BUILD) luajit spec/support/run_specs.lua $(JOBS) quick
+
+## test-full: the same, then all seeds, sanitizers, the Lua interpreter and valgrind
+test-full: test built-with-sanitizers
+	@$(DEPS) valgrind nftables
+	@$(WITH_BUILD) SANITIZER_ENV="$(WITH_SANITIZERS)" luajit spec/support/run_specs.lua $(JOBS) \
+	  all-seeds sanitizers interpreter valgrind
+
+## lint: check compiler warnings, C formatting and Lua style
+lint: built-for-tests
+	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(wildcard spec/bench/*.c)
+	@clang-format --dry-run -Werror $(C_FILES)
+	@luacheck -q lua spec stacks examples
+
+## format: reformat the C sources
+format:
+	@$(DEPS) format
+	@clang-format -i $(C_FILES)
+
+## doc: regenerate the API and layer references
+doc: built
+	@$(BUILD)/neap doc
+
+## sim: run randomized simulations (SEEDS=1..1000)
+sim: built
+	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000)
+
+## soak: run real processes under load, packet loss and mode switches
+soak: built
 	@$(BUILD)/neap run spec/swarm/soak.lua
 
-# Every fault of spec/mutation/mutants.lua, or some: make mutants N="301 302".
-mutants: deps
-	@$(MAKE) --no-print-directory -s -j2 all
-	@LUA_PATH='spec/?.lua;;' luajit spec/mutation/main.lua $(BUILD) $(N)
+## mutants: check that the specs detect each deliberate bug (N="301 302" selects some)
+mutants: built-for-tests
+	@luajit spec/mutation/main.lua $(BUILD) $(N)
 
-# Three of them, each found by a random schedule and told in ten steps at most.
-shrunk: deps
-	@$(MAKE) --no-print-directory -s -j2 all
+## shrink: check that the failures caused by three mutants shrink to a few steps
+shrink: built-for-tests
 	@LUA_PATH='spec/?.lua;;' luajit spec/mutation/shrink.lua $(BUILD)
 
-# One of them: the file FROM, which stands for csrc/WHERE, with the other objects of the build.
+# Builds mutant number MUTANT, in which the file FROM replaces csrc/WHERE.
+MUTANT_DIR = $(BUILD)/mutants/$(MUTANT)
 mutant:
-	@mkdir -p $(BUILD)/mutants/$(MUTANT)/lib/neap
-	@cp -al $(BUILD)/obj $(BUILD)/mutants/$(MUTANT)/ && cp $(BUILD)/neap $(BUILD)/mutants/$(MUTANT)/
-	@rm $(BUILD)/mutants/$(MUTANT)/obj/$(WHERE:.c=.o)
-	@$(CC) $(CFLAGS) -w -c -o $(BUILD)/mutants/$(MUTANT)/obj/$(WHERE:.c=.o) $(FROM)
-	@$(CC) -shared -o $(BUILD)/mutants/$(MUTANT)/lib/neap/core.so \
-	  $(OBJ:$(BUILD)/%=$(BUILD)/mutants/$(MUTANT)/%) -luv -ledit -ldl -lm
+	@mkdir -p $(MUTANT_DIR)/lib/neap
+	@cp -al $(BUILD)/obj $(MUTANT_DIR)/ && rm $(MUTANT_DIR)/obj/$(WHERE:.c=.o)
+	@$(COMPILE) -w -c -o $(MUTANT_DIR)/obj/$(WHERE:.c=.o) $(FROM)
+	@$(LINK) -shared -o $(MUTANT_DIR)/lib/neap/core.so $(OBJ:$(BUILD)/%=$(MUTANT_DIR)/%) $(LIBS)
+	@$(call write_launcher,$(MUTANT_DIR)/neap,.,$(MUTANT_DIR)/lib)
 
-# The decoder alone under libFuzzer, from the captures and vectors on; what it found new stays in
-# $(BUILD)/fuzz/found for the next time, what broke it in $(BUILD)/fuzz.
-$(BUILD)/fuzz/packet: spec/fuzz/packet.c $(wildcard csrc/base/*.[ch] $(patsubst %,csrc/%/*.[ch],schema core wire channel debug))
+# ---- Fuzzing ----
+
+$(BUILD)/fuzz/packet: spec/fuzz/packet.c \
+  $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core wire channel debug))
 	@mkdir -p $(@D)/seeds $(@D)/found
-	$(call SAY,CC $<)clang -g -O1 -std=c11 -D_GNU_SOURCE -Icsrc -fsanitize=fuzzer,address,undefined \
+	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^)
 
-fuzz: deps
-	@sh spec/support/deps.sh clang libclang-rt-14-dev
-	@$(MAKE) --no-print-directory -s all $(BUILD)/fuzz/packet
-	@NEAP_LIB=$(BUILD)/lib luajit spec/fuzz/corpus.lua $(BUILD)/fuzz/seeds
-	@$(BUILD)/fuzz/packet -max_total_time=$(SECONDS) -max_len=4096 -timeout=5 -rss_limit_mb=1024 \
-	  -artifact_prefix=$(BUILD)/fuzz/ -verbosity=1 $(BUILD)/fuzz/found $(BUILD)/fuzz/seeds
+## fuzz: fuzz the packet decoder with libFuzzer (SECONDS=120); results are in build/fuzz
+fuzz: built-for-tests
+	@$(DEPS) libfuzzer
+	+@$(SUBMAKE) $(BUILD)/fuzz/packet
+	@$(WITH_BUILD) luajit spec/fuzz/corpus.lua $(BUILD)/fuzz/seeds
+	@$(BUILD)/fuzz/packet -max_total_time=$(or $(SECONDS),120) -max_len=4096 -timeout=5 \
+	  -rss_limit_mb=1024 -artifact_prefix=$(BUILD)/fuzz/ $(BUILD)/fuzz/found $(BUILD)/fuzz/seeds
 
-# A group that lives among packets of its own, changed; one round again: make fuzz-live SEED=17.
-# What was running when it ended stands in build/fuzz-live.
-LIVE_SECONDS = $(if $(filter command line,$(origin SECONDS)),$(SECONDS),300)
-fuzz-live: deps
-	@$(MAKE) --no-print-directory -s -j2 BUILD=build/san SAN=1 OPT="-O1 -g" all
-	@LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
-	  ASAN_OPTIONS=detect_leaks=1 UBSAN_OPTIONS=halt_on_error=1 NEAP_LIB=build/san/lib \
-	  luajit spec/fuzz/live_main.lua $(LIVE_SECONDS) "$(SEED)" build/fuzz-live
+## fuzz-live: inject mutated packets into a simulated group (SECONDS=300, or one SEED)
+fuzz-live: built-with-sanitizers
+	@$(WITH_SANITIZERS) luajit spec/fuzz/live_main.lua $(or $(SECONDS),300) "$(SEED)" \
+	  $(BUILD)/fuzz-live
 
-# Lines that nobody should type; every round has a group of its own, and ends by asking it how it
-# is: 50 rounds, 10 000 lines, unless SEEDS says more.
-PROMPT_SEEDS = $(if $(filter command line,$(origin SEEDS)),$(SEEDS),1..50)
-fuzz-prompt: deps
-	@$(MAKE) --no-print-directory -s -j2 BUILD=build/san SAN=1 OPT="-O1 -g" all
-	@LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
-	  ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 UBSAN_OPTIONS=halt_on_error=1 \
-	  NEAP_LIB=build/san/lib luajit spec/fuzz/repl.lua $(subst .., ,$(PROMPT_SEEDS)) 200
+## fuzz-repl: feed 200 random lines per seed to the REPL (SEEDS=1..50)
+fuzz-repl: built-with-sanitizers
+	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 \
+	  luajit spec/fuzz/repl.lua $(subst .., ,$(or $(SEEDS),1..50)) 200
 
-# Installs the command, the library, pkg-config's file, Lua files and stacks below PREFIX.
-install: all
-	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/include $(DESTDIR)$(PREFIX)/lib/pkgconfig \
-	  $(DESTDIR)$(PREFIX)/lib/neap/lib/neap $(DESTDIR)$(PREFIX)/share/neap/stacks
-	cp -r lua $(DESTDIR)$(PREFIX)/share/neap/
-	install -m 644 stacks/*.lua $(DESTDIR)$(PREFIX)/share/neap/stacks/
-	install -m 755 $(BUILD)/lib/neap/core.so $(DESTDIR)$(PREFIX)/lib/neap/lib/neap/core.so
-	install -m 644 csrc/neap.h $(DESTDIR)$(PREFIX)/include/neap.h
-	install -d $(DESTDIR)$(PREFIX)/include/neap/core $(DESTDIR)$(PREFIX)/include/neap/base
-	install -m 644 csrc/core/*.h csrc/core/*.def $(DESTDIR)$(PREFIX)/include/neap/core/
-	cd csrc && cp --parents base/*.h schema/*.h wire/*.h debug/*.h api/plugin.* $(DESTDIR)$(PREFIX)/include/neap/
-	$(MAKE) --no-print-directory -B $(BUILD)/installed/lib/libneap.so BUILD=$(BUILD)/installed \
-	  ROOT_NOW=$(PREFIX)/share/neap LIB_NOW=$(PREFIX)/lib/neap/lib
-	install -m 755 $(BUILD)/installed/lib/libneap.so $(DESTDIR)$(PREFIX)/lib/libneap.so
-	sed -e 's#^export NEAP_LIB.*#export NEAP_LIB="$(PREFIX)/lib/neap/lib" NEAP_ROOT="$(PREFIX)/share/neap"#' \
-	  $(BUILD)/neap >$(DESTDIR)$(PREFIX)/bin/neap && chmod 755 $(DESTDIR)$(PREFIX)/bin/neap
-	printf 'Name: neap\nDescription: reliable group communication\nVersion: 0.1\nCflags: -I%s -I%s\nLibs: -L%s -lneap -Wl,-rpath,%s\n' \
-	  $(PREFIX)/include $(PREFIX)/include/neap $(PREFIX)/lib $(PREFIX)/lib >$(DESTDIR)$(PREFIX)/lib/pkgconfig/neap.pc
+# ---- Benchmarks ----
 
+BENCH_OBJ = $(ENGINE_OBJ) $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard spec/bench/*.c))
+$(BUILD)/neap-bench: $(BENCH_OBJ)
+	$(call brief,LD $@)$(LINK) -o $@ $^ $(LIBS)
+
+# The build without trace hooks is the baseline for the cost of tracing while it is off.
+## bench: run the benchmarks; use an otherwise idle machine
+bench: built
+	@$(DEPS) valgrind iproute2
+	+@$(SUBMAKE) $(BUILD)/neap-bench
+	+@$(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
+	@cp $(BUILD)/untraced/neap-bench $(BUILD)/neap-bench-untraced
+	@$(BUILD)/neap run spec/bench/main.lua
+
+# ---- Other ----
+
+## clean: remove the build directory
 clean:
 	rm -rf $(BUILD)
 
--include $(OBJ:.o=.d)
+## help: print this list
+help:
+	@awk -F': ' '/^## / { printf "make %-10s %s\n", substr($$1, 4), $$2 }' Makefile
+	@echo
+	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
+	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
 
--include $(patsubst spec/%.c,$(BUILD)/obj/%.d,$(wildcard spec/bench/*.c))
--include $(BLIND:%=$(BUILD)/blind/%.d)
+-include $(wildcard $(sort $(OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
-.PHONY: mutants mutant shrunk bench all deps run repl test sim soak fuzz fuzz-live fuzz-prompt install clean
+.PHONY: all bench built built-for-tests built-with-sanitizers check-libraries clean deps doc \
+  format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim soak test \
+  test-full FORCE

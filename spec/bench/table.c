@@ -322,7 +322,7 @@ static void traced(bool json, const char *program, double sent, double received)
 {
   static const char sender[] = "bench_sender_side", receiver[] = "bench_receiver_side";
   char blind[300];
-  snprintf(blind, sizeof blind, "%s-blind", program);
+  snprintf(blind, sizeof blind, "%s-untraced", program);
   double sent_blind = instructions(blind, sender, "");
   double received_blind = instructions(blind, receiver, "");
   struct bench_figure figures[] = {

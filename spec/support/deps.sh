@@ -1,21 +1,87 @@
 #!/bin/sh
-# Installs what a build, a run and the specs need (and the packages named as arguments) and is not
-# there yet; says what it does.
+# Installs the missing dependencies of the given groups with apt, or lists them if it cannot.
+#
+#     sh spec/support/deps.sh build test
+#
+# Each dependency is probed directly, so a copy that did not come from apt counts too.
 set -eu
-packages="gcc libc6-dev make pkg-config luajit libluajit-5.1-dev libuv1-dev libedit-dev lua-busted lua-check iproute2 nftables valgrind $*"
-missing=""
-for p in $packages; do
-  dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'install ok installed' || missing="$missing $p"
-done
-[ -n "$missing" ] || exit 0
+: "${CC:=cc}" "${PKG_CONFIG:=pkg-config}"
+packages=""
+report=""
+
+# need DESCRIPTION DEBIAN_PACKAGES PROBE...
+need() {
+  description=$1 package=$2
+  shift 2
+  "$@" >/dev/null 2>&1 && return
+  packages="$packages $package"
+  report="$report
+  $description (Debian: $package)"
+}
+
+has_program() { (PATH=$PATH:/usr/sbin:/sbin && command -v "$1"); }
+has_compiler() { echo '#include <stdio.h>' | $CC -E -; }
+has_libfuzzer() { ls "$(clang -print-runtime-dir)"/libclang_rt.fuzzer*; }
+program() { need "the $1 program" "$2" has_program "$1"; }
+library() { need "the $1 library and headers" "$2" $PKG_CONFIG --exists "$1"; }
+lua_module() { need "the Lua module $1" "$2" luajit -e "require '$1'"; }
+
+probe() {
+  case $1 in
+  build)
+    case $CC in *clang*) compiler=clang ;; *) compiler=gcc ;; esac
+    need "the C compiler $CC" "$compiler libc6-dev" has_compiler
+    program "$PKG_CONFIG" pkg-config
+    program luajit luajit
+    library luajit libluajit-5.1-dev
+    library libuv libuv1-dev
+    library libedit libedit-dev
+    lua_module argparse lua-argparse
+    lua_module lfs lua-filesystem
+    ;;
+  test)
+    program gcc gcc
+    program busted lua-busted
+    program luacheck lua-check
+    lua_module dkjson lua-dkjson
+    probe format
+    # Only root can run the specs that create network namespaces.
+    [ "$(id -u)" != 0 ] || probe iproute2
+    ;;
+  format) program clang-format clang-format ;;
+  iproute2) program ip iproute2 ;;
+  nftables) [ "$(id -u)" != 0 ] || program nft nftables ;;
+  libfuzzer) need "clang with libFuzzer" "clang libclang-rt-dev" has_libfuzzer ;;
+  chromium | clang | tshark | valgrind) program "$1" "$1" ;;
+  *)
+    echo "deps.sh: unknown dependency group '$1'" >&2
+    exit 2
+    ;;
+  esac
+}
+
+fail() {
+  echo "neap: $1. Install the following and try again:$report" >&2
+  exit 1
+}
+
+for group; do probe "$group"; done
+[ -n "$packages" ] || exit 0
+command -v apt-get >/dev/null || fail "dependencies are missing and this system has no apt"
+
 sudo=""
 if [ "$(id -u)" != 0 ]; then
-  sudo="sudo -n"
-  command -v sudo >/dev/null || { echo "neap: please install, as root:$missing" >&2; exit 1; }
+  command -v sudo >/dev/null || fail "dependencies are missing and installing them needs root"
+  # Without a terminal, a password prompt would block forever.
+  if [ -t 2 ]; then sudo="sudo"; else sudo="sudo -n"; fi
 fi
-echo "neap: installing$missing"
-export DEBIAN_FRONTEND=noninteractive
-$sudo apt-get -o DPkg::Lock::Timeout=300 update -qq </dev/null
+
+apt() {
+  $sudo env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 "$@" </dev/null
+}
+
+echo "neap: installing$packages" | fold -s -w 100
+$sudo true || fail "dependencies are missing and sudo failed"
+apt update || echo "neap: apt-get update failed; using the existing package lists" >&2
 # shellcheck disable=SC2086
-$sudo env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install -y -qq \
-  --no-install-recommends $missing </dev/null >/dev/null
+apt install -y --no-install-recommends $packages >/dev/null || fail "apt-get install failed"

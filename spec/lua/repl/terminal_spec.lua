@@ -79,7 +79,7 @@ describe("at a terminal #real", function()
     local t = start "repl"
     local before = t:ask "members()"
     for number, line in ipairs(require("fuzz.repl").hostile) do
-      if not line:find "rep%(1e[5-9]" then -- Floods take seconds: make fuzz-prompt has them.
+      if not line:find "rep%(1e[5-9]" then -- Floods take seconds: make fuzz-repl has them.
         t:type(("%s\r'alive ' .. %d\r"):format(line, number))
         t:expect("alive " .. number)
         t:expect "neap> "
