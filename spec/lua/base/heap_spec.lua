@@ -1,9 +1,9 @@
--- heap: earliest first, equal times in the order of adding.
+-- The timer heap: ordering and removal.
 
 local heap = require "neap.base.heap"
 
--- Numbers that look random and are the same on every run.
-local function numbers(seed)
+-- Returns a deterministic generator of pseudo-random integers below a bound.
+local function generator(seed)
   local state = seed
   return function(bound)
     state = (state * 48271) % 2147483647
@@ -22,10 +22,10 @@ local function drain(h)
 end
 
 describe("heap", function()
-  it("gives back what was added, earliest first, in the order of adding", function()
+  it("orders entries by time, then by insertion order", function()
     for seed = 1, 50 do
-      local h, draw = heap(), numbers(seed)
-      for index = 1, 100 do h:add { at = draw(20), index = index } end
+      local h, random = heap(), generator(seed)
+      for index = 1, 100 do h:add { at = random(20), index = index } end
       local list = drain(h)
       assert.equal(100, #list)
       for i = 2, #list do
@@ -35,25 +35,25 @@ describe("heap", function()
     end
   end)
 
-  it("forgets what was removed; twice is fine", function()
+  it("removes arbitrary entries and ignores a second removal", function()
     for seed = 1, 50 do
-      local h, draw, entries, gone = heap(), numbers(seed), {}, {}
+      local h, random, entries, removed = heap(), generator(seed), {}, {}
       for index = 1, 100 do
-        entries[index] = { at = draw(20), index = index }
+        entries[index] = { at = random(20), index = index }
         h:add(entries[index])
       end
       for _ = 1, 60 do
-        local entry = entries[draw(100) + 1]
+        local entry = entries[random(100) + 1]
         h:remove(entry)
         h:remove(entry)
-        gone[entry] = true
+        removed[entry] = true
       end
       local count = 0
-      for _, entry in ipairs(entries) do count = count + (gone[entry] and 0 or 1) end
+      for _, entry in ipairs(entries) do count = count + (removed[entry] and 0 or 1) end
       local list = drain(h)
       assert.equal(count, #list)
       for i, entry in ipairs(list) do
-        assert.is_nil(gone[entry])
+        assert.is_nil(removed[entry])
         assert.is_true(i == 1 or list[i - 1].at <= entry.at)
       end
       assert.equal(0, h.count)

@@ -1,4 +1,4 @@
--- quantity: times and sizes as values.
+-- Durations and sizes: parsing, formatting and operators.
 
 local fails = require("support.expect").fails
 local neap = require "neap"
@@ -8,7 +8,7 @@ local function time(text) return quantity.time(quantity.ns(text)) end
 local function size(text) return quantity.size(quantity.bytes(text)) end
 
 describe("quantity", function()
-  it("prints with the unit that reads back exactly", function()
+  it("formats values so that they parse back exactly", function()
     for _, text in ipairs { "20s", "500ms", "1.5s", "7us", "3ns", "2min", "1h" } do
       assert.equal(text, tostring(time(text)))
     end
@@ -17,19 +17,19 @@ describe("quantity", function()
     end
   end)
 
-  it("reads units in either case", function()
+  it("parses units case-insensitively", function()
     assert.equal(quantity.bytes "4MB", quantity.bytes "4mb")
     assert.equal(quantity.bytes "2MiB", quantity.bytes "2mib")
     assert.equal(quantity.ns "5S", quantity.ns "5s")
   end)
 
-  it("gives its number", function()
+  it("exposes the value in its base unit", function()
     assert.equal(20e9, time("20s").ns)
     assert.equal(4e6, size("4MB").bytes)
     assert.equal(65536, size("64KiB").bytes)
   end)
 
-  it("compares with its kind, as text too", function()
+  it("compares with quantities and strings of the same kind", function()
     assert.is_true(time "1s" > time "999ms")
     assert.is_true(time "1s" >= "1s")
     assert.is_true(time "1s" == time "1000ms")
@@ -39,7 +39,7 @@ describe("quantity", function()
     assert.is_true(time "1s" > 0)
   end)
 
-  it("calculates", function()
+  it("supports arithmetic and concatenation", function()
     assert.equal("40s", tostring(time "20s" * 2))
     assert.equal("40s", tostring(2 * time "20s"))
     assert.equal("20.5s", tostring(time "20s" + "500ms"))
@@ -49,32 +49,32 @@ describe("quantity", function()
     assert.equal("limit 20s", "limit " .. time "20s")
   end)
 
-  it("never goes below nothing", function()
+  it("rejects negative results", function()
     fails("negative", function() return time "1s" - "2s" end)
     fails("negative", function() return time "1s" * -1 end)
   end)
 
-  it("refuses bare numbers and other kinds, and names the unit", function()
-    fails('a time needs a unit: "50ms", not 5', function() return time "1s" + 5 end)
-    fails('a size needs a unit: "4MB", not 5', function() return size "1KB" < 5 end)
+  it("rejects plain numbers and mismatched units", function()
+    fails('duration 5 needs a unit, as in "50ms"', function() return time "1s" + 5 end)
+    fails('size 5 needs a unit, as in "4MB"', function() return size "1KB" < 5 end)
     fails("cannot read", function() return time "1s" + "2m" end)
-    fails("a size", function() return time "1s" + size "1KB" end)
+    fails("got size 1KB", function() return time "1s" + size "1KB" end)
     fails("no field 'bytes'", function() return time("1s").bytes end)
   end)
 
-  it("raises at the line of whoever made the mistake", function()
+  it("raises errors at the caller's line", function()
     local ok, problem = pcall(function() return time "1s" + 5 end)
     assert.is_false(ok)
     assert.truthy(problem:match "quantity_spec.lua:%d+: ")
   end)
 
-  it("keeps numbers above 2^53 as they are", function()
+  it("does not round integers above 2^53", function()
     assert.equal("number", type(quantity.exact(2ULL ^ 53)))
     assert.equal("cdata", type(quantity.exact(9007199254740993ULL)))
     assert.is_true(quantity.exact(9007199254740993ULL) == 9007199254740993ULL)
   end)
 
-  it("goes back in where it came from", function()
+  it("is accepted as an argument and as a parameter value", function()
     local sim = neap.sim { seed = 1 }
     local ann = sim:join("g", { stack = "bare", name = "ann" })
     sim:run(time "5ms")
