@@ -11,7 +11,7 @@ local at = scenario.at
 
 neap.layer "impatient" {
   doc = "Gives up on a message when three wait behind it.",
-  needs = "multicast",
+  requires = "multicast",
   attrs = { neap.counter { "skipped", unit = "messages", doc = "Given up on." } },
   headers = { id = 2090, { "seq", "clong", "place in the sender's sequence" } },
   open = function(self) self.next = 0 end,

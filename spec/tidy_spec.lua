@@ -394,11 +394,11 @@ describe("each layer #once", function()
     local problems, watched = {}, {}
     each_layer(function(layer)
       if layer.name:match "^check_" then
-        for word in (layer.needs .. " " .. layer.hears):gmatch "[%w_]+" do watched[word] = true end
+        for word in (layer.requires .. " " .. layer.requires_above):gmatch "[%w_]+" do watched[word] = true end
       end
     end)
     each_layer(function(layer, source)
-      for term in layer.gives:gmatch "%S+" do
+      for term in layer.provides:gmatch "%S+" do
         local word = term:match "^[%w_]+"
         if not watched[word] and not WATCHED[word] then
           problems[#problems + 1] = ("%s gives %s, and nobody watches it"):format(source, word)

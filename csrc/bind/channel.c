@@ -311,8 +311,8 @@ const struct neap_class *neap_bind_class(int index)
 /* The promise words, one after the other; NULL at the end. */
 const char *neap_bind_word(int index, const char **doc)
 {
-  if (neap_guarantees[index].word) *doc = neap_guarantees[index].doc;
-  return neap_guarantees[index].word;
+  if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
+  return neap_guarantees[index].name;
 }
 
 /* bind_state: transfers of state, for Lua.
@@ -374,12 +374,12 @@ static int applied(lua_State *L)
   lua_newtable(L);
   for (uint32_t i = 0; i < digest->count; i++) {
     char address[NEAP_ADDR_TEXT];
-    neap_addr_text(&digest->rows[i].peer->addr, address);
+    neap_addr_text(&digest->entries[i].peer->addr, address);
     lua_pushstring(L, address);
     lua_rawseti(L, -2, ++n);
-    lua_pushstring(L, digest->rows[i].peer->name);
+    lua_pushstring(L, digest->entries[i].peer->name);
     lua_rawseti(L, -2, ++n);
-    lua_pushnumber(L, (lua_Number)digest->rows[i].delivered);
+    lua_pushnumber(L, (lua_Number)digest->entries[i].delivered);
     lua_rawseti(L, -2, ++n);
   }
   neap_digest_unref(digest);

@@ -134,7 +134,7 @@ static const struct neap_field *row(const struct neap_wire_head *head, int n)
 void neap_wire_field(const struct neap_wire_head *head, int n, struct neap_wire_value *value)
 {
   const struct neap_field *field = row(head, n);
-  show(value, field->form, (const uint8_t *)head->head + field->at);
+  show(value, field->type, (const uint8_t *)head->head + field->at);
   value->name = field->name;
   value->doc = field->doc;
   value->present = neap_field_present(field, head->head);
@@ -156,7 +156,7 @@ int neap_wire_set(struct neap_wire *wire, const struct neap_wire_head *head, int
     memcpy(wire->arena + wire->arena_used, value->at, (size_t)value->len);
     wire->arena_used += (uint32_t)value->len;
   }
-  return take(&kept, field->form, (uint8_t *)head->head + field->at);
+  return take(&kept, field->type, (uint8_t *)head->head + field->at);
 }
 
 void neap_wire_show_head(

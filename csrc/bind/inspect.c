@@ -56,13 +56,13 @@ static uint64_t ahead(uint64_t horizon, uint64_t at)
 static void push_owner(
   lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned row)
 {
-  const struct neap_gate_position *horizon = &class->horizon[row];
+  const struct neap_gate_position *horizon = &class->owner_limit[row];
   lua_newtable(L);
   lua_pushstring(L, stack->gate_owners[row]->name);
   lua_setfield(L, -2, "layer");
-  set_number(L, "bytes", ahead(horizon->bytes, class->at.bytes));
-  set_number(L, "messages", ahead(horizon->messages, class->at.messages));
-  set_number(L, "best", class->best[row]);
+  set_number(L, "bytes", ahead(horizon->bytes, class->admitted.bytes));
+  set_number(L, "messages", ahead(horizon->messages, class->admitted.messages));
+  set_number(L, "best", class->max_space[row]);
   lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
 }
 

@@ -145,7 +145,7 @@ static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (m->present & l->layer.heads)
+    if (m->present & l->layer.hdr_mask)
       neap_msg_free(m);
     else
       neap_drop_msg(&l->layer, m);

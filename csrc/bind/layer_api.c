@@ -19,7 +19,7 @@ const char *neap_bind_msg_text(struct neap_msg *m, const char *bytes, int len)
   struct neap_slab *slab = neap_slab_new(m->stack->world, (uint32_t)len);
   memcpy(slab->at, bytes, (size_t)len);
   slab->used = (uint32_t)len;
-  slab->under = m->slab; /* What the message had until now is held by this one. */
+  slab->parent = m->slab; /* What the message had until now is held by this one. */
   m->slab = slab;
   return (const char *)slab->at;
 }
@@ -142,7 +142,7 @@ void neap_bind_receipt_done(struct neap_receipts *run, uint64_t seqno)
 /* False: something of it is out still. */
 bool neap_bind_receipts_reset(struct neap_receipts *run, uint64_t applied)
 {
-  if (run->mover.out) return false;
+  if (run->completion.outstanding) return false;
   neap_receipts_reset(run, applied);
   return true;
 }
@@ -155,7 +155,7 @@ struct neap_byte_counter *neap_bind_byte_counter(struct neap_layer *layer, struc
 /* False: it is counted already. */
 bool neap_bind_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
 {
-  if (m->tally) return false;
+  if (m->byte_counter) return false;
   neap_byte_counter_attach(tally, m);
   return true;
 }

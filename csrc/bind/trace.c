@@ -103,13 +103,13 @@ static bool push_field(
   lua_State *L, struct neap_stack *stack, const struct neap_field *field, const void *head)
 {
   const void *at = (const char *)head + field->at;
-  if (field->form == NEAP_FIELD_flag) {
+  if (field->type == NEAP_FIELD_flag) {
     lua_pushboolean(L, *(const bool *)at);
-  } else if (neap_field_is_number(field->form)) {
+  } else if (neap_field_is_number(field->type)) {
     push_number(L, neap_field_number(field, head));
-  } else if (field->form >= NEAP_FIELD_addr && field->form <= NEAP_FIELD_ip_opt) {
+  } else if (field->type >= NEAP_FIELD_addr && field->type <= NEAP_FIELD_ip_opt) {
     push_address(L, stack, at);
-  } else if (field->form >= NEAP_FIELD_str && field->form <= NEAP_FIELD_bytes) {
+  } else if (field->type >= NEAP_FIELD_str && field->type <= NEAP_FIELD_bytes) {
     const struct neap_slice *slice = at;
     lua_pushlstring(L, slice->at ? (const char *)slice->at : "", slice->len);
   } else {
@@ -120,7 +120,7 @@ static bool push_field(
 
 static void push_header(lua_State *L, const struct neap_msg *m, const struct neap_slot *slot)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   bool whole = true;
   lua_newtable(L);
@@ -286,7 +286,7 @@ static int tap_take(lua_State *L)
 {
   struct neap_world *world = world_of(L);
   struct neap_tap *tap = neap_tap_of(world, (uint32_t)luaL_checkinteger(L, 2));
-  world->told = false;
+  world->tap_pending = false;
   if (!tap) return 0;
   lua_createtable(L, (int)tap->count, 0);
   for (uint32_t r = 0; r < tap->count; r++) {

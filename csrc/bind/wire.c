@@ -201,7 +201,7 @@ void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_head *head
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
   neap_wire_show_head(
-    head, slot->forms[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
+    head, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
 }
 
 /* ---- out ---- */
@@ -243,7 +243,7 @@ int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_w
   *neap_slot_variant(slot, wire->msg) = (uint8_t)form;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
-  neap_wire_show_head(head, slot->forms[form], neap_slot_at(slot, wire->msg));
+  neap_wire_show_head(head, slot->variants[form], neap_slot_at(slot, wire->msg));
   return 1;
 }
 

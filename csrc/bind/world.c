@@ -191,8 +191,8 @@ static int spec_promises(lua_State *L)
 {
   const struct neap_stack_spec *spec = lua_topointer(L, 1);
   lua_newtable(L);
-  for (const struct neap_guarantee *w = neap_guarantees; w->word; w++)
-    if (neap_stack_spec_provides(spec, w->word)) problem(L, w->word);
+  for (const struct neap_guarantee *w = neap_guarantees; w->name; w++)
+    if (neap_stack_spec_provides(spec, w->name)) problem(L, w->name);
   return 1;
 }
 

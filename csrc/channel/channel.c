@@ -253,8 +253,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;
   struct neap_gate_class *all = !send->to && stack->gates_capacity ? stack->gates[0] : NULL;
   if (all && neap_gate_fits(all, len)) { /* As neap_gate_admit does it in the end. */
-    all->at.bytes += len;
-    all->at.messages++;
+    all->admitted.bytes += len;
+    all->admitted.messages++;
   } else if (!neap_gate_admit(stack, send->to, len)) {
     return NEAP_WOULD_BLOCK;
   }
@@ -269,13 +269,13 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     if (!++channel->next_ticket) channel->next_ticket = 1;
-    m->ticket = channel->next_ticket;
+    m->request_id = channel->next_ticket;
     neap_stack_event_down(stack, &(struct neap_event){.kind = NEAP_EVENT_ASK,
-                                   .ticket = m->ticket,
+                                   .ticket = m->request_id,
                                    .number = send->ack_on,
                                    .time = send->timeout});
   }
-  int64_t ticket = m->ticket;
+  int64_t ticket = m->request_id;
   neap_stack_down_msg(stack, m);
   return ticket;
 }

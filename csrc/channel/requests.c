@@ -19,7 +19,7 @@ static int write_row(struct neap_text *text, const struct neap_change *change)
 {
   char value[TEXT];
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
-  if (!change->own) {
+  if (!change->is_local) {
     neap_attr_text(change->attr, &change->value, value, sizeof value);
     if (strchr(value, '\n')) return NEAP_REFUSED;
     neap_text_add(text, "=%s", value);
@@ -140,7 +140,7 @@ static uint64_t handed(const struct neap_channel *channel, const struct neap_pee
 static struct neap_digest *seen(const struct neap_channel *channel, struct neap_digest *applied)
 {
   for (uint32_t i = 0; applied && i < applied->count; i++) {
-    struct neap_digest_entry *row = &applied->rows[i];
+    struct neap_digest_entry *row = &applied->entries[i];
     uint64_t at = handed(channel, row->peer);
     if (neap_seqno_after(at, row->delivered)) row->delivered = at;
     if (neap_seqno_after(row->delivered, row->received)) row->received = row->delivered;

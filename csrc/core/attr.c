@@ -189,7 +189,7 @@ static int parse_real(
 
 static int check_text(const struct neap_attr *attr, const char *text, char *why, size_t size)
 {
-  const char *wanted = attr->refuse ? attr->refuse(text) : NULL;
+  const char *wanted = attr->validate_text ? attr->validate_text(text) : NULL;
   if (strstr(text, "${"))
     snprintf(why, size,
       "nothing is put in for ${} in \"%.40s\"; write env(\"NAME\", default) instead", text);

@@ -6,10 +6,10 @@
 
 struct neap_digest *neap_digest_new(uint32_t room)
 {
-  struct neap_digest *digest = calloc(1, sizeof *digest + room * sizeof digest->rows[0]);
+  struct neap_digest *digest = calloc(1, sizeof *digest + room * sizeof digest->entries[0]);
   NEAP_ASSERT(digest);
   digest->refs = 1;
-  digest->room = room;
+  digest->capacity = room;
   return digest;
 }
 
@@ -24,23 +24,23 @@ void neap_digest_unref(struct neap_digest *digest)
   if (!digest) return;
   NEAP_ASSERT(digest->refs);
   if (--digest->refs) return;
-  for (uint32_t i = 0; i < digest->count; i++) neap_peer_unref(digest->rows[i].peer);
+  for (uint32_t i = 0; i < digest->count; i++) neap_peer_unref(digest->entries[i].peer);
   free(digest);
 }
 
 void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry row)
 {
-  NEAP_ASSERT(digest->count < digest->room);
+  NEAP_ASSERT(digest->count < digest->capacity);
   NEAP_ASSERT((int64_t)(row.received - row.delivered) >= 0);
   neap_peer_ref(row.peer);
-  digest->rows[digest->count++] = row;
+  digest->entries[digest->count++] = row;
 }
 
 const struct neap_digest_entry *neap_digest_find(
   const struct neap_digest *digest, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; digest && i < digest->count; i++)
-    if (digest->rows[i].peer == peer) return &digest->rows[i];
+    if (digest->entries[i].peer == peer) return &digest->entries[i];
   return NULL;
 }
 
@@ -49,13 +49,13 @@ const struct neap_digest_entry *neap_digest_find(
 static void write_pairs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++)
-    neap_write_seq2(w, digest->rows[i].delivered, digest->rows[i].received);
+    neap_write_seq2(w, digest->entries[i].delivered, digest->entries[i].received);
 }
 
 void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest)
 {
   neap_write_u16(w, (uint16_t)digest->count);
-  for (uint32_t i = 0; i < digest->count; i++) neap_write_addr(w, &digest->rows[i].peer->addr);
+  for (uint32_t i = 0; i < digest->count; i++) neap_write_addr(w, &digest->entries[i].peer->addr);
   write_pairs(w, digest);
 }
 
@@ -81,7 +81,7 @@ static uint32_t read_count(struct neap_reader *r, size_t least)
 static struct neap_digest *read_pairs(struct neap_reader *r, struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++)
-    neap_read_seq2(r, &digest->rows[i].delivered, &digest->rows[i].received);
+    neap_read_seq2(r, &digest->entries[i].delivered, &digest->entries[i].received);
   if (!r->fault) return digest;
   neap_digest_unref(digest);
   return NULL;

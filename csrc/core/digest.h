@@ -16,8 +16,8 @@ struct neap_digest_entry {
 
 struct neap_digest {
   uint32_t refs;
-  uint32_t count, room;
-  struct neap_digest_entry rows[];
+  uint32_t count, capacity;
+  struct neap_digest_entry entries[];
 };
 
 struct neap_digest *neap_digest_new(uint32_t room);

@@ -51,9 +51,9 @@ static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
   struct neap_stack *stack = layer->stack;
   if (up) {
     neap_mailbox_push_event(
-      stack, layer->position ? stack->layers[layer->position - 1]->rising : &stack->top, event);
+      stack, layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top, event);
   } else if (layer->position + 1u < stack->count) {
-    neap_mailbox_push_event(stack, stack->layers[layer->position + 1]->falling, event);
+    neap_mailbox_push_event(stack, stack->layers[layer->position + 1]->down_box, event);
   } else if (event->query && !event->answered) {
     event->answered = event->none = true;
     if (event->origin == layer && layer->class->event) {
@@ -103,9 +103,9 @@ static bool enters(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
   const struct neap_stops *stops = stack->world->stops;
-  bool asked = stops && (stops->count | stops->items) && !stack->resumes;
+  bool asked = stops && (stops->count | stops->items) && !stack->resuming;
   if (asked && neap_stops_at(stack, layer, box, up)) return false;
-  stack->resumes = false;
+  stack->resuming = false;
   const struct neap_item *item = box->first;
   if (NEAP_TRACED(stack->world) && (item->is_event || item->batch.first))
     neap_trace_item(stack, layer, item, up);
@@ -140,7 +140,7 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
     if (item->is_event) {
       if (item->event->query && !item->event->answered) { /* Nobody above answers. */
         item->event->answered = item->event->none = true;
-        neap_mailbox_push_event(stack, stack->layers[0]->falling, item->event);
+        neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
         neap_channel_event(stack->channel, item->event);
         neap_event_drop(item->event);
@@ -170,7 +170,7 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
   uint64_t full;
   if (s->phase == RISES) {
     if (s->n && !drain(stack, s)) return false;
-    while ((full = stack->full & RISING & s->left)) {
+    while ((full = stack->nonempty_mask & RISING & s->left)) {
       visit(stack, s, 63 - (unsigned)__builtin_clzll(full));
       s->left = ((uint64_t)1 << s->at) - 1;
       if (!drain(stack, s)) return false;
@@ -184,7 +184,7 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
     s->left = UINT64_MAX;
   }
   if (s->n && !drain(stack, s)) return false;
-  while ((full = stack->full & ~RISING & s->left)) {
+  while ((full = stack->nonempty_mask & ~RISING & s->left)) {
     visit(stack, s, (unsigned)__builtin_ctzll(full));
     s->left = s->at == 63 ? 0 : UINT64_MAX << (s->at + 1);
     if (!drain(stack, s)) return false;
@@ -200,8 +200,8 @@ static void begin(struct neap_stack *stack)
   struct neap_world *world = stack->world;
   struct neap_sweep *s = &stack->sweep;
   stack->turning = true;
-  stack->resumes = stack->stands;
-  if (stack->stands) { /* What came meanwhile from outside is more than background work. */
+  stack->resuming = stack->suspended;
+  if (stack->suspended) { /* What came meanwhile from outside is more than background work. */
     world->background = s->background && !stack->foreground;
     stack->foreground = s->foreground;
   } else {
@@ -233,26 +233,26 @@ bool neap_stack_turn(struct neap_stack *stack)
   struct neap_sweep *s = &stack->sweep;
   if (stack->paused || stack->closed) return false;
   NEAP_ASSERT(!stack->turning);
-  bool stands = stack->stands, left = true;
+  bool stands = stack->suspended, left = true;
   begin(stack);
-  stack->stands = false;
+  stack->suspended = false;
   /* Until it was seen to be still: what is collected leaves only then.  A sweep comes to its end,
    * whatever it was stopped at. */
   while (stands || (left && s->done < TURN_BUDGET && !stack->closing)) {
-    if (stack->moved && !stands) neap_completions_notify(stack);
+    if (stack->completions && !stands) neap_completions_notify(stack);
     if (!stack->pending && !stands) {
-      for (uint32_t left_still = stack->stills; left_still; left_still &= left_still - 1) {
+      for (uint32_t left_still = stack->end_turn_mask; left_still; left_still &= left_still - 1) {
         struct neap_layer *layer = stack->layers[__builtin_ctz(left_still)];
-        layer->class->still(layer);
+        layer->class->end_turn(layer);
       }
-      left = stack->pending || stack->moved;
+      left = stack->pending || stack->completions;
     }
     stands = false;
     if (!left || sweep(stack, s)) continue;
     s->background = stack->world->background;
     s->foreground = stack->foreground;
     stack->world->background = stack->turning = stack->foreground = false;
-    return stack->stands = true;
+    return stack->suspended = true;
   }
   return end(stack, left);
 }
@@ -294,7 +294,7 @@ void neap_stack_resume(struct neap_stack *stack)
 void neap_stack_down(struct neap_stack *stack, struct neap_batch *batch)
 {
   stack->foreground = true;
-  neap_mailbox_push_batch(stack, stack->layers[0]->falling, batch);
+  neap_mailbox_push_batch(stack, stack->layers[0]->down_box, batch);
   neap_stack_ready(stack);
 }
 
@@ -302,7 +302,7 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event)
 {
   stack->foreground = true;
   event->origin = NULL;
-  neap_mailbox_push_event(stack, stack->layers[0]->falling, event);
+  neap_mailbox_push_event(stack, stack->layers[0]->down_box, event);
   neap_stack_ready(stack);
 }
 
@@ -311,10 +311,10 @@ void neap_stack_check_invariants(const struct neap_stack *stack)
   uint32_t pending = stack->top.count;
   for (uint32_t i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
-    pending += layer->rising->count + layer->falling->count;
+    pending += layer->up_box->count + layer->down_box->count;
     if (layer->class->check) layer->class->check(layer);
   }
   NEAP_ASSERT(pending == stack->pending && pending <= stack->items_out);
-  NEAP_ASSERT(!stack->moved == !stack->completions_last);
+  NEAP_ASSERT(!stack->completions == !stack->completions_last);
   neap_channel_check(stack->channel);
 }

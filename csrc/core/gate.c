@@ -51,11 +51,11 @@ static struct neap_gate_position room_of(const struct neap_gate_class *class, bo
   *half = true;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!class->owned[i]) continue;
-    uint64_t bytes = ahead(class->horizon[i].bytes, class->at.bytes);
-    uint64_t messages = ahead(class->horizon[i].messages, class->at.messages);
+    uint64_t bytes = ahead(class->owner_limit[i].bytes, class->admitted.bytes);
+    uint64_t messages = ahead(class->owner_limit[i].messages, class->admitted.messages);
     if (bytes < room.bytes) room.bytes = bytes;
     if (messages < room.messages) room.messages = messages;
-    if (bytes < class->best[i] / 2 || !bytes) *half = false;
+    if (bytes < class->max_space[i] / 2 || !bytes) *half = false;
   }
   return room;
 }
@@ -64,7 +64,7 @@ static void find_limit(struct neap_gate_class *class)
 {
   struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
-    const struct neap_gate_position *horizon = &class->horizon[i];
+    const struct neap_gate_position *horizon = &class->owner_limit[i];
     if (!class->owned[i]) continue;
     if (horizon->bytes < limit.bytes) limit.bytes = horizon->bytes;
     if (horizon->messages < limit.messages) limit.messages = horizon->messages;
@@ -87,11 +87,11 @@ void neap_gate_set_limit(
 {
   struct neap_gate_class *class = class_of(layer->stack, peer);
   unsigned row = row_of(layer);
-  uint64_t room = ahead(bytes, class->at.bytes);
-  if (!class->owned[row] || bytes < class->horizon[row].bytes || room > class->best[row])
-    class->best[row] = room; /* A lowered limit starts over. */
+  uint64_t room = ahead(bytes, class->admitted.bytes);
+  if (!class->owned[row] || bytes < class->owner_limit[row].bytes || room > class->max_space[row])
+    class->max_space[row] = room; /* A lowered limit starts over. */
   class->owned[row] = true;
-  class->horizon[row] = (struct neap_gate_position){bytes, messages};
+  class->owner_limit[row] = (struct neap_gate_position){bytes, messages};
   find_limit(class);
   tell(layer->stack, class, peer);
 }
@@ -107,7 +107,7 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
 
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer)
 {
-  return class_of(layer->stack, peer)->at;
+  return class_of(layer->stack, peer)->admitted;
 }
 
 bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer)
@@ -138,21 +138,21 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
     want(stack, class, to);
     return false;
   }
-  class->at.bytes += len;
-  class->at.messages++;
+  class->admitted.bytes += len;
+  class->admitted.messages++;
   return true;
 }
 
 bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
-  bool may = !stack->rsvp_limited || stack->asks < stack->rsvp_limit;
+  bool may = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;
   stack->rsvp_wanted |= !may;
   return may;
 }
 
 void neap_gate_admit_rsvp(struct neap_stack *stack)
 {
-  stack->asks++;
+  stack->rsvp_count++;
 }
 
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
@@ -160,7 +160,7 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
   struct neap_stack *stack = layer->stack;
   stack->rsvp_limit = horizon;
   stack->rsvp_limited = true;
-  if (!stack->rsvp_wanted || stack->asks >= horizon) return;
+  if (!stack->rsvp_wanted || stack->rsvp_count >= horizon) return;
   stack->rsvp_wanted = false;
   neap_channel_writable(stack->channel, NULL); /* Whatever class it is for. */
 }

@@ -31,9 +31,9 @@ struct neap_gate_position {
 };
 
 struct neap_gate_class {
-  struct neap_gate_position at;
-  struct neap_gate_position horizon[NEAP_GATE_OWNERS];
-  uint64_t best[NEAP_GATE_OWNERS]; /* most bytes of room an owner has published */
+  struct neap_gate_position admitted;
+  struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
+  uint64_t max_space[NEAP_GATE_OWNERS]; /* most bytes of room an owner has published */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* the nearest horizon: up to it nobody need be asked */
   bool wanted;                     /* somebody was turned away: say so when there is room */
@@ -60,7 +60,8 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon);
 /* Is there no doubt that so many bytes have room?  Near its end the gate takes a closer look. */
 static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t len)
 {
-  return class->at.bytes + len <= class->limit.bytes && class->at.messages < class->limit.messages;
+  return class->admitted.bytes + len <= class->limit.bytes &&
+         class->admitted.messages < class->limit.messages;
 }
 
 /* Reserves room for a message to `to` (NULL: all) with so many bytes, which then carries that

@@ -79,8 +79,8 @@ static bool next_condition(const char **list, struct condition *c)
 /* Place of the word in neap_guarantees; -1: no such word. */
 static int word_index(const char *word, size_t len)
 {
-  for (int i = 0; neap_guarantees[i].word; i++)
-    if (strlen(neap_guarantees[i].word) == len && !strncmp(neap_guarantees[i].word, word, len))
+  for (int i = 0; neap_guarantees[i].name; i++)
+    if (strlen(neap_guarantees[i].name) == len && !strncmp(neap_guarantees[i].name, word, len))
       return i;
   return -1;
 }
@@ -124,7 +124,7 @@ static uint64_t holding(const struct neap_layer_config *layers, unsigned count, 
   uint64_t words = 0;
   for (unsigned i = count; i-- > position;) {
     words &= ~words_of(&layers[i], layers[i].class->breaks);
-    words |= words_of(&layers[i], layers[i].class->gives);
+    words |= words_of(&layers[i], layers[i].class->provides);
   }
   return words;
 }
@@ -134,8 +134,8 @@ static uint64_t holding(const struct neap_layer_config *layers, unsigned count, 
 static void add_words(struct neap_text *text, uint64_t words)
 {
   if (!words) neap_text_add(text, " nothing");
-  for (int i = 0; neap_guarantees[i].word; i++)
-    if (words >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].word);
+  for (int i = 0; neap_guarantees[i].name; i++)
+    if (words >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].name);
 }
 
 /* Adds "a = 1 and b is not 2". */
@@ -153,7 +153,7 @@ static void add_givers(struct neap_text *text, int word)
 {
   unsigned found = 0;
   for (unsigned i = 0; neap_classes && neap_classes[i]; i++) {
-    const char *list = neap_classes[i]->gives;
+    const char *list = neap_classes[i]->provides;
     struct term t;
     while (next_term(&list, &t)) {
       if (word_index(t.word, t.word_len) != word) continue;
@@ -178,7 +178,7 @@ static bool add_reason(struct neap_text *text, const struct neap_layer_config *l
     }
   }
   for (unsigned i = 0; i < position; i++) {
-    if (words_of(&layers[i], layers[i].class->gives) & bit) {
+    if (words_of(&layers[i], layers[i].class->provides) & bit) {
       neap_text_add(text, "; %s gives it, but stands above", layers[i].name);
       return true;
     }
@@ -215,7 +215,7 @@ static void check_needs(struct asked *asked, unsigned at)
 {
   const struct neap_layer_config *layer = &asked->layers[at];
   uint64_t there = holding(asked->layers, asked->count, at + 1);
-  const char *list = layer->class->needs;
+  const char *list = layer->class->requires;
   struct term t;
   while (next_term(&list, &t)) {
     int word = word_index(t.word, t.word_len);
@@ -233,13 +233,13 @@ static void check_needs(struct asked *asked, unsigned at)
 static void check_hears(struct asked *asked, unsigned at)
 {
   const struct neap_layer_config *layer = &asked->layers[at];
-  const char *list = layer->class->hears;
+  const char *list = layer->class->requires_above;
   struct term t;
   while (next_term(&list, &t)) {
     int word = word_index(t.word, t.word_len);
     uint64_t above = 0;
     for (unsigned i = 0; i <= at; i++)
-      above |= words_of(&asked->layers[i], asked->layers[i].class->gives);
+      above |= words_of(&asked->layers[i], asked->layers[i].class->provides);
     if (word < 0 || !applies(layer, &t) || (above >> word & 1)) continue;
     char room[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(room, sizeof room);
@@ -262,7 +262,8 @@ static void check_list(struct asked *asked, unsigned at, const char *verb, const
     struct neap_text text = neap_text_of(word, sizeof word);
     neap_text_add(&text, "%.*s", (int)t.word_len, t.word);
     struct neap_suggestion nearest = neap_suggestion_for(word);
-    for (int i = 0; neap_guarantees[i].word; i++) neap_suggestion_consider(&nearest, neap_guarantees[i].word);
+    for (int i = 0; neap_guarantees[i].name; i++)
+      neap_suggestion_consider(&nearest, neap_guarantees[i].name);
     text = neap_text_of(room, sizeof room);
     begin(&text, layer, verb, &t);
     neap_text_add(&text, ", which is no promise");
@@ -277,9 +278,9 @@ unsigned neap_guarantees_check(
   struct asked asked = {layers, count, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
     const struct neap_class *class = layers[i].class;
-    check_list(&asked, i, "needs", class->needs);
-    check_list(&asked, i, "hears", class->hears);
-    check_list(&asked, i, "gives", class->gives);
+    check_list(&asked, i, "needs", class->requires);
+    check_list(&asked, i, "hears", class->requires_above);
+    check_list(&asked, i, "gives", class->provides);
     check_list(&asked, i, "breaks", class->breaks);
     check_needs(&asked, i);
     check_hears(&asked, i);

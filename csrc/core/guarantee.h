@@ -17,7 +17,7 @@
 
 /* Every word there is, ended by NULL, and what it says. */
 struct neap_guarantee {
-  const char *word, *doc;
+  const char *name, *doc;
 };
 extern const struct neap_guarantee neap_guarantees[];
 

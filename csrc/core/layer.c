@@ -14,10 +14,10 @@
 int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument, char *out)
 {
   struct neap_stack *stack = layer->stack;
-  bool now = stack->turning || stack->stands || stack->paused;
-  if (!layer->class->ask || now) return op->run(layer, argument, out);
+  bool now = stack->turning || stack->suspended || stack->paused;
+  if (!layer->class->prepare_op || now) return op->run(layer, argument, out);
   uint32_t pending = stack->pending;
-  layer->class->ask(layer, op);
+  layer->class->prepare_op(layer, op);
   if (stack->pending == pending) return op->run(layer, argument, out); /* Nothing was asked. */
   /* The turn may close it. */
   stack->holders++;

@@ -44,30 +44,30 @@ enum neap_bypass {
 };
 
 struct neap_class {
-  const char *name, *doc;                     /* what is it called, what does it promise */
-  const char *needs, *hears, *gives, *breaks; /* words; see core/guarantee.h */
-  uint32_t abi;                               /* plug-ins: NEAP_ABI */
-  size_t size, peer_size;                     /* of one instance; of per-member state, zeroed */
+  const char *name, *doc; /* what is it called, what does it promise */
+  const char *requires, *requires_above, *provides, *breaks; /* words; see core/guarantee.h */
+  uint32_t abi;                                              /* plug-ins: NEAP_ABI */
+  size_t size, peer_size; /* of one instance; of per-member state, zeroed */
   void (*peer_gone)(struct neap_layer *layer, struct neap_peer *peer, void *state);
   const struct neap_header *headers; /* ended by a row without a name */
   const struct neap_attr *attrs;
   const struct neap_op *ops; /* ended by a row without a name */
-  const char *looks;         /* names of those that change nothing */
+  const char *readonly;      /* names of those that change nothing */
   int (*open)(struct neap_layer *layer, struct neap_error *trail); /* 0, or negative */
   void (*down)(struct neap_layer *layer, struct neap_batch *batch);
   void (*up)(struct neap_layer *layer, struct neap_batch *batch);
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
   /* This operation is about to run: asks others, by queries, what it needs for it. */
-  void (*ask)(struct neap_layer *layer, const struct neap_op *op);
+  void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
   /* The end of a turn, mailboxes empty: what was collected (a datagram) leaves now. */
-  void (*still)(struct neap_layer *layer);
+  void (*end_turn)(struct neap_layer *layer);
   /* May this set be?  0, or negative and `why`; changes nothing.  For rules a row cannot say. */
-  int (*may)(const struct neap_layer *layer, const struct neap_attr *attr,
+  int (*validate)(const struct neap_layer *layer, const struct neap_attr *attr,
     const struct neap_value *value, char *why, size_t size);
   void (*changed)(struct neap_layer *layer, const struct neap_attr *attr);
   void (*close)(struct neap_layer *layer);
   void (*check)(const struct neap_layer *layer);
-  uint8_t unseen;                  /* enum neap_bypass, or'ed */
+  uint8_t bypass;                  /* enum neap_bypass, or'ed */
   const struct neap_class *sealed; /* reserved; NULL */
 };
 
@@ -77,16 +77,16 @@ struct neap_layer {
   struct neap_stack *stack;
   const char *name;       /* as it stands in the stack: the class's, or `as` */
   struct neap_view *view; /* the last one that passed here; NULL before the first */
-  uint64_t heads;         /* bit per slot of its headers */
+  uint64_t hdr_mask;      /* bit per slot of its headers */
   uint8_t position;       /* 0 is the top */
   uint8_t gate_owner;     /* row in the gate, +1; 0 none */
   bool open;
-  bool attends; /* for now it wants to see all that rises, whatever its class says */
-  uint8_t slots[NEAP_LAYER_HEADERS];     /* slot of each header */
-  uint32_t at[NEAP_LAYER_HEADERS];       /* its offset in a message */
-  struct neap_mailbox *rising, *falling; /* from below, from above */
-  void **peers;                          /* state by slot; NULL until asked for */
-  uint64_t *held;                        /* bit per slot: neap_peer_hold */
+  bool bypass_disabled; /* for now it wants to see all that rises, whatever its class says */
+  uint8_t slots[NEAP_LAYER_HEADERS];      /* slot of each header */
+  uint32_t at[NEAP_LAYER_HEADERS];        /* its offset in a message */
+  struct neap_mailbox *up_box, *down_box; /* from below, from above */
+  void **peers;                           /* state by slot; NULL until asked for */
+  uint64_t *held;                         /* bit per slot: neap_peer_hold */
   uint32_t peers_capacity;
   void *host; /* for layers written in Lua */
 };
@@ -178,7 +178,7 @@ void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
 static inline bool neap_batch_has(
   const struct neap_batch *batch, const struct neap_layer *layer, unsigned n)
 {
-  return batch->heads >> layer->slots[n] & 1;
+  return batch->hdr_mask >> layer->slots[n] & 1;
 }
 
 /* Gives head_put and head_get for the layer's header number `n` (0-based; rows with the same fields

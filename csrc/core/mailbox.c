@@ -26,7 +26,7 @@ static struct neap_item *item_new(struct neap_stack *stack, struct neap_mailbox 
     box->first = item;
   box->last = item;
   box->count++;
-  if (box != &stack->top) stack->full |= (uint64_t)1 << (box - stack->boxes);
+  if (box != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (box - stack->boxes);
   stack->pending++;
   stack->items_out++;
   NEAP_ASSERT(stack->items_out < ITEMS_MAX); /* The gate bounds what can be on its way. */
@@ -53,7 +53,7 @@ struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox
   box->first = item->next;
   if (!box->first) {
     box->last = NULL;
-    if (box != &stack->top) stack->full &= ~((uint64_t)1 << (box - stack->boxes));
+    if (box != &stack->top) stack->nonempty_mask &= ~((uint64_t)1 << (box - stack->boxes));
   }
   box->count--;
   stack->pending--;
@@ -77,7 +77,7 @@ void neap_mailbox_push_batch(
 
 void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m)
 {
-  struct neap_mailbox *box = stack->layers[0]->falling;
+  struct neap_mailbox *box = stack->layers[0]->down_box;
   struct neap_item *last = box->last;
   stack->foreground = true;
   if (last && !last->is_event && last->batch.count < BATCH_MAX &&
@@ -117,14 +117,14 @@ void neap_mailbox_push_event(
 static struct neap_mailbox *box_above(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
-  return layer->position ? stack->layers[layer->position - 1]->rising : &stack->top;
+  return layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top;
 }
 
 static struct neap_mailbox *box_below(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   if (layer->position + 1u == stack->count) return NULL;
-  return stack->layers[layer->position + 1]->falling;
+  return stack->layers[layer->position + 1]->down_box;
 }
 
 /* Whoever looks wants to see each batch everywhere, unless it is told that some pass unseen. */
@@ -139,8 +139,9 @@ static struct neap_mailbox *box_rising(
   if (batch->stray || NEAP_STOPS(stack->world)) return box_above(layer);
   for (uint32_t i = layer->position; i--;) {
     const struct neap_layer *next = stack->layers[i];
-    bool sees = !(next->class->unseen & unseen) || next->attends || batch->heads & next->heads;
-    if (sees || next->rising->first) return next->rising;
+    bool sees =
+      !(next->class->bypass & unseen) || next->bypass_disabled || batch->hdr_mask & next->hdr_mask;
+    if (sees || next->up_box->first) return next->up_box;
   }
   return &stack->top;
 }
@@ -153,8 +154,8 @@ static struct neap_mailbox *box_falling(
   if (NEAP_STOPS(stack->world)) return box_below(layer);
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_layer *next = stack->layers[i];
-    bool sees = next->class->down && !(next->class->unseen & unseen);
-    if (sees || next->falling->first) return next->falling;
+    bool sees = next->class->down && !(next->class->bypass & unseen);
+    if (sees || next->down_box->first) return next->down_box;
   }
   return NULL;
 }
@@ -238,7 +239,7 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
   event->origin = layer;
   if (!box && event->query) { /* Nobody is below: the answer is none, from here. */
     event->answered = event->none = true;
-    box = layer->rising;
+    box = layer->up_box;
   }
   if (box)
     neap_mailbox_push_event(layer->stack, box, event);

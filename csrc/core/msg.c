@@ -34,7 +34,7 @@ struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size)
   slab->size = size;
   slab->used = 0;
   slab->background = false;
-  slab->next = slab->under = NULL;
+  slab->next = slab->parent = NULL;
   world->slab_out++;
   return slab;
 }
@@ -45,7 +45,7 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
   if (--slab->refs) return;
   NEAP_ASSERT(world->slab_out);
   world->slab_out--;
-  if (slab->under) neap_slab_free(world, slab->under);
+  if (slab->parent) neap_slab_free(world, slab->parent);
   if (slab->size != NEAP_SLAB_BYTES || world->slab_count >= SLABS_KEPT) {
     free(slab);
     return;
@@ -86,11 +86,11 @@ static inline struct neap_msg *blank(struct neap_stack *stack)
   m->stack = stack;
   m->receipts = NULL;
   m->seqno = 0;
-  m->tally = NULL;
+  m->byte_counter = NULL;
   m->done = NULL;
   m->origin = NULL;
   m->refs = 1;
-  m->ticket = 0;
+  m->request_id = 0;
   m->flags = 0;
   m->type = NEAP_TYPE_EMPTY;
   m->marks = NEAP_NULL_BODY;
@@ -144,7 +144,8 @@ static inline void peer_drop(struct neap_stack *stack, struct neap_peer *peer)
 static inline void give_back(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  if ((uintptr_t)m->receipts | (uintptr_t)m->tally | (uintptr_t)m->done) neap_receipts_release(m);
+  if ((uintptr_t)m->receipts | (uintptr_t)m->byte_counter | (uintptr_t)m->done)
+    neap_receipts_release(m);
   if (m->slab) slab_drop(stack->world, m->slab);
   peer_drop(stack, m->from);
   if (m->to) peer_drop(stack, m->to);
@@ -193,7 +194,7 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   copy->refs = 1;
   copy->charge = copy->charges = 0;
   copy->receipts = NULL;
-  copy->tally = NULL;
+  copy->byte_counter = NULL;
   copy->done = NULL;
   copy->origin = NULL;
   neap_peer_ref(copy->from);
@@ -245,14 +246,14 @@ static __attribute__((noinline)) void fill_another(
     neap_slab_free(stack->world, slab); /* The message holds it now. */
     return;
   }
-  if (stack->filling) neap_slab_free(stack->world, stack->filling);
-  stack->filling = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
-  fill(m, stack->filling, bytes, len);
+  if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
+  stack->body_slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
+  fill(m, stack->body_slab, bytes, len);
 }
 
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
-  struct neap_slab *slab = m->stack->filling;
+  struct neap_slab *slab = m->stack->body_slab;
   if (!slab || slab->size - slab->used < len)
     fill_another(m, bytes, len);
   else
@@ -262,7 +263,7 @@ void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len)
 {
   struct neap_msg *m = blank(stack);
-  struct neap_slab *slab = stack->filling;
+  struct neap_slab *slab = stack->body_slab;
   m->from = neap_peer_ref(stack->self);
   if (!slab || slab->size - slab->used < len) {
     fill_another(m, bytes, len);
@@ -304,7 +305,7 @@ void neap_batch_append(struct neap_batch *batch, struct neap_batch *more)
     batch->last = more->last;
     batch->count += more->count;
     batch->bytes += more->bytes;
-    batch->heads |= more->heads;
+    batch->hdr_mask |= more->hdr_mask;
     batch->stray |= more->stray;
   } else {
     *batch = *more;

@@ -70,11 +70,11 @@ enum { NEAP_SLAB_BYTES = 65536 };
 
 struct neap_slab {
   uint32_t refs;
-  uint32_t size;           /* bytes at `at` */
-  uint32_t used;           /* bytes handed out; nobody writes below */
-  bool background;         /* received bytes: sent by background work only */
-  struct neap_slab *next;  /* in the pool */
-  struct neap_slab *under; /* NULL, or one that lives as long as this; counted */
+  uint32_t size;            /* bytes at `at` */
+  uint32_t used;            /* bytes handed out; nobody writes below */
+  bool background;          /* received bytes: sent by background work only */
+  struct neap_slab *next;   /* in the pool */
+  struct neap_slab *parent; /* NULL, or one that lives as long as this; counted */
   uint8_t at[];
 };
 
@@ -89,19 +89,20 @@ struct neap_msg {
   uint32_t charge;          /* bytes reserved at the gate, given back when the window purges it */
   struct neap_slab *slab;   /* counted; NULL when there are no bytes */
   struct neap_stack *stack; /* whose pool it comes from */
-  struct neap_receipts *receipts;  /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
-  uint64_t seqno;                  /* in that run; for the application msg.seqno */
-  struct neap_byte_counter *tally; /* NULL, or who counts the bytes the application is done with */
+  struct neap_receipts *receipts; /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
+  uint64_t seqno;                 /* in that run; for the application msg.seqno */
+  struct neap_byte_counter
+    *byte_counter;         /* NULL, or who counts the bytes the application is done with */
   struct neap_done *done;  /* NULL, or who wants to know that this very message is done with */
   struct neap_msg *origin; /* what it was made from (fragments): freed with it, receipts and all */
   uint32_t refs;
-  uint32_t ticket;     /* 0, or the synchronous send that the application waits for */
+  uint32_t request_id; /* 0, or the synchronous send that the application waits for */
   uint16_t flags;      /* enum neap_flag */
   uint8_t type;        /* enum neap_msg_type */
   uint8_t marks;       /* enum neap_mark */
   uint8_t charges;     /* 1 if it was counted at the gate as a message, even with no bytes */
   uint8_t stray_below; /* NEAP_STRAY: layers above this position must not see it */
-  uint64_t head[];     /* the slots; see core/registry.h for offsets */
+  uint64_t hdrs[];     /* the slots; see core/registry.h for offsets */
 };
 
 /* Messages of one sender, to one kind of destination, in one mode (regular or out-of-band).  What
@@ -110,10 +111,11 @@ struct neap_batch {
   struct neap_msg *first, *last;
   uint32_t count;
   uint32_t bytes; /* of bodies */
-  uint64_t heads; /* what its messages carried when they were put in: a bit set for each slot that
+  uint64_t
+    hdr_mask; /* what its messages carried when they were put in: a bit set for each slot that
                    * may be there, so a rising batch with nothing for a layer passes it whole */
-  bool mixed;     /* more than one run */
-  bool stray;     /* holds at least one stray */
+  bool mixed; /* more than one run */
+  bool stray; /* holds at least one stray */
 };
 
 /* ---- messages: csrc/core/msg.c ---- */
@@ -200,7 +202,7 @@ static inline void neap_batch_push(struct neap_batch *batch, struct neap_msg *m)
   batch->last = m;
   batch->count++;
   batch->bytes += m->len;
-  batch->heads |= m->present;
+  batch->hdr_mask |= m->present;
   batch->stray |= (m->marks & NEAP_STRAY) != 0;
 }
 
@@ -242,7 +244,7 @@ static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_m
   uint32_t count, uint32_t bytes, struct neap_batch *to)
 {
   NEAP_ASSERT(count && count <= batch->count);
-  to->heads |= batch->heads;
+  to->hdr_mask |= batch->hdr_mask;
   to->stray |= batch->stray;
   to->mixed |= batch->mixed || (to->last && !neap_same_run(to->last, batch->first));
   if (to->last)

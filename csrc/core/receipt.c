@@ -33,7 +33,7 @@ static void mover_queue(struct neap_stack *stack, struct neap_completion *mover)
   if (stack->completions_last)
     stack->completions_last->next = mover;
   else
-    stack->moved = mover;
+    stack->completions = mover;
   stack->completions_last = mover;
   neap_stack_ready(stack);
 }
@@ -41,7 +41,7 @@ static void mover_queue(struct neap_stack *stack, struct neap_completion *mover)
 /* Neither a message nor the queue knows it, and its owner is not being told of it. */
 static bool unknown(const struct neap_completion *mover)
 {
-  return !mover->out && !mover->queued && !mover->telling;
+  return !mover->outstanding && !mover->queued && !mover->notifying;
 }
 
 /* The owner no longer cares. */
@@ -55,8 +55,8 @@ static void mover_close(struct neap_completion *mover)
 /* One message less knows it; tells the owner if it moved. */
 static inline void mover_back(struct neap_stack *stack, struct neap_completion *mover, bool moved)
 {
-  NEAP_ASSERT(mover->out);
-  mover->out--;
+  NEAP_ASSERT(mover->outstanding);
+  mover->outstanding--;
   if (!mover->closed) {
     if (moved && !mover->queued) mover_queue(stack, mover);
   } else if (unknown(mover)) {
@@ -71,20 +71,20 @@ struct neap_receipts *neap_receipts_new(
 {
   struct neap_receipts *run = calloc(1, sizeof *run);
   NEAP_ASSERT(run);
-  mover_init(&run->mover, layer, peer, NEAP_EVENT_APPLIED);
-  run->began = run->applied = run->top = applied;
+  mover_init(&run->completion, layer, peer, NEAP_EVENT_APPLIED);
+  run->start = run->applied = run->highest = applied;
   return run;
 }
 
 void neap_receipts_close(struct neap_receipts *run)
 {
-  mover_close(&run->mover);
+  mover_close(&run->completion);
 }
 
 void neap_receipts_reset(struct neap_receipts *run, uint64_t applied)
 {
-  NEAP_ASSERT(!run->mover.out);
-  run->began = run->applied = run->top = applied;
+  NEAP_ASSERT(!run->completion.outstanding);
+  run->start = run->applied = run->highest = applied;
   free(run->bits);
   run->bits = NULL;
   run->size = 0;
@@ -99,7 +99,7 @@ static void bits_grow(struct neap_receipts *run, uint64_t ahead)
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);
   /* `top` may be the one that does not fit: beyond the old size there is nothing to copy. */
-  for (uint64_t s = run->applied + 1; s - run->applied < run->size && s != run->top + 1; s++) {
+  for (uint64_t s = run->applied + 1; s - run->applied < run->size && s != run->highest + 1; s++) {
     uint64_t from = s & (run->size - 1), to = s & (size - 1);
     if (run->bits[from / 64] >> (from % 64) & 1) bits[to / 64] |= (uint64_t)1 << (to % 64);
   }
@@ -112,7 +112,7 @@ static void bits_grow(struct neap_receipts *run, uint64_t ahead)
 static bool mark_between(struct neap_receipts *run, uint64_t seqno)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, run->applied));
-  if (neap_seqno_after(seqno, run->top)) run->top = seqno;
+  if (neap_seqno_after(seqno, run->highest)) run->highest = seqno;
   if (seqno != run->applied + 1) {
     bits_grow(run, seqno - run->applied);
     uint64_t bit = seqno & (run->size - 1);
@@ -120,7 +120,7 @@ static bool mark_between(struct neap_receipts *run, uint64_t seqno)
     return false;
   }
   run->applied = seqno;
-  while (run->applied != run->top) { /* The run may go on over what came back early. */
+  while (run->applied != run->highest) { /* The run may go on over what came back early. */
     uint64_t bit = (run->applied + 1) & (run->size - 1);
     if (!(run->bits[bit / 64] >> (bit % 64) & 1)) break;
     run->bits[bit / 64] &= ~((uint64_t)1 << (bit % 64));
@@ -132,14 +132,14 @@ static bool mark_between(struct neap_receipts *run, uint64_t seqno)
 /* Marks it; true if `applied` moved.  Mostly they come back in order. */
 static inline bool mark(struct neap_receipts *run, uint64_t seqno)
 {
-  if (seqno != run->applied + 1 || run->applied != run->top) return mark_between(run, seqno);
-  run->applied = run->top = seqno;
+  if (seqno != run->applied + 1 || run->applied != run->highest) return mark_between(run, seqno);
+  run->applied = run->highest = seqno;
   return true;
 }
 
 void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno)
 {
-  if (mark(run, seqno)) mover_queue(run->mover.layer->stack, &run->mover);
+  if (mark(run, seqno)) mover_queue(run->completion.layer->stack, &run->completion);
 }
 
 /* ---- tally and done ---- */
@@ -148,24 +148,24 @@ struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct
 {
   struct neap_byte_counter *tally = calloc(1, sizeof *tally);
   NEAP_ASSERT(tally);
-  mover_init(&tally->mover, layer, peer, NEAP_EVENT_TALLIED);
+  mover_init(&tally->completion, layer, peer, NEAP_EVENT_TALLIED);
   return tally;
 }
 
 void neap_byte_counter_close(struct neap_byte_counter *tally)
 {
-  mover_close(&tally->mover);
+  mover_close(&tally->completion);
 }
 
 void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno)
 {
   struct neap_done *done = calloc(1, sizeof *done);
   NEAP_ASSERT(done);
-  mover_init(&done->mover, layer, neap_peer_ref(m->from), NEAP_EVENT_FINISHED);
+  mover_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_FINISHED);
   done->number = number;
   done->seqno = seqno;
-  done->mover.out = 1;
-  done->more = m->done;
+  done->completion.outstanding = 1;
+  done->next = m->done;
   m->done = done;
 }
 
@@ -175,18 +175,18 @@ void neap_receipts_release(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if (m->receipts) {
-    bool moved = !m->receipts->mover.closed && mark(m->receipts, m->seqno);
+    bool moved = !m->receipts->completion.closed && mark(m->receipts, m->seqno);
     if (moved && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
-    mover_back(stack, &m->receipts->mover, moved);
+    mover_back(stack, &m->receipts->completion, moved);
   }
-  if (m->tally) {
-    m->tally->bytes += m->len;
-    mover_back(stack, &m->tally->mover, true);
+  if (m->byte_counter) {
+    m->byte_counter->bytes += m->len;
+    mover_back(stack, &m->byte_counter->completion, true);
   }
   for (struct neap_done *done = m->done, *more; done; done = more) {
-    more = done->more;
+    more = done->next;
     stack->foreground = true;
-    mover_back(stack, &done->mover, true);
+    mover_back(stack, &done->completion, true);
   }
 }
 
@@ -195,9 +195,9 @@ void neap_completions_notify(struct neap_stack *stack)
 {
   struct neap_completion *mover;
   struct neap_event event = {0}; /* It is large: once for all of them. */
-  while ((mover = stack->moved)) {
-    stack->moved = mover->next;
-    if (!stack->moved) stack->completions_last = NULL;
+  while ((mover = stack->completions)) {
+    stack->completions = mover->next;
+    if (!stack->completions) stack->completions_last = NULL;
     mover->queued = false;
     struct neap_layer *layer = mover->layer;
     event.kind = mover->event;
@@ -215,9 +215,9 @@ void neap_completions_notify(struct neap_stack *stack)
       event.tally = (struct neap_byte_counter *)(void *)mover;
     }
     bool told = !mover->closed && layer->open;
-    mover->telling = true; /* The owner may close it now. */
+    mover->notifying = true; /* The owner may close it now. */
     if (told && layer->class->event) layer->class->event(layer, &event, true);
-    mover->telling = false;
+    mover->notifying = false;
     if (once) neap_peer_unref(mover->peer);
     if (once || (mover->closed && unknown(mover))) mover_free(stack, mover);
   }

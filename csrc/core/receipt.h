@@ -23,18 +23,18 @@ struct neap_completion {
   struct neap_completion *next;
   struct neap_layer *layer; /* the owner */
   struct neap_peer *peer;   /* whose stream this is, for the owner's use; not counted */
-  uint32_t out;             /* handed out with messages that are not freed yet */
+  uint32_t outstanding;     /* handed out with messages that are not freed yet */
   uint8_t event;            /* APPLIED, TALLIED or FINISHED */
   bool queued;
-  bool telling; /* the owner's `event` is running for it */
-  bool closed;  /* the owner no longer cares; the last one that comes back frees this */
+  bool notifying; /* the owner's `event` is running for it */
+  bool closed;    /* the owner no longer cares; the last one that comes back frees this */
 };
 
 struct neap_receipts {
-  struct neap_completion mover;
-  uint64_t began;   /* where it was at first: this member has nothing up to here */
+  struct neap_completion completion;
+  uint64_t start;   /* where it was at first: this member has nothing up to here */
   uint64_t applied; /* everything up to here is done */
-  uint64_t top;     /* highest released */
+  uint64_t highest; /* highest released */
   uint64_t *bits;   /* released beyond `applied`; NULL until something is out of order */
   uint32_t size;    /* of `bits`, in seqnos; a power of two */
 };
@@ -54,10 +54,10 @@ void neap_receipts_reset(struct neap_receipts *run, uint64_t applied);
 static inline void neap_receipt_attach(
   struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
 {
-  NEAP_ASSERT(!m->receipts && !run->mover.closed);
+  NEAP_ASSERT(!m->receipts && !run->completion.closed);
   m->receipts = run;
   m->seqno = seqno;
-  run->mover.out++;
+  run->completion.outstanding++;
 }
 
 /* Marks `seqno` done without a message: own messages that are not looped back, headers that ended
@@ -66,9 +66,9 @@ void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno);
 
 static inline void neap_receipt_done(struct neap_receipts *run, uint64_t seqno)
 {
-  bool next = seqno == run->applied + 1 && run->applied == run->top;
-  if (next && run->mover.queued) /* The owner hears of it anyway. */
-    run->applied = run->top = seqno;
+  bool next = seqno == run->applied + 1 && run->applied == run->highest;
+  if (next && run->completion.queued) /* The owner hears of it anyway. */
+    run->applied = run->highest = seqno;
   else
     neap_receipt_mark(run, seqno);
 }
@@ -77,7 +77,7 @@ static inline void neap_receipt_done(struct neap_receipts *run, uint64_t seqno)
 
 /* Each message that carries it adds its body's length when it is freed; the owner gets TALLIED. */
 struct neap_byte_counter {
-  struct neap_completion mover;
+  struct neap_completion completion;
   uint64_t bytes; /* since the beginning */
 };
 
@@ -86,9 +86,9 @@ void neap_byte_counter_close(struct neap_byte_counter *tally);
 
 static inline void neap_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
 {
-  NEAP_ASSERT(!m->tally && !tally->mover.closed);
-  m->tally = tally;
-  tally->mover.out++;
+  NEAP_ASSERT(!m->byte_counter && !tally->completion.closed);
+  m->byte_counter = tally;
+  tally->completion.outstanding++;
 }
 
 /* ---- done: one message, for synchronous sends ---- */
@@ -96,9 +96,9 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *tally, str
 /* Rides on one message; when that is freed the owner gets FINISHED with its peer and number, and it
  * is gone.  A message can carry several. */
 struct neap_done {
-  struct neap_completion mover;
+  struct neap_completion completion;
   uint64_t number, seqno; /* the owner's; FINISHED brings them as number and time */
-  struct neap_done *more; /* on the same message */
+  struct neap_done *next; /* on the same message */
 };
 
 void neap_done_attach(

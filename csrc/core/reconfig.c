@@ -38,7 +38,7 @@ static const char *planned_value(const void *context, const char *name)
   if (!attr) return NULL;
   struct neap_value value = neap_attr_get(plan->layer, attr);
   plan_value(plan, plan->set, attr, &value);
-  plan_value(plan, plan->layer->stack->promised, attr, &value);
+  plan_value(plan, plan->layer->stack->prepared, attr, &value);
   return neap_attr_text(attr, &value, plan->text, sizeof plan->text);
 }
 
@@ -71,8 +71,9 @@ static int may_one(const struct neap_change *change, struct neap_text *why)
     add_problem(why, line);
     return NEAP_REFUSED;
   }
-  int code =
-    class->may ? class->may(change->layer, change->attr, &change->value, text, sizeof text) : 0;
+  int code = class->validate
+               ? class->validate(change->layer, change->attr, &change->value, text, sizeof text)
+               : 0;
   if (code >= 0) return 0;
   snprintf(line, sizeof line, "%s.%s: %s", change->layer->name, change->attr->name, text);
   add_problem(why, line);
@@ -81,7 +82,7 @@ static int may_one(const struct neap_change *change, struct neap_text *why)
 
 uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t now)
 {
-  const struct neap_set *set = layer->stack->considered;
+  const struct neap_set *set = layer->stack->validating;
   for (unsigned i = 0; set && i < set->count; i++)
     if (set->changes[i].layer == layer && set->changes[i].attr->at == at)
       now = set->changes[i].value.number;
@@ -93,12 +94,12 @@ int neap_stack_validate_set(
 {
   struct neap_text why = neap_text_of(text, size);
   int code = 0;
-  stack->considered = set;
+  stack->validating = set;
   for (unsigned i = 0; i < set->count; i++) {
     int one = may_one(&set->changes[i], &why);
     if (!code) code = one;
   }
-  stack->considered = NULL;
+  stack->validating = NULL;
   struct planned plans[NEAP_LAYERS_MAX];
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   unsigned count = plan_all(stack, set, plans, layers);
@@ -127,7 +128,7 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
                                 .to = neap_attr_text(change->attr, &change->value, to, sizeof to),
                                 .live = change->attr->live,
                                 .mine = !set->by || set->mine,
-                                .was_local = change->own,
+                                .was_local = change->is_local,
                                 .undo = set->undo,
                               });
   }
@@ -225,7 +226,7 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
   new->attr = copy(&room, row->attr);
   new->from = copy(&room, row->from);
   new->to = copy(&room, row->to);
-  struct neap_journal_entry **at = &journal->rows[journal->written++ % NEAP_JOURNAL_SIZE];
+  struct neap_journal_entry **at = &journal->entries[journal->written++ % NEAP_JOURNAL_SIZE];
   free(*at);
   *at = new;
 }
@@ -233,17 +234,17 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
 struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n)
 {
   if (n >= journal->written || journal->written - n > NEAP_JOURNAL_SIZE) return NULL;
-  return journal->rows[n % NEAP_JOURNAL_SIZE];
+  return journal->entries[n % NEAP_JOURNAL_SIZE];
 }
 
 void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set)
 {
   for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++)
-    if (journal->rows[i] && journal->rows[i]->set == set) journal->rows[i]->undone = true;
+    if (journal->entries[i] && journal->entries[i]->set == set) journal->entries[i]->undone = true;
 }
 
 void neap_journal_free(struct neap_journal *journal)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free(journal->rows[i]);
+  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free(journal->entries[i]);
   *journal = (struct neap_journal){0};
 }

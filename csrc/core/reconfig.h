@@ -26,7 +26,7 @@ struct neap_journal_entry {
 
 struct neap_journal {
   uint64_t written, sets;
-  struct neap_journal_entry *rows[NEAP_JOURNAL_SIZE]; /* the n-th at n % NEAP_JOURNAL_SIZE */
+  struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE]; /* the n-th at n % NEAP_JOURNAL_SIZE */
 };
 
 /* Copies the row, texts and all. */

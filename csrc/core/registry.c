@@ -12,7 +12,7 @@
 
 enum { INDEX = 256, SLOT_PREFIX = 8 };
 
-_Static_assert(offsetof(struct neap_msg, head) == sizeof(struct neap_msg), "the head ends it");
+_Static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg), "the head ends it");
 _Static_assert(NEAP_SLOTS_MAX <= 64, "a bit each in neap_msg.present");
 _Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "a slot and its form fit an index entry");
 
@@ -32,7 +32,7 @@ static uint16_t *place(const struct neap_registry *registry, uint16_t protocol, 
   unsigned at = hash(protocol, class);
   while (registry->index[at]) {
     unsigned entry = registry->index[at] - 1u;
-    const struct neap_header *header = registry->slots[entry >> 8].forms[entry & 255];
+    const struct neap_header *header = registry->slots[entry >> 8].variants[entry & 255];
     if (header->protocol == protocol && header->class == class) break;
     at = (at + 1) % INDEX;
   }
@@ -60,13 +60,13 @@ static int refuse(char *why, size_t size, const struct neap_header *row, const c
 static int check(
   const struct neap_registry *registry, const struct neap_header *rows, char *why, size_t size)
 {
-  uint32_t slots = registry->count, forms = registry->forms, in_slot = 0;
+  uint32_t slots = registry->count, forms = registry->variant_count, in_slot = 0;
   for (const struct neap_header *row = rows; row->name; row++) {
     unsigned slot, form;
     if (neap_registry_find(registry, row->protocol, row->class, &slot, &form)) {
       char reason[80];
-      snprintf(
-        reason, sizeof reason, "is taken by %s already", registry->slots[slot].forms[form]->name);
+      snprintf(reason, sizeof reason, "is taken by %s already",
+        registry->slots[slot].variants[form]->name);
       return refuse(why, size, row, reason);
     }
     for (const struct neap_header *other = rows; other < row; other++)
@@ -85,7 +85,7 @@ static int check(
 /* Upper layers first; of one layer, its rows in order. */
 static bool before(const struct neap_slot *a, const struct neap_slot *b)
 {
-  return a->owner != b->owner ? a->owner < b->owner : a->row < b->row;
+  return a->owner != b->owner ? a->owner < b->owner : a->owner_index < b->owner_index;
 }
 
 static void sort(struct neap_registry *registry)
@@ -103,7 +103,7 @@ static void sort(struct neap_registry *registry)
 static uint8_t field_called(const struct neap_slot *slot, const char *name)
 {
   for (unsigned f = 0; f < slot->field_count; f++)
-    if (!strcmp(slot->fields[f].name, name) && neap_field_is_number(slot->fields[f].form))
+    if (!strcmp(slot->fields[f].name, name) && neap_field_is_number(slot->fields[f].type))
       return (uint8_t)(f + 1);
   return 0;
 }
@@ -115,13 +115,13 @@ static struct neap_slot *open_slot(
   unsigned field_count;
   slot->at = registry->size - NEAP_HDR_RESERVE + SLOT_PREFIX;
   slot->owner = (uint8_t)owner;
-  slot->row = (uint16_t)number;
+  slot->owner_index = (uint16_t)number;
   slot->size = row->size;
   slot->fields = neap_header_fields(row, &field_count);
   slot->field_count = (uint16_t)field_count;
   slot->seqno = field_called(slot, "seqno");
   slot->type = field_called(slot, "type");
-  if (slot->seqno) registry->numbered |= (uint64_t)1 << registry->count;
+  if (slot->seqno) registry->seqno_mask |= (uint64_t)1 << registry->count;
   registry->size = slot->at + ((row->size + 7u) & ~7u) + NEAP_HDR_RESERVE;
   registry->order[registry->count] = (uint8_t)registry->count;
   registry->count++;
@@ -143,8 +143,8 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
     }
     *place(registry, row->protocol, row->class) =
       (uint16_t)(((registry->count - 1) << 8 | slot->count) + 1);
-    slot->forms[slot->count++] = row;
-    registry->forms++;
+    slot->variants[slot->count++] = row;
+    registry->variant_count++;
   }
   sort(registry);
   return 0;

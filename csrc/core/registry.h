@@ -18,14 +18,14 @@
 enum { NEAP_SLOTS_MAX = 64, NEAP_VARIANTS_MAX = 8, NEAP_HDR_RESERVE = 128 };
 
 struct neap_slot {
-  uint32_t at;   /* bytes from the start of struct neap_msg to the header's struct */
-  uint8_t count; /* forms */
-  uint8_t owner; /* position of the owning layer, 0 the top; orders the encoding */
-  uint16_t row;  /* which of the owner's headers: those of one layer keep their order */
+  uint32_t at;          /* bytes from the start of struct neap_msg to the header's struct */
+  uint8_t count;        /* forms */
+  uint8_t owner;        /* position of the owning layer, 0 the top; orders the encoding */
+  uint16_t owner_index; /* which of the owner's headers: those of one layer keep their order */
   uint16_t field_count, size; /* the same for all forms */
   uint8_t seqno, type;        /* which field is called that, from 1; 0 none */
   const struct neap_field *fields;
-  const struct neap_header *forms[NEAP_VARIANTS_MAX];
+  const struct neap_header *variants[NEAP_VARIANTS_MAX];
 };
 
 struct neap_registry {
@@ -33,8 +33,8 @@ struct neap_registry {
   uint32_t size; /* bytes of a whole message: the head and NEAP_HDR_RESERVE for layers to come */
   struct neap_slot slots[NEAP_SLOTS_MAX];
   uint8_t order[NEAP_SLOTS_MAX]; /* slots as they are encoded: upper layers first */
-  uint64_t numbered;             /* bit per slot that has a seqno */
-  uint32_t forms;                /* in the index, at most half of it */
+  uint64_t seqno_mask;           /* bit per slot that has a seqno */
+  uint32_t variant_count;        /* in the index, at most half of it */
   uint16_t index[256];           /* hash of (protocol, class): (slot << 8 | form) + 1; 0 empty */
 };
 

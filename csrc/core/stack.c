@@ -233,20 +233,20 @@ static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_l
   layer->stack = stack;
   layer->name = name_copy(name_of(spec));
   layer->position = (uint8_t)i;
-  layer->rising = &stack->boxes[2 * i];
-  layer->falling = &stack->boxes[2 * i + 1]; /* ORDER: sweeps go by place in `boxes`. */
+  layer->up_box = &stack->boxes[2 * i];
+  layer->down_box = &stack->boxes[2 * i + 1]; /* ORDER: sweeps go by place in `boxes`. */
   char why[WHY];
   if (spec->class->headers) {
     int added =
       neap_registry_add(&stack->registry, spec->class->headers, i, layer->slots, why, sizeof why);
     NEAP_ASSERT(added >= 0); /* Checked with the description. */
     for (uint32_t s = 0; s < stack->registry.count; s++)
-      if (stack->registry.slots[s].owner == i) layer->heads |= (uint64_t)1 << s;
+      if (stack->registry.slots[s].owner == i) layer->hdr_mask |= (uint64_t)1 << s;
     for (int h = 0; h < NEAP_LAYER_HEADERS; h++)
       layer->at[h] = stack->registry.slots[layer->slots[h]].at;
   }
   stack->layers[i] = layer;
-  if (spec->class->still) stack->stills |= (uint32_t)1 << i;
+  if (spec->class->end_turn) stack->end_turn_mask |= (uint32_t)1 << i;
   set_attributes(layer, spec);
 }
 
@@ -333,8 +333,8 @@ void neap_stack_close(struct neap_stack *stack)
   }
   neap_link_remove(&stack->ready);
   neap_link_remove(&stack->link);
-  if (stack->filling) neap_slab_free(stack->world, stack->filling);
-  stack->filling = NULL;
+  if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
+  stack->body_slab = NULL;
   stack->closed = true;
   while (stack->msgs) {
     struct neap_msg *m = stack->msgs;

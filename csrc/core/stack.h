@@ -113,35 +113,36 @@ struct neap_stack {
   struct neap_gate_class **gates;
   uint32_t gates_capacity;
   struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
-  uint64_t asks, rsvp_limit;      /* synchronous sends admitted; so many may be, if it is bound */
-  bool rsvp_limited, rsvp_wanted; /* wanted: somebody was turned away */
-  struct neap_completion *moved, *completions_last; /* receipts and their like, for their owners */
-  struct neap_slab *filling; /* bodies of this member's small messages go here */
-  struct neap_msg *msgs;     /* pool of descriptors */
-  struct neap_item *items;   /* pool of mailbox items */
-  struct neap_event *events; /* pool of events */
+  uint64_t rsvp_count, rsvp_limit; /* synchronous sends admitted; so many may be, if it is bound */
+  bool rsvp_limited, rsvp_wanted;  /* wanted: somebody was turned away */
+  struct neap_completion *completions,
+    *completions_last;         /* receipts and their like, for their owners */
+  struct neap_slab *body_slab; /* bodies of this member's small messages go here */
+  struct neap_msg *msgs;       /* pool of descriptors */
+  struct neap_item *items;     /* pool of mailbox items */
+  struct neap_event *events;   /* pool of events */
   uint32_t msgs_out, msgs_pooled, items_out, events_out, completions_out;
-  uint32_t stills;           /* bit per layer whose class has `still` */
-  uint64_t full;             /* bit per mailbox in `boxes` that is not empty */
+  uint32_t end_turn_mask;    /* bit per layer whose class has `still` */
+  uint64_t nonempty_mask;    /* bit per mailbox in `boxes` that is not empty */
   uint32_t pending;          /* items in mailboxes */
   bool foreground;           /* what waits was started by more than background work */
   bool paused;               /* the simulator stopped this member: no turns, no timers */
   struct neap_timer *parked; /* timers that came due meanwhile */
   bool turning, closing, closed;
-  bool stands;  /* a turn was stopped in the middle: `sweep` says where */
-  bool resumes; /* what it stopped before is not stopped at again */
+  bool suspended; /* a turn was stopped in the middle: `sweep` says where */
+  bool resuming;  /* what it stopped before is not stopped at again */
   struct neap_sweep sweep;
-  struct neap_delayed_msg *late; /* messages that were taken out of a mailbox for a while */
-  bool collect_due;              /* peers wait for peer_gone */
-  uint64_t strays;               /* messages dropped for a header whose layer is not here */
+  struct neap_delayed_msg *delayed; /* messages that were taken out of a mailbox for a while */
+  bool collect_due;                 /* peers wait for peer_gone */
+  uint64_t strays;                  /* messages dropped for a header whose layer is not here */
   uint64_t turns;
   uint64_t rx_buffer; /* bytes the wire holds for this member until it reads them, granted;
                                * 0: not known.  Transports set it in `open`; windows follow it */
   uint64_t rx_space;  /* bytes the application still takes; 0: full (protocols 4) */
   uint64_t max_body;  /* largest body a send may have: the transport's, or what frag makes
                                * of it; layers set it in `open`, lower ones first */
-  const struct neap_set *considered; /* while `may` is asked: all that is to be set with it */
-  const struct neap_set *promised;   /* NULL, or what this member said it would set when it is told:
+  const struct neap_set *validating; /* while `may` is asked: all that is to be set with it */
+  const struct neap_set *prepared;   /* NULL, or what this member said it would set when it is told:
                                * until then no other set may stand in its way */
   uint32_t holders;                  /* notes that point into the stack: it is buried after them */
   void *host;                        /* the simulated host, for its world */
@@ -180,7 +181,8 @@ struct neap_change {
   struct neap_layer *layer;
   const struct neap_attr *attr;
   struct neap_value value;
-  bool own; /* of the group's settings: asked for, it is up to each member again; written down, it
+  bool
+    is_local; /* of the group's settings: asked for, it is up to each member again; written down, it
              * was so before */
 };
 

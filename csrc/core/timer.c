@@ -13,12 +13,12 @@ static bool before(const struct neap_timer *a, const struct neap_timer *b)
 static void set(struct neap_timers *timers, uint32_t place, struct neap_timer *timer)
 {
   timers->heap[place] = timer;
-  timer->place = place;
+  timer->heap_index = place;
 }
 
 static void rise(struct neap_timers *timers, struct neap_timer *timer)
 {
-  uint32_t place = timer->place;
+  uint32_t place = timer->heap_index;
   while (place > 1 && before(timer, timers->heap[place / 2])) {
     set(timers, place, timers->heap[place / 2]);
     place /= 2;
@@ -28,7 +28,7 @@ static void rise(struct neap_timers *timers, struct neap_timer *timer)
 
 static void sink(struct neap_timers *timers, struct neap_timer *timer)
 {
-  uint32_t place = timer->place;
+  uint32_t place = timer->heap_index;
   for (;;) {
     uint32_t child = 2 * place;
     if (child > timers->count) break;
@@ -43,7 +43,7 @@ static void sink(struct neap_timers *timers, struct neap_timer *timer)
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
 {
   if (timer->armed) neap_timers_stop(timers, timer);
-  NEAP_ARRAY_RESERVE(timers->heap, timers->room, timers->count + 2);
+  NEAP_ARRAY_RESERVE(timers->heap, timers->capacity, timers->count + 2);
   timer->at = at;
   timer->id = ++timers->next_id;
   timer->armed = true;
@@ -65,8 +65,8 @@ void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer)
   if (!timer->armed) return;
   timer->armed = false;
   if (!timer->background_now) timers->foreground--;
-  uint32_t place = timer->place;
-  timer->place = 0;
+  uint32_t place = timer->heap_index;
+  timer->heap_index = 0;
   if (!place) {
     unpark(timer);
     return;

@@ -24,7 +24,7 @@ struct neap_timer {
   struct neap_layer *layer; /* NULL for a world's own timers */
   neap_timer_fn *fire;
   struct neap_timer *parked; /* the next one that waits for a paused member */
-  uint32_t place;            /* in the heap, from 1; 0 while parked or not armed */
+  uint32_t heap_index;       /* in the heap, from 1; 0 while parked or not armed */
   bool armed;
   bool background;     /* heartbeats, votes, periodic checks: the simulator settles without */
   bool background_now; /* this start: also what background work starts */
@@ -43,7 +43,7 @@ void neap_timer_stop(struct neap_timer *timer);
 /* For the world itself. */
 struct neap_timers {
   struct neap_timer **heap; /* from 1 */
-  uint32_t count, room;
+  uint32_t count, capacity;
   uint32_t foreground; /* armed timers that are not background */
   uint64_t next_id;
 };

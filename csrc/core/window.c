@@ -53,13 +53,13 @@ static void grow(struct neap_window *w, uint64_t distance)
 static void calm_down(struct neap_window *w, uint64_t steps)
 {
   if (w->high - w->low > w->size / 8) {
-    w->calm = 0;
+    w->sparse_steps = 0;
     return;
   }
-  uint64_t calm = w->calm + steps;
-  w->calm = calm < w->size ? (uint32_t)calm : w->size;
-  if (w->calm < w->size || w->size <= RING_LEAST) return;
-  w->calm = 0;
+  uint64_t calm = w->sparse_steps + steps;
+  w->sparse_steps = calm < w->size ? (uint32_t)calm : w->size;
+  if (w->sparse_steps < w->size || w->size <= RING_LEAST) return;
+  w->sparse_steps = 0;
   resize(w, w->size / 4 > RING_LEAST ? w->size / 4 : RING_LEAST);
 }
 
@@ -78,7 +78,7 @@ enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, stru
   w->waiting++;
   w->bytes += m->len;
   if (neap_seqno_after(seqno, w->high)) w->high = seqno;
-  if (distance > w->size / 8) w->calm = 0;
+  if (distance > w->size / 8) w->sparse_steps = 0;
   return NEAP_ADDED;
 }
 
@@ -120,7 +120,7 @@ void neap_window_extend(struct neap_window *w, uint64_t last)
   uint64_t distance = last - w->low;
   NEAP_ASSERT(neap_seqno_after(last, w->high) && distance <= w->max);
   if (distance > w->size) grow(w, distance);
-  if (distance > w->size / 8) w->calm = 0;
+  if (distance > w->size / 8) w->sparse_steps = 0;
 }
 
 void neap_window_skip(struct neap_window *w, uint64_t count)

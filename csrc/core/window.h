@@ -22,12 +22,12 @@
 
 struct neap_window {
   uint64_t low, hd, high;
-  uint32_t size;    /* of the ring; 0 until the first message */
-  uint32_t max;     /* seqnos between low and high, at most; a power of two */
-  uint32_t stored;  /* messages held */
-  uint32_t waiting; /* of these, beyond hd */
-  uint64_t bytes;   /* of bodies held */
-  uint32_t calm;    /* steps since an eighth of the ring was in use: when to shrink */
+  uint32_t size;         /* of the ring; 0 until the first message */
+  uint32_t max;          /* seqnos between low and high, at most; a power of two */
+  uint32_t stored;       /* messages held */
+  uint32_t waiting;      /* of these, beyond hd */
+  uint64_t bytes;        /* of bodies held */
+  uint32_t sparse_steps; /* steps since an eighth of the ring was in use: when to shrink */
   struct neap_msg **ring;
 };
 
@@ -92,7 +92,7 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
     neap_window_next(w, true);
     return;
   }
-  if (distance > w->size / 8) w->calm = 0;
+  if (distance > w->size / 8) w->sparse_steps = 0;
   w->ring[seqno & (w->size - 1)] = m;
   w->hd = w->high = seqno;
   w->stored++;

@@ -61,7 +61,7 @@ bool neap_world_turn(struct neap_world *world)
   struct neap_stack *stack = NEAP_CONTAINER_OF(world->ready.next, struct neap_stack, ready);
   neap_link_remove(&stack->ready);
   neap_assert_witness(witness, world);
-  bool left = neap_stack_turn(stack), stands = left && stack->stands;
+  bool left = neap_stack_turn(stack), stands = left && stack->suspended;
   if (stands)
     neap_link_insert_before(world->ready.next, &stack->ready); /* It goes on before all others. */
   else if (left)

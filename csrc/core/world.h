@@ -119,7 +119,7 @@ struct neap_world {
   uint64_t fail_at;             /* the n-th slab or message allocation fails; 0: none (for specs) */
   struct neap_trace *trace;     /* NULL: off */
   struct neap_taps *taps;       /* NULL: nobody asked to see anything (debug/trace.h) */
-  bool told;                    /* a tap has something for whoever drives */
+  bool tap_pending;             /* a tap has something for whoever drives */
   struct neap_stops *stops;     /* NULL: time is never stopped (debug/breakpoint.h) */
   uint64_t steps;               /* turns, packets, timers and visits of the application so far, if
                              * simulated */

@@ -317,7 +317,7 @@ int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, siz
 
 static void late_free(struct neap_stack *stack, struct neap_delayed_msg *late)
 {
-  struct neap_delayed_msg **at = &stack->late;
+  struct neap_delayed_msg **at = &stack->delayed;
   while (*at != late) at = &(*at)->next;
   *at = late->next;
   neap_timer_stop(&late->timer);
@@ -345,8 +345,8 @@ int neap_held_delay(struct neap_world *world, uint32_t place, uint64_t time, cha
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
-  *late = (struct neap_delayed_msg){.next = halt->stack->late, .box = halt->box, .msg = m};
-  halt->stack->late = late;
+  *late = (struct neap_delayed_msg){.next = halt->stack->delayed, .box = halt->box, .msg = m};
+  halt->stack->delayed = late;
   neap_timer_init(layer, &late->timer, come_back);
   neap_timer_start(layer, &late->timer, time);
   return 0;
@@ -354,9 +354,9 @@ int neap_held_delay(struct neap_world *world, uint32_t place, uint64_t time, cha
 
 void neap_held_forget(struct neap_stack *stack)
 {
-  while (stack->late) {
-    neap_msg_free(stack->late->msg);
-    late_free(stack, stack->late);
+  while (stack->delayed) {
+    neap_msg_free(stack->delayed->msg);
+    late_free(stack, stack->delayed);
   }
 }
 
@@ -384,7 +384,7 @@ static uint32_t slices(struct neap_msg *m, uint8_t *to)
     const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(left)];
     for (unsigned f = 0; f < slot->field_count; f++) {
       struct neap_slice *slice = (void *)((char *)neap_slot_at(slot, m) + slot->fields[f].at);
-      if (slot->fields[f].form < NEAP_FIELD_str || !slice->at || !slice->len) continue;
+      if (slot->fields[f].type < NEAP_FIELD_str || !slice->at || !slice->len) continue;
       if (to) slice->at = memcpy(to + size, slice->at, slice->len);
       size += (uint32_t)slice->len;
     }
@@ -422,7 +422,7 @@ static int unknown(
   struct neap_suggestion nearest = neap_suggestion_for(wanted_field->field);
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    if (strcmp(slot->forms[0]->name, wanted_field->header) != 0) continue;
+    if (strcmp(slot->variants[0]->name, wanted_field->header) != 0) continue;
     header = true;
     for (unsigned f = 0; f < slot->field_count; f++)
       neap_suggestion_consider(&nearest, slot->fields[f].name);
@@ -442,7 +442,7 @@ static bool hollow(const struct neap_slot *slot, const void *before, const void 
 {
   for (unsigned f = 0; f < slot->field_count; f++) {
     const struct neap_field *field = &slot->fields[f];
-    if (!neap_field_is_number(field->form) && neap_field_present(field, after) &&
+    if (!neap_field_is_number(field->type) && neap_field_present(field, after) &&
         !neap_field_present(field, before))
       return true;
   }
@@ -451,7 +451,7 @@ static bool hollow(const struct neap_slot *slot, const void *before, const void 
 
 static void put_number(const struct neap_field *field, void *at, int64_t number)
 {
-  switch ((enum neap_field_type)field->form) {
+  switch ((enum neap_field_type)field->type) {
   case NEAP_FIELD_flag:
     *(bool *)at = number != 0;
     return;
@@ -487,12 +487,12 @@ static bool put_text(struct neap_msg *m, const struct neap_field *field,
   const struct neap_header *header, void *at, const char *text)
 {
   int64_t number;
-  if (neap_field_is_number(field->form)) {
+  if (neap_field_is_number(field->type)) {
     if (strcmp(field->name, "type") != 0 || !word_number(header, text, &number)) return false;
     put_number(field, at, number);
     return true;
   }
-  if (field->form != NEAP_FIELD_addr) return false;
+  if (field->type != NEAP_FIELD_addr) return false;
   const struct neap_view *view = m->stack->view;
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (strcmp(view->members[i]->name, text) != 0) continue;
@@ -509,15 +509,15 @@ static int change(struct neap_msg *m, const struct neap_slot *slot, const struct
   const struct neap_held_field *wanted_field, char *why, size_t size)
 {
   uint64_t before[NEAP_HEADER_MAX / 8];
-  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
   char *head = neap_slot_at(slot, m), *at = head + field->at;
   memcpy(before, head, slot->size);
-  bool number = neap_field_is_number(field->form);
+  bool number = neap_field_is_number(field->type);
   bool fits = wanted_field->text ? put_text(m, field, header, at, wanted_field->text) : number;
   if (!fits) {
     snprintf(why, size, "%s.%s: %s", header->name, field->name,
       number                           ? "a number is expected, or the word of a type"
-      : field->form == NEAP_FIELD_addr ? "a member or an address is expected"
+      : field->type == NEAP_FIELD_addr ? "a member or an address is expected"
                                        : "only numbers, types and members can be changed");
     return NEAP_CONFIG;
   }
@@ -539,7 +539,7 @@ int neap_held_edit(struct neap_world *world, uint32_t place, const struct neap_h
   recount(neap_held(world));
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    if (strcmp(slot->forms[0]->name, field->header) != 0) continue;
+    if (strcmp(slot->variants[0]->name, field->header) != 0) continue;
     for (unsigned f = 0; f < slot->field_count; f++)
       if (!strcmp(slot->fields[f].name, field->field))
         return change(m, slot, &slot->fields[f], field, why, size);

@@ -42,7 +42,7 @@ static bool field_fits(const struct neap_rule_scene *scene, const struct neap_he
 {
   const void *at = (const char *)head + field->at;
   if (!neap_field_present(field, head)) return false;
-  if (neap_field_is_number(field->form)) {
+  if (neap_field_is_number(field->type)) {
     int64_t number = neap_field_number(field, head);
     if (row->range) return number >= (int64_t)row->number && number <= (int64_t)row->last;
     if (!row->text) return number == (int64_t)row->number;
@@ -50,8 +50,8 @@ static bool field_fits(const struct neap_rule_scene *scene, const struct neap_he
     return word && !strcasecmp(word, row->text);
   }
   if (!row->text) return false;
-  if (is_address(field->form)) return address_fits(scene, at, row);
-  if (!is_text(field->form)) return false;
+  if (is_address(field->type)) return address_fits(scene, at, row);
+  if (!is_text(field->type)) return false;
   const struct neap_slice *slice = at;
   return slice->len == row->len && (!row->len || !memcmp(slice->at, row->text, row->len));
 }
@@ -76,7 +76,7 @@ static const struct neap_field *field_of(
 static bool header_fits(const struct neap_rule_scene *scene, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   if (rule->layer && strcmp(rule->layer, header->name) != 0) return false;
   for (uint32_t r = 0; r < rule->field_count; r++) {
@@ -94,7 +94,7 @@ bool neap_rule_fits(
     return false;
   if (!rule->layer && !rule->field_count) return true;
   uint64_t left = m ? m->present : 0;
-  if (rule->seqno) left &= scene->registry->numbered;
+  if (rule->seqno) left &= scene->registry->seqno_mask;
   for (; left; left &= left - 1)
     if (header_fits(scene, rule, &scene->registry->slots[__builtin_ctzll(left)], m)) return true;
   return false;
@@ -113,9 +113,9 @@ bool neap_rule_hit(struct neap_rule *rule)
 /* Can this field be compared with what the row gives? */
 static bool comparable(const struct neap_field *field, const struct neap_rule_row *row)
 {
-  if (neap_field_is_number(field->form))
+  if (neap_field_is_number(field->type))
     return !row->text || row->range || !strcmp(row->name, "type");
-  return row->text && (is_address(field->form) || is_text(field->form));
+  return row->text && (is_address(field->type) || is_text(field->type));
 }
 
 /* Does any known header, of this layer if one is named, have such a field? */
@@ -125,8 +125,8 @@ static bool field_known(
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->forms[f]->name) != 0) continue;
-      const struct neap_field *field = field_named(slot->forms[f], row->name);
+      if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
+      const struct neap_field *field = field_named(slot->variants[f], row->name);
       if (field && comparable(field, row)) return true;
     }
   }
@@ -142,7 +142,7 @@ static int field_unknown(const struct neap_registry *registry, const char *layer
   struct neap_suggestion nearest = neap_suggestion_for(row->name);
   for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&nearest, reserved[r]);
   for (uint32_t s = 0; s < registry->count; s++) {
-    const struct neap_header *header = registry->slots[s].forms[0];
+    const struct neap_header *header = registry->slots[s].variants[0];
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (layer && strcmp(layer, header->name) != 0) continue;
@@ -165,7 +165,7 @@ static int layer_unknown(
   struct neap_suggestion nearest = neap_suggestion_for(layer);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned f = 0; f < registry->slots[s].count; f++) {
-      const char *name = registry->slots[s].forms[f]->name;
+      const char *name = registry->slots[s].variants[f]->name;
       if (!strcmp(name, layer)) return 0;
       neap_suggestion_consider(&nearest, name);
     }
@@ -183,9 +183,9 @@ static int type_unknown(const struct neap_registry *registry, const char *layer,
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->forms[f]->name) != 0) continue;
+      if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
       for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *word = neap_header_type_name(slot->forms[f], type);
+        const char *word = neap_header_type_name(slot->variants[f], type);
         if (!word) continue;
         if (!strcasecmp(word, row->text)) return 0;
         neap_suggestion_consider(&nearest, word);

@@ -61,7 +61,7 @@ static inline void copy_name(char to[16], const struct neap_peer *peer)
 
 static uint64_t seqno_of(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  for (uint64_t left = m->present & registry->numbered; left; left &= left - 1) {
+  for (uint64_t left = m->present & registry->seqno_mask; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
     const char *head = neap_slot_at(slot, m);
     if (!neap_field_present(&slot->fields[slot->seqno - 1u], head)) continue;
@@ -74,12 +74,12 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
 static void header_of(const struct neap_registry *registry, const struct neap_layer *layer,
   const struct neap_msg *m, struct neap_trace_row *row)
 {
-  uint64_t any = layer ? m->present & layer->heads : 0;
-  if (!any) any = m->present & registry->numbered;
+  uint64_t any = layer ? m->present & layer->hdr_mask : 0;
+  if (!any) any = m->present & registry->seqno_mask;
   if (!any) any = m->present;
   if (!any) return;
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(any)];
-  row->header = slot->forms[*neap_slot_variant(slot, m)];
+  row->header = slot->variants[*neap_slot_variant(slot, m)];
   if (slot->type)
     row->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
 }
@@ -178,11 +178,11 @@ static bool wants(struct neap_world *world, struct neap_tap *tap, const struct n
   uint32_t at;
   if (tap->ended) return false;
   if (world->now > tap->until) {
-    tap->ended = world->told = true;
+    tap->ended = world->tap_pending = true;
     return false;
   }
   if (!neap_filter_fits(&tap->filter, moving, &at) || hidden(tap, moving->batch)) return false;
-  if (tap->seen < tap->most) return world->told = true;
+  if (tap->seen < tap->most) return world->tap_pending = true;
   tap->suppressed++;
   return false;
 }

@@ -54,7 +54,7 @@ static inline bool may_fit(const struct neap_rule *rule, const struct neap_msg *
 {
   const struct neap_registry *registry = &m->stack->registry;
   if (!rule->seqno) return true;
-  for (uint64_t left = m->present & registry->numbered; left; left &= left - 1) {
+  for (uint64_t left = m->present & registry->seqno_mask; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
     int64_t seqno = neap_field_number(&slot->fields[slot->seqno - 1u], neap_slot_at(slot, m));
     if (seqno >= rule->seqno_first && seqno <= rule->seqno_last) return true;

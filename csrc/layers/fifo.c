@@ -174,8 +174,8 @@ static void fifo_check(const struct neap_layer *layer)
 const struct neap_class neap_fifo = {
   .name = "fifo",
   .doc = "Multicasts of one sender come out in the order they went in.",
-  .needs = "multicast",
-  .gives = "mcast_fifo",
+  .requires = "multicast",
+  .provides = "mcast_fifo",
   .breaks = "jgroups5",
   .size = sizeof(struct fifo),
   .peer_size = sizeof(struct peer), /* zeroed for each member, found by its slot */

@@ -273,7 +273,7 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
  * who begins there never gets the whole.  Pieces have consecutive numbers. */
 static bool headless(const struct neap_msg *m, const struct neap_frag_hdr *head)
 {
-  return !m->to && m->receipts && !neap_seqno_after(m->seqno - head->index, m->receipts->began);
+  return !m->to && m->receipts && !neap_seqno_after(m->seqno - head->index, m->receipts->start);
 }
 
 static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
@@ -631,8 +631,8 @@ static void frag_check(const struct neap_layer *layer)
 const struct neap_class neap_frag = {
   .name = "frag",
   .doc = "Messages larger than a packet travel in pieces.",
-  .needs = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
-  .gives = "frag",
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
+  .provides = "frag",
   .size = sizeof(struct frag),
   .peer_size = sizeof(struct peer),
   .headers = frag_headers,
@@ -641,7 +641,7 @@ const struct neap_class neap_frag = {
   .open = frag_open,
   .down = frag_down,
   .up = frag_up,
-  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = frag_event,
   .changed = frag_changed,
   .close = frag_close,

@@ -233,7 +233,7 @@ static int real_step(struct neap_world *world, uint64_t until)
     real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, ROUND_TURNS);
-    if (call_file(real) || real->called || world->told || !neap_list_empty(&world->busy))
+    if (call_file(real) || real->called || world->tap_pending || !neap_list_empty(&world->busy))
       return NEAP_STEP_WORK;
     if (world->now >= until) return NEAP_STEP_TIME;
     if (until == UINT64_MAX && nothing_open(real)) return NEAP_STEP_IDLE;

@@ -7,13 +7,13 @@
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count)
 {
   if (header->fields) return header->fields(count);
-  *count = header->row_count;
-  return header->rows;
+  *count = header->dynamic_count;
+  return header->dynamic_fields;
 }
 
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b)
 {
-  return a->fields == b->fields && a->rows == b->rows;
+  return a->fields == b->fields && a->dynamic_fields == b->dynamic_fields;
 }
 
 static uint32_t earlier(const struct neap_field *field, const void *head)
@@ -62,7 +62,7 @@ void neap_fields_read(
 {
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      neap_field_read(r, fields[n].form, (uint8_t *)head + fields[n].at);
+      neap_field_read(r, fields[n].type, (uint8_t *)head + fields[n].at);
 }
 
 void neap_fields_write(
@@ -70,7 +70,7 @@ void neap_fields_write(
 {
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      neap_field_write(w, fields[n].form, (const uint8_t *)head + fields[n].at);
+      neap_field_write(w, fields[n].type, (const uint8_t *)head + fields[n].at);
 }
 
 uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *head)
@@ -78,7 +78,7 @@ uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const
   uint32_t size = 0;
   for (unsigned n = 0; n < count; n++)
     if (neap_field_present(&fields[n], head))
-      size += neap_field_size(fields[n].form, (const uint8_t *)head + fields[n].at);
+      size += neap_field_size(fields[n].type, (const uint8_t *)head + fields[n].at);
   return size;
 }
 
@@ -109,8 +109,8 @@ bool neap_field_is_number(unsigned form)
 int64_t neap_field_number(const struct neap_field *field, const void *head)
 {
   const void *at = (const char *)head + field->at;
-  bool sign = numbers[field->form].sign;
-  switch (numbers[field->form].size) {
+  bool sign = numbers[field->type].sign;
+  switch (numbers[field->type].size) {
   case 1:
     return sign ? *(const int8_t *)at : *(const uint8_t *)at;
   case 2:

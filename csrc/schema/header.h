@@ -108,7 +108,7 @@ NEAP_FIELD_TYPES(FORM)
 struct neap_field {
   const char *name, *doc;
   uint16_t at;        /* offset in the header's struct */
-  uint8_t form;       /* enum neap_field_type */
+  uint8_t type;       /* enum neap_field_type */
   uint8_t when_size;  /* of the earlier field: 1, 2 or 4 bytes */
   uint16_t when_at;   /* its offset */
   uint32_t when_mask; /* see above */
@@ -125,8 +125,8 @@ struct neap_header {
   uint16_t size;            /* of the struct */
   neap_fields *fields;      /* or, for a header that is made at run time: */
   const char *doc;
-  const struct neap_field *rows;
-  unsigned row_count;
+  const struct neap_field *dynamic_fields;
+  unsigned dynamic_count;
 };
 
 /* The field rows, wherever they come from. */

@@ -62,7 +62,7 @@ const struct neap_msg *neap_sim_read_next(struct sim *sim, struct reading *readi
 static void add_number(struct neap_text *text, const struct neap_header *header,
   const struct neap_field *field, const void *head)
 {
-  if (!neap_field_is_number(field->form)) return;
+  if (!neap_field_is_number(field->type)) return;
   int64_t number = neap_field_number(field, head);
   const char *word = strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
   if (word)
@@ -101,7 +101,7 @@ static void add_message(struct sim *sim, struct neap_text *text, const struct re
   bool any = false;
   for (unsigned i = 0; i < reading->arrival.order_count; i++) {
     const struct neap_slot *slot = &sim->registry.slots[reading->arrival.order[i]];
-    const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
+    const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
     const void *head = neap_slot_at(slot, m);
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);

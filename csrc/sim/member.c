@@ -68,7 +68,7 @@ static struct neap_timer *overdue(const struct neap_stack *stack)
 static bool one_thing(struct sim *sim, struct host *host, struct neap_stack *stack)
 {
   struct neap_timer *timer = overdue(stack);
-  if (stack->stands || stack->pending || stack->moved) return true;
+  if (stack->suspended || stack->pending || stack->completions) return true;
   if (neap_sim_read_buffer(sim, host)) return true;
   if (!timer) return false;
   neap_timer_stop(timer);

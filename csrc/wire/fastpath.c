@@ -298,22 +298,22 @@ static bool learn_field(
   const uint8_t *in_head = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
   _Alignas(8) uint8_t scratch[sizeof(struct neap_addr)];
   const uint8_t *at = l->r.at;
-  neap_field_read(&l->r, field->form, scratch);
+  neap_field_read(&l->r, field->type, scratch);
   if (l->r.fault) return false;
-  if (field->form == NEAP_FIELD_clong) {
+  if (field->type == NEAP_FIELD_clong) {
     if (l->number) return false;
     l->number = at;
     l->p->number_at = slot->at + field->at;
     return true;
   }
-  if (form_slice[field->form]) return learn_slice(l, word, 8 + field->at, in_head);
-  if (form_addr[field->form]) {
+  if (form_slice[field->type]) return learn_slice(l, word, 8 + field->at, in_head);
+  if (form_addr[field->type]) {
     struct neap_addr addr;
     memcpy(&addr, in_head, sizeof addr);
     if (addr.kind != NEAP_ADDR_UUID && addr.kind != NEAP_ADDR_IP && addr.kind != NEAP_ADDR_NONE)
       return false; /* It points to bytes of its own. */
   }
-  mind(l->p, word, 8 + field->at, form_size[field->form]);
+  mind(l->p, word, 8 + field->at, form_size[field->type]);
   return true;
 }
 

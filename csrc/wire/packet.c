@@ -225,7 +225,7 @@ void neap_packet_end_list(uint8_t *count_at, uint32_t count)
 static void write_header(
   struct neap_writer *w, const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->forms[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
   const void *head = neap_slot_at(slot, m);
   neap_write_u16(w, header->protocol);
   neap_write_u16(w, header->class);

@@ -97,7 +97,7 @@ static bool same_members(const struct neap_view *view, const struct neap_digest 
 {
   if (view->count != digest->count) return false;
   for (uint32_t i = 0; i < view->count; i++)
-    if (view->members[i] != digest->rows[i].peer) return false;
+    if (view->members[i] != digest->entries[i].peer) return false;
   return true;
 }
 

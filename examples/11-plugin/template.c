@@ -147,8 +147,8 @@ static void template_check(const struct neap_layer *layer)
 const struct neap_class neap_template = {
   .name = "template",
   .doc = "What it promises, in one sentence.",
-  .needs = "multicast", /* words of core/guarantee.h that must hold below */
-  .gives = "",          /* those that hold above because of it */
+  .requires = "multicast", /* words of core/guarantee.h that must hold below */
+  .provides = "",          /* those that hold above because of it */
   .size = sizeof(struct template),
   .peer_size = sizeof(struct peer),
   .peer_gone = template_peer_gone,

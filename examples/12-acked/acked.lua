@@ -14,7 +14,7 @@ end
 
 return neap.layer "acked" {
   doc = "Unicasts arrive once, however often they are lost.",
-  needs = "unicast", gives = "ucast_reliable",
+  requires = "unicast", provides = "ucast_reliable",
   headers = { id = 2212, { "ack", "flag", "or the message" }, { "seq", "clong", "its number" } },
   attrs = { neap.param { "pause", unit = "ns", default = "20ms", live = "now", doc = "Resends." } },
   peer = function() return { sent = 0, acked = 0, kept = {}, seen = {} } end,
@@ -24,7 +24,7 @@ return neap.layer "acked" {
     self:put(m, { seq = p.sent })
     p.kept[p.sent] = self:hold(self:clone(m))
     self:pass_down(m)
-    self:sooner(self.pause, resend)
+    self:no_later_than(self.pause, resend)
   end,
   each_up = function(self, m, p)
     local head = self:get(m)

@@ -4,7 +4,7 @@ local neap = require "neap"
 
 return neap.layer "once" {
   doc = "Watches that unicasts come once.",
-  needs = "ucast_reliable",
+  requires = "ucast_reliable",
   headers = { id = 2213, { "n", "clong", "how many its sender has sent" } },
   peer = function() return { sent = 0, got = {} } end,
   each_down = function(self, m, p)
@@ -16,7 +16,7 @@ return neap.layer "once" {
   end,
   each_up = function(self, m, p)
     local head = self:get(m)
-    if head and p.got[head.n] then self:complain("%s's #%d came twice", m.from, head.n) end
+    if head and p.got[head.n] then self:violation("%s's #%d came twice", m.from, head.n) end
     if head then p.got[head.n] = true end
     self:pass_up(m)
   end,
@@ -24,7 +24,7 @@ return neap.layer "once" {
     for other, name in self:others() do
       local there, here = other:state_of(self:address()), self:state_of(name)
       for n = 1, there and there.sent or 0 do
-        if not (here and here.got[n]) then self:complain("%s's #%d is missing", name, n) end
+        if not (here and here.got[n]) then self:violation("%s's #%d is missing", name, n) end
       end
     end
   end } },

@@ -20,7 +20,7 @@ end
 
 return neap.layer "gossip" {
   doc = "Multicasts reach nearly everybody by word of mouth.",
-  needs = "unicast view",
+  requires = "unicast view",
   headers = { id = 2214, { "origin", "addr" }, { "seq", "clong" }, { "hops", "u8", "so far" } },
   attrs = {
     param { "fanout", default = 3, min = 1, max = 100, live = "now", doc = "Each tells so many." },

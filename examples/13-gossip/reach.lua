@@ -5,7 +5,7 @@ local neap = require "neap"
 
 return neap.layer "reach" {
   doc = "Watches how many hear of a multicast, each once.",
-  needs = "view",
+  requires = "view",
   headers = { id = 2215, { "n", "clong", "how many its sender has sent" } },
   attrs = { neap.param { "share", default = 0.9, real = true, max = 1, live = "now",
     doc = "Of the members, so many at least." } },
@@ -20,7 +20,7 @@ return neap.layer "reach" {
   end,
   each_up = function(self, m, p)
     local head = self:get(m)
-    if head and p.got[head.n] then self:complain("%s's #%d came twice", m.from, head.n) end
+    if head and p.got[head.n] then self:violation("%s's #%d came twice", m.from, head.n) end
     if head then p.got[head.n] = true end
     self:pass_up(m)
   end,
@@ -32,7 +32,7 @@ return neap.layer "reach" {
         heard, members = heard + (p and p.got[n] and 1 or 0), members + 1
       end
       if heard < members * self.share then
-        self:complain("#%d reached %d of %d", n, heard, members)
+        self:violation("#%d reached %d of %d", n, heard, members)
       end
     end
   end } },

@@ -126,7 +126,7 @@ describe("verify_suspect", function()
   it("opens one trial for several suspicions of one, and none for itself", function()
     local accuser = neap.layer "accuser" {
       doc = "Raises a suspicion when told to.",
-      gives = "suspicion",
+      provides = "suspicion",
       ops = {
         accuse = { doc = "This one.", run = function(self, who)
           self:event_up("suspect", { peer = who })

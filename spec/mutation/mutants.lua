@@ -425,8 +425,8 @@ return {
       from = "return m && !m->to && !(gms_view(g) && neap_in_view(gms_view(g), m->from));",
       to = "return !m;" },
     { id = 992, specs = { "fuzz/live_spec" },
-      from = ".unseen = NEAP_BYPASS_UP_UCAST,",
-      to = ".unseen = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_UP_MCAST," },
+      from = ".bypass = NEAP_BYPASS_UP_UCAST,",
+      to = ".bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_UP_MCAST," },
   },
   ["csrc/layers/gms/join.c"] = {
     { id = 507, specs = { "layers/gms/join_spec" },

@@ -6,18 +6,19 @@
 
 #include <stdio.h>
 
-static const struct neap_class wire = {.name = "wire", .gives = "unicast multicast"};
+static const struct neap_class wire = {.name = "wire", .provides = "unicast multicast"};
 static const struct neap_class orders = {.name = "orders",
-  .needs = "multicast",
-  .hears = "view stable(mode=nak)",
-  .gives = "mcast_reliable digest"};
+  .requires = "multicast",
+  .requires_above = "view stable(mode=nak)",
+  .provides = "mcast_reliable digest"};
 static const struct neap_class loses = {.name = "loses", .breaks = "mcast_reliable"};
 static const struct neap_class views = {
-  .name = "views", .needs = "mcast_reliable", .gives = "view"};
-static const struct neap_class votes = {.name = "votes", .needs = "digest", .gives = "stable"};
-static const struct neap_class maybe = {.name = "maybe", .gives = "view(mode!=x) view(mode=y)"};
-static const struct neap_class picky = {.name = "picky", .needs = "view(mode!=z,mode!=y)"};
-static const struct neap_class slips = {.name = "slips", .gives = "unicsat"};
+  .name = "views", .requires = "mcast_reliable", .provides = "view"};
+static const struct neap_class votes = {
+  .name = "votes", .requires = "digest", .provides = "stable"};
+static const struct neap_class maybe = {.name = "maybe", .provides = "view(mode!=x) view(mode=y)"};
+static const struct neap_class picky = {.name = "picky", .requires = "view(mode!=z,mode!=y)"};
+static const struct neap_class slips = {.name = "slips", .provides = "unicsat"};
 
 static const char *mode_of(const void *context, const char *attr)
 {
@@ -74,5 +75,5 @@ void proof_promise(void)
   NEAP_ASSERT(check(STACK(&slips), "") == 1);
   NEAP_ASSERT(strstr(told, "'unicsat', which is no promise (did you mean 'unicast'?)"));
 
-  for (const struct neap_guarantee *w = neap_guarantees; w->word; w++) NEAP_ASSERT(*w->doc);
+  for (const struct neap_guarantee *w = neap_guarantees; w->name; w++) NEAP_ASSERT(*w->doc);
 }

@@ -26,7 +26,7 @@ static void any_order(uint64_t seed)
     for (unsigned i = at; i + 1 < left; i++) out[i] = out[i + 1];
     bool moved = released[applied + 1];
     while (applied < OUT && released[applied + 1]) applied++;
-    NEAP_ASSERT(run->applied == applied && run->mover.out == left - 1);
+    NEAP_ASSERT(run->applied == applied && run->completion.outstanding == left - 1);
     proof_turn(&p);
     NEAP_ASSERT(p.applied == told + moved); /* Told once, and only when it moved. */
   }

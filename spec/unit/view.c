@@ -61,9 +61,9 @@ static void compare(const struct neap_digest *a, const struct neap_digest *b)
 {
   NEAP_ASSERT(b && a->count == b->count);
   for (uint32_t i = 0; i < a->count; i++) {
-    const struct neap_digest_entry *row = neap_digest_find(b, a->rows[i].peer);
-    NEAP_ASSERT(row && row->delivered == a->rows[i].delivered);
-    NEAP_ASSERT(row->received == a->rows[i].received);
+    const struct neap_digest_entry *row = neap_digest_find(b, a->entries[i].peer);
+    NEAP_ASSERT(row && row->delivered == a->entries[i].delivered);
+    NEAP_ASSERT(row->received == a->entries[i].received);
   }
 }
 

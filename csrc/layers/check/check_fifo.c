@@ -185,8 +185,8 @@ static void check_fifo_close(struct neap_layer *layer)
 const struct neap_class neap_check_fifo = {
   .name = "check_fifo",
   .doc = "Watches that messages come in order, once and without gaps.",
-  .needs = "mcast_fifo mcast_reliable ucast_fifo ucast_reliable",
-  .hears = "view",
+  .requires = "mcast_fifo mcast_reliable ucast_fifo ucast_reliable",
+  .requires_above = "view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_fifo),
   .peer_size = sizeof(struct peer),

@@ -87,7 +87,7 @@ static void check_frag_close(struct neap_layer *layer)
 const struct neap_class neap_check_frag = {
   .name = "check_frag",
   .doc = "Watches that messages come out as they went in.",
-  .needs = "frag view",
+  .requires = "frag view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_frag),
   .headers = check_frag_headers,

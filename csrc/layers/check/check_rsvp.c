@@ -109,7 +109,7 @@ static uint8_t usual(const struct neap_layer *layer)
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_class *class = stack->layers[i]->class;
     const struct neap_attr *attr = neap_attr_find(class, "ack_on");
-    if (attr && class->gives && !strcmp(class->gives, "rsvp"))
+    if (attr && class->provides && !strcmp(class->provides, "rsvp"))
       return (uint8_t)neap_attr_get(stack->layers[i], attr).number;
   }
   return ON_RECEPTION;
@@ -228,8 +228,8 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   struct check_rsvp *c = (struct check_rsvp *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (!m->ticket) continue;
-    struct asked **at = asked_at(c, m->ticket);
+    if (!m->request_id) continue;
+    struct asked **at = asked_at(c, m->request_id);
     if (!*at) continue;
     if (m->to ? !m->to->generation : !all_neap) { /* The ticket could not be read there. */
       asked_free(at);
@@ -237,7 +237,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
     }
     (*at)->to = neap_peer_ref(m->to);
     (*at)->without_self = (m->marks & NEAP_NO_LOOPBACK) != 0;
-    *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.ticket = m->ticket};
+    *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.ticket = m->request_id};
   }
   neap_pass_down(layer, batch);
 }
@@ -322,7 +322,7 @@ static void check_rsvp_close(struct neap_layer *layer)
 const struct neap_class neap_check_rsvp = {
   .name = "check_rsvp",
   .doc = "Watches that a synchronous send does not return too early.",
-  .needs = "rsvp view",
+  .requires = "rsvp view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_rsvp),
   .headers = check_rsvp_headers,

@@ -110,11 +110,11 @@ static void check_settings_close(struct neap_layer *layer)
 const struct neap_class neap_check_settings = {
   .name = "check_settings",
   .doc = "Watches that all members set what the group sets.",
-  .needs = "settings",
+  .requires = "settings",
   .size = sizeof(struct check_settings),
   .attrs = check_settings_attrs,
   .open = check_settings_open,
-  .unseen =
+  .bypass =
     NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = check_settings_event,
   .close = check_settings_close,

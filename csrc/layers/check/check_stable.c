@@ -159,12 +159,12 @@ static void take_promise(struct check_stable *c, const struct neap_event *event)
   c->first = p;
   c->promises++;
   for (uint32_t r = 0; p->digest && r < p->digest->count; r++) {
-    const struct neap_judge *there = neap_judge_of(&c->layer, &p->digest->rows[r].peer->addr);
+    const struct neap_judge *there = neap_judge_of(&c->layer, &p->digest->entries[r].peer->addr);
     const struct neap_peer *me =
       there ? neap_peer_find(there->layer->stack, &neap_self(&c->layer)->addr) : NULL;
     if (!me || !neap_in_view(there->layer->view, me)) continue;
     promised(
-      c, &c->layer, p->digest->rows[r].peer, ((const struct check_stable *)there->layer)->low);
+      c, &c->layer, p->digest->entries[r].peer, ((const struct check_stable *)there->layer)->low);
   }
 }
 
@@ -212,7 +212,7 @@ static enum neap_verdict check_stable_event(
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct neap_judge *there = neap_judge_of(layer, &layer->view->members[i]->addr);
     for (uint32_t r = 0; there && r < event->digest->count; r++)
-      look(c, there, &event->digest->rows[r]);
+      look(c, there, &event->digest->entries[r]);
   }
   return NEAP_PASS;
 }
@@ -240,8 +240,8 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
 const struct neap_class neap_check_stable = {
   .name = "check_stable",
   .doc = "Watches that nothing is freed that somebody lacks, or was promised.",
-  .needs = "mcast_reliable digest",
-  .hears = "stable view",
+  .requires = "mcast_reliable digest",
+  .requires_above = "stable view",
   .size = sizeof(struct check_stable),
   .peer_size = sizeof(struct peer),
   .peer_gone = check_stable_peer_gone,
@@ -249,6 +249,6 @@ const struct neap_class neap_check_stable = {
   .open = check_stable_open,
   .up = check_stable_up,
   .event = check_stable_event,
-  .still = check_stable_still,
+  .end_turn = check_stable_still,
   .close = check_stable_close,
 };

@@ -89,7 +89,7 @@ static void given(struct check_state *c, const struct neap_digest *digest, bool 
   char who[NEAP_ADDR_TEXT];
   c->given++;
   for (uint32_t i = 0; digest && i < digest->count; i++) {
-    const struct neap_digest_entry *row = &digest->rows[i];
+    const struct neap_digest_entry *row = &digest->entries[i];
     const struct peer *p = neap_peer_state_find(&c->layer, row->peer);
     if (p && !sure && p->before > row->delivered)
       neap_judge_complain(&c->layer, "a state that has %s's #%llu is said to end at #%llu",
@@ -201,7 +201,7 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
 const struct neap_class neap_check_state = {
   .name = "check_state",
   .doc = "Watches that no digest is ahead of its state, and no message comes twice.",
-  .needs = "state",
+  .requires = "state",
   .size = sizeof(struct check_state),
   .peer_size = sizeof(struct peer),
   .peer_gone = check_state_peer_gone,
@@ -209,6 +209,6 @@ const struct neap_class neap_check_state = {
   .open = check_state_open,
   .up = check_state_up,
   .event = check_state_event,
-  .still = check_state_still,
+  .end_turn = check_state_still,
   .close = check_state_close,
 };

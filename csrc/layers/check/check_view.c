@@ -94,7 +94,7 @@ static void check_view_close(struct neap_layer *layer)
 const struct neap_class neap_check_view = {
   .name = "check_view",
   .doc = "Watches that all members are told the same views, in one order.",
-  .needs = "view",
+  .requires = "view",
   .size = sizeof(struct check_view),
   .attrs = check_view_attrs,
   .open = check_view_open,

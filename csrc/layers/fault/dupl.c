@@ -55,7 +55,7 @@ static void double_all(struct dupl *d, struct neap_batch *batch, bool up, struct
     neap_batch_push(out, m);
     for (uint64_t c = 0; twice && c < d->copies; c++) {
       struct neap_msg *copy = neap_msg_clone(m);
-      copy->ticket = 0;
+      copy->request_id = 0;
       neap_batch_push(out, copy);
       ++*(up ? &d->doubled_up : &d->doubled_down);
     }
@@ -98,7 +98,7 @@ const struct neap_class neap_dupl = {
   .open = dupl_open,
   .down = dupl_down,
   .up = dupl_up,
-  .may = neap_chosen_may,
+  .validate = neap_chosen_may,
   .changed = dupl_changed,
   .close = dupl_close,
 };

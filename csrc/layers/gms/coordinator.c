@@ -326,8 +326,8 @@ static struct neap_digest *digest_of(const struct neap_view *view, const struct 
 static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
-    neap_write_u32(w, digest->rows[i].epoch);
-    neap_write_u8(w, digest->rows[i].mode);
+    neap_write_u32(w, digest->entries[i].epoch);
+    neap_write_u8(w, digest->entries[i].mode);
   }
 }
 
@@ -336,7 +336,7 @@ static void write_names(struct neap_writer *w, const struct neap_digest *digest)
 {
   uint32_t room = NAMES_MAX;
   for (uint32_t i = 0; i < digest->count; i++) {
-    const char *name = digest->rows[i].peer->name;
+    const char *name = digest->entries[i].peer->name;
     uint32_t len = (uint32_t)strlen(name);
     if (len > room) len = 0;
     room -= len;

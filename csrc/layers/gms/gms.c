@@ -586,7 +586,7 @@ static void gms_check(const struct neap_layer *layer)
   NEAP_ASSERT(!g->naming == !g->names.armed);
   NEAP_ASSERT((g->proposed && !g->placed) == g->policy_limit.armed);
   NEAP_ASSERT(!g->early.count || g->naming || !g->risen);
-  NEAP_ASSERT(g->layer.attends == (g->naming || !g->risen));
+  NEAP_ASSERT(g->layer.bypass_disabled == (g->naming || !g->risen));
   NEAP_ASSERT(!g->naming || g->naming == gms_view(g));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
@@ -600,19 +600,19 @@ static void gms_check(const struct neap_layer *layer)
 const struct neap_class neap_gms = {
   .name = "gms",
   .doc = "Members join, leave and crash; everybody who stays sees the same views.",
-  .needs = "mcast_reliable ucast_reliable discovery suspicion digest",
-  .hears = "rsvp(view_ack=rsvp)",
-  .gives = "view",
+  .requires = "mcast_reliable ucast_reliable discovery suspicion digest",
+  .requires_above = "rsvp(view_ack=rsvp)",
+  .provides = "view",
   .size = sizeof(struct gms),
   .peer_size = sizeof(struct gms_peer),
   .peer_gone = gms_peer_gone,
   .headers = gms_headers,
   .attrs = gms_attrs,
   .ops = gms_ops,
-  .looks = "decisions doing history",
+  .readonly = "decisions doing history",
   .open = gms_open,
   .up = gms_up,
-  .unseen = NEAP_BYPASS_UP_UCAST, /* Multicasts may be of somebody outside. */
+  .bypass = NEAP_BYPASS_UP_UCAST, /* Multicasts may be of somebody outside. */
   .event = gms_event,
   .close = gms_close,
   .check = gms_check,

@@ -202,7 +202,7 @@ static void read_own(struct gms *g, struct neap_msg *m, struct neap_digest *dige
   struct neap_reader r = neap_reader_of(own->epochs.at, own->epochs.len);
   struct neap_reader names = neap_reader_of(own->names.at, own->names.len);
   for (uint32_t i = 0; i < digest->count; i++) {
-    struct neap_digest_entry *row = &digest->rows[i];
+    struct neap_digest_entry *row = &digest->entries[i];
     row->epoch = neap_read_u32(&r);
     row->mode = neap_read_u8(&r);
     struct neap_slice name = neap_read_slice(&names, neap_read_u8(&names));

@@ -68,7 +68,7 @@ void gms_words_drop(struct gms *g)
 
 void gms_attend(struct gms *g)
 {
-  g->layer.attends = g->naming || !g->risen;
+  g->layer.bypass_disabled = g->naming || !g->risen;
 }
 
 static void words_up(struct gms *g)

@@ -141,7 +141,7 @@ void nakack_digest_set(struct nakack *n, const struct neap_event *event)
   const struct neap_digest *digest = event->digest;
   bool state = event->kind == NEAP_EVENT_DIGEST_OVERWRITE && event->flag;
   if (state) neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_REWOUND});
-  for (uint32_t i = 0; i < digest->count; i++) set_row(n, &digest->rows[i], event->kind, state);
+  for (uint32_t i = 0; i < digest->count; i++) set_row(n, &digest->entries[i], event->kind, state);
   if (!state) return;
   n->awaits = true;
   n->caught = false;

@@ -482,7 +482,7 @@ static void check_window(const struct nakack *n, const struct neap_window *w)
 
 static void check_foreign(const struct nakack *n, const struct stream *s)
 {
-  bool told = !s->run->mover.queued && !(s->redone && s->redone->mover.queued);
+  bool told = !s->run->completion.queued && !(s->redone && s->redone->completion.queued);
   NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
   NEAP_ASSERT(n->xmit_from_random_member || s->win.low == s->win.hd);
   NEAP_ASSERT(s->win.low == s->win.hd ? !s->kept : s->kept <= s->win.bytes);
@@ -503,7 +503,7 @@ static void check_own(const struct nakack *n)
 {
   const struct neap_window *w = &n->own->win;
   NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->window_stored);
-  NEAP_ASSERT(!neap_seqno_after(w->low, n->own->run->applied) || n->own->run->mover.closed);
+  NEAP_ASSERT(!neap_seqno_after(w->low, n->own->run->applied) || n->own->run->completion.closed);
   NEAP_ASSERT(n->current_seqno == w->high && n->current_low == w->low);
   NEAP_ASSERT(!n->turn || neap_seqno_after(n->turn, n->others));
   NEAP_ASSERT(!n->waited || n->mode_timer.armed || !n->mode_timeout);
@@ -584,7 +584,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   struct neap_digest *digest = event->digest;
   switch (event->kind) {
   case NEAP_EVENT_APPLIED:
-    nakack_applied(n, neap_peer_state(layer, event->receipts->mover.peer));
+    nakack_applied(n, neap_peer_state(layer, event->receipts->completion.peer));
     return NEAP_STOP;
   case NEAP_EVENT_VIEW:
     if (!up) nakack_view(n, event->view);
@@ -693,23 +693,23 @@ static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, v
 const struct neap_class neap_nakack = {
   .name = "nakack",
   .doc = "Multicasts arrive, once, in their sender's order, in nak or ack mode.",
-  .needs = "multicast unicast",
-  .hears = "view stable(retransmission=nak,resend_last_seqno_max_times!=0,force=false) "
-           "stable(xmit_from_random_member=true)",
-  .gives = "mcast_reliable mcast_fifo digest",
+  .requires = "multicast unicast",
+  .requires_above = "view stable(retransmission=nak,resend_last_seqno_max_times!=0,force=false) "
+                    "stable(xmit_from_random_member=true)",
+  .provides = "mcast_reliable mcast_fifo digest",
   .size = sizeof(struct nakack),
   .peer_size = sizeof(struct stream),
   .peer_gone = nakack_peer_gone,
   .headers = nakack_headers,
   .attrs = nakack_attrs,
   .ops = nakack_ops,
-  .looks = "windows",
+  .readonly = "windows",
   .open = nakack_open,
   .down = nakack_down,
   .up = nakack_up,
-  .unseen = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
+  .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = nakack_event,
-  .may = nakack_may,
+  .validate = nakack_may,
   .changed = nakack_changed,
   .close = nakack_close,
   .check = nakack_check,

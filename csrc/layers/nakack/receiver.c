@@ -602,7 +602,7 @@ void nakack_hearsay_fire(struct neap_layer *layer, struct neap_timer *timer)
 void nakack_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
-    const struct neap_digest_entry *row = &digest->rows[i];
+    const struct neap_digest_entry *row = &digest->entries[i];
     struct stream *s = neap_peer_state_find(&n->layer, row->peer);
     if (!s || !s->known) continue;
     if (s != n->own) {

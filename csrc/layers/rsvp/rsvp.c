@@ -95,7 +95,7 @@ static void rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct rsvp *r = (struct rsvp *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    if (m->ticket && m->flags & NEAP_RSVP) neap_rsvp_send(r, m);
+    if (m->request_id && m->flags & NEAP_RSVP) neap_rsvp_send(r, m);
   neap_pass_down(layer, batch);
 }
 
@@ -267,19 +267,19 @@ static const struct neap_op rsvp_ops[] = {
 const struct neap_class neap_rsvp = {
   .name = "rsvp",
   .doc = "A send waits until its targets have it.",
-  .needs = "mcast_reliable ucast_reliable view",
-  .gives = "rsvp",
+  .requires = "mcast_reliable ucast_reliable view",
+  .provides = "rsvp",
   .size = sizeof(struct rsvp),
   .peer_size = sizeof(struct peer),
   .peer_gone = rsvp_peer_gone,
   .headers = rsvp_headers,
   .attrs = rsvp_attrs,
   .ops = rsvp_ops,
-  .looks = "waiting",
+  .readonly = "waiting",
   .open = rsvp_open,
   .down = rsvp_down,
   .up = rsvp_up,
-  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = rsvp_event,
   .changed = rsvp_changed,
   .close = rsvp_close,

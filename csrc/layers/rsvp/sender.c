@@ -272,7 +272,7 @@ void neap_rsvp_ask(struct rsvp *r, const struct neap_event *event)
 
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
-  struct request *q = neap_rsvp_by_ticket(r, m->ticket);
+  struct request *q = neap_rsvp_by_ticket(r, m->request_id);
   NEAP_ASSERT(q && !q->flies); /* ASK came just before. */
   aim(r, q, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
   if (!take_id(r, q)) {
@@ -346,7 +346,8 @@ void neap_rsvp_close(struct rsvp *r)
 
 void neap_rsvp_placed(struct rsvp *r, const struct neap_event *event)
 {
-  struct request *q = event->msg->ticket ? neap_rsvp_by_ticket(r, event->msg->ticket) : NULL;
+  struct request *q =
+    event->msg->request_id ? neap_rsvp_by_ticket(r, event->msg->request_id) : NULL;
   if (q) q->place = event->number;
 }
 
@@ -448,7 +449,7 @@ static struct neap_msg *payload(struct rsvp *r, const struct request *q)
   struct neap_msg *m = neap_msg_clone(q->payload);
   m->charge = len;
   m->charges = 1;
-  m->ticket = 0;
+  m->request_id = 0;
   m->flags = (uint16_t)((m->flags & ~NEAP_OOB) | NEAP_RSVP);
   m->marks |= NEAP_NO_LOOPBACK;
   r->payloads++;

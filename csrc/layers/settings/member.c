@@ -147,7 +147,7 @@ void settings_mine_due(struct settings *s, uint64_t now)
 void settings_unpromise(struct settings *s)
 {
   s->promise_due = 0;
-  s->layer.stack->promised = NULL;
+  s->layer.stack->prepared = NULL;
 }
 
 int settings_check_table(struct settings *s, const struct table *table, struct neap_text *why)
@@ -163,7 +163,7 @@ int settings_check_table(struct settings *s, const struct table *table, struct n
   s->promise = (struct neap_set){.changes = s->promised.changes, .count = s->promised.count};
   int code = neap_stack_validate_set(s->layer.stack, &s->promise, text, sizeof text);
   neap_text_add(why, "%s", text);
-  if (!code) s->layer.stack->promised = &s->promise;
+  if (!code) s->layer.stack->prepared = &s->promise;
   return code;
 }
 

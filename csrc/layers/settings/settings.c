@@ -360,17 +360,17 @@ static void settings_check(const struct neap_layer *layer)
 const struct neap_class neap_settings = {
   .name = "settings",
   .doc = "What the whole group sets, all members set, or nobody does.",
-  .needs = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo view",
-  .gives = "settings",
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo view",
+  .provides = "settings",
   .size = sizeof(struct settings),
   .peer_size = sizeof(struct peer),
   .headers = settings_headers,
   .attrs = settings_attrs,
   .ops = settings_ops,
-  .looks = "group",
+  .readonly = "group",
   .open = settings_open,
   .up = settings_up,
-  .unseen =
+  .bypass =
     NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = settings_event,
   .close = settings_close,

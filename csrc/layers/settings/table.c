@@ -178,7 +178,7 @@ void settings_plan(const struct settings *s, const char *text, struct plan *plan
     /* What could not be set here before was told then, and hinders nobody now. */
     if (!find_attr(s, row.name, &change, stays ? &unheard : &plan->problems)) continue;
     if (stays && same(row.value, current(&change, is))) continue;
-    change.own = !known;
+    change.is_local = !known;
     add_change(plan, change, row.value);
   }
   for (const char *at = s->now.text; next_row(&at, &row);) {

@@ -276,9 +276,9 @@ static void was_read(struct state_transfer *s, const struct neap_digest *seen)
 {
   struct neap_digest *sure = s->given_digest;
   struct neap_digest *perhaps = neap_digest_new(sure->count + seen->count);
-  for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(perhaps, seen->rows[i]);
+  for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(perhaps, seen->entries[i]);
   for (uint32_t i = 0; i < sure->count; i++) {
-    struct neap_digest_entry row = sure->rows[i];
+    struct neap_digest_entry row = sure->entries[i];
     if (neap_digest_find(seen, row.peer)) continue;
     row.delivered = row.received = INT64_MAX;
     neap_digest_add(perhaps, row);

@@ -460,7 +460,8 @@ void state_forget(struct state_transfer *s, struct place *p)
 
 void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure)
 {
-  for (struct neap_digest_entry *row = digest->rows; row < digest->rows + digest->count; row++) {
+  for (struct neap_digest_entry *row = digest->entries; row < digest->entries + digest->count;
+       row++) {
     const struct place *p = neap_peer_state_find(&s->layer, row->peer);
     uint64_t at = !p ? 0 : sure ? p->skip : p->replay;
     if (!at || !neap_seqno_after(at, row->delivered)) continue;
@@ -545,10 +546,10 @@ static void learn(struct state_transfer *s)
     p->skip = p->replay = 0;
   }
   for (uint32_t i = 0; i < s->perhaps->count; i++)
-    place_of(s, s->perhaps->rows[i].peer)->replay = s->perhaps->rows[i].delivered;
+    place_of(s, s->perhaps->entries[i].peer)->replay = s->perhaps->entries[i].delivered;
   const struct neap_digest *sure = s->sure;
   for (uint32_t i = 0; i < sure->count; i++)
-    place_of(s, sure->rows[i].peer)->skip = sure->rows[i].delivered;
+    place_of(s, sure->entries[i].peer)->skip = sure->entries[i].delivered;
 }
 
 void state_commit(struct state_transfer *s)

@@ -122,8 +122,8 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_digest(&w, digest);
   for (uint32_t i = 0; i < digest->count; i++) {
-    neap_write_u32(&w, digest->rows[i].epoch);
-    neap_write_u8(&w, digest->rows[i].mode);
+    neap_write_u32(&w, digest->entries[i].epoch);
+    neap_write_u8(&w, digest->entries[i].mode);
   }
   NEAP_ASSERT(!w.full);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
@@ -135,8 +135,8 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
   struct neap_reader r = neap_reader_of(m->body, m->len);
   struct neap_digest *digest = neap_read_digest(&r, s->layer.stack);
   for (uint32_t i = 0; digest && i < digest->count; i++) {
-    digest->rows[i].epoch = neap_read_u32(&r);
-    digest->rows[i].mode = neap_read_u8(&r) & 1;
+    digest->entries[i].epoch = neap_read_u32(&r);
+    digest->entries[i].mode = neap_read_u8(&r) & 1;
   }
   if (digest && !r.fault && !neap_reader_remaining(&r)) return digest;
   neap_digest_unref(digest);
@@ -321,8 +321,8 @@ static void state_transfer_check(const struct neap_layer *layer)
 const struct neap_class neap_state_transfer = {
   .name = "state_transfer",
   .doc = "A member gets the state of the group, and nothing twice or never.",
-  .needs = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view",
-  .gives = "state",
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view",
+  .provides = "state",
   .breaks = "jgroups5",
   .size = sizeof(struct state_transfer),
   .peer_size = sizeof(struct place),
@@ -331,7 +331,7 @@ const struct neap_class neap_state_transfer = {
   .attrs = state_transfer_attrs,
   .open = state_transfer_open,
   .up = state_transfer_up,
-  .unseen = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
+  .bypass = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = state_transfer_event,
   .close = state_transfer_close,
   .check = state_transfer_check,

@@ -174,7 +174,7 @@ bool neap_transport_version(const char *text, uint16_t *version)
 static bool looped_above(const struct neap_stack *stack)
 {
   for (uint32_t i = 0; i < stack->count; i++) {
-    const char *gives = stack->layers[i] ? stack->layers[i]->class->gives : NULL;
+    const char *gives = stack->layers[i] ? stack->layers[i]->class->provides : NULL;
     if (gives && strstr(gives, "mcast_reliable")) return true;
   }
   return false;

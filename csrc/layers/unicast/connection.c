@@ -218,7 +218,7 @@ void neap_unicast_forget(struct unicast *u, struct peer *p)
   if (!in->open) return;
   /* A message that comes again would be taken for a new one; one that waits may have been answered
    * for, or handed up out of order. */
-  bool busy = in->run->mover.out || (in->window.stored && p->member && !in->ended);
+  bool busy = in->run->completion.outstanding || (in->window.stored && p->member && !in->ended);
   if (busy) {
     in->closing = true;
     in->used = neap_now(&u->layer);

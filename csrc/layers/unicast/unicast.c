@@ -557,7 +557,7 @@ static void check_in(const struct peer *p)
   /* A gap is watched, and a report is on its way. */
   if (neap_seqno_after(in->heard, in->window.hd) && !in->halted)
     NEAP_ASSERT(in->gap.armed || in->repeat.armed);
-  if (in->run->mover.queued) return;
+  if (in->run->completion.queued) return;
   NEAP_ASSERT(in->run->applied == in->reported || in->report.armed);
   NEAP_ASSERT(!in->report_at || neap_seqno_after(in->report_at, in->run->applied));
 }
@@ -789,22 +789,22 @@ static void unicast_close(struct neap_layer *layer)
 const struct neap_class neap_unicast = {
   .name = "unicast",
   .doc = "Messages from one member to another arrive, in order, once.",
-  .needs = "unicast",
-  .hears = "view",
-  .gives = "ucast_reliable ucast_fifo",
+  .requires = "unicast",
+  .requires_above = "view",
+  .provides = "ucast_reliable ucast_fifo",
   .size = sizeof(struct unicast),
   .peer_size = sizeof(struct peer),
   .peer_gone = neap_unicast_gone,
   .headers = unicast_headers,
   .attrs = unicast_attrs,
   .ops = neap_unicast_ops,
-  .looks = "windows",
+  .readonly = "windows",
   .open = unicast_open,
   .down = unicast_down,
   .up = unicast_up,
-  .unseen = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = unicast_event,
-  .may = unicast_may,
+  .validate = unicast_may,
   .changed = unicast_changed,
   .close = unicast_close,
   .check = neap_unicast_check,

@@ -25,10 +25,39 @@ aliases.operations = {
 
 -- Keys of the table that is passed to neap.layer, and of the declarations in it.
 aliases.layer_keys = {
+  ask = "prepare_op",
+  falling_all = "down_mcast",
+  falling_one = "down_ucast",
+  gives = "provides",
+  hears = "requires_above",
+  looks = "readonly",
+  may = "validate",
+  needs = "requires",
+  rising_all = "up_mcast",
+  rising_one = "up_ucast",
+  still = "end_turn",
+  ticket = "request_id",
+  unseen = "bypass",
 }
 
 -- Methods of `self` in a Lua layer.
 aliases.layer_methods = {
+  asks = "set_rsvp_limit",
+  complain = "violation",
+  give = "attach",
+  horizon = "set_send_limit",
+  keep_member = "hold_member",
+  note = "mark",
+  room = "send_space",
+  sooner = "no_later_than",
+  tally = "byte_counter",
+  trouble = "warn",
+  will_be = "pending_value",
+}
+
+-- Fields of a message.
+aliases.message_fields = {
+  ticket = "request_id",
 }
 
 -- Kinds of the events that layers exchange.

@@ -111,7 +111,7 @@ local function hand_over(channel, plans, options)
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, row in ipairs(plans) do
     local change = list[index - 1]
-    change.layer, change.attr, change.own = row.pointer, row.attr, row.own or false
+    change.layer, change.attr, change.is_local = row.pointer, row.attr, row.own or false
     change.value.type, change.value.number, change.value.real = row.type, row.number, row.real
     if row.text then change.value.text = row.text end
   end

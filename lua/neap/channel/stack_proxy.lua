@@ -96,7 +96,7 @@ function Layer.__index(self, name)
       called_right(layer_self, name)
       local channel = layer_self[who][PRIVATE]
       watch_op(channel, layer_self[label], name, ...)
-      if instance.class.definition.ask then -- C asks, and has a turn that brings the answers.
+      if instance.class.definition.prepare_op then -- C asks, and has a turn that brings the answers.
         core.op(channel.world.handle, channel.id, layer_self[label], name, "")
       end
       return require("neap.layer").operate(instance, name, ...)

@@ -86,7 +86,7 @@ local function layer_page(out, layer)
   local path = source_of(layer.name)
   out[#out + 1] = ("\n## %s\n\n%s\n"):format(layer.name, layer.doc)
   local words = {}
-  for _, what in ipairs { "needs", "hears", "gives", "breaks" } do
+  for _, what in ipairs { "requires", "requires_above", "provides", "breaks" } do
     if layer[what] ~= "" then
       words[#words + 1] = ("*%s* %s"):format(what, reference.promises(layer[what]))
     end

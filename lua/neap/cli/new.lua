@@ -19,7 +19,7 @@ local param, counter = neap.param, neap.counter
 
 return neap.layer "NAME" {
   doc = "Numbers multicasts and counts those that were lost on the way.",
-  needs = "multicast",
+  requires = "multicast",
 
   headers = {
     id = ID, -- users' headers are 2048 and above, each id once in a stack

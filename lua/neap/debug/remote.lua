@@ -75,7 +75,7 @@ end
 
 local function operation(channel, name, op, argument)
   layer_named(channel, name)
-  local looks = attribute.layer(channel, name).class.looks
+  local looks = attribute.layer(channel, name).class.readonly
   looks = looks ~= nil and ffi.string(looks) or ""
   if not (" " .. looks .. " "):find(" " .. op .. " ", 1, true) then
     errors.raise("%s:%s() is not asked of others: it may change something", name, op)

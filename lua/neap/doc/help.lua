@@ -59,7 +59,7 @@ end
 
 function help.layer(layer, width)
   local out = { ("%s - %s"):format(layer.name, layer.doc) }
-  for _, what in ipairs { "needs", "hears", "gives", "breaks" } do
+  for _, what in ipairs { "requires", "requires_above", "provides", "breaks" } do
     if layer[what] ~= "" then
       out[#out + 1] = ("%s: %s"):format(what, reference.promises(layer[what]))
     end
@@ -84,8 +84,8 @@ function help.attribute(layer, attr)
   return table.concat(out, "\n")
 end
 
-local RELATIONS = { { "gives", "given by" }, { "needs", "needed by" },
-  { "hears", "heard from above by" }, { "breaks", "broken by" } }
+local RELATIONS = { { "provides", "given by" }, { "requires", "needed by" },
+  { "requires_above", "heard from above by" }, { "breaks", "broken by" } }
 
 -- Who gives, needs, hears and breaks a promise.
 function help.promise(row)
@@ -97,7 +97,7 @@ function help.promise(row)
       if reference.has(list, row.word) then names[#names + 1] = name end
     end
     if names[1] then out[#out + 1] = ("%s: %s"):format(relation[2], table.concat(names, " ")) end
-    if relation[1] == "gives" and not names[1] then out[#out + 1] = "given by no layer yet" end
+    if relation[1] == "provides" and not names[1] then out[#out + 1] = "given by no layer yet" end
   end
   return table.concat(out, "\n")
 end

@@ -89,7 +89,7 @@ local function ops_of(class)
   while class.ops ~= nil and class.ops[index].name ~= nil do
     local name = str(class.ops[index].name)
     rows[#rows + 1] = { name = name, doc = str(class.ops[index].doc),
-      looks = (" " .. (str(class.looks) or "") .. " "):find(" " .. name .. " ", 1, true) ~= nil }
+      readonly = (" " .. (str(class.readonly) or "") .. " "):find(" " .. name .. " ", 1, true) ~= nil }
     index = index + 1
   end
   return rows
@@ -100,8 +100,8 @@ function reference.layer(name)
   local found = classes.find(name) or classes.find_file(name)
   if not found then return nil end
   local class = found.class
-  return { name = name, doc = str(class.doc) or "", needs = str(class.needs) or "",
-    hears = str(class.hears) or "", gives = str(class.gives) or "",
+  return { name = name, doc = str(class.doc) or "", requires = str(class.requires) or "",
+    requires_above = str(class.requires_above) or "", provides = str(class.provides) or "",
     breaks = str(class.breaks) or "", attrs = attrs_of(class), ops = ops_of(class),
     lua = found.layer ~= nil }
 end

@@ -2,6 +2,7 @@
 -- functions.  Everything that C points to is kept in the class for as long as anybody uses it.
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
@@ -16,12 +17,13 @@ local ATTRS_MAX = 32 -- NEAP_BIND_ATTRS
 local ABI = 1
 
 local FIELDS = {
-  "doc", "needs", "hears", "gives", "breaks", "peer", "peer_gone", "headers", "attrs", "ops",
-  "open", "down", "up", "each_down", "each_up", "event", "ask", "still", "may", "changed",
-  "close", "check", "unseen",
+  "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
+  "attrs", "ops", "open", "down", "up", "each_down", "each_up", "event", "prepare_op", "end_turn",
+  "validate", "changed", "close", "check", "bypass",
 }
-local WORDS = { doc = true, needs = true, hears = true, gives = true, breaks = true, unseen = true }
-local UNSEEN = { up_mcast = 1, up_ucast = 2, down_mcast = 4, down_ucast = 8 }
+local WORDS = { doc = true, requires = true, requires_above = true, provides = true,
+  breaks = true, bypass = true }
+local BYPASS = { up_mcast = 1, up_ucast = 2, down_mcast = 4, down_ucast = 8 }
 local TABLES = { headers = true, attrs = true, ops = true }
 
 -- ---- attributes ---------------------------------------------------------------------------------
@@ -61,7 +63,7 @@ end
 
 -- One row; `c` is its struct neap_attr.
 local function attr(layer, row, index, c, methods)
-  if methods[row.name] then
+  if rawget(methods, row.name) then
     errors.raise("%s: an attribute cannot be called '%s': layers have a method of that name",
       layer, row.name)
   end
@@ -145,9 +147,9 @@ local function functions(c, definition)
   if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
   if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end
   if definition.event then c.event = pointer(C.neap_bind_layer_event) end
-  if definition.ask then c.ask = pointer(C.neap_bind_layer_prepare_op) end
-  if definition.still then c.still = pointer(C.neap_bind_layer_end_turn) end
-  if definition.may then c.may = pointer(C.neap_bind_layer_validate) end
+  if definition.prepare_op then c.prepare_op = pointer(C.neap_bind_layer_prepare_op) end
+  if definition.end_turn then c.end_turn = pointer(C.neap_bind_layer_end_turn) end
+  if definition.validate then c.validate = pointer(C.neap_bind_layer_validate) end
   if definition.check then c.check = pointer(C.neap_bind_layer_check) end
 end
 
@@ -175,26 +177,28 @@ local function breaks_of(definition, headers)
 end
 
 -- Batches that pass it: "up_mcast down_ucast".
-local function unseen_of(layer, words)
+local function bypass_of(layer, words)
   local bits = 0
   for word in (words or ""):gmatch "%S+" do
-    if not UNSEEN[word] then
-      errors.raise("%s: unseen says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
+    word = aliases.resolve(aliases.layer_keys, word)
+    if not BYPASS[word] then
+      errors.raise("%s: bypass says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
         layer, word)
     end
-    bits = bit.bor(bits, UNSEEN[word])
+    bits = bit.bor(bits, BYPASS[word])
   end
   return bits
 end
 
 -- { name, class (C), definition, rows, metrics, header, headers, ops }.
 return function(name, definition, methods)
+  definition = aliases.translate(aliases.layer_keys, definition)
   check_fields(name, definition)
   local c = ffi.new "struct neap_class"
   local class = { name = name, class = c, definition = definition, rows = definition.attrs or {} }
   c.name, c.doc, c.abi = name, definition.doc, ABI
-  c.needs, c.hears = definition.needs or "", definition.hears or ""
-  c.gives, c.unseen = definition.gives or "", unseen_of(name, definition.unseen)
+  c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
+  c.provides, c.bypass = definition.provides or "", bypass_of(name, definition.bypass)
   c.size, c.peer_size = ffi.sizeof "struct neap_bind_layer", 8
   class.attrs, class.metrics = attrs_of(name, class.rows, methods)
   c.attrs = class.attrs
@@ -209,14 +213,15 @@ return function(name, definition, methods)
   if definition.ops then
     class.op_rows = ops_of(name, definition.ops)
     c.ops = class.op_rows
-    local looks = {}
+    local readonly = {}
     for _, op in ipairs(keys.sorted(definition.ops)) do
       class.ops[op] = definition.ops[op].run
       class.op_names[#class.op_names + 1] = op
-      if definition.ops[op].looks then looks[#looks + 1] = op end
+      local declared = aliases.translate(aliases.layer_keys, definition.ops[op])
+      if declared.readonly then readonly[#readonly + 1] = op end
     end
-    class.looks = table.concat(looks, " ") -- C points to it.
-    c.looks = class.looks
+    class.readonly = table.concat(readonly, " ") -- C points to it.
+    c.readonly = class.readonly
   end
   functions(c, definition)
   return class

@@ -42,7 +42,7 @@ event.IN_EVENT = IN_EVENT
 local function digest_of(digest)
   local list = {}
   for index = 1, digest.count do
-    local row = digest.rows[index - 1]
+    local row = digest.entries[index - 1]
     list[index] = { name = message.name(row.peer), address = message.address(row.peer),
       delivered = quantity.exact(row.delivered), received = quantity.exact(row.received) }
   end

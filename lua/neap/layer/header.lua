@@ -86,7 +86,7 @@ local function rows_of(layer, fields, struct)
     local c = rows[index - 1]
     field.at = ffi.offsetof(ffi.typeof(struct), "f_" .. field[1])
     field[3] = field[3] or ""
-    c.name, c.doc, c.at, c.form = field[1], field[3], field.at, FORMS[field[2]][1]
+    c.name, c.doc, c.at, c.type = field[1], field[3], field.at, FORMS[field[2]][1]
     present_when(layer, field, fields, c)
   end
   return rows
@@ -186,7 +186,7 @@ local function known_fields(rows, count)
   local fields = {}
   for index = 1, count do
     local row = rows[index - 1]
-    fields[index] = { ffi.string(row.name), FORM_NAMES[row.form + 1], at = row.at }
+    fields[index] = { ffi.string(row.name), FORM_NAMES[row.type + 1], at = row.at }
   end
   return fields
 end
@@ -218,7 +218,7 @@ local function one(layer, definition, doc, c)
     made = rows_of(layer, fields, struct)
     c.name, c.protocol, c.class = layer, id, class
     c.size, c.doc = ffi.sizeof(ffi.typeof(struct)), doc
-    c.rows, c.row_count = made, #fields
+    c.dynamic_fields, c.dynamic_count = made, #fields
   end
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])

@@ -165,7 +165,7 @@ end
 errands[MAY] = function(instance)
   local rows, value = instance.class.rows, instance.c.value
   local given = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
-  return instance.class.definition.may(instance.object, rows[instance.c.number + 1].name, given)
+  return instance.class.definition.validate(instance.object, rows[instance.c.number + 1].name, given)
 end
 
 errands[GONE] = function(instance)
@@ -177,7 +177,7 @@ errands[GONE] = function(instance)
 end
 
 errands[STILL] = function(instance)
-  instance.class.definition.still(instance.object)
+  instance.class.definition.end_turn(instance.object)
   settle(instance)
 end
 
@@ -200,7 +200,7 @@ errands[EVENT] = function(instance)
 end
 
 errands[ASK] = function(instance)
-  instance.class.definition.ask(instance.object, instance.class.op_names[instance.c.number + 1])
+  instance.class.definition.prepare_op(instance.object, instance.class.op_names[instance.c.number + 1])
   settle(instance)
 end
 
@@ -238,7 +238,7 @@ end
 -- New code for a running instance (reload.lua): `by_old` gives new functions for old ones.
 local function adopt(instance, class, by_old)
   local running = instance.class.class -- What C points to stays, with the functions it has now.
-  for _, field in ipairs { "up", "down", "event", "still", "may", "check", "ask" } do
+  for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check", "prepare_op" } do
     running[field] = class.class[field]
   end
   instance.before = instance.class

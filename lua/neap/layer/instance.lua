@@ -22,6 +22,7 @@
 --     states, names, top   of members, by slot
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -244,7 +245,8 @@ local function flagged(m, options)
   if options.background then marks = bit.bor(marks, BACKGROUND) end
   m.flags, m.marks = flags, marks
   if options.type then m.type = options.type end
-  if options.ticket then m.ticket = options.ticket end
+  local request_id = aliases.translate(aliases.layer_keys, options).request_id
+  if request_id then m.request_id = request_id end
 end
 
 -- Options as of `new`, for a message that the layer has.
@@ -305,7 +307,7 @@ function Object:put(box, fields, name)
   it.put(live(box), layer.slots[it.index], layer.at[it.index], fields)
   if box.place ~= IN_HAND then return box end
   local batch = instance.c.batch
-  batch.heads = bit.bor(batch.heads, bit.lshift(1ULL, layer.slots[it.index]))
+  batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[it.index]))
   return box
 end
 
@@ -381,7 +383,7 @@ function Object:after(delay, f, options)
 end
 
 -- The same, unless it is due before that already.
-function Object:sooner(delay, f, options)
+function Object:no_later_than(delay, f, options)
   local instance, due = self[inside], self:due(f)
   if due and due <= self:now() + quantity.ns(delay) then return end
   Object.after(instance.object, delay, f, options)
@@ -499,7 +501,7 @@ function Object:name_of(who)
 end
 
 -- Something that will not mend itself, about a member or nobody: for the application.
-function Object:trouble(what, who)
+function Object:warn(what, who)
   local name = ffi.string(self[inside].c.layer.name)
   self:event_up("trouble", { peer = who, text = name .. ": " .. what })
 end
@@ -529,7 +531,7 @@ local function claim(run, seqno)
 end
 
 -- The message is the run's `seqno`; what it is done with moves run:applied().
-function Run:give(box, seqno)
+function Run:attach(box, seqno)
   live(box)
   claim(self, seqno)
   if not C.neap_bind_receipt_attach(self.c, live(box), seqno) then
@@ -538,7 +540,7 @@ function Run:give(box, seqno)
 end
 
 -- This one is done with, without a message.
-function Run:note(seqno)
+function Run:mark(seqno)
   claim(self, seqno)
   C.neap_bind_receipt_done(self.c, seqno)
 end
@@ -557,19 +559,19 @@ function Run:close()
   C.neap_bind_receipts_close(self.c)
 end
 
-local Tally = {}
-Tally.__index = Tally
+local ByteCounter = {}
+ByteCounter.__index = ByteCounter
 
 -- This message's bytes are counted when it is done with.
-function Tally:give(box)
+function ByteCounter:attach(box)
   if not C.neap_bind_byte_counter_attach(self.c, live(box)) then
     errors.raise("this message is counted already")
   end
 end
 
-function Tally:bytes() return quantity.exact(self.c.bytes) end
+function ByteCounter:bytes() return quantity.exact(self.c.bytes) end
 
-function Tally:close()
+function ByteCounter:close()
   self.runs[self.key] = nil
   C.neap_bind_byte_counter_close(self.c)
 end
@@ -592,16 +594,16 @@ function Object:receipts(who, applied)
 end
 
 -- Counts bytes that the application is done with; "tallied" comes with e.run when there are more.
-function Object:tally(who)
+function Object:byte_counter(who)
   local instance = self[inside]
   return kept(instance, C.neap_bind_byte_counter(pointer(instance), peer_named(instance, who)), who,
-    Tally)
+    ByteCounter)
 end
 
 -- ---- admission --------------------------------------------------------------------------------
 
 -- So many bytes and messages may have been sent to `to` (nil: all) since the beginning.
-function Object:horizon(bytes, count, to)
+function Object:set_send_limit(bytes, count, to)
   local instance = self[inside]
   C.neap_bind_gate_set_limit(pointer(instance), peer_named(instance, to), bytes, count)
 end
@@ -614,7 +616,7 @@ function Object:admitted(to)
 end
 
 -- There is room for: bytes, messages.
-function Object:room(to)
+function Object:send_space(to)
   local instance = self[inside]
   local bytes = C.neap_bind_gate_space(pointer(instance), peer_named(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
@@ -626,7 +628,7 @@ function Object:admit(box)
 end
 
 -- So many synchronous sends may have begun.
-function Object:asks(count) C.neap_bind_gate_set_rsvp_limit(pointer(self[inside]), count) end
+function Object:set_rsvp_limit(count) C.neap_bind_gate_set_rsvp_limit(pointer(self[inside]), count) end
 
 -- Bytes that the application still takes.
 function Object:rx_space()
@@ -646,7 +648,7 @@ end
 -- ---- simulation -------------------------------------------------------------------------------
 
 -- A promise is broken: sim:violations() has it, with this member's name and the time.
-function Object:complain(format, ...)
+function Object:violation(format, ...)
   local text = select("#", ...) > 0 and format:format(...) or format
   C.neap_bind_complain(pointer(self[inside]), text)
 end
@@ -667,6 +669,10 @@ function Object:others()
     local other = list[index]
     if other then return other.object, message.name(other.c.layer.stack.self) end
   end
+end
+
+for _, methods in ipairs { Object, Run, ByteCounter } do
+  aliases.install(aliases.layer_methods, methods)
 end
 
 return {

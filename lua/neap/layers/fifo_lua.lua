@@ -51,8 +51,8 @@ end
 
 return neap.layer "fifo_lua" {
   doc = "Multicasts of one sender come out in the order they went in.",
-  needs = "multicast",
-  gives = "mcast_fifo",
+  requires = "multicast",
+  provides = "mcast_fifo",
   breaks = "jgroups5",
 
   peer = function() return { next = 0, slot = {}, held = 0 } end,

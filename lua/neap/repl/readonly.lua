@@ -45,7 +45,7 @@ local function layer_of(layer, name)
   local row = reference.layer(class)
   return object(layer, name, function(_, key)
     for _, op in ipairs(row and row.ops or {}) do
-      if op.name == key and op.looks then
+      if op.name == key and op.readonly then
         return function(_, argument) return layer[key](layer, argument) end
       elseif op.name == key then
         return refusing(("%s:%s()"):format(name, key))

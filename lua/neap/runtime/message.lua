@@ -4,6 +4,7 @@
 -- The metatable keeps nothing of this file's state: a C type has one for the life of the process.
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
@@ -42,7 +43,8 @@ function fields.replayed(m) return bit.band(m.marks, REPLAYED) ~= 0 end
 function fields.own(m) return bit.band(m.marks, OWN) ~= 0 end
 function fields.len(m) return m.len end
 function fields.type(m) return m.type end
-function fields.ticket(m) return m.ticket end
+function fields.request_id(m) return m.request_id end
+aliases.install(aliases.message_fields, fields)
 function fields.reliable(m) return bit.band(m.flags, NO_RELIABILITY) == 0 end
 function fields.loopback(m) return bit.band(m.marks, NO_LOOPBACK) == 0 end
 function fields.background(m) return bit.band(m.marks, BACKGROUND) ~= 0 end

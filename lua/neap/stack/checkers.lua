@@ -24,12 +24,12 @@ end
 
 -- Name and place of the layer above which it watches; nil: not all is given that it watches.
 local function place_for(checker, layers)
-  local _, needs = words_of(checker, "needs")
+  local _, needs = words_of(checker, "requires")
   local top
   for _, word in ipairs(needs) do
     local found
     for index = #layers, 1, -1 do
-      if words_of(layers[index].class, "gives")[word] then found = index end
+      if words_of(layers[index].class, "provides")[word] then found = index end
     end
     if not found then return nil end
     if not top or found < top then top = found end
@@ -39,7 +39,7 @@ end
 
 local function gives(layers, word)
   for _, layer in ipairs(layers) do
-    if words_of(layer.class, "gives")[word] then return true end
+    if words_of(layer.class, "provides")[word] then return true end
   end
   return false
 end

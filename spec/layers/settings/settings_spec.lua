@@ -14,7 +14,7 @@ neap.layer "picky" {
     neap.param { "taste", unit = "", default = 0, live = "now", doc = "Set by the group." },
     neap.param { "hates", unit = "", default = 0, live = "now", doc = "What is not liked." },
   },
-  may = function(self, name, value)
+  validate = function(self, name, value)
     if name == "taste" and value == self.hates and value > 0 then return "I hate " .. value end
   end,
 }

@@ -48,7 +48,7 @@ describe("neap.layer", function()
   end)
 
   it("keeps promises: what it needs must be there", function()
-    local needy = neap.layer "needy" { doc = "x", needs = "view" }
+    local needy = neap.layer "needy" { doc = "x", requires = "view" }
     local stack = neap.stack(function(s) return s.stack "t" { "S.", needy {}, s.udp {} } end)
     local sim = neap.sim { seed = 1 }
     fails("needy needs 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })

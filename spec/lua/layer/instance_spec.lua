@@ -39,7 +39,7 @@ describe("events of a layer in Lua", function()
   it("carry digests: a question is answered, and asked", function()
     local told, own
     local asks = layer {
-      needs = "digest",
+      requires = "digest",
       event = function(self, e)
         if e.kind == "view" and not self.asked then
           self.asked = true
@@ -79,7 +79,7 @@ describe("events of a layer in Lua", function()
         problems[#problems + 1] = select(2, pcall(self.pass_event, self))
         local run = self:receipts(self:address(), 5)
         problems[#problems + 1] = select(2, pcall(run.note, run, 5))
-        run:note(6)
+        run:mark(6)
         problems[#problems + 1] = select(2, pcall(run.note, run, 6))
         problems[#problems + 1] = select(2, pcall(run.note, run, 5e6))
         run:close()
@@ -194,7 +194,7 @@ describe("a layer in Lua", function()
         self:pass_down(m)
       end,
       each_up = function(self, m, p)
-        p.run:give(m, self:get(m).seq)
+        p.run:attach(m, self:get(m).seq)
         if not pcall(p.run.give, p.run, m, 5) then self.again = self.again + 1 end
         self:pass_up(m)
       end,
@@ -220,14 +220,14 @@ describe("a layer in Lua", function()
     local bytes, early, late = {}, nil, nil
     local counts = layer {
       peer = function(self, name)
-        return { tally = self:tally(name), run = self:receipts(name, 5) }
+        return { tally = self:byte_counter(name), run = self:receipts(name, 5) }
       end,
       open = function(self) self.next = 5 end,
       each_up = function(self, m, p)
-        p.tally:give(m)
+        p.tally:attach(m)
         assert(not pcall(p.tally.give, p.tally, m))
         self.next = self.next + 1
-        p.run:give(m, self.next)
+        p.run:attach(m, self.next)
         early = p.run:reset(0)
         self:pass_up(m)
       end,
@@ -259,7 +259,7 @@ describe("a layer in Lua", function()
   it("is not called for batches that it says pass it unseen", function()
     local calls = { up = 0, down = 0 }
     local blind = layer {
-      unseen = "up_mcast down_ucast",
+      bypass = "up_mcast down_ucast",
       headers = { id = 2830, { "n", "u8" } },
       up = function(self, batch)
         for m in batch:each() do
@@ -283,19 +283,19 @@ describe("a layer in Lua", function()
     sim:settle()
     assert.same({ up = 1, down = 2 }, calls)
     assert.same({ "x", "seen" }, m.bob.got)
-    fails("unseen says up_mcast", layer, { unseen = "rising" })
+    fails("bypass says up_mcast", layer, { bypass = "rising" })
   end)
 
   it("bounds what may be sent, and says so itself to what it makes", function()
     local gate = layer {
-      open = function(self) self:horizon(1000, 3) end,
+      open = function(self) self:set_send_limit(1000, 3) end,
       ops = {
         more = { doc = "Room for one more.", run = function(self)
           local bytes, count = self:admitted()
-          self:horizon(bytes + 1000, count + 1)
+          self:set_send_limit(bytes + 1000, count + 1)
           return count
         end },
-        room = { doc = "What is left.", run = function(self) return { self:room() } end },
+        room = { doc = "What is left.", run = function(self) return { self:send_space() } end },
         own = { doc = "Admits one of its own.", run = function(self)
           local m = self:new { body = "own" }
           local ok = self:admit(m)
@@ -364,9 +364,9 @@ describe("a layer in Lua", function()
     local timer = layer {
       open = function(self)
         self:after("10ms", ring)
-        self:sooner("20ms", ring)
+        self:no_later_than("20ms", ring)
         due = { self:due(ring) }
-        self:sooner("5ms", ring)
+        self:no_later_than("5ms", ring)
         due[2] = self:due(ring)
         due[3] = self:due(function() end) == nil
       end,
@@ -385,7 +385,7 @@ describe("a layer in Lua", function()
         param { "high", default = 10, max = 100, live = "now", doc = "Not below low." },
         param { "pause", unit = "ns", default = "1s", min = "1ms", or_zero = true, live = "now",
           doc = "0: none." } },
-      may = function(self)
+      validate = function(self)
         if self:pending_value "low" > self:pending_value "high" then return "low would be above high" end
       end,
     }
@@ -401,7 +401,7 @@ describe("a layer in Lua", function()
     local asks = layer {
       ops = { who = { doc = "Tells.", run = function(self) return self.answer end },
         other = { doc = "Tells nothing.", run = function(self) return self.asked_for end } },
-      ask = function(self, op)
+      prepare_op = function(self, op)
         self.asked_for = op
         if op == "who" then self:event_down("digest_get", { query = true }) end
       end,
@@ -427,7 +427,7 @@ describe("a layer in Lua", function()
       ops = { compare = { doc = "Have all seen as many?", run = function(self)
         for other, name in self:others() do
           if other.seen ~= self.seen then
-            self:complain("%s has seen %d, not %d", name, other.seen, self.seen)
+            self:violation("%s has seen %d, not %d", name, other.seen, self.seen)
           end
         end
       end } },
@@ -457,7 +457,7 @@ describe("a layer in Lua", function()
         self:put(back, { hop = 1 })
         self:pass_down(back)
         self:pass_up(self:clone(m, { from = self:address() }))
-        self:trouble("relayed", m.from_address)
+        self:warn("relayed", m.from_address)
       end,
     }
     local sim, m = grouped(relay)

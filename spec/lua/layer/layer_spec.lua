@@ -48,7 +48,7 @@ describe("a layer in short form", function()
     local gone = {}
     local watch = neap.layer "watch" {
       doc = "Says who went.",
-      needs = "view",
+      requires = "view",
       peer = function(_, name) return { name = name } end,
       peer_gone = function(_, p) gone[#gone + 1] = p.name end,
       each_up = function(self, m) self:pass_up(m) end,
@@ -358,7 +358,7 @@ describe("a layer in Lua", function()
         param { "chance", default = 0.5, real = true, max = 1, live = "now", doc = "A real." },
         param { "label", default = "x", live = "now", doc = "A text." },
       },
-      may = function(_, name, value)
+      validate = function(_, name, value)
         if name == "even" and value % 2 == 1 then return "that is odd" end
       end,
       changed = function(self, name)

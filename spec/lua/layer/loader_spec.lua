@@ -189,7 +189,7 @@ describe("a plug-in", function()
       { "plugin 'none/missing.so'", "none/missing.so: there is no folder" },
       { "plugin 'text.so'", "text.so: ", "file too short" },
       { "plugin 'none.so'", "it exports no neap_plugin: a layer's file ends in NEAP_PLUGIN" },
-      { "plugin 'older.so'", "it is built for version 3 of layers, this is version 2" },
+      { "plugin 'older.so'", "it is built for version 4 of layers, this is version 3" },
       { "plugin 'shape.so'", "it is built with headers of another neap" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
       { "plugin 'unit.so'", "unit.rounds needs a unit, \"\" where it has none" },

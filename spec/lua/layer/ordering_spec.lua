@@ -22,7 +22,7 @@ describe("a layer in Lua", function()
       end
       local stir = neap.layer("stir" .. seed) {
         doc = "Does anything.",
-        needs = "multicast",
+        requires = "multicast",
         headers = { id = 2700 + seed, { "turned", "flag", "it came up before" } },
         up = function(self, batch)
           for m in batch:each() do

@@ -191,7 +191,7 @@ describe("a prompt that only reads", function()
     local looked = neap.layer "looked_at" {
       doc = "Has operations.",
       ops = {
-        tell = { doc = "Tells.", looks = true, run = function(_, what) return "told " .. what end },
+        tell = { doc = "Tells.", readonly = true, run = function(_, what) return "told " .. what end },
         act = { doc = "Acts.", run = function() error "it acted" end },
       },
     }
