@@ -16,7 +16,7 @@
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-local say, nothing_left, until_got = pair.send, pair.assert_drained, pair.await_count
+local say, assert_drained, await_count = pair.send, pair.assert_drained, pair.await_count
 
 local KINDS, MODES = { "timestamp", "handshake" }, { "ack", "nak" }
 local QUESTION = { timestamp = "send_first", handshake = "sync" }
@@ -75,7 +75,7 @@ describe("JGRP-1875", function()
         assert.is_true(g.ann.stack.unicast.stale > stale) -- The late ones were seen, and ignored.
         g.sim:settle()
         assert.equal(numbers(101, 565), g:got "bob") -- From the lowest on: nothing is missing.
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -90,7 +90,7 @@ describe("JGRP-1875", function()
           say(g, "ann", "bob", 561, 565)
           g.sim:settle()
           assert.equal(numbers(561, 565), g:got "bob") -- The lowest is 561: nothing comes twice.
-          nothing_left(g)
+          assert_drained(g)
           g.sim:close()
         end)
       end)
@@ -105,12 +105,12 @@ describe("JGRP-1875", function()
       g.sim:clear(lost)
       local xmits, tails = g.ann.stack.unicast.xmits, g.ann.stack.unicast.tail_xmits
       -- A while of silence, the highest; question, answer; request, what is missing.
-      assert.is_true(until_got(g, "bob", 120) < (mode == "ack" and 30 or 60))
+      assert.is_true(await_count(g, "bob", 120) < (mode == "ack" and 30 or 60))
       assert.equal(numbers(1, 120), g:got "bob")
       g.sim:settle()
       assert.is_true(g.ann.stack.unicast.xmits - xmits <= 20)
       assert.is_true(g.ann.stack.unicast.tail_xmits - tails <= 3)
-      nothing_left(g)
+      assert_drained(g)
     end))
 
     it(("a thousand messages in flight move one question and one answer, by %s in %s mode"):format(
@@ -126,7 +126,7 @@ describe("JGRP-1875", function()
       g.sim:settle()
       assert.equal(1, unicast.firsts_sent + unicast.syncs_sent)
       assert.equal(numbers(1, 1100), g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end))
 
     it(("whatever gets lost, traffic stays bounded, by %s in %s mode"):format(kind, mode),

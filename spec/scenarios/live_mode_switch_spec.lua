@@ -36,7 +36,9 @@ local function story(seed)
   local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" }, loss = 0.1,
     latency = "2ms", with = { unicast = { retransmission = "nak" } } }
   -- 200 messages a second of each kind from each, in some; in most a quarter of that is enough.
-  if seed % 10 == 0 then settings_group.traffic(g, 2000, "5ms") else settings_group.traffic(g, 500, "20ms") end
+  if seed % 10 == 0 then
+    settings_group.traffic(g, 2000, "5ms") else settings_group.traffic(g, 500, "20ms")
+  end
   g.sim:spawn(function()
     insist(g, "bob", "ack")
     is(g, "ack")

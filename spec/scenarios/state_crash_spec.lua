@@ -8,7 +8,8 @@ local ALL = { "ann", "bob", "cho", "dee" }
 
 -- cho asks ann while all talk; whoever says `word` dies of it.
 local function story(seed, word, lost, mode)
-  local c = counters.new { seed = seed, names = ALL, filler = 40000, delivery_delay = { ann = "2ms" },
+  local c = counters.new { seed = seed, names = ALL, filler = 40000,
+    delivery_delay = { ann = "2ms" },
     write_delay = seed % 2 == 0 and "1ms" or nil,
     with = { state_transfer = { mode = mode }, stable = { interval = "300ms" },
       fd_all = { timeout = "600ms", interval = "150ms" }, verify_suspect = { timeout = "200ms" } } }

@@ -16,7 +16,8 @@ local function options_of(seed, between, yes)
   return {
     seed = seed, names = { "ann", "bob", "cho" },
     filler = yes(35) and between(1, 400000) or 0,
-    delivery_delay = yes(50) and { ann = between(1, 10) .. "ms", cho = yes(30) and "1ms" or nil } or nil,
+    delivery_delay = yes(50) and { ann = between(1, 10) .. "ms",
+      cho = yes(30) and "1ms" or nil } or nil,
     write_delay = yes(50) and between(1, 20) .. "ms" or nil,
     faults = yes(50) and { loss = 0.1, jitter = "3ms", reorder = 0.1, duplicate = 0.05 } or {},
     with = {
@@ -65,7 +66,9 @@ local function walk(seed)
   local between, yes = draw(seed)
   local c = counters.new(options_of(seed, between, yes))
   c.wants, c.dead = 0, {}
-  for _, name in ipairs { "ann", "bob", "cho" } do c:start_sender(name, 80, between(1, 4) .. "ms") end
+  for _, name in ipairs { "ann", "bob", "cho" } do
+    c:start_sender(name, 80, between(1, 4) .. "ms")
+  end
   c.sim:run(between(1, 150) .. "ms")
   local result = c:get("cho", { timeout = "2min" })
   c.victim = yes(70) and "bob" or "ann" -- ann gives, unless she is gone.

@@ -94,11 +94,13 @@ describe("replay", function()
       function()
         local again = 0
         seeds.each(20, function(seed)
-          local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms", cho = "2ms" },
+          local c = counters.new { seed = seed, names = ALL,
+            delivery_delay = { ann = "4ms", cho = "2ms" },
             faults = { loss = 0.05, jitter = "2ms" },
             with = { state_transfer = { mode = mode }, frag = { frag_size = "1kB" } } }
           for _, name in ipairs(ALL) do
-            c:start_sender(name, 40, "3ms", function(i) return ("x"):rep(i % 4 == 0 and 9000 or 0) end)
+            c:start_sender(name, 40, "3ms",
+              function(i) return ("x"):rep(i % 4 == 0 and 9000 or 0) end)
           end
           c.sim:run "60ms"
           local rule = c.sim:drop { to = "cho", layer = "nakack", type = "xmit_rsp",

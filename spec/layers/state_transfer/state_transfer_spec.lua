@@ -406,7 +406,8 @@ describe("a state that does not come", function()
 
   it("is void when it is not stored in time, and asked for again", function()
     counters.each_seed(20, function(seed)
-      local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "3ms" }, filler = 100000,
+      local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "3ms" },
+        filler = 100000,
         with = { state_transfer = { hold_timeout = "200ms" }, fd_all = { timeout = "60s" } } }
       for _, name in ipairs(ALL) do c:start_sender(name, 60, "3ms") end
       c.sim:run "100ms"

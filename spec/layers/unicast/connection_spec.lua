@@ -3,9 +3,9 @@
 
 local group = require "support.group"
 local neap = require "neap"
-local pair = require "support.unicast_pair"
+local unicast_pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
 local COUNTED = group.sequence(10)
 
 describe("a connection of unicast", function()
@@ -22,7 +22,7 @@ describe("a connection of unicast", function()
       say(g, "ann", "bob", 8, 10)
       g.sim:settle()
       assert.equal(COUNTED, g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -35,7 +35,7 @@ describe("a connection of unicast", function()
     end
     assert.equal(COUNTED, g:got "bob")
     assert.equal(0, g.bob.stack.unicast.stale)
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("that is over delivers nothing any more", function()
@@ -54,7 +54,7 @@ describe("a connection of unicast", function()
     g.sim:run "2s"
     assert.equal("1 2 3 4 5 6", g:got "bob")
     assert.equal(3, g.bob.stack.unicast.stale)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("does not believe a report from before its receiver lost the table", function()
@@ -78,7 +78,7 @@ describe("a connection of unicast", function()
     g.sim:settle()
     -- A receiver that lost table and memory gets what was not reported again, and misses nothing.
     assert.equal(COUNTED .. " " .. group.sequence(15), g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("believes it when it is there first, and is asked nothing it has purged", function()
@@ -94,7 +94,7 @@ describe("a connection of unicast", function()
     g.sim:settle()
     assert.equal(group.sequence(15), g:got "bob")
     assert.equal(1, g.ann.stack.unicast.firsts_answered)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("asks for its first seqno once per interval, however much comes", group.modes(function()
@@ -123,12 +123,12 @@ describe("a connection of unicast", function()
     g.bodies.bob = {}
     g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
     say(g, "ann", "bob", 1, 10)
-    assert.is_true(until_got(g, "bob", 10) <= 4.5)
+    assert.is_true(await_count(g, "bob", 10) <= 4.5)
     assert.equal(COUNTED, g:got "bob")
     assert.equal(1, g.bob.stack.unicast.firsts_sent)
     assert.equal(1, g.ann.stack.unicast.xmits)
     g.sim:settle()
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("is told EMPTY when everything was reported before the table was lost", group.seeds(function()
@@ -146,10 +146,10 @@ describe("a connection of unicast", function()
     assert.equal(1, g.ann.stack.unicast.firsts_answered)
     assert.equal(1, g.bob.stack.unicast.receivers)
     say(g, "ann", "bob", 4, 10)
-    assert.is_true(until_got(g, "bob", 10) <= 1.25) -- no further question
+    assert.is_true(await_count(g, "bob", 10) <= 1.25) -- no further question
     assert.equal(COUNTED, g:got "bob")
     g.sim:settle()
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("moves on over what was reported in an earlier life of its table", group.seeds(function()
@@ -171,7 +171,7 @@ describe("a connection of unicast", function()
     assert.equal("1 2 3 1 4 5 6", g:got "bob")
     assert.equal(1, g.bob.stack.unicast.moved)
     assert.is_true(g.bob.stack.unicast.requests_sent <= 2)
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("is over when its sender says so, even if that has to be asked for", function()
@@ -195,7 +195,7 @@ describe("a connection of unicast", function()
     g.sim:settle()
     assert.equal("1 4 5", g:got "bob")
     assert.equal(1, g.ann.stack.unicast.resets)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("is told NONE when its sender knows of none, and asks no more", function()
@@ -214,7 +214,7 @@ describe("a connection of unicast", function()
     assert.equal(1, g.ann.stack.unicast.firsts_answered)
     assert.equal(1, g.bob.stack.unicast.early_dropped)
     assert.equal("1 2 3 4 5", g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("is forgotten only when everything handed up is released, and then remembered", function()
@@ -234,7 +234,7 @@ describe("a connection of unicast", function()
     g.sim:settle()
     assert.equal(1, g.bob.stack.unicast.forgotten)
     assert.equal("1 2 3", g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("of a memory goes on where that ends: nothing comes twice", function()
@@ -250,7 +250,7 @@ describe("a connection of unicast", function()
     g.sim:clear(rule)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("is reset, and says so, when its peer is gone with messages unreported", function()
@@ -268,7 +268,7 @@ describe("a connection of unicast", function()
     g.sim:run "30s"
     assert.equal(resent, g.ann.stack.unicast.tail_xmits)
     assert.equal(1, g.ann.stack.unicast.resets)
-    nothing_left(g, { "ann", "bob" })
+    assert_drained(g, { "ann", "bob" })
   end)
 
   it("closes when it is idle, and the next message begins another", function()
@@ -283,7 +283,7 @@ describe("a connection of unicast", function()
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
     assert.equal(0, g.ann.stack.unicast.resets)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("survives what partitions by view do to it", function()
@@ -298,7 +298,7 @@ describe("a connection of unicast", function()
       g.sim:settle()
       assert.equal(COUNTED, g:got "bob")
       g.sim:run "1s" -- What layers say to each other may be lost as well; settle waits for none.
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end)
   end)
@@ -320,7 +320,7 @@ describe("a connection of unicast", function()
       g.sim:settle()
       g.sim:run "1s"
       assert.equal(group.sequence(sent), g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end)
   end)
 end)

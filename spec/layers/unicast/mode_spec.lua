@@ -2,9 +2,9 @@
 
 local group = require "support.group"
 local neap = require "neap"
-local pair = require "support.unicast_pair"
+local unicast_pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
 
 local MS = 1e6
 
@@ -47,7 +47,7 @@ describe("a toggle of unicast", function()
       assert.equal(mode, select(2, mode_of(g, "bob", "ann")))
       assert.equal(mode == "ack" and "nak" or "ack", (mode_of(g, "bob", "ann")))
       assert.equal(0, g.ann.stack.unicast.mode_pending)
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -70,7 +70,7 @@ describe("a toggle of unicast", function()
       assert.equal(group.sequence(sent), g:got "ann")
       assert.equal("nak", (mode_of(g, "ann", "bob")))
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end)
   end)
@@ -85,7 +85,7 @@ describe("a toggle of unicast", function()
       assert.equal(3, g.sim:hits(rule))
       assert.is_true(ok)
       assert.is_true(took < 200, took)
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -158,7 +158,7 @@ describe("a toggle of unicast", function()
       say(g, "ann", "bob", 7, 8)
       g.sim:settle()
       assert.truthy(g.bob.stack.unicast:windows():find "from=%d+ [^\n]*mode=nak epoch=1")
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -205,7 +205,7 @@ describe("nak mode of unicast", function()
       g.sim:settle()
       counts[mode] = g.bob.stack.unicast.acks_sent - before
       assert.equal(group.sequence(400), g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end
     assert.is_true(counts.nak <= 2 and counts.ack > 20, counts.nak .. " " .. counts.ack)
   end)
@@ -220,11 +220,11 @@ describe("nak mode of unicast", function()
       g.sim:run "1us"
     end
     local tails = g.ann.stack.unicast.tail_xmits
-    assert.is_true(until_got(g, "bob", 10) <= 105)
+    assert.is_true(await_count(g, "bob", 10) <= 105)
     assert.equal(1, g.sim:hits(lost))
     assert.equal(tails + 1, g.ann.stack.unicast.tail_xmits)
     g.sim:settle()
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("finds it without a report, by the sender, with growing pauses", function()
@@ -234,10 +234,10 @@ describe("nak mode of unicast", function()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "3", times = 3 }
     say(g, "ann", "bob", 3, 3)
     -- 100 ms and a little, 200, 400, and so on.
-    local took = until_got(g, "bob", 3)
+    local took = await_count(g, "bob", 3)
     assert.is_true(took > 650 and took < 850, took)
     g.sim:settle()
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("resends soon until the receiver was heard", function()
@@ -246,7 +246,7 @@ describe("nak mode of unicast", function()
     g.sim:settle()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", seqno = 1, type = "data", times = 2 }
     say(g, "ann", "bob", 1, 5)
-    assert.is_true(until_got(g, "bob", 5) < 60)
+    assert.is_true(await_count(g, "bob", 5) < 60)
     assert.equal("1 2 3 4 5", g:got "bob")
   end)
 
@@ -261,7 +261,7 @@ describe("nak mode of unicast", function()
     assert.is_true(g.sim:now() - began < 2e9)
     g.sim:settle()
     assert.equal(100, #g.bodies.bob)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("never waits for it when the receiver's window is far larger", function()

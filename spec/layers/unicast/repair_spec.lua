@@ -4,9 +4,9 @@
 local core = require "neap.core"
 local group = require "support.group"
 local neap = require "neap"
-local pair = require "support.unicast_pair"
+local unicast_pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
 local COUNTED = group.sequence(10)
 local MODES = { "ack", "nak" }
 
@@ -32,10 +32,10 @@ describe("unicast", function()
         say(g, "ann", "bob", 1, 5)
         g.sim:run "1ms"
         g.sim:clear(rule)
-        assert.is_true(until_got(g, "bob", 5) < 70)
+        assert.is_true(await_count(g, "bob", 5) < 70)
         assert.equal("1 2 3 4 5", g:got "bob")
         g.sim:settle()
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -49,7 +49,7 @@ describe("unicast", function()
         assert.equal(group.sequence(2000), g:got "bob")
         assert.is_true(unicast(g, "bob").requests_sent < 200)
         assert.equal(0, g.bob.stack.udp.too_big + g.bob.stack.udp.oversize)
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -81,7 +81,7 @@ describe("unicast", function()
       table.insert(g.bodies.bob, msg.body)
     end)
     say(g, "ann", "bob", 1, 50)
-    assert.is_true(until_got(g, "bob", 50) > 100) -- Reports come every 5 ms or so.
+    assert.is_true(await_count(g, "bob", 50) > 100) -- Reports come every 5 ms or so.
     g.sim:settle()
     assert.equal(0, unicast(g, "ann").tail_xmits)
     -- Nothing is reported, but sends go on.
@@ -134,7 +134,7 @@ describe("unicast", function()
     say(g, "ann", "bob", 2, 10)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("drops what came early of another connection than the one that begins", function()
@@ -160,7 +160,7 @@ describe("unicast", function()
     g.sim:settle()
     assert.equal("3 4 5 6 7 8 9 10", g:got "bob")
     assert.equal(1, unicast(g, "bob").early_dropped)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("fails who waits for an answer when the connection is reset", function()

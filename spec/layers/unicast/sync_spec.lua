@@ -3,9 +3,9 @@
 
 local group = require "support.group"
 local random = require "support.random"
-local pair = require "support.unicast_pair"
+local unicast_pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
 local COUNTED = group.sequence(10)
 local KINDS = { "timestamp", "handshake" }
 
@@ -55,12 +55,12 @@ for _, kind in ipairs(KINDS) do
       unicast(g, "bob"):forget "ann"
       local xmits = unicast(g, "ann").xmits
       say(g, "ann", "bob", 1, 10)
-      assert.is_true(until_got(g, "bob", 10) <= 4.25) -- There, gap_delay, there and back.
+      assert.is_true(await_count(g, "bob", 10) <= 4.25) -- There, gap_delay, there and back.
       assert.equal(COUNTED, g:got "bob")
       g.sim:settle()
       assert.equal(1, asked(g))
       assert.is_true(unicast(g, "ann").xmits - xmits <= 1)
-      nothing_left(g)
+      assert_drained(g)
     end)
 
     it("is asked for even if nothing that comes early is kept", function()
@@ -74,7 +74,7 @@ for _, kind in ipairs(KINDS) do
         say(g, "ann", "bob", 1, 10)
         g.sim:settle()
         assert.equal(COUNTED, g:got "bob")
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -99,7 +99,7 @@ for _, kind in ipairs(KINDS) do
       g.sim:run "1s"
       assert.equal(5, asked(g))
       assert.is_true(#g.bodies.bob >= 1003)
-      nothing_left(g)
+      assert_drained(g)
     end))
 
     it("asks again when question or answer are lost", function()
@@ -116,10 +116,10 @@ for _, kind in ipairs(KINDS) do
           g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok", times = 2 }
         end
         say(g, "ann", "bob", 4, 10)
-        assert.is_true(until_got(g, "bob", 10) < 350)
+        assert.is_true(await_count(g, "bob", 10) < 350)
         assert.equal(COUNTED, g:got "bob")
         g.sim:settle()
-        nothing_left(g)
+        assert_drained(g)
       end
     end)
 
@@ -132,11 +132,11 @@ for _, kind in ipairs(KINDS) do
       g.sim:run "5ms"
       assert.equal(1, unicast(g, "bob").receivers)
       say(g, "ann", "bob", 4, 10)
-      assert.is_true(until_got(g, "bob", 10) <= 1.25) -- No further question.
+      assert.is_true(await_count(g, "bob", 10) <= 1.25) -- No further question.
       assert.equal(COUNTED, g:got "bob")
       g.sim:settle()
       assert.equal(1, asked(g))
-      nothing_left(g)
+      assert_drained(g)
     end))
 
     it("hears NONE when there is nothing to find, and is quiet", function()
@@ -174,7 +174,7 @@ for _, kind in ipairs(KINDS) do
         local count = {}
         for _, body in ipairs(g.bodies.bob) do count[body] = (count[body] or 0) + 1 end
         for i = 1, sent do assert.equal(1, count[tostring(i)], i) end
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -196,7 +196,7 @@ for _, kind in ipairs(KINDS) do
         g.sim:settle()
         g.sim:run "1s"
         assert.equal(group.sequence(sent), first_of_each(g.bodies.bob))
-        nothing_left(g)
+        assert_drained(g)
         g.sim:close()
       end)
     end)
@@ -217,7 +217,7 @@ for _, kind in ipairs(KINDS) do
       g.sim:settle()
       assert.equal(1, unicast(g, "bob").forgotten)
       assert.equal("2 1 3", g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end)
 
     it("is not found by a question from the past", group.modes(function()
@@ -256,7 +256,7 @@ describe("a report", function()
     g.sim:heal()
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end))
 end)
 
@@ -279,7 +279,7 @@ describe("a timestamp", function()
     g.sim:settle()
     g.sim:run "60ms"
     assert.equal(2, unicast(g, "ann").stale)
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("wraps", group.modes(function()
@@ -291,7 +291,7 @@ describe("a timestamp", function()
     end
     assert.equal(COUNTED, g:got "bob")
     assert.equal(0, unicast(g, "ann").stale)
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("belongs to one life of a member: who comes back is believed at once", group.modes(function()
@@ -312,7 +312,7 @@ describe("a timestamp", function()
     assert.equal(COUNTED, g:got "bob")
     assert.equal(COUNTED, g:got "ann")
     assert.equal(0, unicast(g, "ann").stale)
-    nothing_left(g)
+    assert_drained(g)
   end))
 end)
 
@@ -330,7 +330,7 @@ describe("a handshake", function()
     assert.equal(before + 1, conn_of(g, "ann", "to"))
     assert.equal(before + 1, conn_of(g, "bob", "from"))
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("ends without its last word, and is not repeated without end", function()
@@ -365,7 +365,7 @@ describe("a handshake", function()
     g.sim:clear(hold)
     g.sim:settle()
     assert.equal(COUNTED .. " " .. COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end))
 
   it("keeps position and what is stored where there is an entry, and reports as it asks", function()
@@ -388,7 +388,7 @@ describe("a handshake", function()
     g.sim:clear(gap)
     g.sim:settle()
     assert.equal("1 2 5 3 4 6", g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("finds a memory of an older id of the same window", function()
@@ -407,7 +407,7 @@ describe("a handshake", function()
     say(g, "ann", "bob", 7, 10)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("goes on when ids wrap, and after many of them", group.modes(function()
@@ -424,7 +424,7 @@ describe("a handshake", function()
       g.sim:settle()
       local got = g:got "bob"
       assert(got == COUNTED or got == "1 2 5 6 7 8 9 10", got) -- 3 and 4 were not reported.
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end
   end))
@@ -442,7 +442,7 @@ describe("a handshake", function()
     say(g, "ann", "bob", 3, 10)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("and timestamps understand each other, and take turns while messages flow", function()
@@ -460,7 +460,7 @@ describe("a handshake", function()
       g.sim:run "1s"
       assert.equal(group.sequence(100), g:got "bob")
       assert.equal(group.sequence(100), g:got "ann")
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end)
   end)
@@ -483,7 +483,7 @@ describe("a sending half that is lost", function()
       say(g, "ann", "bob", 16, 20)
       g.sim:settle()
       assert.equal(COUNTED .. " 16 17 18 19 20", g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end)
   end)

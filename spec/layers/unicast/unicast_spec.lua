@@ -2,9 +2,9 @@
 -- Members that gms has brought together have connections already; `close` begins a new one.
 
 local group = require "support.group"
-local pair = require "support.unicast_pair"
+local unicast_pair = require "support.unicast_pair"
 
-local pair, say, nothing_left, until_got = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
 local COUNTED = group.sequence(10)
 
 describe("unicast", function()
@@ -28,7 +28,7 @@ describe("unicast", function()
         end
         assert.same({ ann = 40, bob = 40, cho = 40 }, seen)
       end
-      nothing_left(g)
+      assert_drained(g)
       g.sim:close()
     end)
   end)
@@ -41,7 +41,7 @@ describe("unicast", function()
     say(g, "ann", "bob", 3, 3)
     g.sim:run "1us"
     say(g, "ann", "bob", 4, 10)
-    assert.is_true(until_got(g, "bob", 10) <= 4.5) -- 1 on the way, 1 gap_delay, 2 there and back
+    assert.is_true(await_count(g, "bob", 10) <= 4.5) -- 1 on the way, 1 gap_delay, 2 there and back
     assert.equal(COUNTED, g:got "bob")
     assert.equal(1, g.bob.stack.unicast.requests_sent)
     assert.equal(1, g.ann.stack.unicast.xmits)
@@ -52,10 +52,10 @@ describe("unicast", function()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = "x10",
       times = 1 }
     for i = 1, 10 do g.ann:send("x" .. i, { to = "bob" }) end
-    assert.is_true(until_got(g, "bob", 10) < 25)
+    assert.is_true(await_count(g, "bob", 10) < 25)
     assert.equal(1, g.ann.stack.unicast.tail_xmits)
     g.sim:settle()
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("recovers a first message that is lost, alone or not", function()
@@ -66,10 +66,10 @@ describe("unicast", function()
       g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
         times = 1 }
       say(g, "ann", "bob", 1, count)
-      assert.is_true(until_got(g, "bob", count) < 25)
+      assert.is_true(await_count(g, "bob", count) < 25)
       assert.equal(group.sequence(count), g:got "bob")
       g.sim:settle()
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -87,7 +87,7 @@ describe("unicast", function()
       table.sort(g.bodies.bob)
       assert.equal("1 2", g:got "bob")
       assert.equal(1, g.bob.stack.unicast.firsts_sent)
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -100,7 +100,7 @@ describe("unicast", function()
         g.ann:send(tostring(i), { to = "bob", oob = i == 2 })
         g.sim:run "1us"
       end
-      assert.is_true(until_got(g, "bob", 4) < 1000)
+      assert.is_true(await_count(g, "bob", 4) < 1000)
       g.sim:settle()
       local regular, urgent = {}, 0
       for _, body in ipairs(g.bodies.bob) do
@@ -109,7 +109,7 @@ describe("unicast", function()
       assert.same({ "1", "3", "4" }, regular)
       assert.equal(1, urgent)
       if lost == "1" then assert.equal("2", g.bodies.bob[1]) end
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 
@@ -126,7 +126,7 @@ describe("unicast", function()
     g.sim:run "10s"
     assert.equal(sent, g.ann.stack.unicast.tail_xmits)
     assert.equal("1 2 3 4 5", g:got "bob")
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("reports what is applied, not what was received", function()
@@ -166,7 +166,7 @@ describe("unicast", function()
     g.sim:resume "bob"
     g.sim:settle()
     assert.equal(14, #g.bodies.bob)
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("drops what is far ahead of a small window, and gets it later", function()
@@ -182,7 +182,7 @@ describe("unicast", function()
       g.sim:settle()
       assert.equal(group.sequence(500), g:got "bob")
       far = far + g.bob.stack.unicast.far
-      nothing_left(g)
+      assert_drained(g)
     end)
     assert.is_true(far > 0)
   end)
@@ -217,7 +217,7 @@ describe("unicast", function()
     go = true
     g.sim:settle()
     assert.equal(group.sequence(30), table.concat(held, " "))
-    nothing_left(g)
+    assert_drained(g)
   end)
 
   it("counts in large numbers as in small ones", function()
@@ -227,7 +227,7 @@ describe("unicast", function()
       say(g, "ann", "bob", 1, 100)
       g.sim:settle()
       assert.equal(group.sequence(100), g:got "bob")
-      nothing_left(g)
+      assert_drained(g)
     end
   end)
 end)
