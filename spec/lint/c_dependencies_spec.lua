@@ -1,0 +1,81 @@
+-- Enforces the order of the directories in csrc/, for #include lines and for linked symbols.
+
+local build = require "support.build"
+local source = require "lint.source"
+
+-- A directory may use itself and the directories on lower levels.
+local LEVEL = { base = 1, schema = 2, core = 3, wire = 4, channel = 5, debug = 6, layers = 7,
+  real = 7, sim = 7, api = 8, bind = 9 }
+local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
+
+-- The directories that may include each system header.
+local SYSTEM_HEADERS = {
+  ["lua.h"] = "api bind", ["lauxlib.h"] = "api bind", ["lualib.h"] = "api bind",
+  ["uv.h"] = "real", ["sys/socket.h"] = "real", ["netinet/in.h"] = "real",
+  ["histedit.h"] = "bind", ["editline/readline.h"] = "bind",
+}
+
+-- Both paths are relative to csrc/.
+local function may_use(user, used)
+  local user_dir, user_module = user:match "^(%w+)/([%w_]+)"
+  local used_dir, used_module = used:match "^(%w+)/([%w_]+)"
+  if user_dir == "layers" then
+    if used_dir == "layers" then return user_module == used_module or user_module == "builtin" end
+    if used_dir == "debug" then return LAYERS_USING_DEBUG[user_module] end
+    if used_dir == "channel" then return false end
+  end
+  return user_dir == used_dir or LEVEL[used_dir] < LEVEL[user_dir]
+end
+
+-- The public header is part of api/, although it is kept at the top of csrc/.
+local function module_path(path) return (path:gsub("^csrc/", ""):gsub("^neap%.h$", "api/%0")) end
+
+describe("C dependencies #once", function()
+  local files = source.files("csrc", "%.[ch]$")
+
+  it("follow the directory order in #include lines", source.rule(function(report)
+    for _, path in ipairs(files) do
+      for header in source.read(path):gmatch '#include "([^"]+)"' do
+        if not may_use(module_path(path), module_path(header)) then
+          report("%s includes %s", path, header)
+        end
+      end
+    end
+  end))
+
+  it("follow the directory order in linked symbols", source.rule(function(report)
+    local defined_in, uses = {}, {}
+    for _, path in ipairs(source.files("csrc", "%.c$")) do
+      local file = module_path(path)
+      if not file:find "^api/" then -- libneap is linked separately.
+        local text, code = build.run(("nm -gP %s/obj/%so"):format(build.dir, file:sub(1, -2)))
+        assert(code == 0, text)
+        for symbol, kind in text:gmatch "(%S+) (%a)[^\n]*" do
+          if kind:find "[Uvw]" then
+            uses[#uses + 1] = { file = file, symbol = symbol }
+          else
+            defined_in[symbol] = file
+          end
+        end
+      end
+    end
+    assert(defined_in.neap_msg_free and #uses > 0, "the output of nm was not understood")
+    for _, use in ipairs(uses) do
+      local definition = defined_in[use.symbol]
+      if definition and not may_use(use.file, definition) then
+        report("%s uses %s from %s", use.file, use.symbol, definition)
+      end
+    end
+  end))
+
+  it("confine Lua, libuv, sockets and libedit to their directories", source.rule(function(report)
+    for _, path in ipairs(files) do
+      for header in source.read(path):gmatch "#include <([^>]+)>" do
+        local allowed = SYSTEM_HEADERS[header]
+        if allowed and not allowed:find(module_path(path):match "^%w+") then
+          report("%s includes <%s>", path, header)
+        end
+      end
+    end
+  end))
+end)

@@ -1,0 +1,114 @@
+-- Coding conventions that clang-format and luacheck cannot check.
+
+local source = require "lint.source"
+
+local C = source.files("csrc", "%.[ch]$")
+local LAYERS = source.files("csrc/layers", "%.[ch]$")
+local LUA = source.files("lua", "%.lua$")
+local ALL = source.files("csrc lua stacks spec examples", "%.[chlua]+$")
+
+-- Layers allocate from pools. These files may also call malloc, for the stated purpose.
+local MAY_ALLOCATE = {
+  ["check/check_rsvp.c"] = "checker state",
+  ["check/check_stable.c"] = "checker state",
+  ["check/check_state.c"] = "checker state",
+  ["fault/delay_queue.c"] = "the queue, when it is opened or resized",
+  ["frag.c"] = "a buffer, when the layer is opened",
+  ["gms/names.c"] = "events about a message that waits for a view",
+  ["nakack/digest.c"] = "each stream that is replayed after a state transfer",
+  ["rsvp/receiver.c"] = "each synchronous send that is not yet acked",
+  ["rsvp/sender.c"] = "each synchronous send and its targets",
+  ["settings/coordinator.c"] = "each queued group-wide change",
+  ["stable.c"] = "each hold, and a buffer for each view",
+}
+
+local VAGUE_FILE_NAMES = { util = true, utils = true, common = true, misc = true, helper = true,
+  helpers = true, manager = true, data = true, info = true }
+
+local function forbid_calls(paths, functions, is_exempt)
+  return source.rule(function(report)
+    for _, path in ipairs(paths) do
+      local code = is_exempt and is_exempt(path) and "" or source.code(path)
+      for name in functions:gmatch "%S+" do
+        if code:find("%f[%w_]" .. name .. "%s*%(") then report("%s calls %s", path, name) end
+      end
+    end
+  end)
+end
+
+describe("C code #once", function()
+  it("takes randomness from the world and never sleeps",
+    forbid_calls(C, "rand random drand48 usleep sleep gettimeofday"))
+
+  it("reads the clock only in csrc/real", forbid_calls(C, "time clock_gettime uv_hrtime",
+    function(path) return path:find "^csrc/real/" end))
+end)
+
+describe("layer code #once", function()
+  it("neither prints nor reads the environment", forbid_calls(LAYERS, "printf getenv"))
+
+  it("allocates from pools", forbid_calls(LAYERS, "malloc calloc realloc",
+    function(path) return MAY_ALLOCATE[path:match "^csrc/layers/(.*)"] end))
+
+  -- Messages are pooled, so a header slot still contains the fields of the previous message.
+  it("assigns a new header as a whole", source.line_rule(LAYERS, function(line)
+    return line:find "_hdr_put%(.-%)%s*%->"
+  end))
+
+  it("has no conditional compilation", source.line_rule(LAYERS, function(line)
+    return line:find "^#if" and not line:find "_H$"
+  end))
+end)
+
+describe("Lua code #once", function()
+  it("calls print only in the REPL",
+    forbid_calls(LUA, "print", function(path) return path:find "repl" end))
+
+  -- The order of pairs varies between runs, and a seed must reproduce a simulation.
+  it("marks each use of pairs as independent of order", source.line_rule(LUA, function(line)
+    return line:find "%f[%w_]pairs%s*%(" and not line:find "%-%- any order"
+  end))
+
+  -- After such an append, code compiled by LuaJIT 2.1.0-beta3 can see the old length.
+  it("does not use a table's length in a value appended to it", source.line_rule(ALL, function(line)
+    local list, value = line:match "([%w_.]+)%[#[%w_.]+ %+ 1%] = (.*)"
+    if not list then list, value = line:match "table%.insert%(([%w_.]+), (.*)" end
+    return list and value:gsub("[%w_.]+", { [list] = "\1" }):find "#\1"
+  end))
+
+  it("declares no FFI function that returns uint32_t", source.line_rule(LUA, function(line)
+    return line:find "^%s*uint32_t%s+[%w_]+%s*%("
+  end))
+end)
+
+describe("every source file #once", function()
+  it("fits in 100 columns and has no trailing spaces", source.line_rule(ALL, function(line)
+    return #line > 100 and not line:find "https?://" or line:find "%s$"
+  end))
+
+  it("starts with a comment, unless its header does", source.rule(function(report)
+    local exists = {}
+    for _, path in ipairs(ALL) do exists[path] = true end
+    for _, path in ipairs(ALL) do
+      local start = source.read(path):sub(1, 2)
+      local is_exempt = path:find "^stacks/" or path:find "%.c$" and exists[path:sub(1, -2) .. "h"]
+      if not (is_exempt or start == "/*" or start == "--" or start == "#!") then
+        report("%s has no file comment", path)
+      end
+    end
+  end))
+
+  it("is named after its responsibility", source.rule(function(report)
+    for _, path in ipairs(ALL) do
+      if VAGUE_FILE_NAMES[path:match "([^/]+)%.%w+$"] then report("%s", path) end
+    end
+  end))
+
+  -- The brackets keep the patterns from matching themselves.
+  it("has no unfinished work and no path outside the tree", source.line_rule(ALL, function(line)
+    for _, pattern in ipairs { "TO[D]O", "FIX[M]E", "X[X]X", "%.%./[s]hared", "/[w]ork/",
+      "/[r]oot/" } do
+      if line:find(pattern) then return true end
+    end
+  end))
+end)
