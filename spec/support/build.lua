@@ -1,9 +1,9 @@
--- build: the build that is asked, and what specs write and start.
+-- Paths of the build under test, and helpers to write scratch files and run commands.
 --
 --     local text, code = build.run(build.neap .. " run " .. build.write("x.lua", "print(1)"))
 --
--- NEAP_LIB says where neap/core.so lies; the command stands above it, and so do the files of specs:
--- in the folder NEAP_SCRATCH, where runs go side by side.
+-- NEAP_LIB is the directory that contains neap/core.so; its parent is the build directory.
+-- NEAP_SCRATCH names the scratch subdirectory, so that parallel test runs do not share files.
 
 local build = {}
 
@@ -12,7 +12,8 @@ build.folder = (build.lib:gsub("/lib/?$", ""))
 build.neap = build.folder .. "/neap"
 build.scratch = build.folder .. "/" .. (os.getenv "NEAP_SCRATCH" or "spec")
 
--- Writes a file of this name for a spec, and gives its path.
+--- Writes a file in the scratch directory, creating parent directories as needed.
+---@return string path
 function build.write(name, text)
   local path = build.scratch .. "/" .. name
   os.execute("mkdir -p " .. path:match "^(.*)/")
@@ -22,7 +23,9 @@ function build.write(name, text)
   return path
 end
 
--- What a shell command prints, errors among it, and its exit code.
+--- Runs a shell command and waits for it to exit.
+---@return string output stdout and stderr combined
+---@return integer exit_code
 function build.run(command)
   local pipe = assert(io.popen(("{ %s\n} 2>&1; echo rc=$?"):format(command)))
   local text, code = pipe:read("*a"):match "^(.*)rc=(%d+)%s*$"
@@ -30,7 +33,8 @@ function build.run(command)
   return text, tonumber(code)
 end
 
--- The same for a Lua program, which finds neap and the specs' support as this one does.
+--- Writes Lua source to a scratch file and runs it in a new process with this process's module
+--- paths and JIT mode. Returns the same values as build.run.
 function build.script(name, text)
   local path = build.write(name, ("package.path, package.cpath = %q, %q\n%s"):format(package.path,
     package.cpath, text))

@@ -1,68 +1,67 @@
--- chromium: a page in a headless Chromium, driven as a person would, by its DevTools protocol.
+-- Drives a page in headless Chromium through the DevTools protocol.
 --
 --     local page = chromium.start { width = 1280, height = 900 }
 --     page:visit "build/spec/run.html"
---     page:value "document.title"            what an expression of the page comes to
---     page:click(120, 300)                   a press of the left button, down and up
---     page:screenshot("shot.png")               what it looks like
+--     print(page:value "document.title")
 --     page:close()
 --
--- Commands and answers go over two pipes of the file system, each ended by a zero byte.  Chromium
--- ends with them, and after LIMIT seconds in any case.
+-- Requests and responses are NUL-terminated JSON, sent over two named pipes. Chromium exits when
+-- the pipes close, or after TIMEOUT_S seconds.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
 local json = require "neap.base.json"
 
-local LIMIT = 60
-local ALONE = "--headless --disable-gpu --no-first-run --disable-background-networking "
+local TIMEOUT_S = 60
+local FLAGS = "--headless --disable-gpu --no-first-run --disable-background-networking "
   .. "--disable-component-update --disable-sync --disable-quic"
 
 local chromium = {}
 local Page = {}
 Page.__index = Page
 
--- Where it is, or nil.
+--- Returns the path of the chromium executable, or nil if it is not installed.
 function chromium.path()
   local path = build.run "command -v chromium":match "^%S+"
   return path
 end
 
--- Why a spec that needs it is skipped here, or nil.
+--- Returns the reason for skipping browser specs, or nil if they can run.
 function chromium.missing()
-  if os.getenv "NEAP_SAN" then return "a program of its own, without the sanitizers" end
+  if os.getenv "NEAP_SAN" then
+    return "browser specs do not run under sanitizers"
+  end
   if chromium.path() then return nil end
-  return "there is no chromium (apt-get install chromium)"
+  return "chromium is not installed (apt-get install chromium)"
 end
 
--- ---- commands -----------------------------------------------------------------------------------
-
-local function answer_of(page)
+local function read_response(page)
   local parts = {}
   while true do
     local byte = page.from:read(1)
-    assert(byte, "chromium ended")
+    assert(byte, "chromium exited unexpectedly")
     if byte == "\0" then return assert(dkjson.decode(table.concat(parts), 1, dkjson.null)) end
     parts[#parts + 1] = byte
   end
 end
 
--- Sends a command and waits for its answer; what is told meanwhile is kept in page.told.
+--- Sends a DevTools command and returns its result. Events received meanwhile go to self.events.
 function Page:call(method, parameters)
   self.last = self.last + 1
   self.to:write(json.encode { id = self.last, method = method, params = parameters or { none = 0 },
     sessionId = self.session }, "\0")
   self.to:flush()
   while true do
-    local answer = answer_of(self)
-    if answer.id == self.last then
-      assert(not answer.error, answer.error and answer.error.message)
-      return answer.result
+    local response = read_response(self)
+    if response.id == self.last then
+      assert(not response.error, response.error and response.error.message)
+      return response.result
     end
-    self.told[#self.told + 1] = answer
+    self.events[#self.events + 1] = response
   end
 end
 
+--- Evaluates a JavaScript expression and returns its value, awaiting it if it is a promise.
 function Page:value(expression)
   local result = self:call("Runtime.evaluate", { expression = expression, returnByValue = true,
     awaitPromise = true })
@@ -71,6 +70,7 @@ function Page:value(expression)
   return result.result.value
 end
 
+--- Clicks the left mouse button at a position in the viewport.
 function Page:click(x, y)
   for _, kind in ipairs { "mouseMoved", "mousePressed", "mouseReleased" } do
     self:call("Input.dispatchMouseEvent", { type = kind, x = x, y = y,
@@ -78,22 +78,23 @@ function Page:click(x, y)
   end
 end
 
+--- Sets the viewport size in pixels.
 function Page:size(width, height)
   self:call("Emulation.setDeviceMetricsOverride", { width = width, height = height,
     deviceScaleFactor = 1, mobile = false })
 end
 
--- "light" or "dark", as the system of the reader would say.
+--- Sets the preferred colour scheme to "light" or "dark".
 function Page:scheme(name)
   self:call("Emulation.setEmulatedMedia", { features = { { name = "prefers-color-scheme",
     value = name } } })
 end
 
--- What the page complained of: errors that nobody caught, and what it might not load.
+--- Returns the page's uncaught exceptions and browser log entries, such as failed loads.
 function Page:errors()
   local lines = {}
-  self:value "1" -- What was told before this is here by then.
-  for _, event in ipairs(self.told) do
+  self:value "1" -- A round trip collects all pending events.
+  for _, event in ipairs(self.events) do
     if event.method == "Runtime.exceptionThrown" then
       local details = event.params.exceptionDetails
       lines[#lines + 1] = details.exception and details.exception.description or details.text
@@ -104,6 +105,7 @@ function Page:errors()
   return lines
 end
 
+--- Saves the viewport as a PNG file.
 function Page:screenshot(path)
   local encoded = self:call("Page.captureScreenshot", { format = "png" }).data
   local file = assert(io.open(path .. ".base64", "wb"))
@@ -112,9 +114,9 @@ function Page:screenshot(path)
   os.execute(("base64 -d %s.base64 >%s; rm %s.base64"):format(path, path, path))
 end
 
--- Opens a file of this machine, and waits until all of it is there.
+--- Opens a local file and waits until it has loaded.
 function Page:visit(path)
-  self.told = {}
+  self.events = {}
   self:call("Page.navigate", { url = "file://" .. build.run("realpath " .. path):match "^[^\n]+" })
   self:value [[new Promise((done) => {
     if (document.readyState === "complete") done(1);
@@ -122,23 +124,22 @@ function Page:visit(path)
   })]]
 end
 
--- ---- beginning and end --------------------------------------------------------------------------
-
 local function run(page)
-  local folder = build.run "mktemp -d":match "%S+"
-  page.folder = folder
-  assert(os.execute(("mkfifo %s/to %s/from"):format(folder, folder)))
-  local root = build.run "id -u":match "^%d+" == "0" -- For root it does not start with its sandbox.
+  local dir = build.run "mktemp -d":match "%S+"
+  page.dir = dir
+  assert(os.execute(("mkfifo %s/to %s/from"):format(dir, dir)))
+  local root = build.run "id -u":match "^%d+" == "0" -- Chromium refuses to use its sandbox as root.
   os.execute(("timeout %d chromium %s %s --remote-debugging-pipe --user-data-dir=%s/user "
-    .. "about:blank 3<%s/to 4>%s/from >/dev/null 2>&1 &"):format(LIMIT, ALONE,
-    root and "--no-sandbox" or "", folder, folder, folder))
-  page.to = assert(io.open(folder .. "/to", "wb"))
-  page.from = assert(io.open(folder .. "/from", "rb"))
+    .. "about:blank 3<%s/to 4>%s/from >/dev/null 2>&1 &"):format(TIMEOUT_S, FLAGS,
+    root and "--no-sandbox" or "", dir, dir, dir))
+  page.to = assert(io.open(dir .. "/to", "wb"))
+  page.from = assert(io.open(dir .. "/from", "rb"))
 end
 
--- One with an empty page.
+--- Starts Chromium with a blank page. The caller must close the page.
+---@param options table `width`, `height` and optionally `scheme`
 function chromium.start(options)
-  local page = setmetatable({ last = 0, told = {} }, Page)
+  local page = setmetatable({ last = 0, events = {} }, Page)
   run(page)
   local target = page:call("Target.createTarget", { url = "about:blank" }).targetId
   page.session = page:call("Target.attachToTarget", { targetId = target, flatten = true }).sessionId
@@ -148,15 +149,16 @@ function chromium.start(options)
   return page
 end
 
+--- Shuts Chromium down and removes its temporary files.
 function Page:close()
   self.session = nil
   self.to:write(json.encode { id = self.last + 1, method = "Browser.close", params = { none = 0 } },
     "\0")
   self.to:flush()
-  while self.from:read(4096) do end -- Until it is gone.
+  while self.from:read(4096) do end -- Wait for Chromium to exit.
   self.to:close()
   self.from:close()
-  os.execute("rm -rf " .. self.folder)
+  os.execute("rm -rf " .. self.dir)
 end
 
 return chromium

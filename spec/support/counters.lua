@@ -1,10 +1,14 @@
--- counters: members that add up what they get, which shows what came twice or never.
+-- A replicated counter application for state transfer specs.
 --
--- Each message is one increment of its sender; a member's state is the count of every sender, and
--- for those who may get messages again the last seqno that is in it.  Nothing is idempotent.
+-- Each message increments the counter of its sender. Increments are not idempotent, so a lost or
+-- duplicated message makes the replicas differ. The state also holds the last applied seqno of
+-- each sender, which is used to skip replayed messages.
 --
 --     local c = counters.new { seed = 3, names = { "ann", "bob" } }
---     c:start_sender("ann", 100, "2ms"); c:join "cho"; c:get("cho", { timeout = "5s" }); c:check()
+--     c:start_sender("ann", 100, "2ms")
+--     c:get("bob", { timeout = "5s" })
+--     c:quiesce()
+--     c:check { "ann", "bob" }
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -15,10 +19,12 @@ local Counters = {}
 Counters.__index = Counters
 
 local function text_of(state)
-  local rows = {}
-  for from, row in pairs(state) do rows[#rows + 1] = ("%s=%d/%d"):format(from, row.n, row.last) end
-  table.sort(rows)
-  return table.concat(rows, " ")
+  local entries = {}
+  for from, entry in pairs(state) do
+    entries[#entries + 1] = ("%s=%d/%d"):format(from, entry.n, entry.last)
+  end
+  table.sort(entries)
+  return table.concat(entries, " ")
 end
 
 local function state_of(text)
@@ -29,6 +35,10 @@ local function state_of(text)
   return state
 end
 
+--- Creates the group.
+---@param options table `seed`, `latency`, `names`, `with`; `faults` (for sim:set, after joining);
+---  `stacks` and `delivery_delay` (by member name); `filler` (bytes of padding in the state);
+---  `write_delay` (time between the provider's writes)
 function counters.new(options)
   local c = setmetatable({ options = options, members = {}, states = {}, busy = 0, problems = {},
     replayed = 0, sent = {}, got = {}, aborts = 0 }, Counters)
@@ -42,25 +52,27 @@ function counters.new(options)
   return c
 end
 
+--- Records a failure for Counters:check to raise. Takes string.format arguments.
 function Counters:problem(text, ...)
   self.problems[#self.problems + 1] = text:format(...)
 end
 
--- Applies one message.  A replayed one counts only if it is not in the state that was taken.
+--- Applies one message. A replayed message is skipped if the state already includes it.
 function Counters:apply(name, msg)
-  local row = self.states[name][msg.from] or { n = 0, last = 0 }
-  self.states[name][msg.from] = row
+  local entry = self.states[name][msg.from] or { n = 0, last = 0 }
+  self.states[name][msg.from] = entry
   if msg.replayed then
     self.replayed = self.replayed + 1
-    if msg.seqno <= row.last then return end
-  elseif msg.seqno <= row.last then
-    self:problem("%s got %s's %d and had got %d", name, msg.from, msg.seqno, row.last)
+    if msg.seqno <= entry.last then return end
+  elseif msg.seqno <= entry.last then
+    self:problem("%s: message from %s has seqno %d after %d", name, msg.from, msg.seqno, entry.last)
   end
-  row.n, row.last = row.n + 1, msg.seqno
+  entry.n, entry.last = entry.n + 1, msg.seqno
 end
 
--- What is given: the state at once, or (options.write_delay) with pauses in which others apply.
-function Counters:give(name, out)
+--- Handles a state request. With write_delay it yields between writes, so that deliveries can
+--- interleave with the transfer.
+function Counters:provide_state(name, out)
   local options = self.options
   local filler = ("."):rep(options.filler or 0)
   if not options.write_delay then return text_of(self.states[name]) .. "|" .. filler end
@@ -72,15 +84,16 @@ function Counters:give(name, out)
   end
 end
 
+--- Returns the channel event handlers of a member.
 function Counters:handlers(name)
   local chunks, before
   return {
     message = function(msg)
-      local nap = self.options.delivery_delay and self.options.delivery_delay[name]
-      if nap then neap.sleep(nap) end
+      local delay = self.options.delivery_delay and self.options.delivery_delay[name]
+      if delay then neap.sleep(delay) end
       self:apply(name, msg)
     end,
-    state_request = function(out) return self:give(name, out) end,
+    state_request = function(out) return self:provide_state(name, out) end,
     state = {
       begin = function()
         chunks, before = {}, text_of(self.states[name])
@@ -88,11 +101,11 @@ function Counters:handlers(name)
       chunk = function(text) chunks[#chunks + 1] = text end,
       commit = function()
         if text_of(self.states[name]) ~= before then
-          self:problem("%s got messages while a state was on its way", name)
+          self:problem("%s applied messages during a state transfer", name)
         end
         local text = table.concat(chunks)
         if #text:match "|(%.*)$" ~= (self.options.filler or 0) then
-          self:problem("%s got a mixed or cut state", name)
+          self:problem("%s received a truncated or corrupt state", name)
         end
         self.states[name] = state_of(text:match "^[^|]*")
         self.got[name] = (self.got[name] or 0) + 1
@@ -106,6 +119,7 @@ function Counters:handlers(name)
   }
 end
 
+--- Opens a channel with empty counters. Returns the channel if options.now is set.
 function Counters:join(name, options)
   self.states[name] = {}
   self.members[name] = self.sim:join("count", {
@@ -115,22 +129,23 @@ function Counters:join(name, options)
   if options and options.now then return self.members[name] end
 end
 
--- Sends `count` increments with pauses; counts what was sent.  `more(i)` is what the i-th carries.
-function Counters:start_sender(name, count, pause, more)
+--- Sends `count` increments, one per `interval`. The optional suffix(i) extends the i-th body.
+function Counters:start_sender(name, count, interval, suffix)
   self.busy = self.busy + 1
   self.sim:spawn(function()
     local channel = self.members[name]
     for i = 1, count do
       if not channel:is_open() then break end
-      local body = name .. i .. (more and more(i) or "")
+      local body = name .. i .. (suffix and suffix(i) or "")
       if channel:send(body) then self.sent[name] = (self.sent[name] or 0) + 1 end
-      neap.sleep(pause)
+      neap.sleep(interval)
     end
     self.busy = self.busy - 1
   end)
 end
 
--- The result of get_state lands in what comes back.
+--- Starts get_state(options). Returns a table that receives `ok`, `code`, `detail`, `from` and
+--- `at` (virtual time in ms) when the call ends.
 function Counters:get(name, options)
   local result = {}
   self.sim:spawn(function()
@@ -141,7 +156,7 @@ function Counters:get(name, options)
   return result
 end
 
--- The network is kind again; then time passes.
+--- Stops network faults, waits for the senders, and runs for `time` (default 5 s) and until idle.
 function Counters:quiesce(time)
   self.sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms" }
   for _ = 1, 100 do
@@ -152,7 +167,8 @@ function Counters:quiesce(time)
   self.sim:settle()
 end
 
--- All who live have the same counts; nothing was amiss.
+--- Asserts that the named members have equal counters and that no failure was recorded.
+--- Returns the counters as text.
 function Counters:check(names)
   for _, text in ipairs(self.sim:violations()) do self:problem("%s", text) end
   if #self.problems > 0 then error(table.concat(self.problems, "\n"), 2) end

@@ -1,4 +1,4 @@
--- credits: what ufc and mfc both promise, as stories that are asked of each.
+-- Test cases and helpers shared by the two flow control layers, ufc and mfc.
 --
 --     for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
 
@@ -9,7 +9,7 @@ local neap = require "neap"
 local credits = { body = ("x"):rep(10000) }
 local BODY = credits.body
 
--- Windows so large that only credits bound a sender.
+--- Creates a group whose retransmission windows are so large that only credits limit a sender.
 local function members(layer, options)
   options = options or {}
   options.with = options.with or {}
@@ -23,17 +23,18 @@ local function members(layer, options)
   return group.new(options)
 end
 
--- Sends until it would block; how many.
+--- Sends from ann until a send would block. Returns the number of messages accepted.
 local function fill(g, to, body)
   local sent = 0
   while g.ann:send(body or BODY, { to = to, block = false }) do
     sent = sent + 1
-    assert(sent < 100000, "it never blocks")
+    assert(sent < 100000, "flow control never blocked the sender")
   end
   return sent
 end
 
--- A callback at `name` that waits until release(count) lets so many of them return.
+--- Blocks a member's message callback. Returns a function release(count) that lets `count`
+--- callbacks finish (default: all).
 local function hold(g, name)
   local free = 0
   g[name]:on("message", function(msg)
@@ -44,7 +45,7 @@ local function hold(g, name)
   return function(count) free = count or 1e9 end
 end
 
--- Both layers that carry messages, in this mode.
+-- Sets the retransmission mode of unicast and nakack in the stack overrides `with`.
 local function modes(with, mode)
   with.unicast, with.nakack = { retransmission = mode }, { retransmission = mode }
   return with
@@ -52,21 +53,22 @@ end
 
 credits.members, credits.fill, credits.hold = members, fill, hold
 
+--- Returns the test cases for `layer` ("ufc" or "mfc") as a list of { title, run }.
 function credits.cases(layer)
   local to = layer == "ufc" and "bob" or nil
-  local stories = {}
-  local function story(says, run) stories[#stories + 1] = { says = says, run = run } end
+  local cases = {}
+  local function case(title, run) cases[#cases + 1] = { title = title, run = run } end
 
-  story("lets a sender go on for max_credits, and further as the application takes", function()
+  case("blocks after max_credits and resumes as the receiver consumes messages", function()
     local g = members(layer)
     local release = hold(g, "bob")
     assert.equal(10, fill(g, to))
     g.sim:run "1s"
-    assert.equal(0, fill(g, to)) -- received, reported or not: the application has not taken it
+    assert.equal(0, fill(g, to)) -- The messages have arrived but are not consumed yet.
     assert.equal(100000, g.bob.stack[layer].waiting.bytes)
     release(4)
     g.sim:run "100ms"
-    assert.equal(0, fill(g, to)) -- given back when no more than half is left
+    assert.equal(0, fill(g, to)) -- Credits are replenished only once half are consumed.
     release(1)
     g.sim:run "100ms"
     assert.equal(5, fill(g, to))
@@ -76,7 +78,7 @@ function credits.cases(layer)
     assert.equal(0, g.bob.stack[layer].waiting.bytes)
   end)
 
-  story("resumes a waiting send when credits come", function()
+  case("resumes a blocked send when credits arrive", function()
     local g = members(layer, { loss = 0.1 })
     local done = 0
     g.sim:spawn(function()
@@ -92,7 +94,7 @@ function credits.cases(layer)
     assert.equal(0, g.ann.stack[layer].requests_sent)
   end)
 
-  story("holds nobody back who sends nothing but empty messages, or to itself", function()
+  case("charges no credits for empty messages or unicasts to oneself", function()
     local g = members(layer)
     hold(g, "bob")
     for _ = 1, 1000 do assert(g.ann:send("", { to = to, block = false })) end
@@ -102,7 +104,7 @@ function credits.cases(layer)
     assert.equal(10, fill(g, to))
   end)
 
-  story("admits a message larger than all credits, and gets its bytes back", function()
+  case("accepts a message larger than max_credits and replenishes its credits", function()
     group.each_seed(20, function(seed)
       local g = members(layer, { seed = seed, loss = seed % 3 == 0 and 0.05 or 0,
         with = modes({}, seed % 2 == 0 and "nak" or "ack") })
@@ -117,7 +119,7 @@ function credits.cases(layer)
     end)
   end)
 
-  story("ends a waiting send when the sender closes", function()
+  case("fails a blocked send when the channel closes", function()
     local g = members(layer)
     hold(g, "bob")
     fill(g, to)
@@ -130,7 +132,7 @@ function credits.cases(layer)
     assert.same({ nil, "closed" }, ended)
   end)
 
-  story("frees a waiting sender with the view that a slow member is not in", function()
+  case("unblocks the sender when a view excludes the slow member", function()
     local g = members(layer, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
     g.sim:pause "cho"
     fill(g, layer == "ufc" and "cho" or nil)
@@ -156,7 +158,7 @@ function credits.cases(layer)
     assert.is_true(fill(g, to) > 0)
   end)
 
-  story("never waits for credits that nobody gives, whatever the sizes", function()
+  case("needs no credit requests for any message size", function()
     for _, size in ipairs { 20000, 33334, 49999, 50001, 66000, 99999, 150000 } do
       local g = members(layer, { with = { frag = { frag_size = "7KB" } } })
       g:call(function()
@@ -168,7 +170,7 @@ function credits.cases(layer)
     end
   end)
 
-  story("heals credits that got lost, after max_block_time", function()
+  case("recovers lost credits after max_block_time", function()
     local g = members(layer, { with = { [layer] = { max_block_time = "2s" } } })
     g.sim:cut { from = "ann", to = "bob" }
     for _ = 1, 10 do g.ann:send(BODY, { to = to, reliable = false, block = false }) end
@@ -189,7 +191,7 @@ function credits.cases(layer)
     assert.is_true(fill(g, to) >= 5)
   end)
 
-  story("gives nothing on request that waits for a slow application", function()
+  case("grants no requested credits for messages that are not consumed yet", function()
     local g = members(layer, { with = { [layer] = { max_block_time = "1s" } } })
     hold(g, "bob")
     fill(g, to)
@@ -199,7 +201,7 @@ function credits.cases(layer)
     assert.equal(100000, g.bob.stack[layer].waiting.bytes)
   end)
 
-  story("takes a new max_credits at once, more and less", function()
+  case("applies an increase or decrease of max_credits immediately", function()
     local g = members(layer)
     local release = hold(g, "bob")
     assert.equal(10, fill(g, to))
@@ -219,7 +221,7 @@ function credits.cases(layer)
     assert.is_true(now >= 2 and now <= 5, tostring(now))
   end)
 
-  story("starts a joiner with full credits", function()
+  case("starts a joiner with full credits", function()
     local g = members(layer)
     hold(g, "bob")
     fill(g, to)
@@ -227,11 +229,11 @@ function credits.cases(layer)
     g.sim:run "2s"
     assert.equal(4, #g.ann:view().members)
     if layer == "ufc" then assert.equal(10, fill(g, "dee")) end
-    assert.equal(0, fill(g, to)) -- bob is as slow as before
+    assert.equal(0, fill(g, to)) -- bob's callback is still blocked.
     assert.truthy(g.ann.stack[layer]:credits():find "dee%s+%d+ left")
   end)
 
-  story("never has more on its way to an application than it may", function()
+  case("bounds the bytes queued for a slow application", function()
     group.each_seed(5, function(seed)
       local g = members(layer, { seed = seed, loss = 0.1 })
       g.bob:on("message", function(msg)
@@ -245,8 +247,9 @@ function credits.cases(layer)
       end
       for _ = 1, 600 do
         g.sim:run "1ms"
-        local most = layer == "mfc" and 200000 or 100000 -- Some may have waited for a lost one.
-        assert.is_true(g.bob.stack[layer].waiting.bytes <= 2 * most)
+        -- mfc also grants credits for messages that are buffered behind a gap.
+        local max_bytes = layer == "mfc" and 200000 or 100000
+        assert.is_true(g.bob.stack[layer].waiting.bytes <= 2 * max_bytes)
       end
       g.sim:settle()
       assert.equal(120, #g.bodies.bob)
@@ -255,9 +258,10 @@ function credits.cases(layer)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    story("heals whatever credits and requests get lost above what resends: " .. mode, function()
+    case("recovers from permanent loss of credits and credit requests: " .. mode, function()
       local stack = neap.stack(function(s)
-        return s.extend("lan", { "Credits get lost for good.", s.before("gms", s.drop {
+        return s.extend("lan",
+          { "Drops credit messages.", s.before("gms", s.drop {
           honest = false, when = "layer=" .. layer .. " way=up probability=0.4" }) })
       end)
       group.each_seed(20, function(seed)
@@ -273,12 +277,12 @@ function credits.cases(layer)
       end)
     end)
 
-    story("lets one sender's slow callback starve no other sender: " .. mode, function()
+    case("does not starve other senders while one sender's callback blocks: " .. mode, function()
       group.each_seed(20, function(seed)
         local g = members(layer, { seed = seed, loss = 0.05, with = modes({}, mode) })
-        local came = { ann = 0, cho = 0 }
+        local received = { ann = 0, cho = 0 }
         g.bob:on("message", function(msg)
-          came[msg.from] = came[msg.from] + 1
+          received[msg.from] = received[msg.from] + 1
           if msg.from == "ann" then neap.sleep "1h" end
         end)
         g.sim:spawn(function()
@@ -288,17 +292,17 @@ function credits.cases(layer)
           for _ = 1, 60 do assert(g.cho:send(BODY, { to = to })) end
         end)
         g.sim:run "5s"
-        assert.same({ ann = 1, cho = 60 }, came)
+        assert.same({ ann = 1, cho = 60 }, received)
         g.sim:close()
       end)
     end)
 
-    story("lets a greedy receiver starve nobody, nor its own sends: " .. mode, function()
+    case("does not starve senders when the receiver replies to every message: " .. mode, function()
       group.each_seed(20, function(seed)
         local g = members(layer, { seed = seed, loss = 0.05, with = modes({}, mode) })
-        local came = { ann = 0, bob = 0, cho = 0 }
-        g.bob:on("message", function(msg) -- Talks whenever it hears something.
-          came[msg.from] = came[msg.from] + 1
+        local received = { ann = 0, bob = 0, cho = 0 }
+        g.bob:on("message", function(msg) -- Replies to every message from another member.
+          received[msg.from] = received[msg.from] + 1
           if msg.from ~= "bob" then g.bob:send(BODY, { to = to and msg.from }) end
         end)
         for _, from in ipairs { "ann", "cho" } do
@@ -307,13 +311,13 @@ function credits.cases(layer)
           end)
         end
         g.sim:run "20s"
-        assert.equal(60, came.ann)
-        assert.equal(60, came.cho)
+        assert.equal(60, received.ann)
+        assert.equal(60, received.cho)
         g.sim:close()
       end)
     end)
 
-    story("lets a paused receiver hold back only what goes to it: " .. mode, function()
+    case("blocks only the traffic addressed to a paused receiver: " .. mode, function()
       group.each_seed(20, function(seed)
         local g = members(layer, { seed = seed, with = modes(
           { fd_all = { timeout = "5s", interval = "1s" } }, mode) })
@@ -327,7 +331,7 @@ function credits.cases(layer)
         end)
         g.sim:run "1s"
         assert.is_nil(freed)
-        g:call(function() -- The other class, and another member.
+        g:call(function() -- Unicasts between the other members still flow.
           for _ = 1, 60 do assert(g.ann:send(BODY, { to = "cho" })) end
           for _ = 1, 60 do assert(g.cho:send(BODY, { to = "ann" })) end
         end)
@@ -341,7 +345,7 @@ function credits.cases(layer)
     end)
   end
 
-  story("by hand takes full credits, which the real ones do not add to", function()
+  case("restores full credits on unblock() and caps later replenishments", function()
     local g = members(layer)
     local release = hold(g, "bob")
     fill(g, to)
@@ -354,7 +358,7 @@ function credits.cases(layer)
     assert.truthy(g.ann.stack[layer]:credits():find "bob%s+100000 left")
     assert.equal(10, fill(g, to))
   end)
-  return stories
+  return cases
 end
 
 return credits

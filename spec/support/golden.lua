@@ -1,43 +1,44 @@
--- golden: the vectors and captures of spec/golden, in the words of neap.dissect.
+-- Loads the test vectors in spec/golden and converts them to the representation of Neap's decoder.
 --
--- The files speak the names of the implementation that made them.  What a header's field is called
--- there and here stands in `fields`, by class id; a function makes several of one.
+-- The files were produced by JGroups and use its field names. The value converters below return
+-- nil for a JSON null.
 
 local dkjson = require "dkjson"
 
 local golden = {}
 
-local folder = "spec/golden/"
+local DIR = "spec/golden/"
 
 golden.captures = { "udp-basic", "tcp-basic", "udp-discard", "tcp-discard", "udp-drops",
   "udp-state", "tcp-state", "udp-types", "udp-merge", "udp-nak4", "udp-credits", "udp-sizes" }
 
+--- Returns the contents of a file in spec/golden.
 function golden.text(name)
-  local file = assert(io.open(folder .. name, "rb"))
+  local file = assert(io.open(DIR .. name, "rb"))
   local text = file:read "*a"
   file:close()
   return text
 end
 
+--- Returns the decoded records of a JSON Lines file in spec/golden.
 function golden.records(name)
-  local rows = {}
+  local entries = {}
   for line in golden.text(name):gmatch "[^\n]+" do
-    rows[#rows + 1] = assert(dkjson.decode(line, 1, dkjson.null))
+    entries[#entries + 1] = assert(dkjson.decode(line, 1, dkjson.null))
   end
-  return rows
+  return entries
 end
 
--- ---- values ----
-
-local function given(value)
+--- Returns `value`, or nil if it is a JSON null.
+local function non_null(value)
   if value ~= dkjson.null then return value end
 end
 
-golden.non_null = given
+golden.non_null = non_null
 
 local function ip6(host)
   local groups, scope = host:match "^([^%%]+)(.*)$"
-  local best, from = 1, nil -- a run of zeros that is worth leaving out
+  local best, from = 1, nil -- Longest run of two or more zero groups, to be written as "::".
   local list = {}
   for group in groups:gmatch "[^:]+" do list[#list + 1] = group end
   for n = 1, 8 do
@@ -50,8 +51,9 @@ local function ip6(host)
     .. table.concat(list, ":", from + best) .. scope .. "]"
 end
 
+--- Converts a UUID or IP address with a type prefix to the text that Neap prints.
 function golden.addr(text)
-  text = given(text)
+  text = non_null(text)
   if not text then return nil end
   local kind, rest = text:match "^(%w+):(.*)$"
   if kind == "uuid" then return rest end
@@ -59,51 +61,54 @@ function golden.addr(text)
   return (host:find ":" and ip6(host) or host) .. ":" .. port
 end
 
+--- Converts a list of addresses.
 function golden.addrs(list)
-  list = given(list)
+  list = non_null(list)
   if not list then return nil end
   local all = {}
   for n, text in ipairs(list) do all[n] = golden.addr(text) end
   return all
 end
 
+--- Converts a view id to { creator, number }.
 function golden.view_id(id)
-  id = given(id)
+  id = non_null(id)
   return id and { creator = golden.addr(id.creator), number = id.id }
 end
 
+--- Converts a full view, a delta view or a merge view.
 function golden.view(view)
-  view = given(view)
+  view = non_null(view)
   if not view then return nil end
-  local read = golden.view_id(view.id)
+  local result = golden.view_id(view.id)
   if view.kind == "delta" then
-    read.old_creator, read.old_number = golden.addr(view.ref.creator), view.ref.id
-    read.left, read.joined = golden.addrs(view.left), golden.addrs(view.joined)
-    return read
+    result.old_creator, result.old_number = golden.addr(view.ref.creator), view.ref.id
+    result.left, result.joined = golden.addrs(view.left), golden.addrs(view.joined)
+    return result
   end
-  read.members = golden.addrs(view.members)
+  result.members = golden.addrs(view.members)
   if view.subgroups then
-    read.parts = {}
-    for n, part in ipairs(view.subgroups) do read.parts[n] = golden.view(part) end
+    result.parts = {}
+    for n, part in ipairs(view.subgroups) do result.parts[n] = golden.view(part) end
   end
-  return read
+  return result
 end
 
+--- Converts a digest to a list of { member, delivered, received }.
 function golden.digest(digest, without_members)
-  digest = given(digest)
+  digest = non_null(digest)
   if not digest then return nil end
   local all = {}
-  for n, row in ipairs(digest) do
-    all[n] = { delivered = row.hd, received = row.hr }
-    if not without_members then all[n].member = golden.addr(row.member) end
+  for n, entry in ipairs(digest) do
+    all[n] = { delivered = entry.hd, received = entry.hr }
+    if not without_members then all[n].member = golden.addr(entry.member) end
   end
   return all
 end
 
--- ---- headers ----
-
-local function rename(name, turn)
-  return function(fields, value) fields[name] = (turn or given)(value) end
+-- Returns a function that stores a JGroups field under Neap's name, optionally converting it.
+local function rename(name, convert)
+  return function(fields, value) fields[name] = (convert or non_null)(value) end
 end
 
 local nak = { type = rename "type", seqno = rename "seqno", sender = rename("sender", golden.addr) }
@@ -115,6 +120,7 @@ local stream = { type = rename "type", digest = rename("digest", golden.digest),
 local correlator = { type = rename "type", req_id = rename "id", corrId = rename "correlator",
   exclusion_list = rename("excluded", golden.addrs) }
 
+--- Header field converters, indexed by JGroups class id and JGroups field name.
 golden.fields = {
   [52] = { id = rename "id", frag_id = rename "index", num_frags = rename "count",
     needs_deserialization = rename "encoded", original_type = rename "type" },
@@ -122,7 +128,7 @@ golden.fields = {
     initial_discovery = rename "initial" },
   [55] = { type = rename "type", mbr = rename("member", golden.addr),
     merge_id = function(fields, id)
-      id = given(id)
+      id = non_null(id)
       if not id then return end
       fields.initiator, fields.merge = golden.addr(id.initiator), id.id
       fields.bits = (fields.bits or 0) + 4
@@ -155,16 +161,16 @@ golden.fields = {
   [100] = uni,
 }
 
--- The fields that `order` names; those that the type does not carry are left out, as they have
--- default values in the files.
+--- Converts a header and returns only the fields listed in `order`. The files also contain default
+--- values for fields that this header variant does not put on the wire.
 function golden.header(class, fields, order)
-  local all, read = {}, {}
-  local rows = assert(golden.fields[class], "a header of the files")
-  for name, turn in pairs(rows) do
-    if fields[name] ~= nil then turn(all, fields[name]) end
+  local all, result = {}, {}
+  local entries = assert(golden.fields[class], "no field mapping for this header class")
+  for name, convert in pairs(entries) do
+    if fields[name] ~= nil then convert(all, fields[name]) end
   end
-  for _, name in ipairs(order) do read[name] = all[name] end
-  return read
+  for _, name in ipairs(order) do result[name] = all[name] end
+  return result
 end
 
 return golden

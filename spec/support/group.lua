@@ -1,4 +1,4 @@
--- group: a few members in a simulated world, joined and in one view, for specs of layers.
+-- A simulated group whose members already share one view. Most layer specs start from it.
 --
 --     local g = group.new { seed = 3, loss = 0.1, with = { stable = { interval = "1s" } } }
 --     g.ann:send "1"; g.sim:settle(); g:got "bob"   ->  "1"
@@ -13,7 +13,7 @@ Group.__index = Group
 
 local NETWORK = { "latency", "jitter", "loss", "duplicate", "reorder", "capacity" }
 
--- In a story that is told of each mode, whoever does not name one is in that mode.
+-- Returns a copy of the stack overrides `with` in which `retransmission` defaults to `mode`.
 local function in_mode(mode, with)
   local result = {}
   for layer, settings in pairs(with or {}) do result[layer] = settings end
@@ -25,26 +25,29 @@ local function in_mode(mode, with)
   return result
 end
 
--- What the story that is being told now goes by, see group.seeds; its worlds, to be ended.
-local now = { worlds = {} }
+-- The seed and mode that group.seeds is running, and the simulations it must close afterwards.
+local current = { worlds = {} }
 
--- Joins `names` (ann, bob and cho) one by one, without faults; those of `options` begin after that.
+--- Joins the members one by one on a reliable network, then enables the requested network faults.
+---@param options? table `names` (default: ann, bob, cho), `seed`, `direct`, the keys listed in
+---  NETWORK, and the options of Group:join
+---@return table g has `sim`, `names`, `bodies` (received, by member) and each channel by name
 function group.new(options)
   options = options or {}
   local g = setmetatable({ names = options.names or { "ann", "bob", "cho" }, bodies = {} }, Group)
-  local seed = options.seed or now.seed or 1
-  -- Half of the seeds as in the real world, where batches pass layers that do nothing with them.
+  local seed = options.seed or current.seed or 1
+  -- Even seeds let batches bypass layers that ignore them, as they do on a real network.
   local direct = options.direct
   if direct == nil then direct = seed % 2 == 0 end
   g.sim = neap.sim { seed = seed, latency = options.latency or "1ms", direct = direct }
-  if now.seed then table.insert(now.worlds, g.sim) end
+  if current.seed then table.insert(current.worlds, g.sim) end
   for _, name in ipairs(g.names) do
     g:join(name, options)
     g.sim:run "2s"
   end
   for _, name in ipairs(g.names) do
     if #g[name]:view().members ~= #g.names then
-      error("not one view\n" .. table.concat(g.sim:violations(), "\n"))
+      error("the members did not reach a common view\n" .. table.concat(g.sim:violations(), "\n"))
     end
   end
   local faults = {}
@@ -53,32 +56,35 @@ function group.new(options)
   return g
 end
 
+--- Opens a channel as self[name]. The join completes as the simulation runs.
+---@param options? table `stack`, `with`, and `message(g, name, msg)` to replace the handler that
+---  records bodies
 function Group:join(name, options)
   options = options or {}
   local list = {}
   self.bodies[name] = list
   self[name] = self.sim:join("chat", {
     stack = options.stack or group.stack, name = name,
-    with = now.mode and in_mode(now.mode, options.with) or options.with,
+    with = current.mode and in_mode(current.mode, options.with) or options.with,
   })
   self[name]:on("message", options.message and function(msg) options.message(self, name, msg) end
     or function(msg) list[#list + 1] = msg.body end)
 end
 
--- What arrived at this member, in one line.
+--- Returns the bodies delivered to a member, separated by spaces.
 function Group:got(name)
   return table.concat(self.bodies[name], " ")
 end
 
--- The network is kind again, and time passes for a round of `stable`: in nak mode the end of a
--- stream is lost when its announcements are.
+--- Stops loss, duplication and reordering, and runs until all gaps are repaired. This includes a
+--- stability round, which in nak mode is the last resort for detecting a lost last message.
 function Group:quiesce()
   self.sim:set { loss = 0, duplicate = 0, reorder = 0 }
   self.sim:run "1min"
   self.sim:settle()
 end
 
--- Calls f in virtual time and runs until it has returned; gives what it returned.
+--- Runs the simulation until f, called in a coroutine, returns. Returns the results of f.
 function Group:call(f)
   local result
   self.sim:spawn(function() result = { n = 0, f() } end)
@@ -86,28 +92,29 @@ function Group:call(f)
     if result then return unpack(result, 1, 8) end
     self.sim:run "100ms"
   end
-  error "it did not return within 100 s"
+  error "Group:call: the function did not return within 100 s of virtual time"
 end
 
 group.each_seed = seeds.each
 
--- The same story over twenty seeds: what it begins without a seed of its own has that one.
+--- Returns a test body that calls f(mode) for 20 seeds. Groups created by f default to the current
+--- seed and to the retransmission mode `mode`, if given, and are closed afterwards.
 --
 --     it("heals", group.seeds(function() local g = group.new {} ... end))
 function group.seeds(f, mode)
   return function()
     group.each_seed(20, function(seed)
-      now = { seed = seed, mode = mode, worlds = {} }
-      local told = now
-      local ok, problem = xpcall(f, debug.traceback, mode)
-      now = { worlds = {} }
-      if not ok then error((mode and mode .. " mode: " or "") .. tostring(problem), 0) end
-      for _, world in ipairs(told.worlds) do world:close() end
+      current = { seed = seed, mode = mode, worlds = {} }
+      local run = current
+      local ok, err = xpcall(f, debug.traceback, mode)
+      current = { worlds = {} }
+      if not ok then error((mode and mode .. " mode: " or "") .. tostring(err), 0) end
+      for _, world in ipairs(run.worlds) do world:close() end
     end)
   end
 end
 
--- And that in both modes, of multicasts and of unicasts; f gets the mode.
+--- Like group.seeds, but runs f with nakack and unicast in nak mode and then in ack mode.
 function group.modes(f)
   local nak, ack = group.seeds(f, "nak"), group.seeds(f, "ack")
   return function()
@@ -116,7 +123,7 @@ function group.modes(f)
   end
 end
 
--- "1 2 3 ... n"
+--- Returns the string "1 2 3 ... count", for comparison with Group:got.
 function group.sequence(count)
   local list = {}
   for i = 1, count do list[i] = tostring(i) end

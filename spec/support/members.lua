@@ -1,13 +1,14 @@
--- members: a simulated group for specs.
+-- Simulated members that record the messages and views they receive, for specs of the Lua API.
 --
 --     local sim, m = members.new({ "ann", "bob" }, { seed = 7 }, "bare")
---     m.bob.got      bodies, in the order in which they came
+--     print(m.bob.got[1])
 
 local neap = require "neap"
 
 local members = {}
 
--- Joins everybody; every member remembers what it got.
+--- Opens one channel per name. Each records message bodies in `got` and views in `views`.
+---@return table channels indexed by name
 function members.join(sim, names, stack, with)
   local m = {}
   for _, name in ipairs(names) do
@@ -20,12 +21,15 @@ function members.join(sim, names, stack, with)
   return m
 end
 
+--- Creates a simulation from the neap.sim `options` and opens channels on `stack` (default "bare").
+---@return table sim
+---@return table channels indexed by name
 function members.new(names, options, stack, with)
   local sim = neap.sim(options or { seed = 1 })
   return sim, members.join(sim, names, stack or "bare", with)
 end
 
--- A group with views: everybody is in the same one when this returns.
+--- Like members.new, but defaults to a stack with membership and runs until all have joined.
 function members.group(names, options, with, stack)
   local sim, m = members.new(names, options, stack or members.grouped(), with)
   for _ = 1, 60 do
@@ -40,7 +44,7 @@ function members.group(names, options, with, stack)
   error("no common view after 30 virtual seconds, seed " .. sim.seed)
 end
 
--- Views and reliable messages, without flow control: what most specs of the surface need.
+--- Returns a stack with membership and reliable delivery, but no flow control.
 function members.grouped()
   return neap.stack(function(s)
     return s.stack "grouped" {

@@ -1,21 +1,21 @@
--- membership: groups for specs about who is in them.
+-- A simulated group for specs of joining, leaving and failure detection.
 --
 --     local group = membership.group { seed = 7, loss = 0.1 }
 --     group:form { "ann", "bob" }
 --     group:kill "ann":wait({ "bob" }, 10e9)
 --
--- Every view that anybody sees goes by the rules: numbers rise within one life, one id is one list,
--- whoever sees it is in it.  A life ends with the address.
+-- Every installed view is checked: view numbers increase at each address, a view id always has the
+-- same member list, and the member that installs a view belongs to it.
 
 local neap = require "neap"
 local seeds = require "support.seeds"
 
 local membership = {}
 
--- Faster to suspect than the shipped stack; everything else as there.
+--- A minimal stack with membership. Its failure detection is faster than that of "lan".
 membership.stack = neap.stack(function(s)
   return s.stack "membership" {
-    "Views, and what they need.",
+    "Group membership and the layers it requires.",
     s.gms { join_timeout = "1s" },
     s.stable {},
     s.unicast {},
@@ -27,7 +27,7 @@ membership.stack = neap.stack(function(s)
   }
 end)
 
--- The same with a layer right below another one.
+--- Returns membership.stack with `layer` inserted directly below the layer named `above`.
 function membership.stack_with(layer, above)
   return neap.stack(function(s)
     return s.extend(membership.stack, { s.after(above, layer) })
@@ -37,7 +37,8 @@ end
 local Group = {}
 Group.__index = Group
 
--- Options are those of neap.sim, `stack`, and `with`: changes to the stack.
+--- Creates a simulation with no members.
+---@param options? table `seed`, `log` and network settings (see neap.sim), `stack` and `with`
 function membership.group(options)
   options = options or {}
   local settings = {}
@@ -45,31 +46,30 @@ function membership.group(options)
     settings[key] = options[key]
   end
   settings.seed = options.seed or 1
-  settings.direct = settings.seed % 2 == 0 -- As in the real world, where nobody looks.
+  settings.direct = settings.seed % 2 == 0 -- Even seeds bypass layers as real channels do.
   return setmetatable({
     sim = neap.sim(settings), stack = options.stack or membership.stack, with = options.with,
     channels = {}, ids = {}, last = {}, history = {}, left = {}, warnings = 0,
   }, Group)
 end
 
--- The same for so many seeds; says which seed it was when one fails.
 membership.each_seed = seeds.each
 
 local function on_view(group, name, view)
   local list, number = table.concat(view.addresses, " "), tonumber(view.id:match "|(%d+)$")
   local id = view.addresses[1] .. "|" .. number
-  local life = group.channels[name] and group.channels[name].address or "?"
-  local before = group.last[life]
+  local address = group.channels[name] and group.channels[name].address or "?"
+  local before = group.last[address]
   local at = ("%s at %d ms"):format(name, group.sim:now() / 1e6)
   group.history[#group.history + 1] = ("%s: %s {%s}"):format(at, view.id,
     table.concat(view.members, " "))
-  assert(list:find(life, 1, true), at .. " sees a view without itself")
-  assert(not before or before < number, at .. " sees a view that is not newer")
-  assert(not group.ids[id] or group.ids[id] == list, at .. " sees other members of " .. view.id)
-  group.ids[id], group.last[life] = list, number
+  assert(list:find(address, 1, true), at .. " installed a view that does not contain it")
+  assert(not before or before < number, at .. " installed a view out of order")
+  assert(not group.ids[id] or group.ids[id] == list, at .. " has a conflicting view " .. view.id)
+  group.ids[id], group.last[address] = list, number
 end
 
--- Opens; it joins as time runs.
+--- Opens a channel, with options.message as its handler. It joins as the simulation runs.
 function Group:join(name, options)
   self.channels[name] = assert(self.sim:join("chat", {
     stack = self.stack, name = name, with = self.with,
@@ -82,12 +82,13 @@ function Group:join(name, options)
   return self
 end
 
+--- Advances virtual time. Returns the group, for chaining.
 function Group:run(time)
   self.sim:run(time)
   return self
 end
 
--- One after the other, each when the one before is in: their order in the view is this one.
+--- Joins the members one at a time, so that the view lists them in the given order.
 function Group:form(names)
   for _, name in ipairs(names) do
     self:join(name)
@@ -96,7 +97,7 @@ function Group:form(names)
   return self:run "100ms"
 end
 
--- Begins to leave; what it came to is in group.left[name] later.
+--- Starts leaving. On completion, self.left[name] is set to { ok, code, time } (time in ns).
 function Group:leave(name)
   local channel, sim = self.channels[name], self.sim
   sim:spawn(function()
@@ -107,39 +108,43 @@ function Group:leave(name)
   return self
 end
 
+--- Crashes a member.
 function Group:kill(name)
   assert(self.sim:kill(name))
   return self
 end
 
--- "ann|3 {ann bob}" of one member.
+--- Returns a member's view as text, for example "ann|3 {ann bob}", or "no view".
 function Group:view(name)
   local view = self.channels[name]:is_open() and self.channels[name]:view()
   return view and ("%s {%s}"):format(view.id, table.concat(view.members, " ")) or "no view"
 end
 
--- True when these, in any order, are the members of one view that all of them have.
+--- Returns true if the named members share a view that contains exactly them, in any order.
 function Group:agrees(names)
   local first
   for _, name in ipairs(names) do
     local view = self.channels[name]:is_open() and self.channels[name]:view()
     if not view or #view.members ~= #names then return false end
-    local here = view.id .. " " .. table.concat(view.addresses, " ")
-    first = first or here
-    if here ~= first or not first:find(self.channels[name].address, 1, true) then return false end
+    local view_key = view.id .. " " .. table.concat(view.addresses, " ")
+    first = first or view_key
+    if view_key ~= first or not first:find(self.channels[name].address, 1, true) then
+      return false
+    end
   end
   return true
 end
 
+--- Raises an error with the history of views unless self:agrees(names).
 function Group:agree(names)
   if self:agrees(names) then return self end
   local views = {}
   for _, name in ipairs(names) do views[#views + 1] = name .. ": " .. self:view(name) end
-  error(("no agreement at %d ms:\n  %s\nwhat they saw:\n  %s"):format(self.sim:now() / 1e6,
+  error(("views differ at %d ms:\n  %s\nview history:\n  %s"):format(self.sim:now() / 1e6,
     table.concat(views, "\n  "), table.concat(self.history, "\n  ")), 2)
 end
 
--- Runs until they agree; the time it took, in ns.
+--- Runs until self:agrees(names) and returns the elapsed ns. Raises an error after `limit` ns.
 function Group:wait(names, limit)
   local since = self.sim:now()
   while not self:agrees(names) do
@@ -149,8 +154,10 @@ function Group:wait(names, limit)
   return self.sim:now() - since
 end
 
+--- Returns the gms layer of a member.
 function Group:gms(name) return self.channels[name].stack.gms end
 
+--- Closes the simulation.
 function Group:close() self.sim:close() end
 
 return membership

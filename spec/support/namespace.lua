@@ -1,8 +1,8 @@
--- namespace: a network of its own for the specs of one block, with nothing but a loopback.
+-- Isolates a block of specs in a private network namespace that has only a loopback interface.
 --
 --     setup(namespace.enter); teardown(namespace.leave)
 --
--- This process goes there, and whatever it starts.  Where it may not, it stays on the host's.
+-- Child processes inherit the namespace.
 
 local ffi = require "ffi"
 local processes = require "support.processes"
@@ -17,24 +17,26 @@ local CLONE_NEWNET = 0x40000000
 
 local namespace = {}
 
-local home -- Open while this process is away.
+local original -- Open handle of the original namespace, or nil while the process is in it.
 
+--- Returns to the original namespace, if the process has left it.
 function namespace.leave()
-  if not home then return end
-  assert(ffi.C.setns(ffi.C.fileno(home), CLONE_NEWNET) == 0, "no way back to the host's network")
-  home:close()
-  home = nil
+  if not original then return end
+  assert(ffi.C.setns(ffi.C.fileno(original), CLONE_NEWNET) == 0, "setns: cannot restore namespace")
+  original:close()
+  original = nil
 end
 
+--- Moves this process to a new namespace. Does nothing without the necessary privileges.
 function namespace.enter()
-  local here = io.open "/proc/self/ns/net"
-  if not here then return end
-  -- The way back is tried first.
-  if ffi.C.setns(ffi.C.fileno(here), CLONE_NEWNET) ~= 0 or ffi.C.unshare(CLONE_NEWNET) ~= 0 then
-    here:close()
+  local current = io.open "/proc/self/ns/net"
+  if not current then return end
+  -- Try setns first, to make sure that returning will be permitted.
+  if ffi.C.setns(ffi.C.fileno(current), CLONE_NEWNET) ~= 0 or ffi.C.unshare(CLONE_NEWNET) ~= 0 then
+    current:close()
     return
   end
-  home = here
+  original = current
   if not processes.shell "ip link set lo up" then namespace.leave() end
 end
 

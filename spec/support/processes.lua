@@ -1,117 +1,120 @@
--- processes: members as processes of their own, for specs over real sockets.
+-- Runs group members as separate processes, for specs that use real sockets.
 
 local processes = {}
 
 local LIB = os.getenv "NEAP_LIB" or "./build/lib"
 
--- How a member is started; `where`: the name of a network namespace.
-local function command(member, where, file)
-  local words = {}
-  for key, value in pairs(member) do words[#words + 1] = ("%s=%s"):format(key, value) end
-  table.sort(words)
-  for n, word in ipairs(words) do words[n] = "'" .. word .. "'" end
+-- Returns the shell command that starts a member, optionally in the network namespace `netns`.
+local function command(member, netns, file)
+  local args = {}
+  for key, value in pairs(member) do args[#args + 1] = ("%s=%s"):format(key, value) end
+  table.sort(args)
+  for n, item in ipairs(args) do args[n] = "'" .. item .. "'" end
   local paths = 'package.path="./lua/?.lua;./lua/?/init.lua;"..package.path '
     .. ('package.cpath="%s/?.so;"..package.cpath'):format(LIB)
   return ("%s timeout 60 luajit -e '%s' spec/fixtures/%s.lua %s"):format(
-    where and "ip netns exec " .. where or "", paths, file or "real_member",
-    table.concat(words, " "))
+    netns and "ip netns exec " .. netns or "", paths, file or "real_member",
+    table.concat(args, " "))
 end
 
--- Runs all at once and returns, by name, what each printed: { got = { ann = row }, attr = {...} }.
--- members: a list of tables of words for spec/fixtures/real_member.lua; `where` stands in `ns`.
+--- Runs one fixtures/real_member.lua process per member, concurrently, and waits for all to exit.
+---@param members table[] the arguments of each process; `ns` selects a network namespace
+---@return table results `{ got, attr, failed }` by member name, and all output in `text`
 function processes.run(members)
   local parts = {}
   for _, member in ipairs(members) do
-    local words, where = {}, member.ns
+    local args, netns = {}, member.ns
     for key, value in pairs(member) do
-      if key ~= "ns" then words[key] = value end
+      if key ~= "ns" then args[key] = value end
     end
     parts[#parts + 1] =
-      ("{ %s 2>&1 | sed 's/^/%s: /'; } &"):format(command(words, where), member.name)
+      ("{ %s 2>&1 | sed 's/^/%s: /'; } &"):format(command(args, netns), member.name)
   end
   local pipe = assert(io.popen(table.concat(parts, "\n") .. "\nwait"))
-  local told, text = {}, {}
-  for _, member in ipairs(members) do told[member.name] = { got = {}, attr = {} } end
+  local results, text = {}, {}
+  for _, member in ipairs(members) do results[member.name] = { got = {}, attr = {} } end
   for line in pipe:lines() do
     text[#text + 1] = line
     local name, rest = line:match "^(%w+): (.*)$"
     local from, m, u, w = rest:match "^got (%S+) multicasts (%d+) unicasts (%d+) wrong (%d+)"
     local attr, value = rest:match "^attr (%S+) (%S+)"
     if from then
-      told[name].got[from] =
+      results[name].got[from] =
         { multicasts = tonumber(m), unicasts = tonumber(u), wrong = tonumber(w) }
     elseif attr then
-      told[name].attr[attr] = tonumber(value) or value
+      results[name].attr[attr] = tonumber(value) or value
     elseif rest:match "^failed " then
-      told[name].failed = rest
+      results[name].failed = rest
     end
   end
   pipe:close()
-  told.text = table.concat(text, "\n")
-  return told
+  results.text = table.concat(text, "\n")
+  return results
 end
 
--- ---- those that are watched while they run ----
+-- Long-running members that a spec can observe and signal.
 
-local Crowd = {}
-Crowd.__index = Crowd
+local Cluster = {}
+Cluster.__index = Cluster
 
--- Members that talk (spec/fixtures/real_sender.lua) until crowd:stop; `words` are for all of them.
-function processes.cluster(words)
-  local crowd = setmetatable({ words = words, folder = os.tmpname(), pids = {} }, Crowd)
-  os.remove(crowd.folder)
-  assert(os.execute("mkdir " .. crowd.folder))
-  words.stop = crowd.folder .. "/stop"
-  return crowd
+--- Creates an empty cluster of fixtures/real_sender.lua processes that share the arguments `args`.
+function processes.cluster(args)
+  local cluster = setmetatable({ args = args, dir = os.tmpname(), pids = {} }, Cluster)
+  os.remove(cluster.dir)
+  assert(os.execute("mkdir " .. cluster.dir))
+  args.stop = cluster.dir .. "/stop"
+  return cluster
 end
 
--- `where`: the name of a network namespace.
-function Crowd:start(name, where)
+--- Starts a member, optionally in the network namespace `netns`.
+function Cluster:start(name, netns)
   local member = { name = name }
-  for key, value in pairs(self.words) do member[key] = value end
-  local line = command(member, where, "real_sender")
-  line = line:gsub("timeout 60", where and "" or "exec", 1) -- So that its id is the member's own.
-  local pipe = io.popen(("%s > %s/%s 2>&1 & echo $!"):format(line, self.folder, name))
+  for key, value in pairs(self.args) do member[key] = value end
+  local line = command(member, netns, "real_sender")
+  -- Run without timeout(1), so that signals reach the member itself.
+  line = line:gsub("timeout 60", netns and "" or "exec", 1)
+  local pipe = io.popen(("%s > %s/%s 2>&1 & echo $!"):format(line, self.dir, name))
   self.pids[name] = pipe:read "*n"
   pipe:close()
 end
 
-function Crowd:signal(name, signal)
+--- Sends a signal, given by name (for example "STOP"), to a member.
+function Cluster:signal(name, signal)
   processes.shell(("kill -%s %d"):format(signal, self.pids[name]))
 end
 
--- What it has printed until now.
-function Crowd:text(name)
-  local file = io.open(self.folder .. "/" .. name)
-  if not file then return "" end -- Its shell has not opened it yet.
+--- Returns a member's output so far.
+function Cluster:text(name)
+  local file = io.open(self.dir .. "/" .. name)
+  if not file then return "" end -- The shell has not created the file yet.
   local text = file:read "*a"
   file:close()
   return text
 end
 
--- The members of the last view it saw, in the order of the alphabet; "" before the first.
-function Crowd:view(name)
+--- Returns the sorted names in a member's latest view, or "" if it has no view yet.
+function Cluster:view(name)
   local list = {}
-  for word in (self:text(name):match ".*view ([^\n]*)\n" or ""):gmatch "%S+" do
-    list[#list + 1] = word
+  for item in (self:text(name):match ".*view ([^\n]*)\n" or ""):gmatch "%S+" do
+    list[#list + 1] = item
   end
   table.sort(list)
   return table.concat(list, " ")
 end
 
--- Looks until `true_now()`, for at most so many seconds.
-function Crowd:await(seconds, true_now, what)
+--- Polls until condition() is true. After `seconds`, raises `failure` with every member's output.
+function Cluster:await(seconds, condition, failure)
   for _ = 1, seconds * 20 do
-    if true_now() then return end
+    if condition() then return end
     processes.shell "sleep 0.05"
   end
   local all = {}
   for name in pairs(self.pids) do all[#all + 1] = name .. ":\n" .. self:text(name) end
-  error(("%s within %d s\n%s"):format(what, seconds, table.concat(all, "\n")), 2)
+  error(("%s within %d s\n%s"):format(failure, seconds, table.concat(all, "\n")), 2)
 end
 
--- All of these see these, and nobody else.
-function Crowd:agree(seconds, names)
+--- Waits until each named member has a view of exactly these members. Sorts `names` in place.
+function Cluster:agree(seconds, names)
   table.sort(names)
   local list = table.concat(names, " ")
   self:await(seconds, function()
@@ -122,51 +125,53 @@ function Crowd:agree(seconds, names)
   end, "no view of " .. list)
 end
 
--- Ends all; returns by name { text =, wrong = (count), got = { address = { first, last } },
--- address =, promised = { n =, of = } } of those that lived until then.
-function Crowd:stop(names)
-  io.open(self.words.stop, "w"):close()
+--- Stops all members and parses the final output of the named ones.
+---@return table results by name: `text`, `address`, `wrong` (number of order violations), `got`
+---  (`{ first, last }` by sender address) and `acked` (`{ n, of }`, see real_sender.lua)
+function Cluster:stop(names)
+  io.open(self.args.stop, "w"):close()
   self:await(5, function()
     for _, name in ipairs(names) do
-      if not self:text(name):find "over\n$" then return false end
+      if not self:text(name):find "done\n$" then return false end
     end
     return true
-  end, "not over")
-  local told = {}
+  end, "the members did not exit")
+  local results = {}
   for _, name in ipairs(names) do
-    local row = { text = self:text(name), got = {}, wrong = 0 }
-    for _ in row.text:gmatch "wrong " do row.wrong = row.wrong + 1 end
-    for from, first, last in row.text:gmatch "got (%S+) (%d+) (%d+)" do
-      row.got[from] = { tonumber(first), tonumber(last) }
+    local result = { text = self:text(name), got = {}, wrong = 0 }
+    for _ in result.text:gmatch "wrong " do result.wrong = result.wrong + 1 end
+    for from, first, last in result.text:gmatch "got (%S+) (%d+) (%d+)" do
+      result.got[from] = { tonumber(first), tonumber(last) }
     end
-    local n, of = row.text:match "promised (%d+) ([^\n]*)"
-    row.address, row.acked = row.text:match "\nlife (%S+)", n and { n = tonumber(n), of = of }
-    told[name] = row
+    local n, of = result.text:match "acked (%d+) ([^\n]*)"
+    result.address = result.text:match "\naddress (%S+)"
+    result.acked = n and { n = tonumber(n), of = of }
+    results[name] = result
   end
-  return told
+  return results
 end
 
--- Whatever happened: nobody is left, and nothing.
-function Crowd:close()
+--- Kills the remaining processes and removes their output files.
+function Cluster:close()
   for name in pairs(self.pids) do self:signal(name, "CONT") end
   for name in pairs(self.pids) do self:signal(name, "KILL") end
-  os.execute("rm -r " .. self.folder)
+  os.execute("rm -r " .. self.dir)
 end
 
--- Runs a tool of the system, whose leaks are none of our sanitizers' business; true: it succeeded.
+--- Runs a shell command silently and without preloaded sanitizers. Returns true on success.
 function processes.shell(line)
   local result = os.execute("unset LD_PRELOAD; " .. line .. " >/dev/null 2>&1")
   return result == true or result == 0
 end
 
--- Why there can be no namespaces here; nil if there can.
+--- Returns the reason why network namespaces are unavailable, or nil if they work.
 function processes.no_namespaces()
   if not processes.shell "command -v ip" then return "there is no ip command" end
-  local made = processes.shell "ip netns add neap-probe"
-  local works = made and processes.shell "ip -n neap-probe link set lo up"
+  local created = processes.shell "ip netns add neap-probe"
+  local works = created and processes.shell "ip -n neap-probe link set lo up"
   processes.shell "ip netns del neap-probe"
-  if not made then return "ip netns is not permitted" end
-  -- In a changed root, for instance, one can be made and not entered.
+  if not created then return "ip netns is not permitted" end
+  -- In a chroot, creating a namespace can succeed although entering it fails.
   if not works then return "network namespaces cannot be entered here" end
 end
 

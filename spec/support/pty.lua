@@ -1,10 +1,9 @@
--- pty: a program at a pseudo-terminal, as somebody who types sees it.
+-- Drives a program through an 80x24 pseudo-terminal, in the manner of expect(1).
 --
---     local t = pty.start("neap repl", { HOME = folder })
---     t:type "members()\r"        t:expect "coordinator"     t:close()
---
--- `expect` waits until what has been printed since the last `expect` holds a text, or raises; it
--- returns what came before.  Nothing sleeps: who waits waits for output.  The screen is 80 by 24.
+--     local t = pty.start("neap repl", { HOME = dir })
+--     t:type "members()\r"
+--     t:expect "coordinator"
+--     t:close()
 
 local ffi = require "ffi"
 
@@ -22,7 +21,7 @@ ffi.cdef [[
   int waitpid(int pid, int *status, int options);
 ]]
 
--- In libutil where the C library has it not.
+-- Before glibc 2.34, forkpty is in libutil.
 local found, library = pcall(function() return ffi.C.forkpty and ffi.C end)
 local util = found and library or ffi.load "util.so.1"
 
@@ -31,26 +30,29 @@ local pty = {}
 local Pty = {}
 Pty.__index = Pty
 
-local PATIENCE_MS = 20000
+local TIMEOUT_MS = 20000
 
+--- Starts a command with optional extra environment variables. The caller must close the result.
 function pty.start(command, environment)
   local master, size = ffi.new "int[1]", ffi.new("pty_size", 24, 80, 0, 0)
-  local words = { "TERM=xterm", "LC_ALL=C.UTF-8" }
-  for name, value in pairs(environment or {}) do words[#words + 1] = name .. "=" .. value end
-  local line = ("exec env %s %s"):format(table.concat(words, " "), command)
+  local variables = { "TERM=xterm", "LC_ALL=C.UTF-8" }
+  for name, value in pairs(environment or {}) do
+    variables[#variables + 1] = name .. "=" .. value
+  end
+  local line = ("exec env %s %s"):format(table.concat(variables, " "), command)
   local pid = util.forkpty(master, nil, nil, size)
   if pid == 0 then
     ffi.C.execl("/bin/sh", "sh", "-c", line, ffi.cast("char *", nil))
     ffi.C._exit(127)
   end
-  assert(pid > 0, "no pseudo-terminal")
+  assert(pid > 0, "forkpty failed")
   return setmetatable({ pid = pid, fd = master[0], seen = "", from = 1 }, Pty)
 end
 
 local bytes = ffi.new "char[65536]"
 
--- Takes what is printed within `ms`; false: nothing, nil: it has ended.
-local function take(self, ms)
+-- Waits up to `ms` for output and buffers it. Returns true, false on timeout, or nil at EOF.
+local function read_output(self, ms)
   local wanted = ffi.new("pty_poll", self.fd, 1, 0)
   if ffi.C.poll(wanted, 1, ms) <= 0 then return false end
   local got = ffi.C.read(self.fd, bytes, 65536)
@@ -59,16 +61,18 @@ local function take(self, ms)
   return true
 end
 
--- Escapes and carriage returns make no difference.
+-- Removes escape sequences, carriage returns and bells.
 local function plain(text)
   return (text:gsub("\27%[[%d;?]*[@-~]", ""):gsub("[\r\7]", ""))
 end
 
+--- Sends keystrokes to the program.
 function Pty:type(text)
   ffi.C.write(self.fd, text, #text)
 end
 
--- What was printed since the last one, up to this text, which is plain.
+--- Consumes output up to and including the plain string `text`, and returns what preceded it.
+--- Raises an error at EOF or after waiting for `ms` milliseconds (default 20 s).
 function Pty:expect(text, ms)
   local waited = 0
   while true do
@@ -78,19 +82,18 @@ function Pty:expect(text, ms)
       self.from = self.from + last
       return shown:sub(1, at - 1)
     end
-    local more = take(self, 100)
-    if more == nil or waited > (ms or PATIENCE_MS) then
-      error(("no %q %s in:\n%s"):format(text, more == nil and "until its end" or "so far",
+    local more = read_output(self, 100)
+    if more == nil or waited > (ms or TIMEOUT_MS) then
+      error(("%s while waiting for %q in:\n%s"):format(more == nil and "EOF" or "timeout", text,
         shown), 2)
     end
     if not more then waited = waited + 100 end
   end
 end
 
--- Types a line and waits for the next prompt: what was printed in between, without the line itself.
+--- Enters a line and returns the output up to the next REPL prompt, without the echoed line.
 function Pty:ask(line)
   self:type(line .. "\r")
-  self:type "" -- The answer may come with the next prompt in one piece.
   local waited = 0
   while true do
     local shown = plain(self.seen):sub(self.from)
@@ -99,19 +102,20 @@ function Pty:ask(line)
       self.from = self.from + #shown
       return answer
     end
-    local more = take(self, 100)
-    if more == nil or waited > PATIENCE_MS then
-      error(("no answer to %q in:\n%s"):format(line, shown), 2)
+    local more = read_output(self, 100)
+    if more == nil or waited > TIMEOUT_MS then
+      error(("no prompt after entering %q; output:\n%s"):format(line, shown), 2)
     end
     if not more then waited = waited + 100 end
   end
 end
 
+--- Sends a signal to the program.
 function Pty:signal(number) ffi.C.kill(self.pid, number) end
 
--- Waits for its end; the exit code, or minus the signal.
+--- Waits for the program to end. Returns its exit code, or the negated signal number.
 function Pty:wait()
-  while take(self, PATIENCE_MS) do end
+  while read_output(self, TIMEOUT_MS) do end
   local status = ffi.new "int[1]"
   ffi.C.waitpid(self.pid, status, 0)
   self.pid = nil
@@ -119,6 +123,7 @@ function Pty:wait()
   return signal == 0 and bit.rshift(status[0], 8) % 256 or -signal
 end
 
+--- Kills the program if it is still running, and closes the terminal.
 function Pty:close()
   if self.pid then
     ffi.C.kill(self.pid, 9)

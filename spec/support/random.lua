@@ -1,38 +1,44 @@
--- random: values of every form of header field, drawn by seed.
+-- A seeded random generator for specs, with generators for every header field type.
 
 local form = require "neap.wire.field"
 
 local random = {}
 random.__index = random
 
--- Park and Miller's generator: 31 bits, exact in a double, the same on every machine.
+--- Creates a Park-Miller generator. Its arithmetic is exact in doubles, so a seed gives the same
+--- sequence on every machine.
 function random.new(seed)
   return setmetatable({ state = seed * 7919 % 2147483646 + 1 }, random)
 end
 
+--- Returns an integer in [0, bound).
 function random:below(bound)
   self.state = self.state * 48271 % 2147483647
   return self.state % bound
 end
 
+--- Returns `len` lowercase letters.
 function random:text(len)
   local parts = {}
   for n = 1, len do parts[n] = string.char(97 + self:below(26)) end
   return table.concat(parts)
 end
 
+--- Returns a non-negative integer that fits in `width` bits.
 function random:bits(width)
   return self:below(2 ^ math.min(width, 30)) * (width > 30 and 2 ^ self:below(width - 30) or 1)
 end
 
 local hex = "%02x%02x%02x%02x-%02x%02x-%02x%02x-%02x%02x-%02x%02x%02x%02x%02x%02x"
 
+--- Returns a member address (a UUID) as text.
 function random:member()
   local bytes = {}
   for n = 1, 16 do bytes[n] = self:below(256) end
   return hex:format(unpack(bytes))
 end
 
+--- Returns an IPv4 or IPv6 address with a port, as text.
 function random:physical_addr()
   if self:below(2) == 0 then
     return ("%d.%d.%d.%d:%d"):format(self:below(256), self:below(256), self:below(256),
@@ -42,15 +48,16 @@ function random:physical_addr()
     1 + self:below(65535), self:below(65536))
 end
 
-function random:list(one)
+--- Returns a list of up to four values produced by generate(self).
+function random:list(generate)
   local all = {}
-  for n = 1, self:below(5) do all[n] = one(self) end
+  for n = 1, self:below(5) do all[n] = generate(self) end
   return all
 end
 
-local function maybe(draw)
+local function maybe(generate)
   return function(self)
-    if self:below(4) > 0 then return draw(self) end
+    if self:below(4) > 0 then return generate(self) end
   end
 end
 
@@ -67,29 +74,32 @@ end
 
 local function view_id(self) return { creator = self:member(), number = self:bits(40) } end
 
-local function row(self)
+local function digest_entry(self)
   local delivered = self:bits(30)
   return { delivered = delivered, received = delivered + self:bits(20) }
 end
 
 local function view(self)
-  local drawn = view_id(self)
-  drawn.members = self:list(self.member)
-  drawn.members[1] = drawn.members[1] or self:member()
-  return drawn
+  local value = view_id(self)
+  value.members = self:list(self.member)
+  value.members[1] = value.members[1] or self:member()
+  return value
 end
 
-local forms = {
-  i8 = function(self) return self:below(12) end, -- mostly a type: small, so that fields are there
+local generators = {
+  -- Usually a variant tag; small values select variants that exist.
+  i8 = function(self) return self:below(12) end,
   u8 = function(self) return self:below(9) end,
   i16 = signed(16), u16 = unsigned(16), i32 = signed(32), u32 = unsigned(32), i64 = signed(52),
   cint = unsigned(31), clong = unsigned(52),
   flag = function(self) return self:below(2) == 1 end,
   seq2 = function(self)
-    local drawn = row(self)
-    return { drawn.delivered, drawn.received }
+    local value = digest_entry(self)
+    return { value.delivered, value.received }
   end,
-  addr = maybe(function(self) return self:below(3) > 0 and self:member() or self:physical_addr() end),
+  addr = maybe(function(self)
+    return self:below(3) > 0 and self:member() or self:physical_addr()
+  end),
   ip = random.physical_addr,
   ip_opt = maybe(random.physical_addr),
   str = maybe(function(self) return self:text(self:below(20)) end),
@@ -100,11 +110,11 @@ local forms = {
   addrs32 = function(self) return self:list(self.member) end,
   view_id = view_id, view_id_opt = maybe(view_id), view = view, view_opt = maybe(view),
   digest = function(self)
-    local all = self:list(row)
-    for _, one in ipairs(all) do one.member = self:member() end
+    local all = self:list(digest_entry)
+    for _, entry in ipairs(all) do entry.member = self:member() end
     return all
   end,
-  seq2s = function(self) return self:list(row) end,
+  seq2s = function(self) return self:list(digest_entry) end,
   seqnos = function(self)
     local first = self:bits(40)
     local all = { first = first, bits = 1 + self:below(200) }
@@ -114,26 +124,28 @@ local forms = {
     return all
   end,
 }
-forms.digest_opt = maybe(forms.digest)
+generators.digest_opt = maybe(generators.digest)
 
+--- Returns a value of the named header field type.
 function random:field(name)
-  return assert(forms[name], name)(self)
+  return assert(generators[name], name)(self)
 end
 
--- Bytes with a few changes: bits turned, stretches cut or doubled, counts made absurd.
+--- Returns `bytes` with one to three mutations: a changed byte, a deleted or repeated range, or
+--- an extreme integer.
 function random:mutated(bytes)
   for _ = 1, 1 + self:below(3) do
-    local at, what = 1 + self:below(#bytes), self:below(4)
-    if what == 0 then
+    local at, mutation = 1 + self:below(#bytes), self:below(4)
+    if mutation == 0 then
       local byte = (bytes:byte(at) + 2 ^ self:below(8)) % 256
       bytes = bytes:sub(1, at - 1) .. string.char(byte) .. bytes:sub(at + 1)
-    elseif what == 1 then
+    elseif mutation == 1 then
       bytes = bytes:sub(1, at) .. bytes:sub(at + 1 + self:below(16))
-    elseif what == 2 then
+    elseif mutation == 2 then
       bytes = bytes:sub(1, at) .. bytes:sub(math.max(1, at - self:below(16)))
     else
-      local absurd = ({ "\127\255\255\255", "\255\255", "\128\0\0\0", "\127\255", "\255" })
-      bytes = bytes:sub(1, at - 1) .. absurd[1 + self:below(5)] .. bytes:sub(at + 4)
+      local extremes = ({ "\127\255\255\255", "\255\255", "\128\0\0\0", "\127\255", "\255" })
+      bytes = bytes:sub(1, at - 1) .. extremes[1 + self:below(5)] .. bytes:sub(at + 4)
     end
     if #bytes == 0 then return bytes end
   end

@@ -1,26 +1,29 @@
--- typed: a session of the prompt without a terminal: simulated members, what is printed as text.
+-- A REPL session with simulated members that captures its output instead of using a terminal.
 --
---     local t = repl_session.new { "ann", "bob" }      t:ask "members()"  ->  what it prints
+--     local t = repl_session.new { "ann", "bob" }
+--     local output = t:ask "members()"
 
 local errors = require "neap.base.errors"
 local neap = require "neap"
 local session = require "neap.repl.session"
 local words = require "neap.repl.commands"
 
--- What stops a chunk stops code that is not Neap's own; who prints for it has to count as that.
+-- The REPL interrupts user code only. Give the output callback a chunk name inside Neap's source
+-- directory so that it is never interrupted.
 local collector = load("local t = ... return function(text) table.insert(t.out, text) end",
   errors.source_prefix .. "typed")
 
-local Typed = {}
-Typed.__index = Typed
+local ReplSession = {}
+ReplSession.__index = ReplSession
 
--- names: of the members, ann, bob and cho unless given; options.stack, options.seed, options.log,
--- options.reading: nothing is changed.
-function Typed.new(names, options)
+--- Creates the members and the session.
+---@param names? string[] default: ann, bob, cho
+---@param options? table `stack`, `seed`, `log` (packet log size) and the session's read-only flag
+function ReplSession.new(names, options)
   options = options or {}
   local sim = neap.sim { latency = "1ms", seed = options.seed or 1, log = options.log or 100,
     record = true }
-  local self = setmetatable({ sim = sim, out = {}, members = {} }, Typed)
+  local self = setmetatable({ sim = sim, out = {}, members = {} }, ReplSession)
   for _, name in ipairs(names or { "ann", "bob", "cho" }) do
     self.members[name] = assert(sim:join("chat", { stack = options.stack or "lan", name = name }))
   end
@@ -34,15 +37,19 @@ function Typed.new(names, options)
   return self
 end
 
--- What is printed; and "done" or "more".
-function Typed:ask(text)
+--- Evaluates one line of input.
+---@return string output
+---@return string state "done", or "more" if the input is incomplete
+function ReplSession:ask(text)
   self.out = {}
   local state = session.run(self.session, text)
   return table.concat(self.out, "\n"), state
 end
 
-function Typed:failed() return self.session.failed end
+--- Returns the session's failure flag, which is set when an input raises an error.
+function ReplSession:failed() return self.session.failed end
 
-function Typed:close() self.sim:close() end
+--- Closes the simulation.
+function ReplSession:close() self.sim:close() end
 
-return Typed
+return ReplSession

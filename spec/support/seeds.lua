@@ -1,21 +1,22 @@
--- seeds: a story over many seeds; a failure says which.
+-- Runs a test with several seeds and adds the failing seed to the error message.
 --
--- NEAP_SEEDS: no more than so many, for the variants of `make test` that are slow.
+-- The environment variable NEAP_SEEDS limits the number of seeds, to shorten a test run.
 
-local MOST = tonumber(os.getenv "NEAP_SEEDS" or "") or math.huge
-assert(MOST >= 1, "NEAP_SEEDS is 1 at least")
+local MAX_SEEDS = tonumber(os.getenv "NEAP_SEEDS" or "") or math.huge
+assert(MAX_SEEDS >= 1, "NEAP_SEEDS must be at least 1")
 
 local seeds = {}
 
--- f(seed) for 1 .. count, in every variant: for specs that judge the sum of them.
+--- Calls f(seed) for seeds 1 to `count`, ignoring NEAP_SEEDS. Use it when a spec asserts on
+--- totals over all seeds.
 function seeds.all(count, f)
   for seed = 1, count do
-    local ok, problem = xpcall(f, debug.traceback, seed)
-    if not ok then error(("seed %d: %s"):format(seed, tostring(problem)), 3) end
+    local ok, err = xpcall(f, debug.traceback, seed)
+    if not ok then error(("seed %d: %s"):format(seed, tostring(err)), 3) end
   end
 end
 
--- The same where each seed is judged by itself.
-function seeds.each(count, f) return seeds.all(math.min(count, MOST), f) end
+--- Calls f(seed) for seeds 1 to `count`, or to NEAP_SEEDS if that is smaller.
+function seeds.each(count, f) return seeds.all(math.min(count, MAX_SEEDS), f) end
 
 return seeds

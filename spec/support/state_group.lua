@@ -1,6 +1,8 @@
--- giving: a group whose members all give one state, in which no two lines are alike.
+-- A simulated group whose members all provide the same 40 kB state. Every line of the state is
+-- unique, so a lost, duplicated or reordered chunk is detected.
 --
---     local g = state_group.new {}; local result = state_group.get(g, "bob"); state_group.assert_transferred(g, result)
+--     local g = state_group.new {}
+--     state_group.assert_transferred(g, state_group.get(g, "bob"))
 
 local group = require "support.group"
 
@@ -10,7 +12,8 @@ local lines = {}
 for n = 1, 4000 do lines[n] = ("%09d\n"):format(n) end
 state_group.STATE = table.concat(lines)
 
--- It gives and takes in ten windows; `g.received_state` is the last state that came, `g.errors` what raised.
+--- Installs the state handlers on a member and sets its window to a tenth of the state.
+--- The last state received is stored in g.received_state, and callback errors in g.errors.
 function state_group.serve(g, name)
   g[name].stack:set { state_transfer = { window = "4kB", chunk_size = "1kB" } }
   g[name]:on("state_request", function() return state_group.STATE end)
@@ -19,6 +22,7 @@ function state_group.serve(g, name)
   g[name]:on("warning", function() end)
 end
 
+--- Like group.new in support/group.lua, with the "state" stack and the state handlers.
 function state_group.new(options)
   options.stack = "state"
   local g = group.new(options)
@@ -27,21 +31,22 @@ function state_group.new(options)
   return g
 end
 
--- Asks as time runs, without a time limit.
+--- Starts get_state(options). Returns a table that receives `ok`, `code` and `detail` at the end.
 function state_group.get(g, name, options)
-  local result = { code = "it still waits" }
+  local result = { code = "get_state has not returned" }
   g.received_state = nil
   g.sim:spawn(function() result.ok, result.code, result.detail = g[name]:get_state(options) end)
   return result
 end
 
--- It comes soon, as it was given, and nobody is busy with it any more.
+--- Runs for 10 s, then asserts that the state arrived intact and no provider is still busy.
 function state_group.assert_transferred(g, result)
   g.sim:run "10s"
   assert(result.ok, result.code)
-  assert(g.received_state == state_group.STATE, "it is not the state that was given")
+  assert(g.received_state == state_group.STATE, "the received state is corrupt")
   for _, name in ipairs(g.names) do
-    assert(not g[name]:is_open() or not g[name].state_transfer.giving, name .. " still gives")
+    assert(not g[name]:is_open() or not g[name].state_transfer.giving,
+      name .. " is still providing state")
   end
 end
 

@@ -1,24 +1,22 @@
--- transcript: a session at the prompt, as text.  What stands behind "neap> " is typed into
--- `neap repl`, and the other lines are what has to come out.
---
--- Numbers may differ: they say how long something took, and where the group happened to be.  Every
--- other letter has to be the same.
+-- Checks REPL transcripts. Lines that start with "neap> " are fed to `neap repl`; the other lines
+-- are the expected output. The comparison ignores the values of numbers, which depend on timing,
+-- as well as blank lines and column padding.
 
 local build = require "support.build"
 
 local transcript = {}
 
--- What is typed and what comes out.
-local function parted(text)
-  local typed, out = {}, {}
+-- Splits a transcript into a list of input lines and the expected output.
+local function split(text)
+  local inputs, out = {}, {}
   for line in (text .. "\n"):gmatch "(.-)\n" do
     local input = line:match "^neap> (.*)$"
-    if input then typed[#typed + 1] = input else out[#out + 1] = line end
+    if input then inputs[#inputs + 1] = input else out[#out + 1] = line end
   end
-  return typed, table.concat(out, "\n")
+  return inputs, table.concat(out, "\n")
 end
 
-local function plain(text)
+local function normalize(text)
   local lines = {}
   for line in (text .. "\n"):gmatch "(.-)\n" do
     line = line:gsub("%d[%d.]*", "1"):gsub("%s+$", ""):gsub("  +", "  ")
@@ -27,18 +25,18 @@ local function plain(text)
   return table.concat(lines, "\n")
 end
 
--- Types it all, and compares; args: of `neap repl`.
+--- Replays a transcript with `neap repl ARGS` and raises an error if the output differs.
 function transcript.check(text, args)
-  local typed, expected = parted(text)
-  assert(#typed > 0, "nothing is typed in:\n" .. text)
-  local path = build.write("transcript.txt", table.concat(typed, "\n") .. "\n")
-  local came = build.run(("timeout 60 %s repl %s <%s"):format(build.neap, args or "", path))
-  if plain(came) == plain(expected) then return end
-  error(("typed:\n%s\n\nexpected:\n%s\n\ncame:\n%s"):format(table.concat(typed, "\n"), expected,
-    came), 2)
+  local inputs, expected = split(text)
+  assert(#inputs > 0, "transcript has no input lines:\n" .. text)
+  local path = build.write("transcript.txt", table.concat(inputs, "\n") .. "\n")
+  local actual = build.run(("timeout 60 %s repl %s <%s"):format(build.neap, args or "", path))
+  if normalize(actual) == normalize(expected) then return end
+  error(("input:\n%s\n\nexpected:\n%s\n\nactual:\n%s"):format(table.concat(inputs, "\n"), expected,
+    actual), 2)
 end
 
--- The sessions of a page: its blocks that begin with the prompt.
+--- Returns the code blocks of a Markdown file that start with the REPL prompt.
 function transcript.blocks(path)
   local file, list = assert(io.open(path)), {}
   for block in file:read "*a":gmatch "```%a*\n(neap> .-)\n```" do list[#list + 1] = block end

@@ -1,7 +1,7 @@
--- twin: what specs of layers that are written twice, in C and in Lua, have in common.
+-- Compares a C layer with its reimplementation in Lua (its "twin"), named LAYER_lua.
 --
---     local twin = twins.of("stable", 'interval = "20s"')     a stack: lan, with stable_lua for it
---     twin:specs { "stable_spec", "stable/held_spec" }        those of the C layer, asked of it
+--     local twin = twins.of("stable", 'interval = "20s"')
+--     twin:specs(getfenv(1), { "stable/stable_spec" })
 
 local build = require "support.build"
 local core = require "neap.core"
@@ -9,23 +9,25 @@ local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local seeds = require "support.seeds"
 
-local SEEDS = 2 -- of the C layer's stories
+local SEEDS = 2 -- Seeds per case when the C layer's specs run against the twin.
 
 local Twin = {}
 Twin.__index = Twin
 
 local twins = {}
 
+--- Creates a variant of the lan stack in which the twin, already loaded, replaces `layer`.
+---@param settings string the layer's parameters, as Lua source
 function twins.of(layer, settings)
   return setmetatable({ layer = layer, stack = build.write(layer .. "_twin.lua", ([[
 return extend("lan", {
-  "As lan, with %s in Lua.",
+  "The lan stack with %s implemented in Lua.",
   replace("%s", %s_lua { as = "%s", %s }),
 })]]):format(layer, layer, layer, layer, settings)) }, Twin)
 end
 
--- Runs the C layer's specs with the twin; busted's words come from `env`.
-function Twin:specs(env, parts)
+--- Runs spec files from spec/layers against the twin. `env` is the caller's busted environment.
+function Twin:specs(env, files)
   env.describe("in Lua, #once", function()
     local each, stack = seeds.each, group.stack
 
@@ -35,18 +37,19 @@ function Twin:specs(env, parts)
     end)
     env.teardown(function() group.stack, group.each_seed = stack, each end)
 
-    env.it("the layer is the twin", function()
+    env.it("uses the Lua implementation of the layer", function()
       group.new { names = { "ann" } }
       assert(require("neap.layer").instances(self.layer .. "_lua")[1])
     end)
 
-    for _, part in ipairs(parts) do
-      setfenv(assert(loadfile("spec/layers/" .. part .. ".lua")), env)()
+    for _, file in ipairs(files) do
+      setfenv(assert(loadfile("spec/layers/" .. file .. ".lua")), env)()
     end
   end)
 end
 
--- Four members, with the one and with the other in turn; the first has kind 1 (C) or 2.
+--- Creates four members that alternate between the implementations.
+---@param first integer implementation of the first member: 1 for C, 2 for Lua
 function Twin:mixed(first, options)
   local kinds = { "lan", self.stack }
   options.stack, options.names = kinds[first], { "ann" }
@@ -60,27 +63,28 @@ function Twin:mixed(first, options)
   return g
 end
 
--- What either puts on the wire in the same story, as text, with times: two lists of lines.
-function Twin:wire(options, story)
-  local told = {}
+--- Runs scenario(g) with each implementation. Returns two timestamped logs of the layer's
+--- messages, for C and for Lua.
+function Twin:wire(options, scenario)
+  local logs = {}
   for index, stack in ipairs { "lan", self.stack } do
     options.stack = stack
     local g, lines = group.new(options), {}
     core.sim_log_start(g.sim.handle, 1000)
-    story(g)
-    for _, row in ipairs(g.sim:log()) do
-      for _, message in ipairs(dissect.packet(row.bytes).messages) do
-        for _, head in ipairs(message.headers) do
-          if head.name == self.layer then
-            lines[#lines + 1] = ("%d %s>%s %s"):format(row.sent, row.from, row.to, row.text)
+    scenario(g)
+    for _, entry in ipairs(g.sim:log()) do
+      for _, message in ipairs(dissect.packet(entry.bytes).messages) do
+        for _, header in ipairs(message.headers) do
+          if header.name == self.layer then
+            lines[#lines + 1] = ("%d %s>%s %s"):format(entry.sent, entry.from, entry.to, entry.text)
           end
         end
       end
     end
-    told[index] = lines
+    logs[index] = lines
     g.sim:close()
   end
-  return told[1], told[2]
+  return logs[1], logs[2]
 end
 
 return twins

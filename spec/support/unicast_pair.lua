@@ -1,33 +1,37 @@
--- talk: two members, what one says to the other, and what is left of it; for specs of unicast.
+-- A group of two members that exchange numbered unicasts.
 --
---     local g = pair.new(); pair.send(g, "ann", "bob", 1, 10); pair.await_count(g, "bob", 10)
+--     local g = pair.new()
+--     pair.send(g, "ann", "bob", 1, 10)
+--     pair.await_count(g, "bob", 10)
 
 local assert = require "luassert"
 local group = require "support.group"
 
 local pair = {}
 
--- A group of two whose messages are put down in their order.
+--- Like group.new in support/group.lua, with ann and bob as the default members.
 function pair.new(options)
   options = options or {}
   options.names = options.names or { "ann", "bob" }
   return group.new(options)
 end
 
+--- Sends the numbers from `first` to `last`, one unicast each.
 function pair.send(g, from, to, first, last)
   for i = first, last do assert(g[from]:send(tostring(i), { to = to })) end
 end
 
--- Time until bob has so many, in milliseconds.
+--- Runs until a member has received `count` messages, for at most 10 s. Returns the elapsed ms.
 function pair.await_count(g, name, count)
   local since = g.sim:now()
   for _ = 1, 40000 do
     if #g.bodies[name] >= count then return (g.sim:now() - since) / 1e6 end
     g.sim:run "250us"
   end
-  error(("%s has %d of %d"):format(name, #g.bodies[name], count))
+  error(("%s received only %d of %d messages"):format(name, #g.bodies[name], count))
 end
 
+--- Asserts that the unicast layer of each named member (default: all) holds no messages.
 function pair.assert_drained(g, names)
   for _, name in ipairs(names or g.names) do
     local unicast = g[name].stack.unicast

@@ -1,30 +1,30 @@
--- proof: builds and runs the properties in spec/unit/*.c, with the objects of the build.
+-- Builds the C unit tests in spec/unit against the objects of the build, and runs one by name.
 --
---     unit "window"     an error with what was believed, unless it holds
+--     unit "window"     -- raises an error with the test's output if it fails
 --
--- NEAP_WRAPPER: a program that runs it, as valgrind.
+-- NEAP_WRAPPER is an optional command prefix, such as valgrind.
 
-local folder = require("support.build").folder
+local dir = require("support.build").folder
 local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
-local objects = ("base schema core wire channel debug"):gsub("%a+", folder .. "/obj/%0/*.o")
+local objects = ("base schema core wire channel debug"):gsub("%a+", dir .. "/obj/%0/*.o")
 
 local function run(command)
-  -- Without a sanitizer that was loaded for the machine itself.
+  -- Do not pass on sanitizer runtimes that were preloaded for LuaJIT.
   local pipe = assert(io.popen(("env -u LD_PRELOAD sh -c '%s' 2>&1; echo rc $?"):format(command)))
   local text = pipe:read "*a"
   pipe:close()
   return text:match "rc (%d+)\n$" == "0", text
 end
 
--- Something is newer than the program, or there is none.
+-- Returns true if the program is missing or older than one of its inputs.
 local function stale(program)
   local ok = run(("test -x %s && ! find spec/unit %s/obj -newer %s "
-    .. "| grep -q ."):format(program, folder, program))
+    .. "| grep -q ."):format(program, dir, program))
   return not ok
 end
 
 return function(name)
-  local program = folder .. "/proof"
+  local program = dir .. "/proof"
   if stale(program) then
     local ok, text = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc "
       .. "-Ispec/unit %s -o %s.new spec/unit/*.c %s "

@@ -1,24 +1,30 @@
--- trouble: what goes wrong in a swarm while its members talk, beyond what the network does.
--- trouble[kind](story, name) does it once, to one member, and returns when it is over.
+-- Faults and reconfigurations injected into a swarm run, in addition to random network faults.
+--
+-- faults[kind](scenario, name) injects one fault at the named member, or does nothing if the
+-- group is not in a suitable state. It runs in a coroutine and may yield.
 
-local trouble = {}
+local faults = {}
 
-function trouble.pauses(story, name)
-  if story.paused[name] or not story:together() then return end
-  story.paused[name] = true
-  story.sim:pause(name)
-  story:sleep(story.c:pick { 20, 300, 2000, 5000 })
-  if story:is_alive(name) then story.sim:resume(name) end
-  story.paused[name] = nil
+--- Pauses the member for less than the failure detection timeout.
+function faults.pauses(scenario, name)
+  if scenario.paused[name] or not scenario:common_view() then return end
+  scenario.paused[name] = true
+  scenario.sim:pause(name)
+  scenario:sleep(scenario.rng:pick { 20, 300, 2000, 5000 })
+  if scenario:is_alive(name) then scenario.sim:resume(name) end
+  scenario.paused[name] = nil
 end
 
-function trouble.crashes(story, name)
-  if not story:can_crash(name) or story.crashed >= story.plan.count / 2 then return end
-  story:crash(name)
-  if story.plan.has.returns and story.c:chance(0.5) then story:come_back(name, story.c) end
+--- Crashes the member and, if the plan allows it, sometimes restarts it.
+function faults.crashes(scenario, name)
+  if not scenario:can_crash(name) or scenario.crashed >= scenario.plan.count / 2 then return end
+  scenario:crash(name)
+  if scenario.plan.has.restarts and scenario.rng:chance(0.5) then
+    scenario:restart(name, scenario.rng)
+  end
 end
 
--- By layer; where its messages have no names, any of them.
+-- Candidates for crash points: { layer, message types... }. A layer alone matches all its messages.
 local MESSAGES = {
   { "nakack", "msg", "xmit_req", "xmit_rsp", "highest", "ack", "mode", "purged" },
   { "unicast", "data", "ack", "send_first", "xmit_req", "close", "mode", "stable", "empty", "none",
@@ -35,50 +41,52 @@ local MESSAGES = {
   { "settings" }, { "fd_all" }, { "frag" },
 }
 
-local WAYS = 12 -- at a time: the first one to be met is another one in each story
+local CRASH_POINTS = 12 -- Number armed at a time; only the first to trigger takes effect.
 
--- The next message of a name, or one of the next, kills who is about to send it or to hear it; or
--- who has just done so.
-function trouble.deaths(story)
-  local fate = story.plan.fate
-  if story.calm or not story:together() then return end
-  story:spare()
-  for _ = 1, WAYS do
-    local kinds = fate:pick(MESSAGES)
-    local layer, says = kinds[1], fate:chance(0.5)
-    if layer ~= "state_transfer" or story.plan.has.states then
-      local stop = story.sim:stop_when { header = layer,
-        type = #kinds > 1 and kinds[fate:between(2, #kinds)] or nil,
-        layer = says and "udp" or layer, direction = says and "down" or "up" }
-      story.deaths[stop] = { left = fate:between(1, 4), after = fate:chance(0.5) }
+--- Sets breakpoints on random message types. The member that triggers one crashes just before or
+--- just after it sends or receives that message.
+function faults.crash_points(scenario)
+  local crash_rng = scenario.plan.crash_rng
+  if scenario.recovering or not scenario:common_view() then return end
+  scenario:clear_crash_points()
+  for _ = 1, CRASH_POINTS do
+    local kinds = crash_rng:pick(MESSAGES)
+    local layer, on_send = kinds[1], crash_rng:chance(0.5)
+    if layer ~= "state_transfer" or scenario.plan.has.states then
+      local breakpoint = scenario.sim:stop_when { header = layer,
+        type = #kinds > 1 and kinds[crash_rng:between(2, #kinds)] or nil,
+        layer = on_send and "udp" or layer, direction = on_send and "down" or "up" }
+      scenario.crash_points[breakpoint] = { left = crash_rng:between(1, 4),
+        after = crash_rng:chance(0.5) }
     end
   end
 end
 
--- Beyond the time after which the others give it up: it comes back under another address.
-function trouble.long_pauses(story, name)
-  if story.paused[name] or #story:alive() <= 2 or story.long_paused or not story:together() then
+--- Pauses the member until it is excluded, so that it rejoins with a new address. Once per run.
+function faults.long_pauses(scenario, name)
+  if scenario.paused[name] or #scenario:alive() <= 2 or scenario.long_paused
+    or not scenario:common_view() then
     return
   end
-  story.long_paused, story.paused[name] = true, true
-  story.sim:pause(name)
-  story:sleep(18000)
-  if story:is_alive(name) then story.sim:resume(name) end
-  story.paused[name] = nil
+  scenario.long_paused, scenario.paused[name] = true, true
+  scenario.sim:pause(name)
+  scenario:sleep(18000)
+  if scenario:is_alive(name) then scenario.sim:resume(name) end
+  scenario.paused[name] = nil
 end
 
--- The network falls apart, not for so long that anybody is given up.  Not while somebody comes in:
--- who finds nobody founds a group of its own, and parts of two or more stay apart.
-function trouble.cuts(story)
-  if not story:together() then return end
-  story.cut = true
+--- Partitions the network, too briefly for any member to be excluded. Skipped during a join,
+--- because an isolated joiner would start a second group that might never merge.
+function faults.partitions(scenario)
+  if not scenario:common_view() then return end
+  scenario.partitioned = true
   local sides = { {}, {} }
-  for _, name in ipairs(story:alive()) do table.insert(story.c:pick(sides), name) end
-  story.sim:partition(sides[1], sides[2])
-  story:sleep(story.c:pick { 10, 100, 1000 })
-  story.sim:heal()
-  story.cut = false
-  story:sleep(3000)
+  for _, name in ipairs(scenario:alive()) do table.insert(scenario.rng:pick(sides), name) end
+  scenario.sim:partition(sides[1], sides[2])
+  scenario:sleep(scenario.rng:pick { 10, 100, 1000 })
+  scenario.sim:heal()
+  scenario.partitioned = false
+  scenario:sleep(3000)
 end
 
 local CHANGES = {
@@ -97,50 +105,52 @@ local CHANGES = {
   },
 }
 
--- A live attribute of one member.
-function trouble.changes(story, name)
+--- Changes one attribute of the member at run time.
+function faults.changes(scenario, name)
   local layers = { "nakack", "unicast", "mfc", "ufc", "frag", "stable", "rsvp" }
-  local layer = story.c:pick(layers)
+  local layer = scenario.rng:pick(layers)
   local attributes = {}
   for attribute in pairs(CHANGES[layer]) do attributes[#attributes + 1] = attribute end
   table.sort(attributes)
-  local attribute = story.c:pick(attributes)
-  story.channels[name].stack[layer][attribute] = story.c:pick(CHANGES[layer][attribute])
+  local attribute = scenario.rng:pick(attributes)
+  scenario.channels[name].stack[layer][attribute] = scenario.rng:pick(CHANGES[layer][attribute])
 end
 
-function trouble.leaves(story, name)
-  if #story:alive() <= 2 or story.left or story.paused[name] then return end
-  story.left = true
-  story.gone[name] = true
-  if story.addresses[name] then story.oracle:gone(story.addresses[name]) end
-  story.channels[name]:leave()
+--- Makes the member leave gracefully. Once per run.
+function faults.leaves(scenario, name)
+  if #scenario:alive() <= 2 or scenario.left or scenario.paused[name] then return end
+  scenario.left = true
+  scenario.gone[name] = true
+  if scenario.addresses[name] then scenario.oracle:gone(scenario.addresses[name]) end
+  scenario.channels[name]:leave()
 end
 
 local function other_mode(layer) return layer.retransmission == "nak" and "ack" or "nak" end
 
--- A set, of one member or of all; what it ends with when it does not succeed has to make sense.
-local function set(story, name, settings, options)
-  local ok, code, detail = story.channels[name].stack:set(settings, options)
-  if not ok and code ~= "timeout" and not story.FAILURES[code] then
-    story.oracle:complain("set: %s got %s (%s)", name, tostring(code), tostring(detail))
+-- Calls stack:set and records a violation if it fails with an unexpected error code.
+local function set(scenario, name, settings, options)
+  local ok, code, detail = scenario.channels[name].stack:set(settings, options)
+  if not ok and code ~= "timeout" and not scenario.EXPECTED_ERRORS[code] then
+    scenario.oracle:fail("set: unexpected error at %s: %s (%s)", name, tostring(code),
+      tostring(detail))
   end
   return ok
 end
 
--- Multicasts, unicasts or both; sometimes the next one does not wait for the one before.
-function trouble.toggles(story, name)
-  local stack = story.channels[name].stack
-  if not story.channels[name]:view() then return end
-  local settings, which = {}, story.c:between(1, 3)
+--- Switches nakack, unicast or both between nak and ack mode. Switches sometimes overlap.
+function faults.toggles(scenario, name)
+  local stack = scenario.channels[name].stack
+  if not scenario.channels[name]:view() then return end
+  local settings, which = {}, scenario.rng:between(1, 3)
   if which ~= 2 then settings.nakack = { retransmission = other_mode(stack.nakack) } end
   if which ~= 1 then settings.unicast = { retransmission = other_mode(stack.unicast) } end
   local function toggle()
-    if set(story, name, settings) then story.toggled = story.toggled + 1 end
+    if set(scenario, name, settings) then scenario.toggled = scenario.toggled + 1 end
   end
-  if story.c:chance(0.3) then story.sim:spawn(toggle) else toggle() end
+  if scenario.rng:chance(0.3) then scenario.sim:spawn(toggle) else toggle() end
 end
 
-local TOGETHER = {
+local GROUP_CHANGES = {
   { "nakack", "retransmission", { "nak", "ack" } },
   { "unicast", "retransmission", { "nak", "ack" } },
   { "unicast", "sync", { "timestamp", "handshake" } },
@@ -149,52 +159,54 @@ local TOGETHER = {
   { "nakack", "xmit_interval", { "100ms", "500ms" } },
 }
 
--- The whole group sets one or two attributes, or none of it does.
-function trouble.group_changes(story, name)
-  if not story.channels[name]:view() then return end
+--- Changes one or two attributes atomically on all members.
+function faults.group_changes(scenario, name)
+  if not scenario.channels[name]:view() then return end
   local settings = {}
-  for _ = 1, story.c:between(1, 2) do
-    local layer, attribute, values = unpack(story.c:pick(TOGETHER))
+  for _ = 1, scenario.rng:between(1, 2) do
+    local layer, attribute, values = unpack(scenario.rng:pick(GROUP_CHANGES))
     settings[layer] = settings[layer] or {}
-    settings[layer][attribute] = story.c:pick(values)
+    settings[layer][attribute] = scenario.rng:pick(values)
   end
-  if set(story, name, settings, { all = true }) then story.together_set = story.together_set + 1 end
+  if set(scenario, name, settings, { all = true }) then
+    scenario.group_sets = scenario.group_sets + 1
+  end
 end
 
--- Tables of unicast connections end by age: nobody may notice.
-function trouble.expiries(story, name)
-  local view = story.channels[name]:view()
+--- Expires a unicast connection. This must not affect delivery.
+function faults.expiries(scenario, name)
+  local view = scenario.channels[name]:view()
   if not view then return end
-  story.channels[name].stack.unicast:expire(story.c:pick(view.addresses))
+  scenario.channels[name].stack.unicast:expire(scenario.rng:pick(view.addresses))
 end
 
--- They are lost, on either side, with all that was in them: what was under way comes twice or
--- never, and everything from then on once and in order.
-function trouble.table_losses(story, name)
-  local channel = story.channels[name]
+--- Discards the send or receive state of a unicast connection. Messages in flight may be lost or
+--- duplicated; later ones must be delivered once and in order.
+function faults.table_losses(scenario, name)
+  local channel = scenario.channels[name]
   local view = channel:view()
   if not view then return end
-  local other = story.c:pick(view.addresses)
+  local other = scenario.rng:pick(view.addresses)
   if other == channel.address then return end
-  if story.c:chance(0.5) then
-    story.oracle:on_table_loss(other, channel.address)
+  if scenario.rng:chance(0.5) then
+    scenario.oracle:on_table_loss(other, channel.address)
     channel.stack.unicast:forget(other)
   else
-    story.oracle:on_table_loss(channel.address, other)
+    scenario.oracle:on_table_loss(channel.address, other)
     channel.stack.unicast:lose(other)
   end
-  story.tables_lost = story.tables_lost + 1
+  scenario.tables_lost = scenario.tables_lost + 1
 end
 
--- It asks for a state, of somebody or of whom it chooses.  Slow ones overlap.
-function trouble.states(story, name)
-  local channel, c = story.channels[name], story.c
+--- Starts a state transfer from a random or the default provider. Transfers may overlap.
+function faults.states(scenario, name)
+  local channel, rng = scenario.channels[name], scenario.rng
   local view = channel:view()
-  if not view or story.paused[name] then return end
-  channel.stack.state_transfer.mode = c:pick { "applied", "barrier" }
-  local options = { timeout = c:pick { "100ms", "3s", 0 } }
-  if c:chance(0.3) then options.from = c:pick(view.addresses) end
-  story.sim:spawn(function() story:fetch(name, options) end)
+  if not view or scenario.paused[name] then return end
+  channel.stack.state_transfer.mode = rng:pick { "applied", "barrier" }
+  local options = { timeout = rng:pick { "100ms", "3s", 0 } }
+  if rng:chance(0.3) then options.from = rng:pick(view.addresses) end
+  scenario.sim:spawn(function() scenario:fetch(name, options) end)
 end
 
-return trouble
+return faults

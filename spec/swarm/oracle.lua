@@ -1,52 +1,52 @@
--- oracle: sees everything that all members send and get, and says which promises were broken.
+-- Records every send, delivery and view of a swarm run and checks the end-to-end guarantees.
 --
--- Its rows are keyed by addresses, so that a member that was excluded and came back is another one.
--- A stream is what one address sends to all, or to one other address.
+-- Members are identified by address, so a member that rejoins counts as a new one. A stream is the
+-- sequence of multicasts from one address, or of unicasts from one address to another.
 --
---   mcast_fifo, ucast_fifo   what a receiver gets of a stream is a run of it, without
---                            gap or repetition; a unicast stream begins at its first message
---   mcast_reliable,          who was in the sender's view when something was sent has got it, if
---   ucast_reliable           both are still there at the end
---   out-of-band              once, in any order
---   frag                     bodies come out as they went in
---   view                     numbers rise; one id, one list; joined and left tell the difference
---   rsvp                     a delivery was reported only after the callbacks had returned
+--   fifo       A receiver delivers a contiguous range of each stream, with intact bodies. For a
+--              unicast stream the range starts at the first message.
+--   reliable   A message reaches every destination that was in the sender's view when it was sent,
+--              provided that both are still members at the end.
+--   oob        Out-of-band messages are delivered exactly once, in any order.
+--   view       View numbers increase, each id has one member list, and `joined` and `left` are
+--              non-empty exactly when members were added or removed.
 --
--- Who takes a state has what is in it, and nothing else; what it had before it may have again.  Not
--- owed is what was sent while a giver was not there: nobody gave it that.
+-- A state transfer replaces the requester's multicast history with the provider's. Earlier messages
+-- sent while a provider was not a member are then not required.
 --
--- When a connection's table is lost, its stream may go back or skip once, and what was sent before
--- is owed no more.
+-- Each loss of unicast connection state allows the stream to repeat or skip once. Messages sent
+-- before the loss are not required.
 --
--- Bodies shorter than their label are all alike, so a stream remembers bodies, not labels.
+-- Very short bodies are not unique, so deliveries are matched as sequences of bodies.
 
 local Oracle = {}
 Oracle.__index = Oracle
 
+--- Creates an oracle with an empty history.
 function Oracle.new()
   return setmetatable({
-    members = {},   -- by address: { name, address, views, streams got, gone }
-    order = {},     -- the same, in the order in which they came
-    streams = {},   -- by key: what was sent
-    view_lists = {}, -- by view key: the members
-    problems = {},
+    members = {}, -- Member records, by address.
+    order = {}, -- The member records in order of creation, for deterministic iteration.
+    streams = {}, -- Streams of sent messages, both by key and as a list.
+    view_lists = {}, -- The member list of each view seen, by coordinator and view number.
+    violations = {},
   }, Oracle)
 end
 
--- ---- what is wrong ------------------------------------------------------------------------------
+local MAX_VIOLATIONS = 20
 
-local PROBLEMS_MAX = 20
-
-function Oracle:complain(format, ...)
-  if #self.problems < PROBLEMS_MAX then self.problems[#self.problems + 1] = format:format(...) end
+--- Records a violation, up to MAX_VIOLATIONS. Takes string.format arguments.
+function Oracle:fail(format, ...)
+  if #self.violations < MAX_VIOLATIONS then
+    self.violations[#self.violations + 1] = format:format(...)
+  end
 end
 
--- ---- members ------------------------------------------------------------------------------------
-
+--- Returns the record of a member, creating it on first use.
 function Oracle:member(address, name)
   local member = self.members[address]
   if not member then
-    member = { address = address, name = name, views = {}, got = {}, done = {}, started = {},
+    member = { address = address, name = name, views = {}, received = {}, done = {}, started = {},
       past = {} }
     self.members[address] = member
     self.order[#self.order + 1] = member
@@ -55,7 +55,7 @@ function Oracle:member(address, name)
   return member
 end
 
--- It crashed or left: it is owed nothing any more, and owes nothing.
+--- Marks a member as crashed or departed. Messages from or to it are no longer required.
 function Oracle:gone(address)
   self:member(address).gone = true
 end
@@ -65,8 +65,6 @@ local function set_of(list)
   for _, entry in ipairs(list) do set[entry] = true end
   return set
 end
-
--- ---- views --------------------------------------------------------------------------------------
 
 local function difference(before, after)
   local known, list = set_of(before), {}
@@ -83,6 +81,7 @@ local function sorted(list)
   return table.concat(copy, " ")
 end
 
+--- Records and checks a view that a member has installed.
 function Oracle:on_view(address, name, view)
   local member = self:member(address, name)
   local number = tonumber(view.id:match "|(%d+)$")
@@ -90,18 +89,18 @@ function Oracle:on_view(address, name, view)
   local list = table.concat(view.addresses, " ")
   local before = member.views[#member.views]
   if self.view_lists[key] and self.view_lists[key] ~= list then
-    self:complain("view: %s has two lists of members, one of them at %s", view.id, name)
+    self:fail("view: %s has a conflicting member list at %s", view.id, name)
   end
   self.view_lists[key] = list
   if before and number <= before.number then
-    self:complain("view: %s installed %s after %d", name, view.id, before.number)
+    self:fail("view: %s installed %s after %d", name, view.id, before.number)
   end
   if not set_of(view.addresses)[address] then
-    self:complain("view: %s installed %s, in which it is not", name, view.id)
+    self:fail("view: %s installed %s without being a member", name, view.id)
   end
   if before and #difference(before.addresses, view.addresses) > 0 ~= (#view.joined > 0)
     or before and #difference(view.addresses, before.addresses) > 0 ~= (#view.left > 0) then
-    self:complain("view: %s of %s says joined (%s), left (%s)", view.id, name,
+    self:fail("view: %s at %s wrongly reports joined (%s), left (%s)", view.id, name,
       sorted(view.joined), sorted(view.left))
   end
   member.views[#member.views + 1] = {
@@ -113,12 +112,11 @@ local function view_of(member)
   return member.views[#member.views]
 end
 
--- ---- messages -----------------------------------------------------------------------------------
-
 local function key_of(from, to, oob)
   return from .. ">" .. (to or "*") .. (oob and " oob" or "")
 end
 
+--- Returns the record of a stream, creating it on first use. `to` is nil for multicasts.
 function Oracle:stream(from, to, oob)
   local key = key_of(from, to, oob)
   local stream = self.streams[key]
@@ -130,159 +128,167 @@ function Oracle:stream(from, to, oob)
   return stream
 end
 
--- Right before a send: message = { to (an address), oob, body, loopback }.  Whoever has to wait for
--- room stands in line, so the order of the calls is the order of the stream.  Returns the row; if
--- the send is refused, row.refused = true takes it back.
+--- Records a message just before it is sent. Blocked sends are queued in order, so the order of
+--- these calls is the order of the stream.
+---@param message table `body`, `to` (an address), `oob` and `loopback`
+---@return table entry set entry.refused = true if the send then fails
 function Oracle:on_send(address, name, message)
   local stream = self:stream(address, message.to, message.oob)
-  local row = {
+  local entry = {
     body = message.body or "", view = view_of(self:member(address, name)),
     loopback = message.loopback, stream = stream, index = #stream.sent + 1,
   }
-  stream.sent[row.index] = row
-  return row
+  stream.sent[entry.index] = entry
+  return entry
 end
 
--- What this member has to expect of the stream, in order.
+-- Returns the entries of a stream that may be delivered to a member, in order.
 local function expected(stream, member)
-  local rows = {}
-  for _, row in ipairs(stream.sent) do
-    if not row.refused and not (row.loopback == false and member.address == stream.from) then
-      rows[#rows + 1] = row
+  local entries = {}
+  for _, entry in ipairs(stream.sent) do
+    if not entry.refused and not (entry.loopback == false and member.address == stream.from) then
+      entries[#entries + 1] = entry
     end
   end
-  return rows
+  return entries
 end
 
 local function label(body)
   return #body > 40 and ("%q.. (%d B)"):format(body:sub(1, 30), #body) or ("%q"):format(body)
 end
 
-local function got_of(member, key)
-  local got = member.got[key]
-  if not got then
-    got = { bodies = {}, done = 0, finished = {}, seqnos = {}, has = {} }
-    member.got[key] = got
+local function history_of(member, key)
+  local received = member.received[key]
+  if not received then
+    received = { bodies = {}, done = 0, finished = {}, seqnos = {}, has = {} }
+    member.received[key] = received
   end
-  return got
+  return received
 end
 
--- In a callback, at its beginning.  Returns a token for on_done; nil when it is in the state, as
--- those may be that come marked.
-function Oracle:on_got(address, name, message)
+--- Records the start of a message callback. Returns a token for on_done, or nil for a replayed
+--- message that the member's state already includes.
+function Oracle:on_receive(address, name, message)
   local member = self:member(address, name)
   local key = key_of(message.from_address, message.to and address, message.oob)
-  local got = got_of(member, key)
-  if message.replayed and got.has[message.seqno] then return nil end
-  got.bodies[#got.bodies + 1] = message.body or ""
+  local received = history_of(member, key)
+  if message.replayed and received.has[message.seqno] then return nil end
+  received.bodies[#received.bodies + 1] = message.body or ""
   if not message.to and message.seqno then
-    got.seqnos[#got.bodies], got.has[message.seqno] = message.seqno, true
+    received.seqnos[#received.bodies], received.has[message.seqno] = message.seqno, true
   end
-  return { got = got, index = #got.bodies }
+  return { received = received, index = #received.bodies }
 end
 
+--- Records that the callback identified by `token` has returned. Accepts nil.
 function Oracle:on_done(token)
   if not token then return end
-  token.got.finished[token.index] = true
-  while token.got.finished[token.got.done + 1] do token.got.done = token.got.done + 1 end
+  local received = token.received
+  received.finished[token.index] = true
+  while received.finished[received.done + 1] do received.done = received.done + 1 end
 end
 
--- ---- states -------------------------------------------------------------------------------------
-
--- What this member's state is, now: all multicasts that a callback got, those at work included.
+--- Returns a snapshot of the multicasts a member has received, including running callbacks.
 function Oracle:state_of(address)
   local member = self.members[address]
-  local state = { got = {}, givers = { address } }
-  for key, got in pairs(member.got) do
+  local state = { received = {}, providers = { address } }
+  for key, received in pairs(member.received) do
     if not self.streams[key] or not self.streams[key].to then
-      state.got[key] = { bodies = { unpack(got.bodies) }, seqnos = { unpack(got.seqnos) } }
+      state.received[key] = { bodies = { unpack(received.bodies) },
+        seqnos = { unpack(received.seqnos) } }
     end
   end
-  for _, giver in ipairs(member.givers or {}) do state.givers[#state.givers + 1] = giver end
+  for _, provider in ipairs(member.providers or {}) do
+    state.providers[#state.providers + 1] = provider
+  end
   return state
 end
 
--- It is set at this member: what it had of multicasts is past.
+--- Replaces a member's multicast history with a snapshot from Oracle:state_of.
 function Oracle:on_state(address, state)
   local member = self.members[address]
   for _, stream in ipairs(self.streams) do
     if not stream.to then
-      local before, given = member.got[stream.key], state.got[stream.key]
-      member.past[#member.past + 1] = before and { key = stream.key, got = before }
-      member.got[stream.key] = nil
-      local got = got_of(member, stream.key)
-      got.sent, got.givers = #stream.sent, state.givers
-      for index, body in ipairs(given and given.bodies or {}) do
-        got.bodies[index], got.finished[index] = body, true
-        got.seqnos[index], got.has[given.seqnos[index]] = given.seqnos[index], true
-        got.done = index
+      local before, provided = member.received[stream.key], state.received[stream.key]
+      member.past[#member.past + 1] = before and { key = stream.key, received = before }
+      member.received[stream.key] = nil
+      local received = history_of(member, stream.key)
+      received.sent, received.providers = #stream.sent, state.providers
+      for index, body in ipairs(provided and provided.bodies or {}) do
+        received.bodies[index], received.finished[index] = body, true
+        received.seqnos[index], received.has[provided.seqnos[index]] = provided.seqnos[index], true
+        received.done = index
       end
     end
   end
-  member.givers = state.givers
+  member.providers = state.providers
 end
 
--- Was it sent while one of those was not there, by whom the state came?
-local function not_given(got, row)
-  if not got.givers or row.index > got.sent then return false end
-  for _, giver in ipairs(got.givers) do
-    if not row.view or not row.view.set[giver] then return true end
+-- Returns true if a message may be missing from a transferred state, because one of the members
+-- that the state passed through was not in the sender's view.
+local function predates_provider(received, entry)
+  if not received.providers or entry.index > received.sent then return false end
+  for _, provider in ipairs(received.providers) do
+    if not entry.view or not entry.view.set[provider] then return true end
   end
   return false
 end
 
-local function fits(rows, got, offset)
-  for index, body in ipairs(got.bodies) do
-    local row = rows[index + offset]
-    if not row or row.body ~= body then return false end
+local function fits(entries, received, offset)
+  for index, body in ipairs(received.bodies) do
+    local entry = entries[index + offset]
+    if not entry or entry.body ~= body then return false end
   end
   return true
 end
 
--- How many went by before the first that `member` got: a joiner begins later.  From `first` on; nil
--- if what it got is no run of the stream.
-local function skipped(stream, rows, got, member, first)
-  local last = #rows - #got.bodies
-  local whole = stream.to or member.address == stream.from and not got.givers
-  if whole then last = math.min(last, 0) end
+-- Returns the smallest offset, at least `first`, at which the received bodies match the stream, or
+-- nil if there is none. The offset is positive for a member that joined after the stream began.
+local function find_offset(stream, entries, received, member, first)
+  local last = #entries - #received.bodies
+  local from_start = stream.to or member.address == stream.from and not received.providers
+  if from_start then last = math.min(last, 0) end
   for offset = first, last do
-    if fits(rows, got, offset) then return offset end
+    if fits(entries, received, offset) then return offset end
   end
 end
 
--- Has the callback for this row, and for all before it, returned at this address?  (For this one
--- only, where earlier ones may be of a connection that was lost.)
-function Oracle:delivered(row, address)
+--- Returns true if the callbacks for this message and its predecessors have returned at `address`.
+--- Predecessors are ignored in out-of-band streams and in streams that lost connection state.
+function Oracle:delivered(entry, address)
   local member = self.members[address]
   if not member then return false end
-  local got = member.got[row.stream.key]
-  if got and (not_given(got, row) or self:has(row, member, got)) then return true end
+  local received = member.received[entry.stream.key]
+  if received and (predates_provider(received, entry) or self:has(entry, member, received)) then
+    return true
+  end
   for _, past in ipairs(member.past) do
-    if past.key == row.stream.key and self:has(row, member, past.got) then return true end
+    if past.key == entry.stream.key and self:has(entry, member, past.received) then return true end
   end
   return false
 end
 
-function Oracle:has(row, member, got)
-  if row.stream.oob or row.stream.losses then
-    for index, body in ipairs(got.bodies) do
-      if body == row.body then return got.finished[index] or false end
+--- Implements Oracle:delivered for one delivery history, `received`.
+function Oracle:has(entry, member, received)
+  if entry.stream.oob or entry.stream.losses then
+    for index, body in ipairs(received.bodies) do
+      if body == entry.body then return received.finished[index] or false end
     end
     return false
   end
-  local rows, place = expected(row.stream, member), nil
-  for index, other in ipairs(rows) do
-    if other == row then place = index end
+  local entries, position = expected(entry.stream, member), nil
+  for index, other in ipairs(entries) do
+    if other == entry then position = index end
   end
-  local before = skipped(row.stream, rows, got, member, 0)
-  while place and before do -- Empty bodies are alike: it may fit in more than one place.
-    if got.done + before >= place then return true end
-    before = skipped(row.stream, rows, got, member, before + 1)
+  local before = find_offset(entry.stream, entries, received, member, 0)
+  while position and before do -- Identical bodies can match at several offsets.
+    if received.done + before >= position then return true end
+    before = find_offset(entry.stream, entries, received, member, before + 1)
   end
   return false
 end
 
--- The table of what `from` sends to `to` is lost, at either of them.
+--- Records that either end has lost the state of the unicast connection from `from` to `to`.
 function Oracle:on_table_loss(from, to)
   for _, oob in ipairs { false, true } do
     local stream = self:stream(from, to, oob)
@@ -290,156 +296,162 @@ function Oracle:on_table_loss(from, to)
   end
 end
 
--- ---- the verdict --------------------------------------------------------------------------------
-
--- Where the run breaks: for a person.  Of bodies that are alike the next one is meant.
-local function describe_break(rows, got)
+-- Describes the first delivery that is out of sequence.
+local function describe_break(entries, received)
   local at, before = {}, nil
-  for index, row in ipairs(rows) do at[row.body] = at[row.body] or index end
-  for index, body in ipairs(got.bodies) do
-    local due = before and rows[before + 1]
+  for index, entry in ipairs(entries) do at[entry.body] = at[entry.body] or index end
+  for index, body in ipairs(received.bodies) do
+    local due = before and entries[before + 1]
     local now = due and due.body == body and before + 1 or at[body]
-    if not now then return ("#%d is nothing that was sent: %s"):format(index, label(body)) end
+    if not now then return ("#%d was never sent: %s"):format(index, label(body)) end
     if before and now ~= before + 1 then
-      return ("#%d of the stream came behind #%d: %s"):format(now, before, label(body))
+      return ("#%d was delivered after #%d: %s"):format(now, before, label(body))
     end
     before = now
   end
-  return ("%d messages of %d that were sent"):format(#got.bodies, #rows)
+  return ("%d messages delivered, %d sent"):format(#received.bodies, #entries)
 end
 
-local function staying(member, other, row)
+local function staying(member, other, entry)
   local final = view_of(member)
   return not member.gone and not other.gone and final and final.set[other.address]
-    and row.view and row.view.set[other.address]
+    and entry.view and entry.view.set[other.address]
 end
 
--- The first that it should have got and has not, when it began behind `offset`.
-local function missing(rows, got, offset, owed)
-  for index, row in ipairs(rows) do
-    if (index <= offset or index > offset + #got.bodies) and owed(row) then return index end
+-- Returns the index of the first required message outside the range received after `offset`.
+local function missing(entries, received, offset, required)
+  for index, entry in ipairs(entries) do
+    if (index <= offset or index > offset + #received.bodies) and required(entry) then
+      return index
+    end
   end
 end
 
--- The row behind this one that was not refused.
-local function follower(stream, row)
-  local index = row.index + 1
+-- Returns the next entry of the stream whose send did not fail.
+local function next_sent(stream, entry)
+  local index = entry.index + 1
   while stream.sent[index] and stream.sent[index].refused do index = index + 1 end
   return stream.sent[index]
 end
 
+--- Checks FIFO order and reliability of a stream at one member.
 function Oracle:check_regular(stream, member)
   local sender = self.members[stream.from]
-  local got = member.got[stream.key] or { bodies = {} }
-  local rows = expected(stream, member)
-  local function owed(row)
-    return staying(member, sender, row) and staying(sender, member, row) and not not_given(got, row)
+  local received = member.received[stream.key] or { bodies = {} }
+  local entries = expected(stream, member)
+  local function required(entry)
+    return staying(member, sender, entry) and staying(sender, member,
+      entry) and not predates_provider(received, entry)
   end
-  local offset, lost = skipped(stream, rows, got, member, 0), nil
+  local offset, lost = find_offset(stream, entries, received, member, 0), nil
   if not offset then
-    self:complain("fifo: %s got of %s: %s", member.name, stream.key, describe_break(rows, got))
+    self:fail("fifo: %s in stream %s: %s", member.name, stream.key,
+      describe_break(entries, received))
     return
   end
-  while offset do -- Empty bodies are alike: it may fit in more than one place.
-    local index = missing(rows, got, offset, owed)
+  while offset do -- Identical bodies can match at several offsets.
+    local index = missing(entries, received, offset, required)
     if not index then return end
     lost = lost or index
-    offset = skipped(stream, rows, got, member, offset + 1)
+    offset = find_offset(stream, entries, received, member, offset + 1)
   end
-  self:complain("reliable: %s never got #%d of %s: %s (%d got, %d sent)", member.name, lost,
-    stream.key, label(rows[lost].body), #got.bodies, #rows)
+  self:fail("reliable: %s never received #%d of %s: %s (%d of %d received)", member.name, lost,
+    stream.key, label(entries[lost].body), #received.bodies, #entries)
 end
 
--- A stream whose table was lost: it goes on behind what came last, except once for each loss.
-function Oracle:check_broken(stream, member)
+--- Checks a stream that lost connection state, allowing one discontinuity per loss.
+function Oracle:check_after_reset(stream, member)
   local sender = self.members[stream.from]
-  local got = member.got[stream.key] or { bodies = {} }
+  local received = member.received[stream.key] or { bodies = {} }
   local at, jumps, before, seen = {}, 0, nil, {}
-  for _, row in ipairs(stream.sent) do at[row.body] = row end
-  for _, body in ipairs(got.bodies) do
-    local row = at[body]
-    if not row then
-      self:complain("fifo: %s got what is nothing that was sent of %s", member.name, stream.key)
+  for _, entry in ipairs(stream.sent) do at[entry.body] = entry end
+  for _, body in ipairs(received.bodies) do
+    local entry = at[body]
+    if not entry then
+      self:fail("fifo: %s received a message never sent in %s", member.name, stream.key)
       return
     end
-    if before and not stream.oob and follower(stream, before) ~= row then jumps = jumps + 1 end
-    before, seen[row] = row, true
+    if before and not stream.oob and next_sent(stream, before) ~= entry then jumps = jumps + 1 end
+    before, seen[entry] = entry, true
   end
   if jumps > stream.losses then
-    self:complain("fifo: %s got %s with %d jumps for %d losses", member.name, stream.key, jumps,
+    self:fail("fifo: %s received %s with %d discontinuities for %d resets", member.name, stream.key,
+      jumps,
       stream.losses)
   end
-  for index, row in ipairs(stream.sent) do
-    if index > stream.lost_at and not row.refused and not seen[row]
-      and staying(member, sender, row) and staying(sender, member, row) then
-      self:complain("reliable: %s never got #%d of %s, sent after its table was lost", member.name,
+  for index, entry in ipairs(stream.sent) do
+    if index > stream.lost_at and not entry.refused and not seen[entry]
+      and staying(member, sender, entry) and staying(sender, member, entry) then
+      self:fail("reliable: %s never received #%d of %s, sent after the last reset", member.name,
         index, stream.key)
       return
     end
   end
 end
 
+--- Checks that a member received each out-of-band message of a stream exactly once.
 function Oracle:check_oob(stream, member)
   local sender = self.members[stream.from]
-  local got = member.got[stream.key] or { bodies = {} }
+  local received = member.received[stream.key] or { bodies = {} }
   local sent, seen = {}, {}
-  local rows = expected(stream, member)
-  for _, row in ipairs(rows) do sent[row.body] = true end
-  for _, body in ipairs(got.bodies) do
+  local entries = expected(stream, member)
+  for _, entry in ipairs(entries) do sent[entry.body] = true end
+  for _, body in ipairs(received.bodies) do
     if not sent[body] or seen[body] then
-      self:complain("oob: %s got %s of %s: %s", member.name,
-        seen[body] and "a second time" or "what nobody sent", stream.key, label(body))
+      self:fail("oob: %s received %s in %s: %s", member.name,
+        seen[body] and "a duplicate" or "a message never sent", stream.key, label(body))
     end
     seen[body] = true
   end
-  for _, row in ipairs(rows) do
-    if not seen[row.body] and staying(member, sender, row) and staying(sender, member, row)
-      and not not_given(got, row) then
-      self:complain("oob: %s never got of %s: %s", member.name, stream.key, label(row.body))
+  for _, entry in ipairs(entries) do
+    if not seen[entry.body] and staying(member, sender, entry) and staying(sender, member, entry)
+      and not predates_provider(received, entry) then
+      self:fail("oob: %s missed a message in %s: %s", member.name, stream.key, label(entry.body))
       return
     end
   end
 end
 
+--- Checks every stream at each of its destinations.
 function Oracle:check_streams()
   for _, stream in ipairs(self.streams) do
     for _, member in ipairs(self.order) do
       if not stream.to or stream.to == member.address then
-        local check = stream.losses and self.check_broken
+        local check = stream.losses and self.check_after_reset
           or stream.oob and self.check_oob or self.check_regular
         check(self, stream, member)
       end
     end
   end
   for _, member in ipairs(self.order) do
-    for key in pairs(member.got) do
+    for key in pairs(member.received) do
       if not self.streams[key] then
-        self:complain("fifo: %s got of %s, in which nothing was sent", member.name, key)
+        self:fail("fifo: %s received messages of unknown stream %s", member.name, key)
       end
     end
   end
 end
 
--- `alive`: addresses of those that are still there.
+--- Checks that the last view of each live member contains exactly the addresses in `alive`.
 function Oracle:check_final_views(alive)
   local wanted = sorted(alive)
   for _, address in ipairs(alive) do
     local member = self.members[address]
     local view = member and view_of(member)
     if not view then
-      self:complain("view: %s never had one", member and member.name or address)
+      self:fail("view: %s never installed a view", member and member.name or address)
     elseif sorted(view.addresses) ~= wanted then
-      self:complain("view: %s ended in %s with %d members, not with the %d that are there",
+      self:fail("view: %s ended in %s with %d members, expected the %d live members",
         member.name, view.id, #view.addresses, #alive)
     end
   end
 end
 
--- After everything is over: the list of what is wrong, empty when all promises were kept.
+--- Runs the final checks, given the live addresses. Returns all violations as a list of strings.
 function Oracle:verdict(alive)
   self:check_final_views(alive)
   self:check_streams()
-  return self.problems
+  return self.violations
 end
 
 return Oracle

@@ -1,4 +1,4 @@
--- kept_main: swarms, each kept and played again without its application, to the same hash.
+-- Records swarm runs and checks that replaying each without the application gives the same hash.
 --
 --     neap run spec/swarm/replay_main.lua 1..1000
 
@@ -8,18 +8,19 @@ local neap = require "neap"
 local replay = require "neap.sim.replay"
 local swarm = require "swarm.swarm"
 
--- Entries of a swarm; nil and why there are none.
-local function kept(seed)
-  local plan, made, sim = swarm.plan(seed), neap.sim, nil
-  plan.has.small_inboxes = false -- Set behind the back of everybody.
+-- Runs a seed and returns the entries of its recording, or nil and an error message.
+local function record_run(seed)
+  local plan, new_sim, sim = swarm.plan(seed), neap.sim, nil
+  -- This feature writes to a C struct directly, which is not recorded.
+  plan.has.small_inboxes = false
   neap.sim = function(options) -- luacheck: ignore
     options.record = true
-    sim = made(options)
+    sim = new_sim(options)
     return sim
   end
-  local ok, problem = xpcall(swarm.run, debug.traceback, plan)
-  neap.sim = made
-  if not ok then return nil, problem end
+  local ok, failure = xpcall(swarm.run, debug.traceback, plan)
+  neap.sim = new_sim
+  if not ok then return nil, failure end
   local entries = sim.world.recorder.entries
   sim:close()
   return entries
@@ -28,17 +29,17 @@ end
 local from, to = (arg[1] or "1..100"):match "^(%d+)%.%.(%d+)$"
 local failed = 0
 for seed = tonumber(from), tonumber(to) do
-  local entries, problem = kept(seed)
+  local entries, failure = record_run(seed)
   if entries then
     local player = replay.open(entries)
-    local ok, why = pcall(player.play, player)
-    problem = not ok and why or not player.same and "another hash"
+    local ok, err = pcall(player.play, player)
+    failure = not ok and err or not player.same and "the replay has a different hash"
     player.sim:close()
   end
-  if problem then
+  if failure then
     failed = failed + 1
-    print(("seed %d: %s"):format(seed, problem))
+    print(("seed %d: %s"):format(seed, failure))
   end
 end
-print(("%d swarms kept and played again, %d failed"):format(to - from + 1, failed))
+print(("%d swarm runs recorded and replayed, %d failed"):format(to - from + 1, failed))
 os.exit(failed == 0 and 0 or 1)

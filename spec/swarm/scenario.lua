@@ -1,37 +1,61 @@
--- story: what the members of a swarm do: they join, send, get, and are held to account.
+-- The application side of a swarm run: members join, send, receive, transfer state and crash.
 --
--- Everything they send and get goes past the oracle; what is left when all is calm is looked at.
+-- Every send, delivery and view is reported to the oracle. After recovery, check_end also verifies
+-- that no call is still blocked and that the layers have released their buffers.
 
 local PRIVATE = require "neap.runtime.private"
+local Oracle = require "swarm.oracle"
 local neap = require "neap"
 
-local RAISED = "a callback that raises, for once"
+local DELIBERATE_ERROR = "deliberate error in a message callback"
 
-local Story = {}
-Story.__index = Story
+local Scenario = {}
+Scenario.__index = Scenario
 
--- A label and a filler; without a filler of its own, a body shorter than its label is only its end.
+--- Creates a scenario with no members, for a plan from swarm.plan.
+function Scenario.new(plan, sim)
+  return setmetatable({
+    plan = plan, sim = sim, rng = plan.rng, oracle = Oracle.new(), names = {},
+    -- Indexed by member name.
+    channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, restarted = {},
+    states = {}, -- Oracle snapshots of the states provided so far.
+    crash_points = {}, -- Armed crash points, by breakpoint id.
+    labels = 0, -- Number of the last message generated.
+    echoes = 300, -- Remaining sends from callbacks; the limit prevents endless chains of replies.
+    waiting = 0, -- Sends that have not returned.
+    fetching = 0, -- Calls of get_state that have not returned.
+    -- Statistics.
+    received = 0, crashed = 0, point_crashes = 0, rejoined = 0, toggled = 0,
+    group_sets = 0, tables_lost = 0, transfers_done = 0, transfers_failed = 0,
+    warnings = 0, codes = {},
+  }, Scenario)
+end
+
+-- Returns a body of `size` bytes: the label padded with spaces, or its end if it does not fit.
 local function body_of(label, size)
   if size == 0 then return "" end
   if size <= #label then return label:sub(-size) end
   return label .. (" "):rep(size - #label)
 end
 
-function Story:size()
-  local c, has = self.c, self.plan.has
-  local kind = c:real()
-  if kind < 0.1 then return c:between(0, 3) end
-  if kind < 0.8 or not has.big then return c:between(10, 1500) end
-  if kind < 0.97 then return c:between(1500, 30000) end
-  return c:between(30000, 200000)
+--- Returns a random message size in bytes.
+function Scenario:size()
+  local rng, has = self.rng, self.plan.has
+  local kind = rng:real()
+  if kind < 0.1 then return rng:between(0, 3) end
+  if kind < 0.8 or not has.big then return rng:between(10, 1500) end
+  if kind < 0.97 then return rng:between(1500, 30000) end
+  return rng:between(30000, 200000)
 end
 
-function Story:is_alive(name)
+--- Returns true if the member has an open channel and has not crashed or started to leave.
+function Scenario:is_alive(name)
   local channel = self.channels[name]
   return channel and channel:is_open() and not self.gone[name]
 end
 
-function Story:alive()
+--- Returns the names of the live members.
+function Scenario:alive()
   local list = {}
   for _, name in ipairs(self.names) do
     if self:is_alive(name) then list[#list + 1] = name end
@@ -39,22 +63,22 @@ function Story:alive()
   return list
 end
 
--- What is sent, drawn before it is known whether there is room.
-function Story:draw(name)
-  local c, has = self.c, self.plan.has
+--- Generates a message for the oracle and its send options. Returns nil if the member has no view.
+function Scenario:random_message(name)
+  local rng, has = self.rng, self.plan.has
   local channel = self.channels[name]
   local view = channel:view()
   if not view then return end
   self.labels = self.labels + 1
   local options, message = {}, {}
-  if has.unicasts and c:chance(0.3) then
-    local to = c:pick(view.addresses)
+  if has.unicasts and rng:chance(0.3) then
+    local to = rng:pick(view.addresses)
     options.to, message.to = to, to
   end
-  if has.oob and c:chance(0.2) then options.oob, message.oob = true, true end
-  if has.quiet_loopback and c:chance(0.2) then options.loopback, message.loopback = false, false end
-  if has.rsvp and c:chance(0.15) then
-    options.rsvp = c:pick { "completion", "delivery", "reception", true }
+  if has.oob and rng:chance(0.2) then options.oob, message.oob = true, true end
+  if has.no_loopback and rng:chance(0.2) then options.loopback, message.loopback = false, false end
+  if has.rsvp and rng:chance(0.15) then
+    options.rsvp = rng:pick { "completion", "delivery", "reception", true }
     options.wait = false
   end
   local label = ("%s %s #%d"):format(name, message.to and "to one" or "to all", self.labels)
@@ -64,46 +88,49 @@ function Story:draw(name)
   return message, options
 end
 
--- What a synchronous send says must be true: of everybody who was in the sender's view when the
--- send was called and is in it now.
-function Story:check_rsvp(name, row, view, ack_on)
+--- Checks that a successful synchronous send was delivered at every live destination that was in
+--- the sender's view both before and after the send.
+function Scenario:check_rsvp(name, entry, view, ack_on)
   if ack_on ~= "delivery" then return end
   local now = {}
   for _, address in ipairs(self.channels[name]:view().addresses) do now[address] = true end
   for index, address in ipairs(view.addresses) do
     local other = view.members[index]
-    local target = not row.stream.to or row.stream.to == address
-    local mine = address == row.stream.from
-    if target and now[address] and self:is_alive(other) and not (mine and row.loopback == false)
+    local target = not entry.stream.to or entry.stream.to == address
+    local mine = address == entry.stream.from
+    if target and now[address] and self:is_alive(other) and not (mine and entry.loopback == false)
       and self.channels[other].address == address
-      and not self.oracle:delivered(row, address) then
-      self.oracle:complain("rsvp: %s was told that %s has %q, which it has not", name, other,
-        row.body:sub(1, 30))
+      and not self.oracle:delivered(entry, address) then
+      self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
+        entry.body:sub(1, 30))
     end
   end
 end
 
-Story.FAILURES = { -- what a send may end with when its sender or its target is in trouble
+--- Error codes that a call may legitimately return while faults are being injected.
+Scenario.EXPECTED_ERRORS = {
   ["not a member"] = true, closed = true, reset = true, ["would block"] = true, timeout = true,
   left = true, ["not joined"] = true, refused = true,
 }
 
-function Story:send(name)
+--- Sends one random message and, if it is synchronous, waits for the acks. Yields.
+function Scenario:send(name)
   local channel = self.channels[name]
-  local message, options = self:draw(name)
+  local message, options = self:random_message(name)
   if not message then return end
   local view = channel:view()
-  local row = self.oracle:on_send(channel.address, name, message)
+  local entry = self.oracle:on_send(channel.address, name, message)
   self.waiting = self.waiting + 1
   local ok, code, detail = channel:send(message.body, options)
   self.waiting = self.waiting - 1
-  -- As the stack says: which nobody knows when it changes.
+  -- `rsvp = true` uses the stack's ack_on, which is unknown if the plan changes attributes.
   local ack_on = options.rsvp == true and not self.plan.has.changes and "delivery" or options.rsvp
   if not ok then
-    row.refused = true
+    entry.refused = true
     self.codes[code] = (self.codes[code] or 0) + 1
-    if not Story.FAILURES[code] then
-      self.oracle:complain("send: %s got %s (%s)", name, tostring(code), tostring(detail))
+    if not Scenario.EXPECTED_ERRORS[code] then
+      self.oracle:fail("send: unexpected error at %s: %s (%s)", name, tostring(code),
+        tostring(detail))
     end
     return
   end
@@ -112,129 +139,133 @@ function Story:send(name)
     ok, code = ok:wait()
     self.waiting = self.waiting - 1
     if ok and self:is_alive(name) then
-      self:check_rsvp(name, row, view, ack_on)
-    elseif not ok and not Story.FAILURES[code] then
-      self.oracle:complain("rsvp: %s got %s", name, tostring(code))
+      self:check_rsvp(name, entry, view, ack_on)
+    elseif not ok and not Scenario.EXPECTED_ERRORS[code] then
+      self.oracle:fail("rsvp: unexpected error at %s: %s", name, tostring(code))
     end
   end
 end
 
-function Story:sleep(ms)
+--- Suspends the calling coroutine for `ms` milliseconds, which may be fractional.
+function Scenario:sleep(ms)
   neap.sleep(("%dus"):format(math.floor(ms * 1000)))
 end
 
-function Story:on_message(name, message)
+--- Handles a delivery. Depending on the plan, it may yield, send a message or raise an error.
+function Scenario:on_message(name, message)
   local channel = self.channels[name]
-  local c, has = self.c, self.plan.has
-  local token = self.oracle:on_got(channel.address, name, message)
-  self.got = self.got + 1
-  if has.naps and c:chance(0.002) then self:sleep(c:between(1000, 6000)) end
-  if has.slow_callbacks and c:chance(0.05) then self:sleep(c:pick { 0, 5, 40, 200 }) end
-  if has.from_callbacks and self.echoes > 0 and c:chance(0.1) then
+  local rng, has = self.rng, self.plan.has
+  local token = self.oracle:on_receive(channel.address, name, message)
+  self.received = self.received + 1
+  if has.stalled_callbacks and rng:chance(0.002) then self:sleep(rng:between(1000, 6000)) end
+  if has.slow_callbacks and rng:chance(0.05) then self:sleep(rng:pick { 0, 5, 40, 200 }) end
+  if has.from_callbacks and self.echoes > 0 and rng:chance(0.1) then
     self.echoes = self.echoes - 1
     self:echo(name)
   end
   self.oracle:on_done(token)
-  if has.raises and c:chance(0.02) then error(RAISED) end
+  if has.callback_errors and rng:chance(0.02) then error(DELIBERATE_ERROR) end
 end
 
--- From inside a callback: never synchronous, and it may be turned away.
-function Story:echo(name)
+--- Sends an asynchronous message from inside a callback. The send is allowed to fail.
+function Scenario:echo(name)
   local channel = self.channels[name]
-  local message, options = self:draw(name)
+  local message, options = self:random_message(name)
   if not message then return end
   options.rsvp, options.wait = nil, nil
-  local row = self.oracle:on_send(channel.address, name, message)
+  local entry = self.oracle:on_send(channel.address, name, message)
   local ok, code = channel:send(message.body, options)
   if not ok then
-    row.refused = true
+    entry.refused = true
     self.codes[code] = (self.codes[code] or 0) + 1
   end
 end
 
--- ---- crashes ----------------------------------------------------------------------------------
-
--- Two are left at least, and in all not too many die.
-function Story:can_crash(name)
+--- Returns true if crashing the member leaves two survivors and stays within the crash limit.
+function Scenario:can_crash(name)
   return #self:alive() > 2 and self:is_alive(name) and self.crashed < 2 * self.plan.count
 end
 
-function Story:crash(name)
+--- Crashes a member and informs the oracle.
+function Scenario:crash(name)
   self.crashed = self.crashed + 1
   self.gone[name] = true
   if self.addresses[name] then self.oracle:gone(self.addresses[name]) end
   self.sim:kill(name)
 end
 
--- It comes back to the same place, soon or late.
-function Story:come_back(name, c)
-  self:sleep(c:pick { 1, 500, 5000 })
-  self.returned[name] = true
+--- Restarts a crashed member under the same name after a random delay. Yields.
+function Scenario:restart(name, rng)
+  self:sleep(rng:pick { 1, 500, 5000 })
+  self.restarted[name] = true
   self:join_late(name)
 end
 
--- Time stands before a message that somebody may die of.
-function Story:met(where)
-  local death, name, fate = self.deaths[where.stop], where.member, self.plan.fate
-  death.left = death.left - 1
-  if death.left > 0 or not self:can_crash(name) then return end
-  self:spare()
-  if not death.after then self:crash(name) end
-  self.died = self.died + 1
+--- Counts a hit of a crash point, and crashes the member when the countdown reaches zero.
+function Scenario:on_crash_point(hit)
+  local point, name, crash_rng = self.crash_points[hit.stop], hit.member, self.plan.crash_rng
+  point.left = point.left - 1
+  if point.left > 0 or not self:can_crash(name) then return end
+  self:clear_crash_points()
+  if not point.after then self:crash(name) end
+  self.point_crashes = self.point_crashes + 1
   self.sim:spawn(function()
     self:sleep(0.001)
-    if death.after and self:can_crash(name) then self:crash(name) end
-    if self.gone[name] and fate:chance(0.5) then self:come_back(name, fate) end
+    if point.after and self:can_crash(name) then self:crash(name) end
+    if self.gone[name] and crash_rng:chance(0.5) then self:restart(name, crash_rng) end
   end)
 end
 
--- Nobody dies of a message any more.
-function Story:spare()
-  for stop in pairs(self.deaths) do self.sim:stop_clear(stop) end
-  self.deaths = {}
+--- Removes the breakpoints of all armed crash points.
+function Scenario:clear_crash_points()
+  for stop in pairs(self.crash_points) do self.sim:stop_clear(stop) end
+  self.crash_points = {}
 end
 
-function Story:run(seconds)
+--- Advances virtual time, handling the crash points that are hit.
+function Scenario:run(seconds)
   local goal = self.sim:now() + seconds * 1e9
   repeat
-    local ok, _, where = self.sim:run(("%.0fns"):format(goal - self.sim:now()))
-    if not ok then self:met(where) end
+    local ok, _, hit = self.sim:run(("%.0fns"):format(goal - self.sim:now()))
+    if not ok then self:on_crash_point(hit) end
   until ok
 end
 
--- ---- states -----------------------------------------------------------------------------------
-
--- A state is the number of what the oracle keeps of it, and a filler of some length.
-function Story:give(name, out)
-  local c, channel = self.c, self.channels[name]
-  local pauses, size = c:chance(0.5), c:pick { 0, 10, 3000, 200000 }
-  if pauses then self:sleep(c:between(0, 300)) end
-  if not channel:is_open() then return "" end -- It died meanwhile; who leaves still gives.
+--- Handles a state request. The state is the index of an oracle snapshot, followed by padding.
+function Scenario:provide_state(name, out)
+  local rng, channel = self.rng, self.channels[name]
+  local pauses, size = rng:chance(0.5), rng:pick { 0, 10, 3000, 200000 }
+  if pauses then self:sleep(rng:between(0, 300)) end
+  -- Crashed while sleeping. A member that is leaving still provides its state.
+  if not channel:is_open() then return "" end
   local states = self.states
   states[#states + 1] = self.oracle:state_of(channel.address)
   local text = ("%d:"):format(#states) .. ("."):rep(size)
   states[#states].text = text
   if not pauses then return text end
-  self:sleep(c:between(0, 300)) -- What comes now is in no state.
+  self:sleep(rng:between(0, 300)) -- Messages delivered from now on are not in the snapshot.
   for at = 1, #text, 20000 do
     if not out:write(text:sub(at, at + 19999)) then return end
-    self:sleep(c:between(0, 20))
+    self:sleep(rng:between(0, 20))
   end
 end
 
-function Story:state_handlers(name)
+--- Returns handlers that verify a received state and install its snapshot in the oracle.
+function Scenario:state_handlers(name)
   local parts
   return {
     begin = function() parts = {} end,
     chunk = function(text)
       parts[#parts + 1] = text
-      if self.plan.has.slow_callbacks and self.c:chance(0.1) then self:sleep(self.c:between(0, 50)) end
+      if self.plan.has.slow_callbacks and self.rng:chance(0.1) then
+        self:sleep(self.rng:between(0, 50))
+      end
     end,
     commit = function()
       local text = table.concat(parts)
       local state = self.states[tonumber(text:match "^(%d+):")]
       if not state or state.text ~= text then
-        self.oracle:complain("state: %s got one that is cut or mixed", name)
+        self.oracle:fail("state: %s received a truncated or corrupt state", name)
       else
         self.oracle:on_state(self.channels[name].address, state)
       end
@@ -243,24 +274,26 @@ function Story:state_handlers(name)
   }
 end
 
--- What it ends with has to make sense.  True if there is a state.
-function Story:fetch(name, options)
+--- Calls get_state and records a violation if it fails with an unexpected code. Yields.
+--- Returns true, or false with the error code and detail.
+function Scenario:fetch(name, options)
   self.fetching = self.fetching + 1
   local ok, code, detail = self.channels[name]:get_state(options)
   self.fetching = self.fetching - 1
   if ok then
-    self.states_got = self.states_got + 1
+    self.transfers_done = self.transfers_done + 1
     return true
   end
-  self.states_lost = self.states_lost + 1
-  if code ~= "no answer" and not Story.FAILURES[code] then
-    self.oracle:complain("state: %s got %s (%s)", name, tostring(code), tostring(detail))
+  self.transfers_failed = self.transfers_failed + 1
+  if code ~= "no answer" and not Scenario.EXPECTED_ERRORS[code] then
+    self.oracle:fail("state: unexpected error at %s: %s (%s)", name, tostring(code),
+      tostring(detail))
   end
   return false, code, detail
 end
 
--- When all is calm everybody can have one.
-function Story:last_states()
+--- Checks that after recovery every member can fetch the state in both transfer modes.
+function Scenario:check_final_transfers()
   for _, name in ipairs(self:alive()) do
     for _, mode in ipairs { "applied", "barrier" } do
       local stack = self.channels[name].stack
@@ -269,57 +302,59 @@ function Story:last_states()
       self.sim:spawn(function() ok, code, detail = self:fetch(name, { timeout = "1min" }) end)
       self.sim:run "61s"
       if not ok then
-        self.oracle:complain("state: in the end %s got none, mode %s: %s (%s)", name, mode,
+        self.oracle:fail("state: final transfer to %s failed in mode %s: %s (%s)", name, mode,
           tostring(code), tostring(detail))
       end
     end
   end
 end
 
--- One after the other, when everybody is in one view: who finds nobody founds a group of its own,
--- and would stay apart if somebody else joined it there.
-function Story:join_late(name)
-  while self.cut or self.coming or not self:together() do self:sleep(100) end
-  self.coming = true
+--- Joins once the group has a common view and no other join is in progress. Two concurrent joiners
+--- that miss the group could form a second one, which would never merge. Yields.
+function Scenario:join_late(name)
+  while self.partitioned or self.joining or not self:common_view() do self:sleep(100) end
+  self.joining = true
   self:join(name)
   for _ = 1, 100 do
     self:sleep(100)
-    if self:together() then break end
+    if self:common_view() then break end
   end
-  self.coming = false
+  self.joining = false
 end
 
-function Story:join(name)
+--- Opens a member's channel and starts the coroutine that sends its messages.
+function Scenario:join(name)
   local channel
   channel = self.sim:join("swarm", {
     stack = self.plan.stack, name = name, with = self.plan.with_of[name],
     on = {
       message = function(message) self:on_message(name, message) end,
-      state_request = self.plan.has.states and function(out) return self:give(name, out) end or nil,
+      state_request = self.plan.has.states and function(out) return self:provide_state(name,
+        out) end or nil,
       state = self.plan.has.states and self:state_handlers(name) or nil,
       view = function(view)
         local known = self.addresses[name]
-        if known and known ~= channel.address and not self.returned[name] then
+        if known and known ~= channel.address and not self.restarted[name] then
           self.oracle:gone(known)
           self.rejoined = self.rejoined + 1
           self.last_rejoined = name
         end
-        self.returned[name] = nil
+        self.restarted[name] = nil
         self.addresses[name] = channel.address
         self.oracle:on_view(channel.address, name, view)
       end,
       error = function(text)
-        if not text:find(RAISED, 1, true) then
-          self.oracle:complain("callback: %s: %s", name, text)
+        if not text:find(DELIBERATE_ERROR, 1, true) then
+          self.oracle:fail("callback: %s: %s", name, text)
         end
       end,
       warning = function(trouble)
-        self.troubles = self.troubles + 1
+        self.warnings = self.warnings + 1
         self.last_warning = name .. ": " .. trouble.text
       end,
     },
   })
-  -- Room for a few messages: what does not fit is dropped, and asked for again.
+  -- An inbox this small overflows, so that dropped messages must be retransmitted.
   if self.plan.has.small_inboxes then channel[PRIVATE].pointer.rx_limit = 20000 end
   self.channels[name] = channel
   self.gone[name], self.finished[name] = nil, nil
@@ -331,14 +366,14 @@ function Story:join(name)
     for _ = 1, self.plan.sends do
       if not self:is_alive(name) or self.channels[name] ~= channel then return end
       self:send(name)
-      self:sleep(self.c:real() * self.plan.pause)
+      self:sleep(self.rng:real() * self.plan.send_interval)
     end
     self.finished[name] = true
   end)
 end
 
--- Everybody is in one view.
-function Story:together()
+--- Returns the view if all live members share one that contains only them; otherwise false.
+function Scenario:common_view()
   local alive = self:alive()
   local first = #alive > 0 and self.channels[alive[1]]:view()
   for _, name in ipairs(alive) do
@@ -348,9 +383,7 @@ function Story:together()
   return first
 end
 
--- ---- the end ----------------------------------------------------------------------------------
-
--- Nothing may be left in these when all is calm.
+-- Gauges that must be zero or false after recovery, by layer.
 local EMPTY = {
   nakack = { "waiting", "window_stored", "mode_pending", "early", "holds" },
   unicast = { "unacked", "waiting" },
@@ -362,58 +395,61 @@ local EMPTY = {
   barrier = { "closed", "held_messages" },
 }
 
-function Story:check_empty(name)
+--- Checks that a member's layers hold no messages or pending requests.
+function Scenario:check_empty(name)
   local stack = self.channels[name].stack
   for _, layer in ipairs(stack:layers()) do
     for _, gauge in ipairs(EMPTY[layer] or {}) do
       local value = stack[layer][gauge]
       if value and tonumber(tostring(value)) ~= 0 then
-        self.oracle:complain("calm: %s.%s of %s is %s", layer, gauge, name, tostring(value))
+        self.oracle:fail("not drained: %s.%s at %s is %s after recovery", layer, gauge, name,
+          tostring(value))
       end
     end
   end
 end
 
--- Who is in one view has set the same of what the group sets.
-function Story:check_settings()
-  local told = {}
+--- Checks that members with the same view have the same group settings.
+function Scenario:check_settings()
+  local by_view = {}
   for _, name in ipairs(self:alive()) do
     local channel = self.channels[name]
-    -- Without who made it: one that came back is not known by its old address.
+    -- Ignore the author: after it rejoins, some members cannot resolve its old address.
     local view, text = channel:view(), channel.stack.settings:group():gsub(", made by [^\n]*", "")
     local id = view and view.id or name
-    local other = told[id]
-    told[id] = other or { name = name, text = text }
+    local other = by_view[id]
+    by_view[id] = other or { name = name, text = text }
     if other and other.text ~= text then
-      self.oracle:complain("settings: %s has %s\nand %s has %s", other.name, other.text, name, text)
+      self.oracle:fail("settings: %s has %s\nand %s has %s", other.name, other.text, name, text)
     end
   end
 end
 
-function Story:check_end()
+--- Runs all final checks and records failures in the oracle.
+function Scenario:check_end()
   local alive = {}
   for _, name in ipairs(self:alive()) do
     alive[#alive + 1] = self.channels[name].address
     if not self.finished[name] then
-      self.oracle:complain("liveness: %s still waits to send", name)
+      self.oracle:fail("liveness: %s has not finished sending", name)
     end
     self:check_empty(name)
   end
   local has = self.plan.has
-  local silent = has.loss or has.pauses or has.cuts or has.narrow or has.long_pauses
-    or has.lua_layers -- These stand above a wire that loses, too.
+  local silent = has.loss or has.pauses or has.partitions or has.low_bandwidth or has.long_pauses
+    or has.lua_layers -- The stack with Lua layers includes discard.
   if self.rejoined > 0 and not silent then
-    self.oracle:complain("view: %s was excluded though it never was silent", self.last_rejoined)
+    self.oracle:fail("view: %s was excluded although it was always reachable", self.last_rejoined)
   end
   if self.fetching > 0 then
-    self.oracle:complain("liveness: %d who want a state still wait", self.fetching)
+    self.oracle:fail("liveness: %d get_state calls have not returned", self.fetching)
   end
   if self.waiting > 0 then
-    self.oracle:complain("liveness: %d sends have not returned", self.waiting)
+    self.oracle:fail("liveness: %d sends have not returned", self.waiting)
   end
-  for _, text in ipairs(self.sim:violations()) do self.oracle:complain("checker: %s", text) end
+  for _, text in ipairs(self.sim:violations()) do self.oracle:fail("checker: %s", text) end
   self:check_settings()
   self.oracle:verdict(alive)
 end
 
-return Story
+return Scenario

@@ -1,22 +1,19 @@
--- soak: processes over real UDP on loopback; each receiver loses one message in ten.
+-- Soak test: separate processes over UDP on loopback, each dropping 10% of incoming messages.
 --
--- Each member multicasts numbered messages and sends others to each member, as fast as it can,
--- while its repair, of multicasts and of unicasts, is toggled from one way to the other.
--- Everything has to arrive, in order, once.
+-- Every member sends numbered multicasts and unicasts as fast as it can, while switching between
+-- nak and ack mode. All messages must be delivered exactly once and in order.
 --
---     three members: 100 000 multicasts and 10 000 unicasts each, a toggle every 200 ms
---     two and four members: for 30 s, a toggle every 100 ms
+--     neap run spec/swarm/soak.lua [MEMBERS AMOUNT]
 --
---     neap run spec/swarm/soak.lua [MEMBERS AMOUNT]     AMOUNT: multicasts, or seconds as "30s"
---
--- Without arguments it goes through these three; exit code 0 when all is well.
+-- AMOUNT is a number of multicasts per member, or a duration such as "30s". Without arguments, all
+-- configurations in ROUNDS are run. The exit code is 0 on success.
 
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
 local ROUNDS = { { 3, "100000" }, { 2, "30s" }, { 4, "30s" } }
-local LIMIT = 300e9 -- ns: a round that has not ended by then has failed
-local UNICAST_EACH = 10 -- multicasts
+local TIMEOUT_NS = 300e9 -- A round that takes longer than this fails.
+local MULTICASTS_PER_UNICAST = 10 -- Each member sends one unicast per this many multicasts.
 
 local members, amount = tonumber(arg[1]), arg[2]
 if not members then
@@ -32,7 +29,7 @@ end
 
 local SECONDS = tonumber(amount:match "^(%d+)s$")
 local MULTICASTS = SECONDS and 1e9 or tonumber(amount)
-local TOGGLE_EACH = SECONDS and "100ms" or "200ms"
+local SWITCH_INTERVAL = SECONDS and "100ms" or "200ms"
 local me, group = os.getenv "SOAK_NAME" or NAMES[1], os.getenv "SOAK_GROUP"
 group = group or ("soak-%d-%d"):format(os.time(), members)
 
@@ -41,18 +38,17 @@ for index = 1, members do
   if NAMES[index] ~= me then others[#others + 1] = NAMES[index] end
 end
 
--- ---- what comes ---------------------------------------------------------------------------------
-
-local got = { m = {}, u = {} }  -- highest number per sender
-local last = { m = {}, u = {} } -- the number it ended with
-local count, wrong, toggles, verdicts, began, done = 0, {}, 0, {}, nil, false
+-- Bodies start with "m" (multicast) or "u" (unicast) and a number. "M" and "U" end a stream.
+local received = { m = {}, u = {} } -- Last number received, by kind and sender.
+local last = { m = {}, u = {} } -- Final number announced, by kind and sender.
+local count, wrong, toggles, verdicts, start_time, done = 0, {}, 0, {}, nil, false
 
 local function expect(kind, msg, number)
-  local before = got[kind][msg.from] or 0
+  local before = received[kind][msg.from] or 0
   if number ~= before + 1 and #wrong < 20 then
     wrong[#wrong + 1] = ("%s %s: %d after %d"):format(kind, msg.from, number, before)
   end
-  got[kind][msg.from] = number
+  received[kind][msg.from] = number
   count = count + 1
 end
 
@@ -67,38 +63,36 @@ local function on_message(msg)
   end
 end
 
-local function until_true(what, f)
+local function wait_for(what, f)
   while not f() do
-    if neap.now() - began > LIMIT then
-      error(("%s: waited too long for %s; so far %d messages"):format(me, what, count))
+    if neap.now() - start_time > TIMEOUT_NS then
+      error(("%s: timed out waiting for %s after receiving %d messages"):format(me, what, count))
     end
     neap.sleep "5ms"
   end
 end
 
 local function complete(kind, name)
-  return last[kind][name] and (got[kind][name] or 0) >= last[kind][name]
+  return last[kind][name] and (received[kind][name] or 0) >= last[kind][name]
 end
 
-local function everything()
+local function all_received()
   for _, name in ipairs(others) do
     if not complete("m", name) or not complete("u", name) then return false end
   end
   return complete("m", me)
 end
 
--- ---- what goes ----------------------------------------------------------------------------------
-
-local function more(n)
-  return n < MULTICASTS and not (SECONDS and neap.now() - began > SECONDS * 1e9)
+local function should_send(n)
+  return n < MULTICASTS and not (SECONDS and neap.now() - start_time > SECONDS * 1e9)
 end
 
 local function send_all(member)
   local n, u = 0, 0
-  while more(n) do
+  while should_send(n) do
     n = n + 1
     assert(member:send("m" .. n .. " " .. ("x"):rep(n % 200)))
-    if n % (UNICAST_EACH * #others) == 0 then
+    if n % (MULTICASTS_PER_UNICAST * #others) == 0 then
       u = u + 1
       for _, name in ipairs(others) do assert(member:send("u" .. u, { to = name })) end
     end
@@ -107,11 +101,11 @@ local function send_all(member)
   for _, name in ipairs(others) do assert(member:send("U" .. u, { to = name })) end
 end
 
--- Goes on while there is work; each toggle is set at once, whether the last has settled or not.
+-- Switches modes periodically, without waiting for the previous switch to complete.
 local function toggle(member)
   local modes = { "ack", "nak" }
   while not done do
-    neap.sleep(TOGGLE_EACH)
+    neap.sleep(SWITCH_INTERVAL)
     if done then return end
     toggles = toggles + 1
     local mode = modes[(toggles - 1) % 2 + 1]
@@ -121,13 +115,12 @@ end
 
 local function summary(member)
   local n, u = member.nakack, member.unicast
-  return ("%s of %d: %d messages, %d wrong, %d toggles, %d lost on the way in, %d multicasts "
-    .. "repaired, %d sent again, %d unicasts sent again; %.0f s"):format(me, members, count, #wrong,
+  return ("%s (%d members): %d delivered, %d out of order, %d mode switches, %d dropped, "
+    .. "%d gaps repaired, %d multicasts and %d unicasts retransmitted, %.0f s"):format(
+    me, members, count, #wrong,
     toggles, member.discard.dropped_up, n.repaired, n.xmit_rsps_sent, u.xmits,
-    (neap.now() - began) / 1e9)
+    (neap.now() - start_time) / 1e9)
 end
-
--- ---- a round ------------------------------------------------------------------------------------
 
 local function start_others()
   for _, name in ipairs(others) do
@@ -136,8 +129,8 @@ local function start_others()
   end
 end
 
-local function judge(member, text)
-  until_true("verdicts", function()
+local function collect_results(member, text)
+  wait_for("the other members' results", function()
     for _, name in ipairs(others) do
       if not verdicts[name] then return false end
     end
@@ -150,26 +143,26 @@ local function judge(member, text)
     print(verdicts[name]:sub(9))
     if verdicts[name]:find "\n" then bad = true end
   end
-  if bad then error("soak: something was lost, twice or out of order", 0) end
+  if bad then error("soak: messages were lost, duplicated or reordered", 0) end
 end
 
 neap.run(function()
-  began = neap.now()
+  start_time = neap.now()
   if me == NAMES[1] then start_others() end
   local member = assert(neap.join(group, { stack = "lossy", name = me,
     on = { message = on_message }, with = { discard = { up = 0.1 } } }))
-  until_true("a whole view", function() return #member:view().members == members end)
+  wait_for("all members to join", function() return #member:view().members == members end)
   neap.spawn(function() send_all(member) end)
   neap.spawn(function() toggle(member) end)
-  until_true("everything", everything)
+  wait_for("all messages", all_received)
   done = true
   local text = summary(member)
   if #wrong > 0 then text = text .. "\n  " .. table.concat(wrong, "\n  ") end
   if me == NAMES[1] then
-    judge(member, text)
+    collect_results(member, text)
   else
     assert(member:send("verdict " .. text, { to = NAMES[1] }))
-    until_true("the end", function()
+    wait_for("the final verdict", function()
       return verdicts[NAMES[1]] or #member:view().members < members
     end)
   end

@@ -1,39 +1,40 @@
--- swarm: a seed is a story.  It draws the members, the faults that exist at all, how bad they are,
--- who sends what and when; runs it in a simulated world under the oracle; and says what broke.
+-- Randomized whole-stack testing in the simulator (Groce et al., "Swarm Testing", ISSTA 2012).
 --
---     0 s ........ trouble ........ calm: no faults any more ........ settle ........ verdict
---         joins, sends, pauses,     everything must be repaired,
---         crashes, toggles, loss    every send must have returned
+-- A seed determines a plan: group size, settings, workload and faults. A run has three phases:
 --
--- Uniform misery hides bugs that need calm, so each kind of trouble is there in half of the seeds
--- only.  All numbers come from one generator per seed; a story never looks at the world's chances.
+--   1. Faults: members join and send while the network and faults.lua disrupt them.
+--   2. Recovery: the network is reliable; all gaps must be repaired and all sends must return.
+--   3. Verification: the oracle compares what was delivered with what was sent.
+--
+-- One fault can mask a bug that another would expose, so each is enabled in only some of the seeds.
+-- The plan's random generators are independent of the simulator's. Changing the order in which
+-- they are called changes the run that a seed produces.
 
 local neap = require "neap"
-local Oracle = require "swarm.oracle"
-local Story = require "swarm.scenario"
+local Scenario = require "swarm.scenario"
 local random = require "support.random"
-local trouble = require "swarm.faults"
+local faults = require "swarm.faults"
 
 local swarm = {}
 
--- The stacks that are tried: lan, with a checker above each layer that promises something; and the
--- same with layers in Lua between them.
+-- The default stack: lan with checker layers.
 swarm.stack = "spec/fixtures/checked.lua"
+-- The stack for plans with Lua layers.
 swarm.lua_stack = "spec/fixtures/checked_lua.lua"
--- Without those who could not bear that a connection's table is lost.
-swarm.losing_stack = "spec/fixtures/checked_resets.lua"
--- With a layer that gives states, and what rises again when one is taken.
+-- The stack for plans that discard unicast connection state.
+swarm.resets_stack = "spec/fixtures/checked_resets.lua"
+-- The stack for plans with state transfers.
 swarm.state_stack = "spec/fixtures/checked_state.lua"
 
 neap.layer "passing" {
-  doc = "Takes every batch apart and passes every message on.",
+  doc = "Passes on each message of a batch individually.",
   up = function(self, batch) for m in batch:each() do self:pass_up(m) end end,
   down = function(self, batch) for m in batch:each() do self:pass_down(m) end end,
 }
 
 neap.layer "counting" {
-  doc = "Counts what each member sends.",
-  attrs = { neap.counter { "seen", unit = "messages", doc = "Went up." } },
+  doc = "Counts the messages received from each member.",
+  attrs = { neap.counter { "seen", unit = "messages", doc = "Messages passed up." } },
   peer = function() return { seen = 0 } end,
   each_up = function(self, m, p)
     p.seen, self.seen = p.seen + 1, self.seen + 1
@@ -43,66 +44,63 @@ neap.layer "counting" {
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay", "gil", "hal" }
 
--- ---- chance -------------------------------------------------------------------------------------
+local Rng = {}
+Rng.__index = Rng
 
-local Chance = {}
-Chance.__index = Chance
+local RESOLUTION = 1e9
 
-local GRAIN = 1e9
-
-local function chance(seed)
-  local c = setmetatable({ source = random.new(seed) }, Chance)
-  for _ = 1, 8 do c:real() end -- Neighbouring seeds begin alike.
-  return c
+local function new_rng(seed)
+  local rng = setmetatable({ source = random.new(seed) }, Rng)
+  for _ = 1, 8 do rng:real() end -- Adjacent seeds start with similar values; skip those.
+  return rng
 end
 
--- In [0, 1).
-function Chance:real() return self.source:below(GRAIN) / GRAIN end
-function Chance:between(low, high) return low + math.floor(self:real() * (high - low + 1)) end
-function Chance:chance(probability) return self:real() < probability end
-function Chance:pick(list) return list[self:between(1, #list)] end
+-- Returns a number in [0, 1).
+function Rng:real() return self.source:below(RESOLUTION) / RESOLUTION end
+function Rng:between(low, high) return low + math.floor(self:real() * (high - low + 1)) end
+function Rng:chance(probability) return self:real() < probability end
+function Rng:pick(list) return list[self:between(1, #list)] end
 
--- ---- the plan -----------------------------------------------------------------------------------
-
-local KINDS = {
+-- Faults and workload features. plan.has[feature] is true if the plan enables one.
+local FEATURES = {
   "loss", "duplicate", "reorder", "jitter", "pauses", "crashes", "rsvp", "toggles", "unicasts",
   "oob", "from_callbacks", "slow_callbacks", "big", "small_windows", "late_joins", "leaves",
-  "quiet_loopback", "narrow", "cuts", "changes", "returns", "long_pauses", "small_packets",
-  "small_inboxes", "naps", "raises", "lua_layers", "odd_settings", "group_changes", "expiries",
-  "table_losses",
+  "no_loopback", "low_bandwidth", "partitions", "changes", "restarts", "long_pauses",
+  "small_packets", "small_inboxes", "stalled_callbacks", "callback_errors", "lua_layers",
+  "extreme_settings", "group_changes", "expiries", "table_losses",
 }
 
--- Drawn by themselves, below.
-local MORE = { "states", "deaths", "copies", "unlike" }
+-- Features that are chosen with separate generators; see swarm.probabilities.
+local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
 
--- What is so odd that it would hide other things if it were in every second story.
+-- Probabilities other than the default of 0.5. Losing connection state weakens the oracle's checks.
 local RARE = { table_losses = 0.15 }
 
-local function network(has, c)
+local function network(has, rng)
   return {
-    latency = c:pick { "50us", "1ms", "1ms", "20ms" },
-    jitter = has.jitter and c:pick { "200us", "2ms", "15ms" } or "0ms",
-    loss = has.loss and c:pick { 0.01, 0.05, 0.1, 0.2 } or 0,
-    duplicate = has.duplicate and c:pick { 0.01, 0.1 } or 0,
-    reorder = has.reorder and c:pick { 0.01, 0.1, 0.3 } or 0,
-    capacity = has.narrow and c:pick { "2MB", "20MB" } or "0B",
-    mtu = has.small_packets and c:pick { 576, 1472 } or 65507,
+    latency = rng:pick { "50us", "1ms", "1ms", "20ms" },
+    jitter = has.jitter and rng:pick { "200us", "2ms", "15ms" } or "0ms",
+    loss = has.loss and rng:pick { 0.01, 0.05, 0.1, 0.2 } or 0,
+    duplicate = has.duplicate and rng:pick { 0.01, 0.1 } or 0,
+    reorder = has.reorder and rng:pick { 0.01, 0.1, 0.3 } or 0,
+    capacity = has.low_bandwidth and rng:pick { "2MB", "20MB" } or "0B",
+    mtu = has.small_packets and rng:pick { 576, 1472 } or 65507,
   }
 end
 
--- Small enough to fill, some far smaller than a message.
-local function small_windows(with, c)
-  with.nakack.window_bytes = c:pick { "20KB", "100KB", "500KB" }
-  with.nakack.window_messages = c:pick { 16, 64, 1024 }
-  with.unicast.window_bytes = c:pick { "10KB", "100KB" }
-  with.unicast.window_messages = c:pick { 8, 64, 1024 }
-  with.mfc = { max_credits = c:pick { "10KB", "100KB", "1MB" } }
-  with.ufc = { max_credits = c:pick { "10KB", "100KB", "1MB" } }
-  with.frag = { frag_size = c:pick { "1KB", "8KB", "60KB" } }
+-- Chooses windows small enough to fill up, some of them smaller than one message.
+local function small_windows(with, rng)
+  with.nakack.window_bytes = rng:pick { "20KB", "100KB", "500KB" }
+  with.nakack.window_messages = rng:pick { 16, 64, 1024 }
+  with.unicast.window_bytes = rng:pick { "10KB", "100KB" }
+  with.unicast.window_messages = rng:pick { 8, 64, 1024 }
+  with.mfc = { max_credits = rng:pick { "10KB", "100KB", "1MB" } }
+  with.ufc = { max_credits = rng:pick { "10KB", "100KB", "1MB" } }
+  with.frag = { frag_size = rng:pick { "1KB", "8KB", "60KB" } }
 end
 
--- What nobody would set, but may.
-local ODD = {
+-- Valid but unusual attribute values: { layer, attribute, values }.
+local EXTREME_SETTINGS = {
   { "nakack", "gap_delay", { "0ms", "20ms", "tick" } },
   { "nakack", "announce_delay", { "0ms", "200ms" } },
   { "nakack", "ack_delay", { "0ms", "300ms" } },
@@ -141,91 +139,98 @@ local ODD = {
   { "fd_all", "interval", { "500ms" } },
 }
 
-local function odd_settings(with, c)
-  for _ = 1, c:between(1, 8) do
-    local layer, attribute, values = unpack(c:pick(ODD))
+local function extreme_settings(with, rng)
+  for _ = 1, rng:between(1, 8) do
+    local layer, attribute, values = unpack(rng:pick(EXTREME_SETTINGS))
     with[layer] = with[layer] or {}
-    with[layer][attribute] = c:pick(values)
+    with[layer][attribute] = rng:pick(values)
   end
 end
 
--- Of the layers that are there in stories with states only.
-local function state_settings(with, c)
+-- Chooses settings for the layers that only the state transfer stack has.
+local function state_settings(with, rng)
   with.state_transfer = {
-    hold_timeout = c:pick { "500ms", "30s" }, close_timeout = c:pick { "200ms", "5s" },
-    hold_bytes = c:pick { "2kB", "100kB", "8MB" }, window = c:pick { "1kB", "256kB" },
-    chunk_size = c:pick { "100B", "16kB" },
+    hold_timeout = rng:pick { "500ms", "30s" }, close_timeout = rng:pick { "200ms", "5s" },
+    hold_bytes = rng:pick { "2kB", "100kB", "8MB" }, window = rng:pick { "1kB", "256kB" },
+    chunk_size = rng:pick { "100B", "16kB" },
   }
-  with.barrier = { hold_bytes = c:pick { "2kB", "8MB" }, max_close_time = c:pick { "1s", "60s" } }
+  with.barrier = { hold_bytes = rng:pick { "2kB", "8MB" },
+    max_close_time = rng:pick { "1s", "60s" } }
 end
 
--- In so many stories of all: members ask each other for states; whoever says or hears a certain
--- message dies of it; anybody is asked for what lacks; each member has settings of its own.  From
--- chances of their own: the others are what they would be without.
-swarm.shares = { states = 0.3, deaths = 0.3, copies = 0.2, unlike = 0.2 }
+--- The fraction of plans that have state transfers, crashes at specific protocol messages,
+--- retransmission by members other than the sender, and different settings at each member.
+--- These use separate generators, so changing a value does not shift the main random sequence.
+swarm.probabilities = {
+  states = 0.3, crash_points = 0.3, third_party_xmit = 0.2, mixed_settings = 0.2,
+}
 
 local function add_states(plan)
-  local c = chance(plan.seed + 0.5)
+  local rng = new_rng(plan.seed + 0.5)
   local has = plan.has
-  has.states = c:chance(swarm.shares.states)
+  has.states = rng:chance(swarm.probabilities.states)
   if not has.states then return end
   plan.stack = swarm.state_stack
-  has.lua_layers, has.quiet_loopback = false, false -- A state has what its giver got, no more.
-  state_settings(plan.with, c)
+  -- Without loopback, a provider's state would lack its own messages.
+  has.lua_layers, has.no_loopback = false, false
+  state_settings(plan.with, rng)
 end
 
-local function add_deaths(plan)
-  plan.fate = chance(plan.seed + 0.25)
-  plan.has.deaths = plan.fate:chance(swarm.shares.deaths)
-  if plan.has.deaths then plan.count = math.max(plan.count, 4) end -- Two survive.
+local function add_crash_points(plan)
+  plan.crash_rng = new_rng(plan.seed + 0.25)
+  plan.has.crash_points = plan.crash_rng:chance(swarm.probabilities.crash_points)
+  if plan.has.crash_points then plan.count = math.max(plan.count, 4) end -- Two must survive.
 end
 
--- Settings of a stack.
-local function settings(has, c)
+-- Returns random stack overrides for the enabled features.
+local function settings(has, rng)
   local with = { fd_all = { timeout = "12s", interval = "2s" } }
-  with.nakack = { retransmission = c:pick { "nak", "nak", "ack" } }
+  with.nakack = { retransmission = rng:pick { "nak", "nak", "ack" } }
   with.unicast = {
-    retransmission = c:pick { "ack", "ack", "nak" }, sync = c:pick { "timestamp", "handshake" },
+    retransmission = rng:pick { "ack", "ack", "nak" }, sync = rng:pick { "timestamp", "handshake" },
   }
-  with.rsvp = { timeout = c:pick { "10s", "30s" } }
-  if has.small_windows then small_windows(with, c) end
-  if has.odd_settings then odd_settings(with, c) end
+  with.rsvp = { timeout = rng:pick { "10s", "30s" } }
+  if has.small_windows then small_windows(with, rng) end
+  if has.extreme_settings then extreme_settings(with, rng) end
   return with
 end
 
--- plan.with_of[name]: what that member joins with.
+-- Sets plan.with_of[name] to the stack overrides of each member.
 local function add_members(plan)
-  local c, has = chance(plan.seed + 0.75), plan.has
-  has.copies, has.unlike = c:chance(swarm.shares.copies), c:chance(swarm.shares.unlike)
+  local rng, has = new_rng(plan.seed + 0.75), plan.has
+  has.third_party_xmit, has.mixed_settings = rng:chance(swarm.probabilities.third_party_xmit),
+    rng:chance(swarm.probabilities.mixed_settings)
   plan.with_of = {}
   for _, name in ipairs(NAMES) do
-    local with = has.unlike and settings(has, c) or plan.with
-    if has.unlike and has.states then state_settings(with, c) end
-    with.nakack.xmit_from_random_member = has.copies and (not has.unlike or c:chance(0.6))
+    local with = has.mixed_settings and settings(has, rng) or plan.with
+    if has.mixed_settings and has.states then state_settings(with, rng) end
+    with.nakack.xmit_from_random_member = has.third_party_xmit
+      and (not has.mixed_settings or rng:chance(0.6))
     plan.with_of[name] = with
   end
 end
 
+--- Returns the plan for a seed. A plan contains generator state and can be run only once.
 function swarm.plan(seed)
-  local c = chance(seed)
+  local rng = new_rng(seed)
   local plan = { seed = seed, has = {}, kinds = {} }
-  for _, kind in ipairs(KINDS) do
-    plan.has[kind] = c:chance(RARE[kind] or 0.5)
+  for _, kind in ipairs(FEATURES) do
+    plan.has[kind] = rng:chance(RARE[kind] or 0.5)
   end
-  plan.count = c:between(2, 8)
-  plan.stack = plan.has.table_losses and swarm.losing_stack
+  plan.count = rng:between(2, 8)
+  plan.stack = plan.has.table_losses and swarm.resets_stack
     or plan.has.lua_layers and swarm.lua_stack or swarm.stack
-  plan.net = network(plan.has, c)
-  plan.with = settings(plan.has, c)
-  plan.trouble = 10                       -- seconds
-  plan.sends = c:pick { 5, 20, 60, 150, 400 } -- of each member
-  -- Between two sends of one member at most so many ms: in a burst, or over all the trouble.
-  plan.pause = c:pick { 1, 10, plan.trouble * 1800 / plan.sends }
-  plan.chance = c
+  plan.net = network(plan.has, rng)
+  plan.with = settings(plan.has, rng)
+  plan.fault_seconds = 10
+  plan.sends = rng:pick { 5, 20, 60, 150, 400 } -- Messages per member.
+  -- Maximum time between a member's sends, in ms: a burst, or spread over the fault phase.
+  plan.send_interval = rng:pick { 1, 10, plan.fault_seconds * 1800 / plan.sends }
+  plan.rng = rng
   add_states(plan)
-  add_deaths(plan)
+  add_crash_points(plan)
   add_members(plan)
-  for _, kinds in ipairs { KINDS, MORE } do
+  for _, kinds in ipairs { FEATURES, EXTRA_FEATURES } do
     for _, kind in ipairs(kinds) do
       if plan.has[kind] then plan.kinds[#plan.kinds + 1] = kind end
     end
@@ -233,96 +238,92 @@ function swarm.plan(seed)
   return plan
 end
 
+--- Returns a one-line summary of a plan.
 function swarm.describe(plan)
   return ("%d members, %d sends each, loss %g: %s"):format(
     plan.count, plan.sends, plan.net.loss, table.concat(plan.kinds, " "))
 end
 
--- ---- a run -------------------------------------------------------------------------------------
+-- The run starts without loss so that the initial members discover each other. Neap cannot merge
+-- subgroups of two or more members.
+local DISCOVERY_SECONDS = 2
 
--- Seconds without losses at the beginning: those who come together must find each other, since
--- parts of two or more stay apart.
-local QUIET = 2
+local RECOVERY_SECONDS = 120 -- Covers detection of the last crash and two stability rounds.
 
-local CALM = 120 -- seconds: detection of the last crash, two stability rounds, and some more
+-- Maximum time between two faults of one kind, in ms. The default is 3000.
+local MAX_INTERVAL_MS = { toggles = 300, crash_points = 1000 }
 
--- Between two of a kind at most, in ms.
-local PAUSES = { toggles = 300, deaths = 1000 }
-
-local function disturb(story)
+local function start_faults(scenario)
   local kinds = {
-    "pauses", "crashes", "leaves", "toggles", "cuts", "changes", "long_pauses", "group_changes",
-    "expiries", "table_losses", "states", "deaths",
+    "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
+    "group_changes", "expiries", "table_losses", "states", "crash_points",
   }
   for _, kind in ipairs(kinds) do
-    if story.plan.has[kind] then
-      story.sim:spawn(function()
-        local rest = story.plan.trouble * 1000
-        while rest > 0 do
-          local pause = story.c:between(1, PAUSES[kind] or 3000)
-          story:sleep(pause)
-          rest = rest - pause
-          local list = story:alive()
-          local name = #list > 0 and story.c:pick(list)
-          if name then trouble[kind](story, name) end
+    if scenario.plan.has[kind] then
+      scenario.sim:spawn(function()
+        local remaining_ms = scenario.plan.fault_seconds * 1000
+        while remaining_ms > 0 do
+          local interval = scenario.rng:between(1, MAX_INTERVAL_MS[kind] or 3000)
+          scenario:sleep(interval)
+          remaining_ms = remaining_ms - interval
+          local list = scenario:alive()
+          local name = #list > 0 and scenario.rng:pick(list)
+          if name then faults[kind](scenario, name) end
         end
       end)
     end
   end
 end
 
--- Runs a plan; returns the story, whose oracle has the problems.
+--- Runs a plan and returns the scenario, with any failures in scenario.oracle.violations.
+--- The caller closes scenario.sim.
 function swarm.run(plan)
   local net = plan.net
   local sim = neap.sim { seed = plan.seed, latency = net.latency, jitter = net.jitter,
     direct = plan.seed % 2 == 0 }
-  local story = setmetatable({
-    plan = plan, sim = sim, c = plan.chance, oracle = Oracle.new(), names = {}, channels = {},
-    gone = {}, paused = {}, finished = {}, addresses = {}, codes = {}, labels = 0, got = 0,
-    waiting = 0, echoes = 300, crashed = 0, toggled = 0, together_set = 0, tables_lost = 0,
-    states = {}, fetching = 0, states_got = 0, states_lost = 0, deaths = {},
-    died = 0,
-    troubles = 0, rejoined = 0, returned = {},
-  }, Story)
+  local scenario = Scenario.new(plan, sim)
   sim:set { capacity = net.capacity, mtu = net.mtu .. "B" }
-  for index = 1, plan.count do story.names[index] = NAMES[index] end
+  for index = 1, plan.count do scenario.names[index] = NAMES[index] end
   for index = 1, plan.count do
-    local late = plan.has.late_joins and index > 2 and plan.chance:chance(0.5)
+    local late = plan.has.late_joins and index > 2 and plan.rng:chance(0.5)
     if late then
-      local after = plan.chance:between(1, plan.trouble * 700)
+      local after = plan.rng:between(1, plan.fault_seconds * 700)
       sim:spawn(function()
-        story:sleep(after)
-        story:join_late(story.names[index])
+        scenario:sleep(after)
+        scenario:join_late(scenario.names[index])
       end)
     else
-      story:join(story.names[index])
+      scenario:join(scenario.names[index])
     end
   end
-  disturb(story)
-  story:run(QUIET)
+  start_faults(scenario)
+  scenario:run(DISCOVERY_SECONDS)
   sim:set { loss = net.loss, duplicate = net.duplicate, reorder = net.reorder }
-  story:run(plan.trouble - QUIET)
-  story:spare()
-  story.calm = true
+  scenario:run(plan.fault_seconds - DISCOVERY_SECONDS)
+  scenario:clear_crash_points()
+  scenario.recovering = true
   sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
-  sim:run(("%ds"):format(CALM))
+  sim:run(("%ds"):format(RECOVERY_SECONDS))
   sim:settle()
-  if plan.has.states then story:last_states() end
-  sim:run "10min" -- By then nobody remembers connections to those who have gone.
-  story:check_end()
-  story.hash = sim:hash()
-  story.time = sim:now()
-  return story
+  if plan.has.states then scenario:check_final_transfers() end
+  sim:run "10min" -- Let the connections to departed members expire.
+  scenario:check_end()
+  scenario.hash = sim:hash()
+  scenario.time = sim:now()
+  return scenario
 end
 
--- nil if all is well, else what is wrong.
+--- Plans and runs one seed, then closes the simulation.
+---@return string|nil failure the violations or the error raised; nil if the run passed
+---@return table plan
+---@return table|nil scenario statistics and `hash`; nil if the run raised an error
 function swarm.try(seed)
   local plan = swarm.plan(seed)
-  local ok, story = xpcall(function() return swarm.run(plan) end, debug.traceback)
-  if not ok then return tostring(story), plan end
-  local problems = story.oracle.problems
-  story.sim:close()
-  return #problems > 0 and table.concat(problems, "\n") or nil, plan, story
+  local ok, scenario = xpcall(function() return swarm.run(plan) end, debug.traceback)
+  if not ok then return tostring(scenario), plan end
+  local violations = scenario.oracle.violations
+  scenario.sim:close()
+  return #violations > 0 and table.concat(violations, "\n") or nil, plan, scenario
 end
 
 return swarm

@@ -253,8 +253,8 @@ describe("a sim that stood still", function()
 
   it("tells a swarm's story the same", function()
     local swarm, drive = require "swarm.swarm", World.drive
-    local deaths = swarm.shares.deaths
-    swarm.shares.deaths = 0 -- Deaths have stops of their own.
+    local deaths = swarm.probabilities.crash_points
+    swarm.probabilities.crash_points = 0 -- Deaths have stops of their own.
     local _, _, once = swarm.try(3)
     local halts = 0
     -- SEED 3: what a turn has made of the next one is kept over a halt.
@@ -271,7 +271,7 @@ describe("a sim that stood still", function()
       end
     end
     local _, _, again = swarm.try(3)
-    World.drive, swarm.shares.deaths = drive, deaths
+    World.drive, swarm.probabilities.crash_points = drive, deaths
     assert.is_true(halts > 1000)
     assert.equal(once.hash, again.hash)
   end)
