@@ -4,7 +4,8 @@ local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say = unicast_pair.new, unicast_pair.send
+local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
 
 local MS = 1e6
 

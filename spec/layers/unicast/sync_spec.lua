@@ -5,7 +5,8 @@ local group = require "support.group"
 local random = require "support.random"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say, assert_drained, await_count = pair.new, pair.send, pair.assert_drained, pair.await_count
+local pair, say = unicast_pair.new, unicast_pair.send
+local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
 local COUNTED = group.sequence(10)
 local KINDS = { "timestamp", "handshake" }
 
