@@ -41,7 +41,7 @@
     19 * sizeof(struct neap_stack) + 23 * sizeof(struct neap_world) +                              \
     29 * sizeof(struct neap_peer) + 31 * sizeof(struct neap_view) + 37 * sizeof(struct neap_op) +  \
     41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FIELD_TYPE_COUNT +              \
-    53 * sizeof(struct neap_slab))
+    53 * sizeof(struct neap_slab) + 59 * sizeof(struct neap_result))
 
 /* These have a list of arguments of any length, or do not return. */
 struct neap_core {

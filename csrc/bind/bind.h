@@ -251,7 +251,7 @@ NEAP_BINDINGS(X)
   X(void, changed, (struct neap_layer * layer, const struct neap_attr *attr))                      \
   X(void, check, (const struct neap_layer *layer))                                                 \
   X(void, peer_gone, (struct neap_layer * layer, struct neap_peer * peer, void *state))            \
-  X(int, op, (struct neap_layer * layer, const char *argument, char *out))                         \
+  X(int, op, (struct neap_layer * layer, const char *argument, struct neap_result *result))        \
   X(void, prepare_op, (struct neap_layer * layer, const struct neap_op *op))
 
 #define X(result, name, arguments) NEAP_EXPORT result neap_bind_layer_##name arguments;
@@ -285,5 +285,9 @@ extern const luaL_Reg neap_bind_local_functions[];
 extern const luaL_Reg neap_bind_look_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
 extern const luaL_Reg neap_bind_state_functions[];
+
+/* Pushes `code` and then the items of `result`, or its error message if `code` is negative, for
+ * decoding by neap.runtime.result. Clears `result` and returns 2. */
+int neap_bind_push_result(lua_State *L, int code, struct neap_result *result);
 
 #endif

@@ -373,6 +373,15 @@ static const char bindings[] = NEAP_BINDINGS(X);
 static const char layer_functions[] = NEAP_BIND_LAYER_FUNCTIONS(X);
 #undef X
 
+static const struct {
+  const char *name;
+  int value;
+} constants[] = {
+#define CONSTANT(name) {#name, name},
+#include "bind/constants.def"
+#undef CONSTANT
+};
+
 static void pad(luaL_Buffer *b, size_t from, size_t to)
 {
   char text[64];
@@ -403,6 +412,10 @@ int neap_bind_shape(lua_State *L)
     }
     pad(&b, at, whole->size);
     luaL_addstring(&b, "};\n");
+  }
+  for (size_t i = 0; i < sizeof constants / sizeof *constants; i++) {
+    lua_pushfstring(L, "static const int %s = %d;\n", constants[i].name, constants[i].value);
+    luaL_addvalue(&b);
   }
   luaL_addstring(&b, bindings);
   luaL_addstring(&b, layer_functions);

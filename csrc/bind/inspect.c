@@ -18,27 +18,52 @@ static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
   return NULL;
 }
 
-/* core.look(world, id, layer, name, argument): the answer's text of an operation that only reads;
- * nil: there is none, or it was refused. */
-static int look(lua_State *L)
+int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
+{
+  lua_pushinteger(L, code);
+  if (code < 0) {
+    lua_pushstring(L, result->error);
+    neap_result_clear(result);
+    return 2;
+  }
+  int n = 0;
+  lua_newtable(L);
+  for (const struct neap_result_item *item = result->first; item; item = item->next) {
+    lua_pushinteger(L, item->type);
+    lua_rawseti(L, -2, ++n);
+    if (item->name)
+      lua_pushstring(L, item->name);
+    else
+      lua_pushboolean(L, false);
+    lua_rawseti(L, -2, ++n);
+    /* Numbers are passed as bytes because the Lua C API has no 64-bit integers. */
+    if (item->type == NEAP_RESULT_STRING)
+      lua_pushlstring(L, item->string, item->number);
+    else
+      lua_pushlstring(L, (const char *)&item->number, sizeof item->number);
+    lua_rawseti(L, -2, ++n);
+  }
+  lua_pushboolean(L, result->truncated);
+  lua_setfield(L, -2, "truncated");
+  neap_result_clear(result);
+  return 2;
+}
+
+/* core.inspect(world, id, layer, name, argument): like core.op, but never runs or schedules a turn.
+ * The caller must name a read-only operation. */
+static int inspect(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 3), *wanted = luaL_checkstring(L, 4);
   const char *argument = luaL_optstring(L, 5, "");
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_channel *channel = channel_of(bind, L);
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
-  char *out = calloc(1, NEAP_OP_TEXT);
+  struct neap_result result = {0};
   int code = NEAP_CLOSED;
-  NEAP_ASSERT(out);
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, wanted)) code = op->run(layer, argument, out);
+    if (!strcmp(op->name, wanted)) code = op->run(layer, argument, &result);
   neap_bind_leave(bind);
-  if (code < 0)
-    lua_pushnil(L);
-  else
-    lua_pushstring(L, out);
-  free(out);
-  return 1;
+  return neap_bind_push_result(L, code, &result);
 }
 
 static void set_number(lua_State *L, const char *name, uint64_t number)
@@ -118,7 +143,7 @@ static int inboxes(lua_State *L)
 }
 
 const luaL_Reg neap_bind_look_functions[] = {
-  {"look", look},
+  {"inspect", inspect},
   {"gate", gate},
   {"inboxes", inboxes},
   {NULL, NULL},

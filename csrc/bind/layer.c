@@ -241,10 +241,11 @@ void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
 }
 
 /* Operations of Lua layers are called in Lua; from C there is nobody who could. */
-int neap_bind_layer_op(struct neap_layer *layer, const char *argument, char *out)
+int neap_bind_layer_op(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   (void)argument;
-  snprintf(out, NEAP_OP_TEXT, "%s is written in Lua: its operations are called there", layer->name);
+  snprintf(result->error, sizeof result->error,
+    "%s is written in Lua: its operations are called there", layer->name);
   return NEAP_REFUSED;
 }
 

@@ -114,7 +114,7 @@ static int stack_set(lua_State *L)
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_channel *channel = channel_at(bind, L, 3)->channel;
   const struct neap_set *set = lua_topointer(L, 4); /* a cdata struct of exactly this kind */
-  char why[NEAP_OP_TEXT] = "";
+  char why[NEAP_RESULT_ERROR_SIZE] = "";
   int64_t code = NEAP_CLOSED;
   if (channel->stack && lua_toboolean(L, 5))
     code = neap_channel_agree(channel, set, why, sizeof why);
@@ -126,7 +126,7 @@ static int stack_set(lua_State *L)
   return 2;
 }
 
-/* core.op(world, id, layer, name, argument): the answer's code and its text. */
+/* core.op(world, id, layer, name, argument): runs an operation. See neap_bind_push_result. */
 static int stack_op(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 3), *wanted = luaL_checkstring(L, 4);
@@ -134,17 +134,13 @@ static int stack_op(lua_State *L)
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_channel *channel = channel_at(bind, L, 3)->channel;
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
-  char *out = calloc(1, NEAP_OP_TEXT);
+  struct neap_result result = {0};
   int code = NEAP_CLOSED;
-  NEAP_ASSERT(out);
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, wanted)) code = neap_op_run(layer, op, argument, out);
+    if (!strcmp(op->name, wanted)) code = neap_op_run(layer, op, argument, &result);
   if (channel->stack) neap_stack_ready(channel->stack);
   neap_bind_leave(bind);
-  lua_pushinteger(L, code);
-  lua_pushstring(L, out);
-  free(out);
-  return 2;
+  return neap_bind_push_result(L, code, &result);
 }
 
 /* Runs every layer's check now. */

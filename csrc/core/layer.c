@@ -11,14 +11,15 @@
 
 /* ---- operations ---- */
 
-int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument, char *out)
+int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
+  struct neap_result *result)
 {
   struct neap_stack *stack = layer->stack;
   bool now = stack->turning || stack->suspended || stack->paused;
-  if (!layer->class->prepare_op || now) return op->run(layer, argument, out);
+  if (!layer->class->prepare_op || now) return op->run(layer, argument, result);
   uint32_t pending = stack->pending;
   layer->class->prepare_op(layer, op);
-  if (stack->pending == pending) return op->run(layer, argument, out); /* Nothing was asked. */
+  if (stack->pending == pending) return op->run(layer, argument, result); /* Nothing was asked. */
   /* The turn may close it. */
   stack->holders++;
   bool left = neap_stack_turn(stack);
@@ -28,7 +29,7 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
     return NEAP_CLOSED;
   }
   if (left) neap_stack_ready(stack);
-  return op->run(layer, argument, out);
+  return op->run(layer, argument, result);
 }
 
 enum { AUTO_MOST = 4000000, AUTO_LEAST = 64000, AUTO_SHARE = 60 };

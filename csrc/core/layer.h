@@ -12,6 +12,7 @@
 #include "base/error.h"
 #include "core/event.h"
 #include "core/gate.h"
+#include "core/result.h"
 #include "core/receipt.h"
 #include "core/registry.h"
 #include "core/stack.h"
@@ -20,18 +21,21 @@
 
 enum { NEAP_ABI = 3, NEAP_LAYER_HEADERS = 6 };
 
-/* A named operation for the prompt and scripts.  `out` has room for NEAP_OP_TEXT bytes of
- * answer. */
-enum { NEAP_OP_TEXT = 4096 };
+/* Size of the longest argument that C callers build for an operation, including the NUL. */
+enum { NEAP_OP_MAX_ARGUMENT = 4096 };
+
+/* An operation that scripts and the REPL can call by name. `argument` is "" if none was given.
+ * `run` returns 0 and may append a value to `result`, or it returns a negative error code and may
+ * write a message to result->error. */
 struct neap_op {
   const char *name, *doc;
-  int (*run)(struct neap_layer *layer, const char *argument, char *out);
+  int (*run)(struct neap_layer *layer, const char *argument, struct neap_result *result);
 };
 
 /* Runs it: 0, or a negative code.  If the class has `ask` that comes first, and a turn that brings
  * the answers; not while a turn is running or the member is paused: then what was known counts. */
-int neap_op_run(
-  struct neap_layer *layer, const struct neap_op *op, const char *argument, char *out);
+int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
+  struct neap_result *result);
 
 /* Batches that a layer has nothing to do with pass it unseen: they go straight into the next
  * mailbox, if its own is empty, so the order stays.  Rising ones only if they carry none of its

@@ -296,30 +296,30 @@ static void barrier_check(const struct neap_layer *layer)
 
 /* ---- operations ---- */
 
-static int op_close(struct neap_layer *layer, const char *argument, char *out)
+static int op_close(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)argument;
   if (b->closed) {
-    snprintf(out, NEAP_OP_TEXT, "it is closed already");
+    snprintf(result->error, sizeof result->error, "barrier is already closed");
     return NEAP_REFUSED;
   }
   shut(b, &(struct neap_event){.number = BY_HAND | b->closings});
   return 0;
 }
 
-static int op_open(struct neap_layer *layer, const char *argument, char *out)
+static int op_open(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)argument;
-  snprintf(out, NEAP_OP_TEXT, "%llu held", (unsigned long long)b->held_count);
+  neap_result_uint(result, NULL, b->held_count);
   if (b->closed) unlock(b);
   return 0;
 }
 
 static const struct neap_op barrier_ops[] = {
-  {"close", "Holds what rises from now on, until `open` or max_close_time.", op_close},
-  {"open", "Lets it rise again; says how many messages were held.", op_open},
+  {"close", "Holds incoming messages until `open` is called or max_close_time expires.", op_close},
+  {"open", "Releases the held messages and returns their number.", op_open},
   {0},
 };
 

@@ -328,43 +328,45 @@ static void fd_all_check(const struct neap_layer *layer)
 
 /* ---- operations ---- */
 
-static int op_ages(struct neap_layer *layer, const char *argument, char *out)
+static int op_last_heard(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct life *l;
-  char who[NEAP_ADDR_TEXT], age[32];
-  size_t used = 0;
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, l) {
-    if (!neap_in_view(layer->view, l->peer) || used >= NEAP_OP_TEXT) continue;
-    used +=
-      (size_t)snprintf(out + used, NEAP_OP_TEXT - used, "%s %s%s\n", neap_peer_text(l->peer, who),
-        neap_quantity_text(neap_now(layer) - l->heard, "ns", age, sizeof age),
-        l->suspected ? " suspected" : "");
+    if (!neap_in_view(layer->view, l->peer)) continue;
+    neap_result_record(result, NULL);
+    neap_result_peer(result, "member", l->peer);
+    neap_result_duration(result, "age", neap_now(layer) - l->heard);
+    neap_result_bool(result, "suspected", l->suspected);
+    neap_result_end(result);
   }
   return 0;
 }
 
-static int op_history(struct neap_layer *layer, const char *argument, char *out)
+static int op_history(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct fd_all *f = (const struct fd_all *)layer;
-  size_t used = 0;
-  char at[32];
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   for (uint64_t i = f->lines > HISTORY ? f->lines - HISTORY : 0; i < f->lines; i++) {
     const struct event_line *line = &f->history[i % HISTORY];
-    used += (size_t)snprintf(out + used, NEAP_OP_TEXT - used, "%s %s %s\n",
-      neap_quantity_text(line->at, "ns", at, sizeof at), line->who,
-      line->suspected ? "suspected" : "taken back");
-    if (used >= NEAP_OP_TEXT) break;
+    neap_result_record(result, NULL);
+    neap_result_string(result, "member", line->who);
+    neap_result_duration(result, "time", line->at);
+    neap_result_string(result, "action", line->suspected ? "suspected" : "unsuspected");
+    neap_result_end(result);
   }
   return 0;
 }
 
 static const struct neap_op fd_all_ops[] = {
-  {"ages", "How long ago each member was heard.", op_ages},
-  {"history", "The last suspicions, and those taken back.", op_history},
+  {"last_heard",
+    "Lists the monitored members: member, age (time since its last packet) and suspected.",
+    op_last_heard},
+  {"history",
+    "Lists recent suspicions, oldest first: member, time and action (suspected or unsuspected).",
+    op_history},
   {0},
 };
 
@@ -380,7 +382,7 @@ const struct neap_class neap_fd_all = {
   .headers = fd_all_headers,
   .attrs = fd_all_attrs,
   .ops = fd_all_ops,
-  .readonly = "ages history",
+  .readonly = "last_heard history",
   .open = fd_all_open,
   .down = fd_all_down,
   .up = fd_all_up,

@@ -589,18 +589,18 @@ static void frag_close(struct neap_layer *layer)
   free(f->room);
 }
 
-static int frag_clear(struct neap_layer *layer, const char *argument, char *out)
+static int frag_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct frag *f = (struct frag *)layer;
   (void)argument;
-  snprintf(out, NEAP_OP_TEXT, "%u", (unsigned)f->partials);
+  neap_result_uint(result, NULL, f->partials);
   while (!neap_list_empty(&f->ages))
     frag_abandon(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
   return 0;
 }
 
 static const struct neap_op frag_ops[] = {
-  {"clear", "Gives up all incomplete messages; says how many there were.", frag_clear},
+  {"clear", "Discards all partially reassembled messages and returns their number.", frag_clear},
   {0},
 };
 

@@ -509,24 +509,31 @@ static void ping_check(const struct neap_layer *layer)
 
 /* ---- operations ---- */
 
-static int op_known(struct neap_layer *layer, const char *argument, char *out)
+static int op_list_members(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct ping_known *k;
-  char who[NEAP_ADDR_TEXT], where[NEAP_ADDR_TEXT];
-  size_t used = 0;
+  char address[NEAP_ADDR_TEXT];
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, k) {
-    if (!k->peer || used >= NEAP_OP_TEXT) continue;
-    used += (size_t)snprintf(out + used, NEAP_OP_TEXT - used, "%s %s%s%s\n",
-      neap_peer_text(k->peer, who), k->place.kind ? neap_addr_text(&k->place, where) : "?",
-      k->bits & PING_JOINED ? " joined" : "", k->bits & PING_COORDINATOR ? " coordinator" : "");
+    if (!k->peer) continue;
+    neap_result_record(result, NULL);
+    neap_result_peer(result, "member", k->peer);
+    if (k->place.kind)
+      neap_result_string(result, "physical_address", neap_addr_text(&k->place, address));
+    neap_result_bool(result, "joined", k->bits & PING_JOINED);
+    neap_result_bool(result, "coordinator", k->bits & PING_COORDINATOR);
+    neap_result_end(result);
   }
   return 0;
 }
 
 static const struct neap_op ping_ops[] = {
-  {"known", "Whom discovery knows: name, place, and what it was when it last answered.", op_known},
+  {"list_members",
+    "Lists the discovered members as of their last response: member, physical_address, joined and "
+    "coordinator.",
+    op_list_members},
   {0},
 };
 
@@ -540,7 +547,7 @@ const struct neap_class neap_ping = {
   .headers = ping_headers,
   .attrs = ping_attrs,
   .ops = ping_ops,
-  .readonly = "known",
+  .readonly = "list_members",
   .open = ping_open,
   .up = ping_up,
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,

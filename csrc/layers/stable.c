@@ -137,7 +137,8 @@ void neap_stable_holds_close(struct stable *s);
 void neap_stable_ask_others(struct neap_layer *layer);
 void neap_stable_laggards(struct stable *s, struct neap_event *event);
 void neap_stable_forget_laggards(struct stable *s);
-int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, char *out);
+int neap_stable_held_back_by(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 /* ---- stable/wire.c ---- */
 
@@ -203,45 +204,47 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_END},
 };
 
-static int gossip_now(struct neap_layer *layer, const char *argument, char *out)
+static int gossip_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
   (void)argument;
-  *out = 0;
+  (void)result;
   if (!s->view) return NEAP_NOT_JOINED;
   neap_stable_want(s, ROUND);
   return 0;
 }
 
-static int suspend(struct neap_layer *layer, const char *argument, char *out)
+static int suspend(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
   uint64_t time = 0;
-  if (*argument && neap_quantity_parse(argument, "ns", &time, out, NEAP_OP_TEXT) < 0)
+  if (*argument &&
+      neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
     return NEAP_REFUSED;
   neap_stable_suspend(s, NULL, 0, time);
   return 0;
 }
 
-static int resume(struct neap_layer *layer, const char *argument, char *out)
+static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   (void)argument;
-  (void)out;
+  (void)result;
   neap_stable_resume((struct stable *)layer, NULL, 0);
   return 0;
 }
 
 static const struct neap_op stable_ops[] = {
-  {"gossip_now", "Asks for a round of votes now.", gossip_now},
+  {"gossip_now", "Starts a stability round immediately.", gossip_now},
   {"held_back_by",
-    "Who keeps this member from freeing what it sent, and for how long; at the "
-    "coordinator, who keeps anybody. One on a line.",
+    "Lists what prevents this member from purging sent messages; at the coordinator, what prevents "
+    "any member. Each entry has a member, a reason (lagging, no_vote, suspended, "
+    "unconfirmed_digest or ask_coordinator) and, where known, an age.",
     neap_stable_held_back_by},
   {"suspend",
-    "No votes, no rounds, nothing freed in nak mode, for a time such as 30s; without one "
-    "for suspend_max.",
+    "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
+    "The default duration is suspend_max.",
     suspend},
-  {"resume", "Ends what `suspend` began; what was due follows at once.", resume},
+  {"resume", "Ends a suspension started by `suspend` and runs any overdue round.", resume},
   {0},
 };
 
@@ -822,65 +825,59 @@ void neap_stable_holds_close(struct stable *s)
   neap_timer_stop(&s->hold);
 }
 
-/* stable's answer to "who holds back purging?".
+/* The held_back_by operation lists, in this order:
  *
- *     ann itself: gms handed out a digest 1.2s ago that not all have confirmed
- *     cho has applied #12 of ann's #50, and no more for 58s
- *     bob has not voted in this round, last 20s ago
- *
- * First what holds this member, then who lacks what of its own stream, which nakack is asked for:
- * in ack mode all have told it, in nak mode those that were asked because room ran out.  The
- * coordinator knows the votes besides, and so the one that has least of each sender. */
+ * 1. Local holds and suspensions.
+ * 2. Members that have not applied all of this member's multicasts, according to nakack. In nak
+ *    mode, nakack knows only the members that it polled because its window was filling up.
+ * 3. At the coordinator: members that have not voted, and the slowest receiver of each sender. */
 
-/* To the millisecond. */
-static const char *age_text(uint64_t time, char *text, size_t size)
+static uint64_t floor_to_ms(uint64_t ns)
 {
-  return neap_quantity_text(time / NEAP_MS(1) * NEAP_MS(1), "ns", text, size);
+  return ns - ns % NEAP_MS(1);
 }
 
-static void new_line(struct neap_text *text)
+/* Opens a record of held_back_by. The caller adds further fields and closes it. */
+static void begin_blocker(
+  struct neap_result *result, const struct neap_peer *member, const char *reason)
 {
-  if (text->len) neap_text_add(text, "\n");
+  neap_result_record(result, NULL);
+  neap_result_peer(result, "member", member);
+  neap_result_string(result, "reason", reason);
 }
 
-enum { AGE = 48 };
-
-static void tell_holds(const struct stable *s, struct neap_text *text)
+static void describe_holds(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);
-  char self[NEAP_ADDR_TEXT], age[AGE], left[AGE];
-  neap_peer_text(neap_self(&s->layer), self);
   for (const struct hold *h = s->first; h; h = h->next) {
-    age_text(now - h->since, age, AGE);
-    new_line(text);
-    if (h->suspends)
-      neap_text_add(text, "%s itself: %s suspended the votes %s ago, for %s more at most", self,
-        h->by, age, age_text(h->until - now, left, AGE));
-    else
-      neap_text_add(text, "%s itself: %s handed out a digest %s ago that not all have confirmed",
-        self, h->by, age);
+    begin_blocker(result, neap_self(&s->layer), h->suspends ? "suspended" : "unconfirmed_digest");
+    neap_result_duration(result, "age", floor_to_ms(now - h->since));
+    if (h->origin) neap_result_string(result, "layer", h->by);
+    if (h->suspends) neap_result_duration(result, "expires_in", floor_to_ms(h->until - now));
+    neap_result_end(result);
   }
 }
 
-static void tell_position(struct neap_text *text, const struct neap_peer *who, uint64_t position,
-  const struct neap_peer *sender, uint64_t last, uint64_t time)
+static void describe_lag(struct neap_result *result, const struct neap_peer *member,
+  uint64_t applied, const struct neap_peer *sender, uint64_t sent, uint64_t age)
 {
-  char name[NEAP_ADDR_TEXT], of[NEAP_ADDR_TEXT], age[AGE];
-  new_line(text);
-  neap_text_add(text, "%s%s has applied #%llu of %s's #%llu, and no more for %s",
-    neap_peer_text(who, name), who->self ? " itself" : "", (unsigned long long)position,
-    neap_peer_text(sender, of), (unsigned long long)last, age_text(time, age, AGE));
+  begin_blocker(result, member, "lagging");
+  neap_result_duration(result, "age", floor_to_ms(age));
+  neap_result_peer(result, "sender", sender);
+  neap_result_uint(result, "applied", applied);
+  neap_result_uint(result, "sent", sent);
+  neap_result_end(result);
 }
 
-/* Those that lack some of this member's stream; how many may or may not is returned. */
-static unsigned tell_laggards(const struct stable *s, struct neap_text *text)
+/* Lists the lagging receivers. Returns the number of members whose progress is unknown. */
+static unsigned describe_laggards(const struct stable *s, struct neap_result *result)
 {
   unsigned unknown = 0;
   for (uint32_t i = 0; s->laggards && i < s->laggards->count; i++) {
     const struct neap_found_row *row = &s->laggards->rows[i];
     if (row->bits)
-      tell_position(
-        text, row->peer, row->number, neap_self(&s->layer), s->laggards_last, row->time);
+      describe_lag(
+        result, row->peer, row->number, neap_self(&s->layer), s->laggards_last, row->time);
     else
       unknown++;
   }
@@ -896,20 +893,19 @@ static bool something_waits(const struct stable *s)
   return false;
 }
 
-/* What only the coordinator knows. */
-static void tell_votes(const struct stable *s, struct neap_text *text)
+/* Lists the missing votes and the slowest receiver of each sender. Coordinator only. */
+static void describe_votes(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);
-  char name[NEAP_ADDR_TEXT], age[AGE];
   for (uint32_t i = 1; i < neap_stable_members(s); i++) {
     if (s->voted[i] || !something_waits(s)) continue;
-    new_line(text);
-    neap_text_add(text, "%s has not voted in this round, last %s ago",
-      neap_peer_text(s->view->members[i], name), age_text(now + 1 - s->seen[i], age, AGE));
+    begin_blocker(result, s->view->members[i], "no_vote");
+    neap_result_duration(result, "age", floor_to_ms(now + 1 - s->seen[i]));
+    neap_result_end(result);
   }
   for (uint32_t i = 0; s->concluded && i < neap_stable_members(s); i++)
     if (s->last[i].low != s->last[i].high)
-      tell_position(text, s->view->members[s->holder[i]], s->last[i].low, s->view->members[i],
+      describe_lag(result, s->view->members[s->holder[i]], s->last[i].low, s->view->members[i],
         s->last[i].high, now - s->stuck[i]);
 }
 
@@ -933,24 +929,22 @@ void neap_stable_ask_others(struct neap_layer *layer)
   neap_query_down(layer, &(struct neap_event){.kind = NEAP_EVENT_HELD_BACK});
 }
 
-int neap_stable_held_back_by(struct neap_layer *layer, const char *argument, char *out)
+int neap_stable_held_back_by(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
-  char name[NEAP_ADDR_TEXT];
   (void)argument;
   if (!s->view) return NEAP_NOT_JOINED;
-  tell_holds(s, &text);
-  unsigned unknown = tell_laggards(s, &text);
+  neap_result_list(result, NULL);
+  describe_holds(s, result);
+  unsigned unknown = describe_laggards(s, result);
   neap_stable_forget_laggards(s);
   if (neap_stable_coordinator(s)) {
-    tell_votes(s, &text);
+    describe_votes(s, result);
   } else if (unknown) {
-    new_line(&text);
-    neap_text_add(&text, "who does not vote only the coordinator knows: ask %s",
-      neap_peer_text(s->view->members[0], name));
+    begin_blocker(result, s->view->members[0], "ask_coordinator");
+    neap_result_end(result);
   }
-  if (!text.len) neap_text_add(&text, "nobody");
   return 0;
 }
 

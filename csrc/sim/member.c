@@ -152,7 +152,8 @@ int neap_sim_inject_view(struct neap_world *world, const char *name, const char 
     snprintf(why, size, "the stack of %s has no layer with an operation 'inject_view'", name);
     return NEAP_REFUSED;
   }
-  char list[NEAP_OP_TEXT], answer[NEAP_OP_TEXT] = "";
+  char list[NEAP_OP_MAX_ARGUMENT];
+  struct neap_result result = {0};
   struct neap_text text = neap_text_of(list, sizeof list);
   for (uint32_t m = 0; m < count; m++) {
     char address[NEAP_ADDR_TEXT];
@@ -164,8 +165,9 @@ int neap_sim_inject_view(struct neap_world *world, const char *name, const char 
     neap_text_add(&text, "%s%s", m ? " " : "", neap_addr_text(&member->self->addr, address));
   }
   neap_sim_event(neap_sim_of(world), SIM_INJECTED, stack->host, neap_sim_digest(list, text.len));
-  int code = op_named(layer->class, "inject_view")->run(layer, list, answer);
-  if (code < 0) snprintf(why, size, "%s", answer);
+  int code = op_named(layer->class, "inject_view")->run(layer, list, &result);
+  if (code < 0) snprintf(why, size, "%s", result.error);
+  neap_result_clear(&result);
   return code;
 }
 

@@ -57,16 +57,16 @@ static void hold_round(struct neap_layer *layer, struct neap_timer *timer)
   schedule(t);
 }
 
-static int again(struct neap_layer *layer, const char *argument, char *out)
+static int op_run_round(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   (void)argument;
-  *out = 0;
+  (void)result;
   neap_timer_reduce(layer, &((struct template *)layer)->tick, 0);
   return 0;
 }
 
 static const struct neap_op template_ops[] = {
-  {"again", "Holds a round now.", again},
+  {"run_round", "Starts the next round immediately.", op_run_round},
   {0},
 };
 

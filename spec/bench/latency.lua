@@ -153,7 +153,7 @@ function gates.table_lost(options)
   local ann, bob = g.ann.stack.unicast, g.bob.stack.unicast
   g.ann:send("0", { to = "bob" })
   g.sim:settle()
-  bob:forget "ann"
+  bob:drop_receiver "ann"
   local before, got, came = ann.xmits, 0, nil
   function g.heard()
     got = got + 1

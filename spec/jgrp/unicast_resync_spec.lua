@@ -47,7 +47,7 @@ local function lose_table(g, mode, by)
   g.sim:clear(slow)
   assert.equal(560, #g.bodies.bob)
   assert.equal(460, g.ann.stack.unicast.unacked)
-  g.bob.stack.unicast:forget "ann"
+  g.bob.stack.unicast:drop_receiver "ann"
   g.bodies.bob = {}
   g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
 end
@@ -98,7 +98,7 @@ describe("JGRP-1875", function()
     it(("the lowest opens the window and the highest shows the rest, by %s in %s mode"):format(
       kind, mode), group.seeds(function()
       local g = new(kind, mode)
-      g.bob.stack.unicast:forget "ann"
+      g.bob.stack.unicast:drop_receiver "ann"
       local lost = g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data" }
       say(g, "ann", "bob", 101, 120)
       g.sim:run "1ms"
@@ -116,7 +116,7 @@ describe("JGRP-1875", function()
     it(("a thousand messages in flight move one question and one answer, by %s in %s mode"):format(
       kind, mode), group.seeds(function()
       local g = new(kind, mode)
-      g.bob.stack.unicast:forget "ann"
+      g.bob.stack.unicast:drop_receiver "ann"
       local xmits = g.ann.stack.unicast.xmits
       for i = 101, 1100 do g.ann:send(tostring(i), { to = "bob" }) end
       g.sim:run "3ms" -- There, gap_delay, there: the question has come, its answer has not.
@@ -132,7 +132,7 @@ describe("JGRP-1875", function()
     it(("whatever gets lost, traffic stays bounded, by %s in %s mode"):format(kind, mode),
       group.seeds(function()
         local g = new(kind, mode)
-        g.bob.stack.unicast:forget "ann"
+        g.bob.stack.unicast:drop_receiver "ann"
         g.sim:drop { from = "ann", to = "bob", layer = "unicast", first = true }
         g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok" }
         say(g, "ann", "bob", 101, 110)

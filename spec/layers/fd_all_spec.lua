@@ -141,10 +141,11 @@ describe("fd_all", function()
   it("says how long ago everybody was heard, and whom it suspected", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
-    assert.truthy(fd(group, "ann"):ages():find "^bob %d")
+    local bob = fd(group, "ann"):last_heard()[1]
+    assert.same({ "bob", false, "number" }, { bob.member, bob.suspected, type(bob.age.ns) })
     group:kill("bob"):run "5s"
-    assert.truthy(fd(group, "ann"):ages():find "suspected")
-    assert.truthy(fd(group, "ann"):history():find "bob suspected")
+    assert.is_true(fd(group, "ann"):last_heard()[1].suspected)
+    assert.equal("suspected", fd(group, "ann"):history():get("bob").action)
     group:close()
   end)
 

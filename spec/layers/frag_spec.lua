@@ -26,7 +26,7 @@ describe("frag", function()
     g.ann:send(body_of(3900, 1), { to = "bob" })
     g.sim:run "20ms"
     assert.equal(1, g.bob.stack.frag.partials)
-    g.ann.stack.unicast:lose "bob"
+    g.ann.stack.unicast:drop_sender "bob"
     g.sim:clear(rule)
     local taken
     g.sim:spawn(function() taken = g.ann:send(body_of(3900, 2), { to = "bob" }) end)

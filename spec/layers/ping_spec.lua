@@ -152,7 +152,7 @@ describe("ping", function()
     group:run "100ms"
     assert.is_true(ping(group, "cho").late > 0)
     assert.equal(0, group:gms("cho").unnamed) -- the view waited for bob's name
-    assert.truthy(ping(group, "cho"):known():find "bob 10.0.0.2")
+    assert.matches("^10.0.0.2:", ping(group, "cho"):list_members():get("bob").physical_address)
     group:close()
   end)
 

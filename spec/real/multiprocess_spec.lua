@@ -140,7 +140,7 @@ describe("processes over real sockets #real", function()
         ip "addr del 10.78.0.2/24 dev eth0"
         group:agree(5, { "ann", "bob" })
         group:await(5, function()
-          return group:text("cho"):find("begins anew: excluded", before, true)
+          return group:text("cho"):find("rejoining: excluded", before, true)
         end, "no word")
         if round == 2 then break end -- It may end between two lives, too.
         ip "addr add 10.78.0.2/24 dev eth0"

@@ -17,7 +17,7 @@ describe("a call", function()
       g.sim:spawn(call)
       for _ = 1, 2 do -- The second takes the word of the first.
         g.sim:run "50ms"
-        g[from].unicast:lose(to)
+        g[from].unicast:drop_sender(to)
       end
       g.sim:heal()
       g.sim:run "5s"

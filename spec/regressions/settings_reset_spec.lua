@@ -24,7 +24,7 @@ describe("a connection that is reset while a member joins", function()
         settings_group.await_view(g)
         assert.equal(0, g.dee.settings.epoch)
 
-        g[from].unicast:lose(to)
+        g[from].unicast:drop_sender(to)
         g.sim:clear(rule)
         g.sim:run "100ms"
         assert.equal("stable.interval=5s\n", settings_group.assert_consistent(g))

@@ -9,7 +9,7 @@ local seeds = require "support.seeds"
 local TWO = { "ann", "bob" }
 
 describe("a state whose connection breaks", function()
-  for _, op in ipairs { "lose", "forget", "close" } do
+  for _, op in ipairs { "drop_sender", "drop_receiver", "close" } do
     for rank, name in ipairs(TWO) do
       it(("comes whole: %s at %s"):format(op, name), function()
         seeds.each(20, function(seed)
@@ -32,7 +32,7 @@ describe("a state whose connection breaks", function()
     local rule = g.sim:drop { layer = "state_transfer", type = "end" }
     local result = state_group.get(g, "bob")
     g.sim:run "1s"
-    g.ann.unicast:lose "bob"
+    g.ann.unicast:drop_sender "bob"
     g.sim:clear(rule)
     state_group.assert_transferred(g, result)
   end))
@@ -42,7 +42,7 @@ describe("a state whose connection breaks", function()
     local rule = g.sim:drop { layer = "state_transfer", type = "over" }
     state_group.get(g, "bob", { timeout = "5ms" })
     g.sim:run "1s"
-    g.bob.unicast:lose "ann"
+    g.bob.unicast:drop_sender "ann"
     g.sim:clear(rule)
     state_group.assert_transferred(g, state_group.get(g, "cho"))
   end))
@@ -57,7 +57,7 @@ describe("a state whose connection breaks", function()
     assert.equal(2, #g.bob:view().members)
     local result = state_group.get(g, "bob")
     g.sim:run "10ms"
-    g.bob.unicast:forget "ann"
+    g.bob.unicast:drop_receiver "ann"
     state_group.assert_transferred(g, result)
   end))
 

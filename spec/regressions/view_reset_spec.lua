@@ -14,7 +14,7 @@ describe("a connection that is reset while a view is installed", function()
       g:join "dee"
       g.sim:run "3s"
       assert.equal(1, g.ann.gms.holds)
-      g[from].unicast:lose(to)
+      g[from].unicast:drop_sender(to)
       g.sim:clear(rule)
       g.sim:run "100ms"
       assert.equal(0, g.ann.gms.holds)

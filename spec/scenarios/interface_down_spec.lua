@@ -28,7 +28,7 @@ local function story(seed, mode)
   -- In every third story the one whose interface goes down is the coordinator.
   for _, name in ipairs(seed % 3 == 0 and NAMES or { "bob", "ann", "cho" }) do join(name) end
   group:wait(NAMES, 5e9)
-  local where = group.channels.bob.stack.udp:where():match "ann (%S+)"
+  local where = group.channels.bob.stack.udp:list_addresses():get("ann").physical_address
   down(group, seed % 2 == 0)
   group:run "30s"
   assert.same({ "ann" }, group.channels.ann:view().members)
@@ -38,7 +38,7 @@ local function story(seed, mode)
   assert(group.channels.ann.stack.udp.packets_sent - packets < 100) -- It is not busy with it.
   group.sim:heal()
   group:wait(NAMES, RETURNS)
-  assert.equal(where, group.channels.bob.stack.udp:where():match "ann (%S+)")
+  assert.equal(where, group.channels.bob.stack.udp:list_addresses():get("ann").physical_address)
   group.sim:spawn(function() assert(group.channels.ann:send("back", { rsvp = "delivery" })) end)
   group:run "1s"
   for _, name in ipairs(NAMES) do assert.equal("back", got[name][#got[name]]) end

@@ -5,11 +5,6 @@ local group = require "support.group"
 
 local NAMES = { "ann", "bob", "cho" }
 
-local function lines(windows)
-  local _, count = windows:gsub("\n", "")
-  return count
-end
-
 local function story(seed, mode)
   local g = group.new { seed = seed, with = { nakack = { retransmission = mode } } }
   g.sim:run "1s"
@@ -39,7 +34,7 @@ local function story(seed, mode)
       local nakack = g[each].stack.nakack
       assert(nakack.xmit_not_found <= 2, nakack.xmit_not_found)
       assert.equal(0, nakack.waiting + nakack.purged_received)
-      assert.equal(3, lines(nakack:windows())) -- No stream of an older life.
+      assert.equal(3, #nakack:windows()) -- No window of an earlier incarnation remains.
     end
   end
   g.sim:close()

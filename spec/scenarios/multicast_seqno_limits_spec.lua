@@ -33,8 +33,11 @@ local function story(seed, mode, first)
     assert.equal(tostring(nakack.current_seqno), tostring(nakack.current_low))
     assert.equal(#first, #last)
     assert(last > first)
-    local own = ("%s low=%s applied=%s received=%s gaps=0"):format(to, last, last, last)
-    assert(nakack:windows():find(own, 1, true), nakack:windows())
+    local own = nakack:windows():get(to)
+    for _, field in ipairs { "low", "applied", "received" } do
+      assert.equal(last .. "ULL", tostring(0ULL + own[field]), field)
+    end
+    assert.equal(0, own.missing)
   end
   assert(reqs > 0)
   g.sim:close()

@@ -54,14 +54,16 @@ local function whole(seed, mode, bytes, window, most)
   end
   -- Those who wait can be told for whom, and the coordinator who does not vote.
   for _, name in ipairs { "ann", "bob" } do
-    local text = g[name].stack.stable:held_back_by()
-    local mine = text:match(("cho has applied #%%d+ of %s's #%%d+, and no more for (%%S+)")
-      :format(name))
-    local votes = text:match "cho has not voted in this round, last (%S+) ago"
+    local blockers = g[name].stack.stable:held_back_by()
+    local text, mine, votes = tostring(blockers), nil, nil
+    for _, blocker in ipairs(blockers) do
+      if blocker.member == "cho" and blocker.sender == name then mine = mine or blocker.age end
+      if blocker.member == "cho" and blocker.reason == "no_vote" then votes = blocker.age end
+    end
     local coordinator = g[name]:view().coordinator == name
     assert(mine or coordinator, text)
     for _, time in ipairs { mine or votes, votes or mine } do
-      assert(time == "1min" or tonumber((time:match "^([%d.]+)s$")) > 55, text)
+      assert(time > "55s", text)
     end
   end
   g.sim:resume "cho"

@@ -24,7 +24,7 @@ local function story(g, kind, mode, report, question)
   g.sim:run "30ms"
   g.sim:clear(held)
   g.sim:inject_view("bob", { "bob" })
-  bob:forget "ann" -- Not the view but age would do that.
+  bob:drop_receiver "ann" -- Not the view but age would do that.
   g.sim:inject_view("bob", { "ann", "bob" })
   g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer, type = QUESTION[kind],
     by = question, times = 1 }

@@ -7,7 +7,7 @@ local pair = require "support.unicast_pair"
 local BEGIN = {
   ["that is known"] = function() end,
   ["that is new"] = function(g) g.ann.stack.unicast:close "bob" end,
-  ["whose table was lost"] = function(g) g.bob.stack.unicast:forget "ann" end,
+  ["whose table was lost"] = function(g) g.bob.stack.unicast:drop_receiver "ann" end,
 }
 
 local function without(list, body)

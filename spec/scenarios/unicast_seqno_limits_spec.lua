@@ -25,8 +25,9 @@ describe("H24 (unicast)", function()
             assert.equal(group.sequence(100), g:got "bob")
             assert.equal(group.sequence(100), g:got "ann")
             pair.assert_drained(g)
-            local low, high = g.ann.stack.unicast:windows():match "bob to=%d+ low=(%d+) high=(%d+)"
-            assert.equal(high, low)
+            local send = g.ann.stack.unicast:windows():get("bob").send
+            assert.equal(send.high, send.low)
+            local high = tostring(0ULL + send.high):match "%d+"
             assert.equal(#first, #high)
             assert(high > first)
             g.sim:close()

@@ -32,10 +32,10 @@ local function stack_of()
 end
 
 -- The addresses that a table of a layer lists, without the one of whose it is.
-local function listed(text, own, address_of)
+local function listed(records, own, address_of)
   local list = {}
-  for line in text:gmatch "[^\n]+" do
-    local who = line:match "^%S+"
+  for _, record in ipairs(records) do
+    local who = record.member
     if who ~= own then list[#list + 1] = address_of[who] or who end
   end
   table.sort(list)
@@ -49,9 +49,9 @@ local function assert_tables(stack, own, address_of)
   end
   table.sort(others)
   local expected = table.concat(others, " ")
-  for layer, text in pairs { nakack = stack.nakack:windows(), fd_all = stack.fd_all:ages(),
+  for layer, records in pairs { nakack = stack.nakack:windows(), fd_all = stack.fd_all:last_heard(),
     mfc = stack.mfc:credits(), ufc = stack.ufc:credits() } do
-    assert.equal(expected, listed(text, own, address_of), layer .. " of " .. own)
+    assert.equal(expected, listed(records, own, address_of), layer .. " of " .. own)
   end
 end
 

@@ -230,7 +230,7 @@ function credits.cases(layer)
     assert.equal(4, #g.ann:view().members)
     if layer == "ufc" then assert.equal(10, fill(g, "dee")) end
     assert.equal(0, fill(g, to)) -- bob's callback is still blocked.
-    assert.truthy(g.ann.stack[layer]:credits():find "dee%s+%d+ left")
+    assert.is_true(g.ann.stack[layer]:credits():get("dee").remaining >= 0)
   end)
 
   case("bounds the bytes queued for a slow application", function()
@@ -350,12 +350,12 @@ function credits.cases(layer)
     local release = hold(g, "bob")
     fill(g, to)
     g.sim:run "10ms"
-    assert.truthy(g.ann.stack[layer]:credits():find "bob%s+0 left")
+    assert.equal(0, g.ann.stack[layer]:credits():get("bob").remaining)
     g.ann.stack[layer]:unblock()
-    assert.truthy(g.ann.stack[layer]:credits():find "bob%s+100000 left")
+    assert.equal(100000, g.ann.stack[layer]:credits():get("bob").remaining)
     release()
     g.sim:settle()
-    assert.truthy(g.ann.stack[layer]:credits():find "bob%s+100000 left")
+    assert.equal(100000, g.ann.stack[layer]:credits():get("bob").remaining)
     assert.equal(10, fill(g, to))
   end)
   return cases

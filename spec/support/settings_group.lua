@@ -62,8 +62,11 @@ end
 
 -- Returns a member's group settings, and the full description that includes the epoch.
 local function table_of(channel)
-  local text = channel.stack.settings:group()
-  return text:match "^epoch [^\n]*\n(.*)$", text
+  local current, lines = channel.stack.settings:group(), {}
+  for i, setting in ipairs(current.settings) do
+    lines[i] = ("%s=%s\n"):format(setting.name, setting.value)
+  end
+  return current.epoch > 0 and table.concat(lines) or nil, tostring(current)
 end
 
 --- Asserts that all live members report the same group settings and have applied them.

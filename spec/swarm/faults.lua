@@ -190,10 +190,10 @@ function faults.table_losses(scenario, name)
   if other == channel.address then return end
   if scenario.rng:chance(0.5) then
     scenario.oracle:on_table_loss(other, channel.address)
-    channel.stack.unicast:forget(other)
+    channel.stack.unicast:drop_receiver(other)
   else
     scenario.oracle:on_table_loss(channel.address, other)
-    channel.stack.unicast:lose(other)
+    channel.stack.unicast:drop_sender(other)
   end
   scenario.tables_lost = scenario.tables_lost + 1
 end

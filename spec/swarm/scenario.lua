@@ -415,7 +415,8 @@ function Scenario:check_settings()
   for _, name in ipairs(self:alive()) do
     local channel = self.channels[name]
     -- Ignore the author: after it rejoins, some members cannot resolve its old address.
-    local view, text = channel:view(), channel.stack.settings:group():gsub(", made by [^\n]*", "")
+    local view, current = channel:view(), channel.stack.settings:group()
+    local text = ("epoch %d\n%s"):format(current.epoch, tostring(current.settings))
     local id = view and view.id or name
     local other = by_view[id]
     by_view[id] = other or { name = name, text = text }

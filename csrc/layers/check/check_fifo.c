@@ -146,12 +146,13 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-/* Has everybody in the same view got the last of this member's multicasts, and of its unicasts? */
-static int settled(struct neap_layer *layer, const char *argument, char *out)
+/* Checks that every member of the view has received this member's last multicast and unicast. */
+static int op_check_complete(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
   (void)argument;
-  *out = 0;
+  (void)result;
   for (struct neap_judge *j = NULL; (j = neap_judge_next(layer, j));) {
     const struct neap_peer *me = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
     const struct neap_peer *it = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
@@ -173,7 +174,10 @@ static int settled(struct neap_layer *layer, const char *argument, char *out)
 }
 
 static const struct neap_op check_fifo_ops[] = {
-  {"settled", "When nothing is on its way: have all got what this member sent?", settled},
+  {"check_complete",
+    "Reports a violation for each member that has not received everything this member sent. Call "
+    "it when no messages are in flight.",
+    op_check_complete},
   {0},
 };
 

@@ -76,26 +76,29 @@ static int add(struct drop *d, const char *text, char *why, size_t size)
   return (int)entry->id;
 }
 
-static int op_rule(struct neap_layer *layer, const char *argument, char *out)
+static int op_rule(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  int id = add((struct drop *)layer, argument, out, NEAP_OP_TEXT);
-  if (id > 0) snprintf(out, NEAP_OP_TEXT, "%d", id);
+  int id = add((struct drop *)layer, argument, result->error, sizeof result->error);
+  if (id > 0) neap_result_int(result, NULL, id);
   return id < 0 ? id : 0;
 }
 
-static int op_list(struct neap_layer *layer, const char *argument, char *out)
+static int op_list(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct drop *d = (const struct drop *)layer;
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   (void)argument;
-  for (uint32_t r = 0; r < d->rules; r++)
-    neap_text_add(&text, "%s%u: %s, %" PRIu64 " hits", r ? "\n" : "", d->entries[r].id,
-      *d->entries[r].text ? d->entries[r].text : "everything", d->entries[r].chosen.rule.hits);
-  if (!d->rules) neap_text_add(&text, "no rules");
+  neap_result_list(result, NULL);
+  for (uint32_t r = 0; r < d->rules; r++) {
+    neap_result_record(result, NULL);
+    neap_result_uint(result, "id", d->entries[r].id);
+    neap_result_uint(result, "hits", d->entries[r].chosen.rule.hits);
+    neap_result_string(result, "match", d->entries[r].text);
+    neap_result_end(result);
+  }
   return 0;
 }
 
-static int op_clear(struct neap_layer *layer, const char *argument, char *out)
+static int op_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct drop *d = (struct drop *)layer;
   unsigned long id = strtoul(argument, NULL, 10);
@@ -103,14 +106,17 @@ static int op_clear(struct neap_layer *layer, const char *argument, char *out)
   for (uint32_t r = (uint32_t)d->rules; r--;)
     if (!*argument || d->entries[r].id == id) clear_at(d, r);
   if (!*argument || d->rules < before) return 0;
-  snprintf(out, NEAP_OP_TEXT, "there is no rule '%s'", argument);
+  snprintf(
+    result->error, sizeof result->error, "cannot clear drop rule '%s': no such rule id", argument);
   return NEAP_REFUSED;
 }
 
 static const struct neap_op drop_ops[] = {
-  {"rule", "Adds a rule: { layer = \"nakack\", seqno = 5, times = 1 }; gives its number.", op_rule},
-  {"list", "The rules and how often each has hit.", op_list},
-  {"clear", "Takes back the rule of this number; without one, all.", op_clear},
+  {"rule", "Adds a rule, such as { layer = \"nakack\", seqno = 5, times = 1 }, and returns its id.",
+    op_rule},
+  {"list", "Lists the rules: id, hits (messages dropped) and match (empty matches everything).",
+    op_list},
+  {"clear", "Removes the rule with the given id, or all rules if no id is given.", op_clear},
   {0},
 };
 

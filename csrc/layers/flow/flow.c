@@ -437,31 +437,32 @@ void neap_flow_check(const struct neap_layer *layer)
 
 /* ---- for the prompt ---- */
 
-static int show_credits(struct neap_layer *layer, const char *argument, char *out)
+static int op_credits(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   struct neap_credit *c;
   (void)argument;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, c) {
-    char name[NEAP_ADDR_TEXT];
-    neap_text_add(&text, "%-12s", neap_peer_text(c->peer, name));
-    if (c->member) neap_text_add(&text, "  %" PRId64 " left", left_of(stream_of(f, c), c->limit));
-    if (c->tally)
-      neap_text_add(&text, "  %" PRIu64 " waiting here, %" PRId64 " to give back",
-        c->arrived - c->tally->bytes, (int64_t)(c->tally->bytes + c->behind - c->replenished));
-    neap_text_add(&text, "\n");
+    neap_result_record(result, NULL);
+    neap_result_peer(result, "member", c->peer);
+    if (c->member) neap_result_int(result, "remaining", left_of(stream_of(f, c), c->limit));
+    if (c->tally) {
+      neap_result_uint(result, "unapplied", c->arrived - c->tally->bytes);
+      neap_result_int(result, "owed", (int64_t)(c->tally->bytes + c->behind - c->replenished));
+    }
+    neap_result_end(result);
   }
   return 0;
 }
 
-/* By hand: as if every receiver had given everything back. */
-static int unblock(struct neap_layer *layer, const char *argument, char *out)
+/* Restores full credits, as if every receiver had replenished them. */
+static int op_unblock(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct neap_credit *c;
   (void)argument;
-  (void)out;
+  (void)result;
   neap_each_peer (layer, c) {
     if (!c->member) continue;
     c->limit = stream_of(f, c)->spent + f->credits;
@@ -472,9 +473,12 @@ static int unblock(struct neap_layer *layer, const char *argument, char *out)
 }
 
 const struct neap_op neap_flow_ops[] = {
-  {"credits", "A line per member: credits left towards it, bytes of it that wait here.",
-    show_credits},
-  {"unblock", "Takes full credits towards every member, unasked.", unblock},
+  {"credits",
+    "Lists the credits per member, in bytes: remaining (for sending to it), unapplied (received "
+    "from it but not yet applied) and owed (not yet returned to it).",
+    op_credits},
+  {"unblock", "Restores full credits for all members without waiting for replenishment.",
+    op_unblock},
   {0},
 };
 

@@ -67,7 +67,7 @@ static void void_digest(struct gms *g, struct gms_peer *p)
 {
   p->voided = true;
   g->voids++;
-  gms_decide(g, p->peer, "void: its digest is not kept any more");
+  gms_decide(g, p->peer, "join_cancelled", "the hold on its digest expired");
 }
 
 static void limit_update(struct gms *g)
@@ -230,7 +230,7 @@ void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *
   } else if (m->from->generation && !p->joining && gms_tell_former(g, m->from)) {
     return; /* It was taken in and never knew; who comes again has another address. */
   } else if (gms_view(g)->count + g->joiners_waiting >= g->members_max) {
-    gms_decide(g, m->from, "refused: the group is full");
+    gms_decide(g, m->from, "refused", "the group is full");
     refuse(g, m->from, "the group is full");
     return;
   } else if (!p->joining) {
@@ -416,7 +416,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
     send_join_rsp(g, p->peer, 0, ordered);
     p->came = view->number;
     g->joins++;
-    gms_decide(g, p->peer, "taken in: it asked");
+    gms_decide(g, p->peer, "admitted", "join requested");
     gms_joiner_forget(g, p);
   }
   neap_digest_unref(ordered);
@@ -449,7 +449,7 @@ static void take_over(struct gms *g, struct neap_peer *from)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
   g->takeovers++;
-  gms_decide(g, from, "took over from it: %s", p ? gms_why_going(p) : "it goes");
+  gms_decide(g, from, "replaced_as_coordinator", p ? gms_why_going(p) : "it goes");
 }
 
 /* Makes the new view of what is known now. */

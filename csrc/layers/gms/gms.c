@@ -190,15 +190,15 @@ void gms_stop(struct gms *g)
   gms_policy_drop(g);
 }
 
-void gms_decide(struct gms *g, struct neap_peer *peer, const char *format, ...)
+void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
   struct neap_event event = {.kind = NEAP_EVENT_DECISION, .peer = neap_peer_ref(peer)};
-  char *line = g->decisions[g->decided++ % GMS_DECISIONS], name[NEAP_ADDR_TEXT];
-  va_list list;
-  va_start(list, format);
-  vsnprintf(event.text, sizeof event.text, format, list);
-  va_end(list);
-  snprintf(line, GMS_LINE, "%.31s %s", neap_peer_text(peer, name), event.text);
+  struct gms_decision *decision = &g->decisions[g->decided++ % GMS_DECISIONS];
+  char name[NEAP_ADDR_TEXT];
+  snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
+  snprintf(decision->reason, sizeof decision->reason, "%s", reason);
+  decision->action = action;
+  snprintf(event.text, sizeof event.text, "%s: %s", action, reason);
   neap_event_up(&g->layer, &event);
 }
 
@@ -208,7 +208,7 @@ void gms_suspect(struct gms *g, struct neap_peer *peer, const char *why)
 {
   if (!gms_view(g) || peer->self || !neap_in_view(gms_view(g), peer)) return;
   struct gms_peer *p = gms_peer_of(g, peer);
-  if (!p->suspected) gms_decide(g, peer, "suspected: %s", why);
+  if (!p->suspected) gms_decide(g, peer, "suspected", why);
   p->suspected = true;
   gms_acks_check(g);
   gms_kick(g);
@@ -221,7 +221,7 @@ static void unsuspect(struct gms *g, struct neap_peer *peer, const char *why)
   struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   if (!gms_view(g)) return;
   if (p && neap_in_view(gms_view(g), peer)) {
-    if (p->suspected) gms_decide(g, peer, "not suspected any more: %s", why);
+    if (p->suspected) gms_decide(g, peer, "unsuspected", why);
     p->suspected = false;
     gms_watch_update(g);
   } else {
@@ -231,7 +231,7 @@ static void unsuspect(struct gms *g, struct neap_peer *peer, const char *why)
 
 /* ops: what can be asked of gms by hand: a suspicion, a view, what it was and what was decided. */
 
-static int op_suspect(struct neap_layer *layer, const char *argument, char *out)
+static int op_suspect(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct gms *g = (struct gms *)layer;
   for (uint32_t i = 0; gms_view(g) && i < gms_view(g)->count; i++) {
@@ -239,19 +239,20 @@ static int op_suspect(struct neap_layer *layer, const char *argument, char *out)
     char name[NEAP_ADDR_TEXT];
     if (strcmp(neap_peer_text(peer, name), argument) != 0) continue;
     if (peer->self) break;
-    gms_suspect(g, peer, "told so by hand");
-    snprintf(out, NEAP_OP_TEXT, "%s is suspected", argument);
+    gms_suspect(g, peer, "requested by gms:suspect");
     return 0;
   }
-  snprintf(out, NEAP_OP_TEXT, "there is no other member called '%s'", argument);
+  snprintf(result->error, sizeof result->error,
+    "cannot suspect '%s': no other member of the view has this name", argument);
   return NEAP_NOT_A_MEMBER;
 }
 
-/* For specs: this is the view now, whatever others think.  Addresses, separated by spaces. */
-static int op_inject_view(struct neap_layer *layer, const char *argument, char *out)
+/* Installs a view locally, without agreement. The argument is a space-separated address list. */
+static int op_inject_view(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct gms *g = (struct gms *)layer;
-  uint8_t bytes[NEAP_OP_TEXT];
+  uint8_t bytes[NEAP_OP_MAX_ARGUMENT];
   struct neap_writer w = {bytes + 2, bytes + sizeof bytes, false};
   struct neap_addr addr, first = {0};
   uint16_t count = 0;
@@ -261,7 +262,8 @@ static int op_inject_view(struct neap_layer *layer, const char *argument, char *
     snprintf(word, sizeof word, "%.*s", (int)len, at);
     at += len;
     if (!neap_addr_parse(word, &addr)) {
-      snprintf(out, NEAP_OP_TEXT, "'%s' is no address of a member", word);
+      snprintf(result->error, sizeof result->error,
+        "inject_view: '%s' is not a valid member address", word);
       return NEAP_ADDRESS;
     }
     if (!count++) first = addr;
@@ -274,104 +276,101 @@ static int op_inject_view(struct neap_layer *layer, const char *argument, char *
     g->state == GMS_MEMBER && !w.full ? gms_view_of(g, &first, g->seen + 1, list) : NULL;
   if (!view || !neap_in_view(view, gms_self(g))) {
     neap_view_unref(view);
-    snprintf(out, NEAP_OP_TEXT, "that is no view for this member");
+    snprintf(result->error, sizeof result->error,
+      "inject_view: this member must have joined, and the view must be valid and include it");
     return NEAP_REFUSED;
   }
   gms_install(g, view, NULL);
   return 0;
 }
 
-static int op_history(struct neap_layer *layer, const char *argument, char *out)
+static int op_history(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct gms *g = (const struct gms *)layer;
-  size_t used = 0;
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   for (uint64_t i = g->views > g->history_max ? g->views - g->history_max : 0; i < g->views; i++) {
-    if (used >= NEAP_OP_TEXT) break;
-    used += (size_t)snprintf(out + used, NEAP_OP_TEXT - used, "%s\n", g->history[i % GMS_VIEWS]);
+    const struct gms_past_view *view = &g->history[i % GMS_VIEWS];
+    neap_result_record(result, NULL);
+    neap_result_string(result, "view", view->id);
+    neap_result_uint(result, "size", view->size);
+    neap_result_string(result, "names", view->names);
+    neap_result_end(result);
   }
   return 0;
 }
 
-static int op_decisions(struct neap_layer *layer, const char *argument, char *out)
+static int op_decisions(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct gms *g = (const struct gms *)layer;
-  size_t used = 0;
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   for (uint64_t i = g->decided > GMS_DECISIONS ? g->decided - GMS_DECISIONS : 0; i < g->decided;
        i++) {
-    if (used >= NEAP_OP_TEXT) break;
-    used +=
-      (size_t)snprintf(out + used, NEAP_OP_TEXT - used, "%s\n", g->decisions[i % GMS_DECISIONS]);
+    const struct gms_decision *decision = &g->decisions[i % GMS_DECISIONS];
+    neap_result_record(result, NULL);
+    neap_result_string(result, "member", decision->member);
+    neap_result_string(result, "action", decision->action);
+    neap_result_string(result, "reason", decision->reason);
+    neap_result_end(result);
   }
   return 0;
 }
 
-/* How long until a timer fires. */
-static const char *left(
-  const struct gms *g, const struct neap_timer *timer, char *text, size_t size)
+/* Returns the nanoseconds until a timer fires, or 0 if it is stopped or overdue. */
+static uint64_t time_until(const struct gms *g, const struct neap_timer *timer)
 {
-  uint64_t now = neap_now(&g->layer), at = timer->armed && timer->at > now ? timer->at : now;
-  return neap_quantity_text(at - now, "ns", text, size);
+  uint64_t now = neap_now(&g->layer);
+  return timer->armed && timer->at > now ? timer->at - now : 0;
 }
 
-static void doing_member(const struct gms *g, char *out)
+static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
-  char time[32];
-  neap_text_add(&text, "member of view %s with %u", g->view_text, gms_view(g)->count);
-  if (g->naming) neap_text_add(&text, "; waits for names");
-  if (g->gathering) neap_text_add(&text, "; waits for a digest");
-  if (g->collecting) neap_text_add(&text, "; waits for acks of this view");
-  if (g->lone_search) neap_text_add(&text, "; alone, looks for others");
-  if (g->lone.armed)
-    neap_text_add(
-      &text, "; alone, looks for others again in %s", left(g, &g->lone, time, sizeof time));
-}
-
-static int op_doing(struct neap_layer *layer, const char *argument, char *out)
-{
+  static const char *const states[] = {
+    [GMS_IDLE] = "idle",
+    [GMS_SEARCH] = "discovering",
+    [GMS_PAUSE] = "backoff",
+    [GMS_ASKED] = "joining",
+    [GMS_MEMBER] = "member",
+    [GMS_LEAVING] = "leaving",
+    [GMS_GONE] = "left",
+  };
   const struct gms *g = (const struct gms *)layer;
-  char name[NEAP_ADDR_TEXT], time[32];
+  bool will_retry = g->state == GMS_PAUSE || g->state == GMS_ASKED;
   (void)argument;
-  switch ((enum gms_state)g->state) {
-  case GMS_IDLE:
-    snprintf(out, NEAP_OP_TEXT, "was not told to join");
-    break;
-  case GMS_SEARCH:
-    snprintf(out, NEAP_OP_TEXT, "looks for a group, attempt %llu", (unsigned long long)g->attempts);
-    break;
-  case GMS_PAUSE:
-    snprintf(out, NEAP_OP_TEXT, "looks for a group again in %s, attempt %llu",
-      left(g, &g->step, time, sizeof time), (unsigned long long)g->attempts);
-    break;
-  case GMS_ASKED:
-    snprintf(out, NEAP_OP_TEXT, "asked %s to be taken in, attempt %llu; waits for %s more",
-      neap_peer_text(g->asked, name), (unsigned long long)g->attempts,
-      left(g, &g->step, time, sizeof time));
-    break;
-  case GMS_MEMBER:
-    doing_member(g, out);
-    break;
-  case GMS_LEAVING:
-    snprintf(out, NEAP_OP_TEXT, "leaves");
-    break;
-  case GMS_GONE:
-    snprintf(out, NEAP_OP_TEXT, "left, was refused, or begins anew");
-    break;
-  }
+  neap_result_record(result, NULL);
+  neap_result_string(result, "state", states[g->state]);
+  if (g->state == GMS_ASKED) neap_result_peer(result, "coordinator", g->asked);
+  if (will_retry || g->state == GMS_SEARCH) neap_result_uint(result, "attempt", g->attempts);
+  if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->step));
+  if (g->state != GMS_MEMBER) return 0;
+
+  neap_result_string(result, "view", g->view_text);
+  neap_result_uint(result, "size", gms_view(g)->count);
+  neap_result_bool(result, "awaiting_names", g->naming);
+  neap_result_bool(result, "awaiting_digest", g->gathering);
+  neap_result_bool(result, "awaiting_view_acks", g->collecting);
+  neap_result_bool(result, "discovering", g->lone_search);
+  if (g->lone.armed) neap_result_duration(result, "retry_in", time_until(g, &g->lone));
   return 0;
 }
 
 const struct neap_op gms_ops[] = {
-  {"suspect", "Takes this member for dead, as if it had been silent: NAME.", op_suspect},
-  {"inject_view", "Makes these the members, whatever others think: ADDRESS...", op_inject_view},
-  {"decisions", "Who was taken in, let go, suspected, put out, and why; oldest first.",
+  {"suspect", "Suspects the named member, as if failure detection had reported it.", op_suspect},
+  {"inject_view",
+    "Installs a view at this member only, for tests. Takes space-separated member addresses.",
+    op_inject_view},
+  {"decisions",
+    "Lists recent membership decisions, oldest first: member, action (such as admitted, suspected "
+    "or excluded) and reason.",
     op_decisions},
-  {"doing", "What it does now: looks for a group, waits for an answer, is a member.", op_doing},
-  {"history", "The last views, oldest first, with their members.", op_history},
+  {"status",
+    "Returns the membership state (idle, discovering, backoff, joining, member, leaving or left), "
+    "with the progress of the current join or view change.",
+    op_status},
+  {"history",
+    "Lists recent views, oldest first: view (its id), size and names (of the first members).",
+    op_history},
   {0},
 };
 
@@ -609,7 +608,7 @@ const struct neap_class neap_gms = {
   .headers = gms_headers,
   .attrs = gms_attrs,
   .ops = gms_ops,
-  .readonly = "decisions doing history",
+  .readonly = "decisions status history",
   .open = gms_open,
   .up = gms_up,
   .bypass = NEAP_BYPASS_UP_UCAST, /* Multicasts may be of somebody outside. */

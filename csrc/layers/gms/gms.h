@@ -71,6 +71,19 @@ struct gms_former {
   uint64_t number;
 };
 
+/* An entry of the `history` operation. */
+struct gms_past_view {
+  char id[GMS_LINE];
+  char names[GMS_LINE]; /* Space-separated; truncated in a large view. */
+  uint32_t size;
+};
+
+/* An entry of the `decisions` operation. */
+struct gms_decision {
+  const char *action; /* A string literal. Programs compare it, so it is part of the API. */
+  char member[NEAP_ADDR_TEXT], reason[GMS_LINE];
+};
+
 struct gms {
   struct neap_layer layer;
   /* params */
@@ -126,7 +139,8 @@ struct gms {
   /* views: view.c */
   struct gms_former formers[GMS_FORMERS];
   uint64_t former_count;
-  char history[GMS_VIEWS][GMS_LINE], decisions[GMS_DECISIONS][GMS_LINE];
+  struct gms_past_view history[GMS_VIEWS];
+  struct gms_decision decisions[GMS_DECISIONS];
   struct neap_addr before_creator; /* of the last view that I did not make */
   uint64_t before_number;
   uint64_t watch_pause;
@@ -183,8 +197,7 @@ extern const struct neap_op gms_ops[]; /* ops.c */
 void gms_stop(struct gms *g);
 
 /* Tells that something was decided about `peer`, and why. */
-void gms_decide(struct gms *g, struct neap_peer *peer, const char *format, ...)
-  __attribute__((format(printf, 3, 4)));
+void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
 
 /* ---- join.c ---- */
 

@@ -47,7 +47,7 @@ static void begin_alone(struct gms *g, const char *why)
   neap_digest_add(digest, (struct neap_digest_entry){.peer = self});
   g->state = GMS_MEMBER;
   neap_timer_stop(&g->step);
-  gms_decide(g, self, "begins alone: %s", why);
+  gms_decide(g, self, "founded", why);
   gms_install(g, neap_view_new(g->layer.stack, &self->addr, 0, &self, 1, NULL), digest);
   neap_digest_unref(digest);
 }

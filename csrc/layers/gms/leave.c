@@ -103,7 +103,7 @@ void gms_leave(struct gms *g)
   }
   g->state = GMS_LEAVING;
   gms_policy_drop(g);
-  gms_decide(g, gms_self(g), "leaves: asked to");
+  gms_decide(g, gms_self(g), "leaving", "requested by the application");
   gms_peer_of(g, gms_self(g))->leaving = true;
   g->leave_until = neap_now(&g->layer) + g->leave_timeout;
   neap_timer_start(&g->layer, &g->leave, g->leave_timeout / 2);
@@ -162,11 +162,11 @@ void gms_answer_leavers(struct gms *g, uint64_t number)
     if (!gms_going(p) || peer->self) continue;
     if (p->leaving) {
       g->leaves++;
-      gms_decide(g, peer, "let go: it leaves");
+      gms_decide(g, peer, "removed", "leave requested");
       gms_send(g, gms_message(g, peer, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_RSP, NULL));
     } else {
       g->exclusions++;
-      gms_decide(g, peer, "excluded: %s", gms_why_going(p));
+      gms_decide(g, peer, "excluded", gms_why_going(p));
       gms_tell_excluded(g, peer, &gms_self(g)->addr, number);
     }
   }

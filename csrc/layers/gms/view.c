@@ -22,6 +22,8 @@
 
 #include "layers/gms/gms.h"
 
+#include "base/text.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -126,7 +128,7 @@ void gms_rejoin(struct gms *g, const char *format, ...)
   va_start(list, format);
   vsnprintf(event.text, sizeof event.text, format, list);
   va_end(list);
-  gms_decide(g, gms_self(g), "begins anew: %s", event.text);
+  gms_decide(g, gms_self(g), "rejoining", event.text);
   gms_names_flush(g);
   g->state = GMS_GONE;
   gms_stop(g);
@@ -388,14 +390,14 @@ void gms_show(struct gms *g)
 
 static void remember(struct gms *g, const struct neap_view *view)
 {
-  char *line = g->history[g->views++ % GMS_VIEWS], name[NEAP_ADDR_TEXT];
-  size_t used = 0;
+  struct gms_past_view *past = &g->history[g->views++ % GMS_VIEWS];
+  struct neap_text names = neap_text_of(past->names, sizeof past->names);
+  char name[NEAP_ADDR_TEXT];
   gms_show(g);
-  used += (size_t)snprintf(line, GMS_LINE, "%s {", g->view_buffer);
-  for (uint32_t i = 0; i < view->count && used < GMS_LINE; i++)
-    used += (size_t)snprintf(
-      line + used, GMS_LINE - used, "%s%s", i ? " " : "", neap_peer_text(view->members[i], name));
-  if (used < GMS_LINE) snprintf(line + used, GMS_LINE - used, "}");
+  snprintf(past->id, sizeof past->id, "%s", g->view_buffer);
+  past->size = view->count;
+  for (uint32_t i = 0; i < view->count && !names.cut; i++)
+    neap_text_add(&names, "%s%s", i ? " " : "", neap_peer_text(view->members[i], name));
   for (uint32_t i = 0; i < view->left_count; i++)
     g->formers[g->former_count++ % GMS_FORMERS] =
       (struct gms_former){view->left[i]->addr, view->creator, view->number};

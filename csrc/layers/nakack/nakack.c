@@ -164,7 +164,7 @@ static const struct neap_attr nakack_attrs[] = {
 
 /* ---- operations ---- */
 
-static int trigger_xmit(struct neap_layer *layer, const char *argument, char *out)
+static int trigger_xmit(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
@@ -172,26 +172,29 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, char *ou
   (void)argument;
   neap_each_peer (layer, s)
     if (s->known && s != n->own) nakack_ask_now(n, s);
-  snprintf(out, NEAP_OP_TEXT, "asked for %llu", (unsigned long long)(n->asked - before));
+  neap_result_uint(result, NULL, n->asked - before);
   return 0;
 }
 
-static int announce_now(struct neap_layer *layer, const char *argument, char *out)
+static int announce_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
   (void)argument;
   if (layer->view && n->current_seqno) nakack_announce(n);
-  snprintf(out, NEAP_OP_TEXT, "last seqno %llu", (unsigned long long)n->current_seqno);
+  neap_result_uint(result, NULL, n->current_seqno);
   return 0;
 }
 
 static const struct neap_op nakack_ops[] = {
-  {"trigger_xmit", "Asks for everything that is missing now, without waiting.", trigger_xmit},
-  {"announce_now", "Announces the last seqno of this member's stream.", announce_now},
+  {"trigger_xmit", "Requests all missing messages immediately and returns their number.",
+    trigger_xmit},
+  {"announce_now", "Multicasts this member's highest seqno immediately and returns it.",
+    announce_now},
   {"windows",
-    "Each member's stream, one on a line, or that of the one named; has: of ours, as it "
-    "reported; lacks, for: how much of ours it has not, and for how long nothing more; toggled: "
-    "where a change of our mode stands that not all have followed.",
+    "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
+    "applied, received, missing, bytes, mode and epoch. The fields acked, unacked and stalled_for "
+    "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
+    "local mode change that is not fully acknowledged.",
     nakack_windows},
   {0},
 };
@@ -390,57 +393,44 @@ void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint
 
 /* show: what the prompt sees of the windows, and what must always be true of them. */
 
-static const char MORE[] = "... and more: name one\n";
-
-/* A line of `windows` is at most so long: a name and nine large numbers. */
-enum { LINE = 448, REST = 96 };
-
-/* What else there is to say: of ours, a toggle that not all have followed; of others, how much of
- * ours they have not reported, and for how long nothing more of it. */
-static void show_rest(const struct nakack *n, const struct stream *s, char *out, size_t size)
-{
-  char age[32];
-  if (s == n->own && n->turn) snprintf(out, size, " toggled=%llu", (unsigned long long)n->turn);
-  if (s == n->own || !s->member || !neap_seqno_after(n->own->win.high, s->have)) return;
-  uint64_t since = neap_now(&n->layer) - neap_max(s->have_at, n->owing_at);
-  snprintf(out, size, " lacks=%llu for=%s", (unsigned long long)(n->own->win.high - s->have),
-    neap_quantity_text(since - since % NEAP_MS(1), "ns", age, sizeof age));
-}
-
-static size_t show_stream(
-  const struct nakack *n, const struct stream *s, const char *name, char *out)
+/* Appends the record of one sender to the result of the `windows` operation. */
+static void describe_stream(
+  const struct nakack *n, const struct stream *s, struct neap_result *result)
 {
   bool own = s == n->own;
-  char rest[REST] = "";
-  show_rest(n, s, rest, sizeof rest);
-  uint64_t gaps = own ? 0 : neap_max(s->told, s->win.high) - s->win.hd - s->win.waiting;
-  int len = snprintf(out, LINE,
-    "%s low=%llu applied=%llu received=%llu gaps=%llu bytes=%llu mode=%s epoch=%u has=%llu%s%s%s\n",
-    name, (unsigned long long)s->win.low, (unsigned long long)nakack_done(s),
-    (unsigned long long)s->win.high, (unsigned long long)gaps, (unsigned long long)s->win.bytes,
-    (own ? n->mode : s->mode) == NAKACK_ACK ? "ack" : "nak", own ? n->epoch : s->epoch,
-    (unsigned long long)(own ? nakack_position(n, s) : s->have), s->stopped ? " stopped" : "",
-    s->full ? " full" : "", rest);
-  NEAP_ASSERT(len > 0 && len < LINE);
-  return (size_t)len;
+  neap_result_record(result, NULL);
+  neap_result_peer(result, "member", s->peer);
+  neap_result_uint(result, "low", s->win.low);
+  neap_result_uint(result, "applied", nakack_done(s));
+  neap_result_uint(result, "received", s->win.high);
+  neap_result_uint(
+    result, "missing", own ? 0 : neap_max(s->told, s->win.high) - s->win.hd - s->win.waiting);
+  neap_result_uint(result, "bytes", s->win.bytes);
+  neap_result_string(result, "mode", (own ? n->mode : s->mode) == NAKACK_ACK ? "ack" : "nak");
+  neap_result_uint(result, "epoch", own ? n->epoch : s->epoch);
+  neap_result_uint(result, "acked", own ? nakack_position(n, s) : s->have);
+  neap_result_bool(result, "unrecoverable", s->stopped);
+  neap_result_bool(result, "full", s->full);
+  if (own && n->turn) neap_result_uint(result, "mode_change_seqno", n->turn);
+  if (!own && s->member && neap_seqno_after(n->own->win.high, s->have)) {
+    uint64_t stalled = neap_now(&n->layer) - neap_max(s->have_at, n->owing_at);
+    neap_result_uint(result, "unacked", n->own->win.high - s->have);
+    neap_result_duration(result, "stalled_for", stalled - stalled % NEAP_MS(1));
+  }
+  neap_result_end(result);
 }
 
-int nakack_windows(struct neap_layer *layer, const char *argument, char *out)
+int nakack_windows(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
   const struct stream *s;
-  size_t at = 0;
-  *out = 0;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, s) {
     char text[NEAP_ADDR_TEXT];
     if (!s->known) continue;
     const char *name = neap_peer_text(s->peer, text);
     if (argument && *argument && strcmp(argument, name)) continue;
-    if (at + LINE + sizeof MORE > NEAP_OP_TEXT) {
-      memcpy(out + at, MORE, sizeof MORE);
-      break;
-    }
-    at += show_stream(n, s, name, out + at);
+    describe_stream(n, s, result);
   }
   return 0;
 }

@@ -355,7 +355,7 @@ void nakack_begin(struct nakack *n, struct stream *s, struct neap_peer *peer, ui
 void nakack_forget(struct nakack *n, struct stream *s);
 
 /* show.c */
-int nakack_windows(struct neap_layer *layer, const char *argument, char *out);
+int nakack_windows(struct neap_layer *layer, const char *argument, struct neap_result *result);
 /* Answers HELD_BACK: who does not have all of our stream, as far as we know. */
 void nakack_held_back(const struct nakack *n, struct neap_event *event);
 void nakack_check(const struct neap_layer *layer);

@@ -257,9 +257,9 @@ static void rsvp_check(const struct neap_layer *layer)
 }
 
 static const struct neap_op rsvp_ops[] = {
-  {"waiting",
-    "The sends that wait: ticket, place in the stream, age, time limit, for what, for whom; one on "
-    "a line, oldest first.",
+  {"list_pending",
+    "Lists the synchronous sends that await acks, oldest first: request_id, to (absent for a "
+    "multicast), seqno, age, expires_in, ack_on and missing (member names).",
     neap_rsvp_waiting},
   {0},
 };
@@ -275,7 +275,7 @@ const struct neap_class neap_rsvp = {
   .headers = rsvp_headers,
   .attrs = rsvp_attrs,
   .ops = rsvp_ops,
-  .readonly = "waiting",
+  .readonly = "list_pending",
   .open = rsvp_open,
   .down = rsvp_down,
   .up = rsvp_up,

@@ -112,8 +112,8 @@ void neap_rsvp_publish(struct rsvp *r);
 void neap_rsvp_close(struct rsvp *r);
 /* Its message got its number. */
 void neap_rsvp_placed(struct rsvp *r, const struct neap_event *event);
-/* For the prompt: who waits. */
-int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, char *out);
+/* Implements the `list_pending` operation. Always returns 0. */
+int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 static inline struct request *neap_rsvp_request(struct neap_link *link)
 {

@@ -351,30 +351,32 @@ void neap_rsvp_placed(struct rsvp *r, const struct neap_event *event)
   if (q) q->place = event->number;
 }
 
-static void show(struct rsvp *r, struct neap_text *text, const struct request *q)
+static void describe_request(struct rsvp *r, const struct request *q, struct neap_result *result)
 {
-  static const char *const words[] = {"reception", "completion", "delivery"};
+  static const char *const ack_on_names[] = {"reception", "completion", "delivery"};
   uint64_t now = neap_now(&r->layer);
-  char name[NEAP_ADDR_TEXT], time[32];
-  neap_text_add(text, "ticket=%u to=%s", q->ticket, q->to ? neap_peer_text(q->to, name) : "all");
-  if (q->place) neap_text_add(text, " place=%llu", (unsigned long long)q->place);
-  neap_text_add(text, " age=%s", neap_quantity_text(now - q->sent, "ns", time, sizeof time));
-  if (q->deadline > now) /* Of a paused member it may be over. */
-    neap_text_add(text, " left=%s", neap_quantity_text(q->deadline - now, "ns", time, sizeof time));
-  neap_text_add(text, " for=%s missing=", words[q->ack_on]);
-  for (uint32_t i = 0, n = 0; i < q->count; i++)
-    if (q->targets[i].state == WAITING)
-      neap_text_add(text, "%s%s", n++ ? "," : "", neap_peer_text(q->targets[i].peer, name));
-  neap_text_add(text, "\n");
+  neap_result_record(result, NULL);
+  neap_result_uint(result, "request_id", q->ticket);
+  if (q->to) neap_result_peer(result, "to", q->to);
+  if (q->place) neap_result_uint(result, "seqno", q->place);
+  neap_result_duration(result, "age", now - q->sent);
+  /* The deadline may have passed while the member was paused. */
+  if (q->deadline > now) neap_result_duration(result, "expires_in", q->deadline - now);
+  neap_result_string(result, "ack_on", ack_on_names[q->ack_on]);
+  neap_result_list(result, "missing");
+  for (uint32_t i = 0; i < q->count; i++)
+    if (q->targets[i].state == WAITING) neap_result_peer(result, NULL, q->targets[i].peer);
+  neap_result_end(result);
+  neap_result_end(result);
 }
 
-int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, char *out)
+int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   (void)argument;
+  neap_result_list(result, NULL);
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (!neap_rsvp_request(at)->over) show(r, &text, neap_rsvp_request(at));
+    if (!neap_rsvp_request(at)->over) describe_request(r, neap_rsvp_request(at), result);
   return 0;
 }
 

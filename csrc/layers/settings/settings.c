@@ -74,25 +74,27 @@ static const struct neap_attr settings_attrs[] = {
   {NEAP_END},
 };
 
-static int group(struct neap_layer *layer, const char *argument, char *out)
+static int group(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct settings *s = (const struct settings *)layer;
   char name[NEAP_ADDR_TEXT];
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   struct neap_peer *creator = neap_peer_find(layer->stack, &s->now.creator);
   (void)argument;
-  if (!s->epoch) {
-    neap_text_add(&text, "the group has set nothing");
-    return 0;
-  }
-  neap_text_add(&text, "epoch %llu, made by the coordinator %s\n%.*s", (unsigned long long)s->epoch,
-    creator ? neap_peer_text(creator, name) : neap_addr_text(&s->now.creator, name),
-    (int)s->now.len, s->now.text);
+  neap_result_record(result, NULL);
+  neap_result_uint(result, "epoch", s->epoch);
+  if (s->epoch)
+    neap_result_string(result, "coordinator",
+      creator ? neap_peer_text(creator, name) : neap_addr_text(&s->now.creator, name));
+  neap_result_list(result, "settings");
+  settings_describe(s->now.text, result);
   return 0;
 }
 
 static const struct neap_op settings_ops[] = {
-  {.name = "group", .doc = "What the whole group has set, and its epoch.", .run = group},
+  {"group",
+    "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
+    "the epoch) and settings (a list of name and value).",
+    group},
   {0},
 };
 

@@ -134,6 +134,8 @@ int settings_compare(const struct table *a, const struct table *b);
 bool settings_merge(const struct table *table, const char *change, struct table *into);
 bool settings_valid(const char *text);
 uint32_t settings_count(const char *text);
+/* Appends a record with `name` and `value` to `result` for each setting in `text`. */
+void settings_describe(const char *text, struct neap_result *result);
 void settings_plan(const struct settings *s, const char *text, struct plan *plan);
 /* Makes this table the group's, as far as it can be set here. */
 void settings_adopt(struct settings *s, const struct table *table);

@@ -93,6 +93,17 @@ uint32_t settings_count(const char *text)
   return count;
 }
 
+void settings_describe(const char *text, struct neap_result *result)
+{
+  struct row row;
+  while (next_row(&text, &row)) {
+    neap_result_record(result, NULL);
+    neap_result_bytes(result, "name", row.name.at, row.name.len);
+    neap_result_bytes(result, "value", row.value.at, row.value.len);
+    neap_result_end(result);
+  }
+}
+
 /* ---- tables ---- */
 
 int settings_compare(const struct table *a, const struct table *b)

@@ -116,24 +116,22 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   if (p->known) t->places--;
 }
 
-/* An operation: each known place on a line. */
-int neap_transport_places(struct neap_layer *layer, const char *argument, char *out)
+/* Implements the `list_addresses` operation. */
+int neap_transport_places(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
-  char who[NEAP_ADDR_TEXT], where[NEAP_ADDR_TEXT];
+  char address[NEAP_ADDR_TEXT];
   struct neap_place *p;
-  size_t used = 0;
   (void)argument;
-  out[0] = 0;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     if (!p->known) continue;
-    int more = snprintf(out + used, NEAP_OP_TEXT - used, "%s %s%s\n", neap_peer_text(p->peer, who),
-      neap_addr_text(&p->at, where), stranger(t, p) ? " (not in the view)" : "");
-    if (more < 0 || (size_t)more >= NEAP_OP_TEXT - used) {
-      out[used] = 0; /* The line that was cut goes. */
-      break;
-    }
-    used += (size_t)more;
+    neap_result_record(result, NULL);
+    neap_result_peer(result, "member", p->peer);
+    neap_result_string(result, "physical_address", neap_addr_text(&p->at, address));
+    neap_result_bool(result, "non_member", stranger(t, p));
+    neap_result_end(result);
   }
   return 0;
 }

@@ -184,6 +184,7 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
 /* The place of `to`; NULL when it is not known: the member is then looked for.
  */
 struct neap_place *neap_transport_place(struct neap_transport *t, struct neap_peer *to);
-int neap_transport_places(struct neap_layer *layer, const char *argument, char *out);
+int neap_transport_places(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 #endif

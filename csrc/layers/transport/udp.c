@@ -284,7 +284,9 @@ static void udp_check(const struct neap_layer *layer)
 }
 
 static const struct neap_op udp_ops[] = {
-  {"where", "The places of members that are known, one on a line.", neap_transport_places},
+  {"list_addresses",
+    "Lists the address cache: member, physical_address and non_member (not in the view).",
+    neap_transport_places},
   {0},
 };
 
@@ -298,7 +300,7 @@ const struct neap_class neap_udp = {
   .headers = neap_transport_headers,
   .attrs = udp_attrs,
   .ops = udp_ops,
-  .readonly = "where",
+  .readonly = "list_addresses",
   .open = udp_open,
   .down = udp_down,
   .event = udp_event,

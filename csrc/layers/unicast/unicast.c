@@ -335,11 +335,13 @@ void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m,
 
 /* What the prompt can ask of unicast, and do to it. */
 
-/* The peer with this name or address, which is another; else says who there is. */
-static int find(struct neap_layer *layer, const char *argument, char *out, struct peer **found)
+/* Finds the remote peer whose name or address is `argument`. Returns 0, or a negative code with a
+ * message in `result`. */
+static int find(
+  struct neap_layer *layer, const char *argument, struct neap_result *result, struct peer **found)
 {
   struct neap_addr addr;
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
+  struct neap_text text = neap_text_of(result->error, sizeof result->error);
   const char *wanted = argument ? argument : "";
   bool address = neap_addr_parse(wanted, &addr);
   struct neap_suggestion near = neap_suggestion_for(wanted);
@@ -351,13 +353,13 @@ static int find(struct neap_layer *layer, const char *argument, char *out, struc
       continue;
     *found = p;
     if (!p->peer->self) return 0;
-    neap_text_add(&text, "nothing gets lost on the way to oneself");
+    neap_text_add(&text, "unicast: expected the name of a remote peer, got the local member");
     return NEAP_REFUSED;
   }
   if (*wanted)
-    neap_text_add(&text, "no peer '%.64s'", wanted);
+    neap_text_add(&text, "unicast: unknown peer '%.64s'", wanted);
   else
-    neap_text_add(&text, "the name of a peer is wanted, such as \"bob\"");
+    neap_text_add(&text, "unicast: expected the name of a peer, such as \"bob\"");
   neap_suggestion_append(&text, &near);
   return NEAP_NOT_A_MEMBER;
 }
@@ -367,109 +369,123 @@ static const char *mode_word(unsigned mode)
   return mode == NEAP_UNI_ACK_MODE ? "ack" : "nak";
 }
 
-static void show_out(struct neap_text *text, const struct out *o)
+static void describe_sender(struct neap_result *result, const struct out *o)
 {
-  const struct neap_window *w = &o->window;
-  neap_text_add(text,
-    " to=%u low=%" PRIu64 " high=%" PRIu64 " bytes=%" PRIu64 " mode=%s epoch=%u%s%s", o->conn,
-    w->low, w->high, w->bytes, mode_word(o->mode), o->epoch, o->turn ? " toggling" : "",
-    o->syncing ? " syncing" : "");
+  neap_result_record(result, "send");
+  neap_result_uint(result, "conn_id", o->conn);
+  neap_result_string(result, "mode", mode_word(o->mode));
+  neap_result_uint(result, "epoch", o->epoch);
+  neap_result_uint(result, "low", o->window.low);
+  neap_result_uint(result, "high", o->window.high);
+  neap_result_uint(result, "bytes", o->window.bytes);
+  neap_result_bool(result, "changing_mode", o->turn);
+  neap_result_bool(result, "syncing", o->syncing);
+  neap_result_end(result);
 }
 
-static void show_in(struct neap_text *text, const struct in *in)
+static void describe_receiver(struct neap_result *result, const struct in *in)
 {
-  const struct neap_window *w = &in->window;
-  uint64_t gaps = in->heard - w->hd - w->waiting;
-  neap_text_add(text,
-    " from=%u applied=%" PRIu64 " received=%" PRIu64 " heard=%" PRIu64 " gaps=%" PRIu64
-    " reported=%" PRIu64 " mode=%s epoch=%u%s",
-    in->conn, in->run->applied, w->high, in->heard, gaps, in->reported, mode_word(in->mode),
-    in->epoch, in->closing ? " closing" : "");
+  neap_result_record(result, "receive");
+  neap_result_uint(result, "conn_id", in->conn);
+  neap_result_string(result, "mode", mode_word(in->mode));
+  neap_result_uint(result, "epoch", in->epoch);
+  neap_result_uint(result, "applied", in->run->applied);
+  neap_result_uint(result, "received", in->window.high);
+  neap_result_uint(result, "highest_known", in->heard);
+  neap_result_uint(result, "missing", in->heard - in->window.hd - in->window.waiting);
+  neap_result_uint(result, "acked", in->reported);
+  neap_result_bool(result, "closing", in->closing);
+  neap_result_end(result);
 }
 
-static int show_windows(struct neap_layer *layer, const char *argument, char *out)
+static int op_windows(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  struct neap_text text = neap_text_of(out, NEAP_OP_TEXT);
   const struct peer *p;
   (void)argument;
+  neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
-    char name[NEAP_ADDR_TEXT];
     const struct in *in = &p->in;
     if (!p->peer) continue;
-    neap_text_add(&text, "%s", neap_peer_text(p->peer, name));
-    if (p->out.open) show_out(&text, &p->out);
-    if (in->open) show_in(&text, in);
-    if (in->early.count) neap_text_add(&text, " early=%u", in->early.count);
-    if (in->remembered)
-      neap_text_add(&text, " remembers=%u at=%" PRIu64, in->old_conn, in->old_applied);
-    if (p->rtt) neap_text_add(&text, " rtt=%.1fms", (double)p->rtt / 1e6);
+    neap_result_record(result, NULL);
+    neap_result_peer(result, "member", p->peer);
+    if (p->out.open) describe_sender(result, &p->out);
+    if (in->open) describe_receiver(result, in);
+    if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);
+    if (in->remembered) {
+      neap_result_uint(result, "previous_conn_id", in->old_conn);
+      neap_result_uint(result, "previous_applied", in->old_applied);
+    }
+    if (p->rtt) neap_result_duration(result, "rtt", p->rtt);
     if (!p->member && !p->peer->self)
-      neap_text_add(&text, " left=%.1fs", (double)(neap_now(layer) - p->left) / 1e9);
-    neap_text_add(&text, "\n");
+      neap_result_duration(result, "non_member_for", neap_now(layer) - p->left);
+    neap_result_end(result);
   }
   return 0;
 }
 
-static int close_both(struct neap_layer *layer, const char *argument, char *out)
+static int close_both(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   neap_unicast_close_out(u, p, true);
   neap_unicast_forget(u, p);
   return 0;
 }
 
-static int expire(struct neap_layer *layer, const char *argument, char *out)
+static int expire(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   neap_unicast_expire((struct unicast *)layer, p);
   return 0;
 }
 
-static int forget(struct neap_layer *layer, const char *argument, char *out)
+static int op_drop_receiver(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   neap_warn(layer, p->peer, "its messages may come twice: its table was lost by hand");
   neap_unicast_drop_in((struct unicast *)layer, p);
   return 0;
 }
 
-static int lose(struct neap_layer *layer, const char *argument, char *out)
+static int op_drop_sender(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   neap_unicast_close_out((struct unicast *)layer, p, false);
   return 0;
 }
 
-static int sync_now(struct neap_layer *layer, const char *argument, char *out)
+static int sync_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   neap_unicast_sync((struct unicast *)layer, p);
   return 0;
 }
 
-static int set_mode(
-  struct neap_layer *layer, const char *argument, char *out, enum neap_uni_mode mode)
+static int set_mode(struct neap_layer *layer, const char *argument, struct neap_result *result,
+  enum neap_uni_mode mode)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  int code = find(layer, argument, out, &p);
+  int code = find(layer, argument, result, &p);
   if (code) return code;
   const char *why = NULL;
-  if (!p->peer->generation) why = "it is not a Neap member and could not follow";
-  if (!neap_unicast_may_toggle(p)) why = "it has not followed the last changes of it";
+  if (!p->peer->generation) why = "the peer is not a Neap member";
+  if (!neap_unicast_may_toggle(p)) why = "the peer has not acknowledged the previous mode changes";
   if (why) {
-    snprintf(out, NEAP_OP_TEXT, "%s", why);
+    snprintf(result->error, sizeof result->error, "cannot change the unicast mode for '%s': %s",
+      argument, why);
     return NEAP_REFUSED;
   }
   neap_unicast_toggle(u, p, mode);
@@ -477,22 +493,22 @@ static int set_mode(
   return 0;
 }
 
-static int set_ack(struct neap_layer *layer, const char *argument, char *out)
+static int set_ack(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  return set_mode(layer, argument, out, NEAP_UNI_ACK_MODE);
+  return set_mode(layer, argument, result, NEAP_UNI_ACK_MODE);
 }
 
-static int set_nak(struct neap_layer *layer, const char *argument, char *out)
+static int set_nak(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  return set_mode(layer, argument, out, NEAP_UNI_NAK_MODE);
+  return set_mode(layer, argument, result, NEAP_UNI_NAK_MODE);
 }
 
-static int trigger_xmit(struct neap_layer *layer, const char *argument, char *out)
+static int trigger_xmit(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
   (void)argument;
-  (void)out;
+  (void)result;
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
     neap_unicast_ask_gaps(u, p);
@@ -502,25 +518,33 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, char *ou
 }
 
 const struct neap_op neap_unicast_ops[] = {
-  {"windows", "Both halves of each peer's connections, one peer on a line.", show_windows},
-  {"ack", "Sends to a peer in ack mode from now on, until `retransmission` is set.", set_ack},
-  {"nak", "The same in nak mode.", set_nak},
-  {"sync_now", "Asks a peer where its connection begins, now, whatever is known of it.", sync_now},
-  {"close", "Ends the connections with a peer, both ways; what is not reported is lost.",
+  {"windows",
+    "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes) "
+    "and receive (conn_id, mode, epoch, applied, received, missing, acked). A closed direction is "
+    "absent.",
+    op_windows},
+  {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", set_ack},
+  {"nak", "Sends to the named peer in nak mode until `retransmission` is next set.", set_nak},
+  {"sync_now",
+    "Resynchronizes the connection from the named peer by requesting its id and first seqno.",
+    sync_now},
+  {"close", "Closes both directions to the named peer. Unacknowledged messages are lost.",
     close_both},
   {"expire",
-    "Does now what age would do: forgets the receiving half from a peer, which is remembered, and "
-    "closes the sending half if everything is reported. Nothing is lost or comes twice.",
+    "Expires the connections to the named peer as an idle timeout would. The send side closes only "
+    "if everything is acknowledged, so no message is lost or duplicated.",
     expire},
-  {"forget",
-    "Loses the receiving half from a peer at once, memory and all: for tests. What was applied "
-    "and not reported comes again, and TROUBLE says so.",
-    forget},
-  {"lose",
-    "Loses the sending half to a peer without telling it: for tests. What is not reported is "
-    "lost, and RESET says so.",
-    lose},
-  {"trigger_xmit", "Asks for every gap and sends every unreported tail again, now.", trigger_xmit},
+  {"drop_receiver",
+    "Discards all receive state for the named peer and emits a warning, for tests. Messages that "
+    "were applied but not acknowledged are delivered again.",
+    op_drop_receiver},
+  {"drop_sender",
+    "Discards the send state for the named peer without notifying it, for tests. Unacknowledged "
+    "messages are lost, which is reported as a connection reset.",
+    op_drop_sender},
+  {"trigger_xmit",
+    "Requests all missing messages and retransmits the last unacknowledged message to each peer.",
+    trigger_xmit},
   {0},
 };
 

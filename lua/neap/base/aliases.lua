@@ -21,6 +21,13 @@ aliases.attributes = {
 
 -- Layer operations, by layer name.
 aliases.operations = {
+  check_fifo = { settled = "check_complete" },
+  fd_all = { ages = "last_heard" },
+  gms = { doing = "status" },
+  ping = { known = "list_members" },
+  rsvp = { waiting = "list_pending" },
+  udp = { where = "list_addresses" },
+  unicast = { forget = "drop_receiver", lose = "drop_sender" },
 }
 
 -- Keys of the table that is passed to neap.layer, and of the declarations in it.

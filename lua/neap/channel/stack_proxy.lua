@@ -9,6 +9,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
@@ -18,6 +19,7 @@ local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local Record = require "neap.runtime.recorder"
+local result = require "neap.runtime.result"
 local suggest = require "neap.base.suggest"
 
 local Stack = {}
@@ -90,6 +92,7 @@ function Layer.__index(self, name)
   local attr = C.neap_bind_attr_find(layer.class, tostring(name))
   if attr ~= nil then return read(layer, attr) end
   local instance = require("neap.layer").instance(layer)
+  name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
   local op = op_of(layer.class, name)
   if op and instance then
     return function(layer_self, ...)
@@ -145,16 +148,18 @@ function Stack.class_of(value)
   return ffi.string(live_layer(value[who], value[label]).class.name)
 end
 
--- Runs an operation: its answer, or nil, code, detail.  A table is handed on as rows.
+--- Runs an operation of a C layer.
+---@param argument? any converted to a string; a table becomes `name=value` pairs
+---@return any result a scalar or a neap.Result; true if there is no value; nil on failure
+---@return string? code
+---@return string? detail
 function Stack.operate(channel, layer, name, argument)
   local inside = channel[PRIVATE]
   live_layer(channel, layer) -- The function may have been taken while it was open.
   if type(argument) == "table" then argument = require("neap.base.format").arguments(argument) end
   watch_op(inside, layer, name, argument)
-  local code, text = core.op(inside.world.handle, inside.id, layer, name,
-    argument ~= nil and tostring(argument) or "")
-  if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)), text end
-  return text ~= "" and text or true
+  return result.decode(core.op(inside.world.handle, inside.id, layer, name,
+    argument ~= nil and tostring(argument) or ""))
 end
 
 -- ---- the stack ----------------------------------------------------------------------------------

@@ -15,6 +15,7 @@
 -- Each member answers, unless its program says neap.serve(channel, "neap.look", nil).
 
 local PRIVATE = require "neap.runtime.private"
+local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local attrs = require "neap.channel.stack_proxy"
 local core = require "neap.core"
@@ -22,6 +23,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
 local suggest = require "neap.base.suggest"
 
@@ -80,16 +82,23 @@ local function operation(channel, name, op, argument)
   if not (" " .. looks .. " "):find(" " .. op .. " ", 1, true) then
     errors.raise("%s:%s() is not asked of others: it may change something", name, op)
   end
-  local text = core.look(inside_of(channel).world.handle, inside_of(channel).id, name, op,
-    argument)
-  return text or errors.raise("%s has no operation '%s'", name, op)
+  local value, code, detail
+  if require("neap.layer").instance(attribute.layer(channel, name)) then
+    local proxy = channel.stack[name]
+    value, code, detail = proxy[op](proxy, argument ~= "" and argument or nil)
+  else
+    value, code, detail = result.decode(core.inspect(inside_of(channel).world.handle,
+      inside_of(channel).id, name, op, argument))
+  end
+  return { value = value, order = result.field_order(value), code = code, detail = detail }
 end
 
 local function layer(channel, name)
   local object, class = layer_named(channel, name), attribute.layer(channel, name).class
   local values = {}
   for _, row in ipairs(attrs.describe(class)) do values[row.name] = object[row.name] end
-  return { values = values, ops = ops_of(class), text = tostring(object) }
+  return { values = values, ops = ops_of(class), text = tostring(object),
+    class = ffi.string(class.name) }
 end
 
 -- What this member says to a path; raises what is wrong with it.
@@ -134,9 +143,11 @@ function Layer.__index(self, key)
   local known = self[fields]
   if known.values[key] ~= nil then return known.values[key] end
   for _, op in ipairs(known.ops) do
-    if op == key then
+    if op == aliases.resolve(aliases.operations[known.class], key) then
       return function(_, argument)
-        return known.ask(("%s:%s %s"):format(known.name, op, tostring(argument or "")))
+        local reply = known.ask(("%s:%s %s"):format(known.name, op, tostring(argument or "")))
+        if reply.code then return reply.value, reply.code, reply.detail end
+        return result.wrap(reply.value, reply.order)
       end
     end
   end
@@ -153,7 +164,7 @@ local function layer_of(self, name)
     local ask = self[ask_of]
     local found = ask(name)
     layers[name] = setmetatable({ [fields] = { name = name, ask = ask, values = found.values,
-      ops = found.ops, text = found.text } }, Layer)
+      ops = found.ops, text = found.text, class = found.class } }, Layer)
   end
   return layers[name]
 end

@@ -26,6 +26,7 @@ local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local self_of = require "neap.layer.instance"
 local stack = require "neap.stack"
+local wrap_result = require("neap.runtime.result").wrap
 
 local layer = {}
 
@@ -209,7 +210,8 @@ function layer.operate(instance, name, ...)
   local function finish(...)
     settle(instance)
     C.neap_bind_flush(instance.c)
-    return ...
+    if type((...)) ~= "table" then return ... end
+    return wrap_result((...)), select(2, ...)
   end
   return finish(instance.class.ops[name](instance.object, ...))
 end

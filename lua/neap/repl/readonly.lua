@@ -4,6 +4,7 @@
 -- in `looks`.  What sends, sets, leaves or makes a layer do something is answered with the way to
 -- do it.
 
+local aliases = require "neap.base.aliases"
 local attrs = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
 local errors = require "neap.base.errors"
@@ -44,6 +45,7 @@ local function layer_of(layer, name)
   local class = attrs.class_of(layer)
   local row = reference.layer(class)
   return object(layer, name, function(_, key)
+    key = aliases.resolve(aliases.operations[class], key)
     for _, op in ipairs(row and row.ops or {}) do
       if op.name == key and op.readonly then
         return function(_, argument) return layer[key](layer, argument) end

@@ -14,8 +14,8 @@ local time, names = Scene.time, Scene.names
 -- Who has not reported the toggle of this member's multicasts.
 local function followers(scene, channel)
   local own, list = scene:stream(channel, channel.name), {}
-  for _, row in ipairs((scene:rows(channel, "nakack", "windows"))) do
-    if own and own.toggled and row.name ~= channel.name and row.has < own.toggled then
+  for _, row in ipairs((scene:inspect(channel, "nakack", "windows"))) do
+    if own and own.mode_change_seqno and row.member ~= channel.name and row.acked < own.mode_change_seqno then
       list[#list + 1] = row
     end
   end
@@ -27,12 +27,12 @@ local function of_multicasts(scene, channel)
   local list, own = followers(scene, channel)
   local answer = Answer.new ""
   for _, row in ipairs(list) do
-    answer:held_by(row.name):add("%s has reported #%d, and no more for %s", row.name, row.has,
-      row["for"] and time(quantity.ns(row["for"])) or "0 s")
-    answer:found(member.findings(scene, channel, row.name, own.toggled))
+    answer:held_by(row.member):add("%s has reported #%d, and no more for %s", row.member, row.acked,
+      row.stalled_for and time(quantity.ns(row.stalled_for)) or "0 s")
+    answer:found(member.findings(scene, channel, row.member, own.mode_change_seqno))
   end
   answer.sentence = ("%s.nakack is in %s mode since #%d, and %s %s not followed"):format(
-    channel.name, own.mode, own.toggled or 0, names(answer.who), #answer.who == 1 and "has"
+    channel.name, own.mode, own.mode_change_seqno or 0, names(answer.who), #answer.who == 1 and "has"
     or "have")
   return answer
 end
@@ -40,8 +40,8 @@ end
 local function of_unicasts(scene, channel)
   if scene:number(channel, "unicast", "mode_pending") == 0 then return end
   local answer = Answer.new ""
-  for _, line in ipairs(scene:lines(channel, "unicast", "windows")) do
-    local name = line:find " toggling" and line:match "^(.-) to="
+  for _, line in ipairs(scene:inspect(channel, "unicast", "windows")) do
+    local name = line.send and line.send.changing_mode and line.member
     if name then answer:held_by(name):found(member.findings(scene, channel, name)) end
   end
   answer.sentence = ("a change of %s.unicast.retransmission waits for %s"):format(channel.name,

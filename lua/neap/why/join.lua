@@ -74,8 +74,8 @@ end
 
 local function sentence_of(scene, channel)
   local view = channel:view()
-  local doing = scene:lines(channel, "gms", "doing")[1] or "does not say what it does"
-  if not view then return ("%s has not joined: it %s"):format(channel.name, doing) end
+  local doing = scene:inspect(channel, "gms", "status")
+  if not view then return ("%s has not joined: %s"):format(channel.name, doing) end
   if #view.members == 1 then return ("%s is alone: %s"):format(channel.name, doing) end
   return ("%s is a member of view %s { %s }"):format(channel.name, view.id,
     table.concat(view.members, " "))

@@ -179,13 +179,13 @@ local function stream(list, scene, channel, sender, last)
   local row = scene:stream(channel, sender)
   if not row then
     add(list, nil, "%s does not know the stream of %s", channel.name, sender)
-  elseif row.stopped then
+  elseif row.unrecoverable then
     add(list, ("%s:close(), and join it again"):format(channel.name),
       "%s lacks %s#%d, which nobody has any more, and asks no longer", channel.name, sender,
       row.received + 1)
-  elseif row.received < last or row.gaps > 0 then
+  elseif row.received < last or row.missing > 0 then
     add(list, nil, "%s has %s of %s#%d%s", channel.name, row.received > 0 and "#" .. row.received
-      or "nothing", sender, last, row.gaps > 0 and (", and lacks %d before that"):format(row.gaps)
+      or "nothing", sender, last, row.missing > 0 and (", and lacks %d before that"):format(row.missing)
       or "")
   elseif row.applied < last then
     add(list, nil, "%s has received %s#%d, and is done with #%d", channel.name, sender,
@@ -230,8 +230,8 @@ end
 local function from_afar(scene, list, from, name)
   local heard = member.heard(scene, from, name)
   if heard then add(list, nil, "%s: %s", name, heard) end
-  for _, line in ipairs(scene:lines(from, "gms", "decisions")) do
-    if line:sub(1, #name + 1) == name .. " " then add(list, nil, "decided: %s", line) end
+  for _, line in ipairs(scene:inspect(from, "gms", "decisions")) do
+    if line.member == name then add(list, nil, "decided: %s", line) end
   end
   add(list, ("on(%q, \"why\"), or neap repl --attach where it runs"):format(name),
     "what %s does is not seen from here", name)

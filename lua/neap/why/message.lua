@@ -15,12 +15,12 @@ local function at_member(scene, channel, name, seqno, answer)
   local report = scene:stream(channel, name)
   if row and row.applied >= seqno then return true end
   answer:held_by(name)
-  if row and row.received >= seqno and row.gaps == 0 then
+  if row and row.received >= seqno and row.missing == 0 then
     answer:add("%s has it, and is done with #%d", name, row.applied)
   elseif row then
     answer:add("%s lacks it, or one before it: it has %s, %d missing", name, row.received > 0
-      and "up to #" .. row.received or "nothing", math.max(row.gaps, seqno - row.received))
-  elseif not scene.sim and name ~= channel.name and report and report.has >= seqno then
+      and "up to #" .. row.received or "nothing", math.max(row.missing, seqno - row.received))
+  elseif not scene.sim and name ~= channel.name and report and report.acked >= seqno then
     return true
   else
     answer:add("%s has not reported it", name)

@@ -27,8 +27,8 @@ local function by_votes(scene, channel, answer)
   local coordinator = view and scene:member(view.coordinator, channel.cluster)
   for _, one in ipairs(coordinator and coordinator ~= channel and { channel, coordinator }
     or { channel }) do
-    for _, line in ipairs(scene:lines(one, "stable", "held_back_by")) do
-      if line ~= "nobody" then answer:add("%s says: %s", one.name, line) end
+    for _, line in ipairs(scene:inspect(one, "stable", "held_back_by")) do
+      answer:add("%s says: %s", one.name, line)
     end
   end
   if coordinator ~= channel and not coordinator then
@@ -39,7 +39,7 @@ end
 
 -- Is this member behind, as far as anybody can see?  In nak mode it may just not have been asked.
 local function is_behind(scene, channel, row, last)
-  local other = scene:member(row.name, channel.cluster)
+  local other = scene:member(row.member, channel.cluster)
   local its = other and scene:stream(other, channel.name)
   if not its then return other == nil and not scene.sim, nil end
   return its.applied < last, its.applied
@@ -47,12 +47,12 @@ end
 
 -- The lowest report, which is what is freed up to, and how many have said more, but not all.
 local function least(scene, channel)
-  local lowest, more, rows = nil, 0, scene:rows(channel, "nakack", "windows")
+  local lowest, more, rows = nil, 0, scene:inspect(channel, "nakack", "windows")
   for _, row in ipairs(rows) do
-    if row.lacks and (not lowest or row.has < lowest) then lowest = row.has end
+    if row.unacked and (not lowest or row.acked < lowest) then lowest = row.acked end
   end
   for _, row in ipairs(rows) do
-    if row.lacks and row.has > lowest then more = more + 1 end
+    if row.unacked and row.acked > lowest then more = more + 1 end
   end
   return lowest, more
 end
@@ -63,13 +63,13 @@ local function multicasts(scene, channel)
   local answer = Answer.new(("%s keeps %s#%d..#%d (%s)"):format(channel.name, channel.name,
     own.low + 1, own.received, tostring(quantity.size(own.bytes))))
   local last, more = least(scene, channel)
-  for _, row in ipairs((scene:rows(channel, "nakack", "windows"))) do
-    if row.lacks and row.has == last then
+  for _, row in ipairs((scene:inspect(channel, "nakack", "windows"))) do
+    if row.unacked and row.acked == last then
       local behind, applied = is_behind(scene, channel, row, own.received)
-      local findings = member.findings(scene, channel, row.name, own.received)
-      if own.mode == "ack" or behind or #findings > 0 then answer:held_by(row.name) end
-      answer:add("%s has reported #%d of #%d, and no more for %s%s", row.name, row.has,
-        own.received, time(quantity.ns(row["for"])), applied == own.received
+      local findings = member.findings(scene, channel, row.member, own.received)
+      if own.mode == "ack" or behind or #findings > 0 then answer:held_by(row.member) end
+      answer:add("%s has reported #%d of #%d, and no more for %s%s", row.member, row.acked,
+        own.received, time(quantity.ns(row.stalled_for)), applied == own.received
         and ("; it is done with #%d"):format(applied) or "")
       answer:found(findings)
     end
@@ -86,12 +86,12 @@ local function multicasts(scene, channel)
 end
 
 local function unicasts(scene, channel, answer)
-  for _, row in ipairs((scene:rows(channel, "unicast", "windows"))) do
-    if row.low and row.high and row.low < row.high then
-      local findings = member.findings(scene, channel, row.name)
-      answer = answer or Answer.new(("%s keeps what it sent to %s"):format(channel.name, row.name))
-      answer:held_by(row.name):add("#%d..#%d to %s (%s) are not reported", row.low + 1, row.high,
-        row.name, tostring(quantity.size(row.bytes))):found(findings)
+  for _, row in ipairs((scene:inspect(channel, "unicast", "windows"))) do
+    if row.send and row.send.low < row.send.high then
+      local findings = member.findings(scene, channel, row.member)
+      answer = answer or Answer.new(("%s keeps what it sent to %s"):format(channel.name, row.member))
+      answer:held_by(row.member):add("#%d..#%d to %s (%s) are not reported", row.send.low + 1, row.send.high,
+        row.member, tostring(quantity.size(row.send.bytes))):found(findings)
     end
   end
   return answer

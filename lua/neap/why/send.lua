@@ -15,11 +15,11 @@ local time, names, set_to = Scene.time, Scene.names, Scene.set_to
 
 -- "bob: has not acknowledged ann#6 for 1.0 s"; a list of names.
 local function sentence(scene, channel, row)
-  local of = row.place and ("%s#%d"):format(channel.name, row.place) or "a send of " .. channel.name
-  if row.to ~= "all" then of = of .. " to " .. row.to end
-  local text = ("waits for %s: %s not acknowledged %s for %s"):format(names(row.names),
-    #row.names == 1 and "has" or "have", of, time(row.age))
-  local heard = #row.names == 1 and member.heard(scene, channel, row.names[1])
+  local of = row.seqno and ("%s#%d"):format(channel.name, row.seqno) or "a send of " .. channel.name
+  if row.to then of = of .. " to " .. row.to end
+  local text = ("waits for %s: %s not acknowledged %s for %s"):format(names(row.missing),
+    #row.missing == 1 and "has" or "have", of, time(row.age))
+  local heard = #row.missing == 1 and member.heard(scene, channel, row.missing[1])
   return heard and text .. "; " .. heard or text
 end
 
@@ -27,16 +27,16 @@ end
 function send.explain(scene, channel, row)
   local answer = Answer.new(sentence(scene, channel, row))
   local wrong = false
-  for _, name in ipairs(row.names) do
-    local heard = #row.names > 1 and member.heard(scene, channel, name)
+  for _, name in ipairs(row.missing) do
+    local heard = #row.missing > 1 and member.heard(scene, channel, name)
     if heard then answer:add("%s: %s", name, heard) end
-    local findings = member.findings(scene, channel, name, row.to == "all" and row.place or nil)
+    local findings = member.findings(scene, channel, name, not row.to and row.seqno or nil)
     wrong = wrong or member.are_wrong(findings)
     answer:held_by(name):found(findings)
   end
-  answer:add("it wants %s%s", row["for"], row.left and (", for %s more"):format(time(row.left))
+  answer:add("it wants %s%s", row.ack_on, row.expires_in and (", for %s more"):format(time(row.expires_in))
     or ", without a time limit")
-  answer.stuck = wrong or tonumber(row.age) >= ON_ITS_WAY
+  answer.stuck = wrong or row.age.ns >= ON_ITS_WAY
   if not wrong and scene.sim then
     answer:attempt "sim:run \"10ms\" (what it waits for is on its way)"
   end
@@ -46,7 +46,7 @@ end
 -- The ticket of a handle that is under way.
 local function row_of(scene, channel, handle)
   for _, row in ipairs(scene:waiting(channel)) do
-    if Scene.inside(channel).tickets[row.ticket] == handle then return row end
+    if Scene.inside(channel).tickets[row.request_id] == handle then return row end
   end
 end
 
@@ -55,8 +55,8 @@ function send.handle(scene, channel, handle)
   local row = row_of(scene, channel, handle)
   if row then return send.explain(scene, channel, row) end
   if not handle.result then
-    return send.explain(scene, channel, { names = handle.missing, to = "all",
-      age = scene.world:now() - handle.began, ["for"] = "its place in a turn" })
+    return send.explain(scene, channel, { missing = handle.missing,
+      age = quantity.time(scene.world:now() - handle.began), ack_on = "its place in a turn" })
   end
   if handle.result[1] then return Answer.new("it has ended well", false) end
   local answer = Answer.new(("it has ended: %s, missing %s"):format(tostring(handle.result[2]),
@@ -83,8 +83,8 @@ end
 -- Whose credits are used up most.
 local function least_credits(scene, channel, class)
   local least, who
-  for _, line in ipairs(scene:lines(channel, class, "credits")) do
-    local name, left = line:match "^(.-)%s+(%-?%d+) left"
+  for _, line in ipairs(scene:inspect(channel, class, "credits")) do
+    local name, left = line.member, line.remaining
     left = tonumber(left)
     if left and (not least or left < least) then least, who = left, name end
   end
@@ -110,19 +110,19 @@ local function by_window(scene, channel, answer)
   local own = scene:stream(channel, channel.name)
   answer:add("nakack keeps %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
     tostring(quantity.size(own.bytes)))
-  for _, row in ipairs(scene:rows(channel, "nakack", "windows")) do
-    if row.lacks then
-      answer:held_by(row.name)
-      answer:add("%s has reported #%d, and no more for %s", row.name, row.has,
-        time(quantity.ns(row["for"])))
-      answer:found(member.findings(scene, channel, row.name, own.received))
+  for _, row in ipairs(scene:inspect(channel, "nakack", "windows")) do
+    if row.unacked then
+      answer:held_by(row.member)
+      answer:add("%s has reported #%d, and no more for %s", row.member, row.acked,
+        time(quantity.ns(row.stalled_for)))
+      answer:found(member.findings(scene, channel, row.member, own.received))
     end
   end
 end
 
 local function by_connection(scene, channel, answer, to)
-  local _, rows = scene:rows(channel, "unicast", "windows")
-  local row = rows[to]
+  local rows = scene:inspect(channel, "unicast", "windows")
+  local row = (rows:get(to) or {}).send
   if not row then return end
   answer:held_by(to)
   answer:add("unicast keeps #%d..#%d to %s (%s)", row.low + 1, row.high, to,

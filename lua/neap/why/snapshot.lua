@@ -10,6 +10,7 @@ local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
+local result = require "neap.runtime.result"
 
 local Scene = {}
 Scene.__index = Scene
@@ -92,77 +93,23 @@ function Scene:number(channel, class, name)
   return tonumber(value) or 0
 end
 
--- What an operation that only reads says, line by line.
-function Scene:lines(channel, class, op, argument)
-  local name, list = self:layer(channel, class), {}
-  local text = name and core.look(self.world.handle, own_of(channel).id, name, op, argument)
-  for line in (text or ""):gmatch "[^\n]+" do list[#list + 1] = line end
-  return list
-end
-
--- "bob low=1 has=4 full" as { name = "bob", low = "1", has = "4", full = true }.
-local function row_of(line)
-  local name, rest = line:match "^(.-) (%w+=.*)$"
-  local row = { name = name or line }
-  for word in (rest or ""):gmatch "%S+" do
-    local key, value = word:match "^(%w+)=(.*)$"
-    row[key or word] = value and (tonumber(value) or value) or true
-  end
-  return row
-end
-
--- Rows of an operation such as nakack's `windows`, by name.
-function Scene:rows(channel, class, op)
-  local found = once(self, channel, class .. "." .. op, function()
-    local lines = self:lines(channel, class, op)
-    if lines[#lines] and lines[#lines]:find "^... and more" then -- Each by its name.
-      lines = {}
-      for index, name in ipairs(channel:view() and channel:view().members or {}) do
-        lines[index] = self:lines(channel, class, op, name)[1]
-      end
-    end
-    local rows, by_name = {}, {}
-    for index, line in ipairs(lines) do
-      rows[index] = row_of(line)
-      by_name[rows[index].name] = by_name[rows[index].name] or rows[index]
-    end
-    return { rows, by_name }
+function Scene:inspect(channel, class, op)
+  return once(self, channel, class .. "." .. op, function()
+    local name = self:layer(channel, class)
+    return name and result.decode(core.inspect(self.world.handle, own_of(channel).id, name, op))
+      or result.wrap {}
   end)
-  return found[1], found[2]
 end
 
 function Scene:stream(channel, sender)
-  local _, rows = self:rows(channel, "nakack", "windows")
-  return rows[sender]
+  return self:inspect(channel, "nakack", "windows"):get(sender)
 end
 
--- Sends of a member that wait for answers, oldest first.
-function Scene:waiting(channel)
-  local rows = {}
-  for index, line in ipairs(self:lines(channel, "rsvp", "waiting")) do
-    local row = row_of("send " .. line)
-    row.age, row.left = quantity.ns(row.age), row.left and quantity.ns(row.left)
-    row.names = {}
-    for name in tostring(row.missing):gmatch "[^,]+" do table.insert(row.names, name) end
-    rows[index] = row
-  end
-  return rows
-end
+function Scene:waiting(channel) return self:inspect(channel, "rsvp", "list_pending") end
 
--- How long ago `name` was heard by this member, and if it suspects it; nil: it does not watch.
 function Scene:heard(channel, name)
-  local ages = once(self, channel, "ages", function()
-    local by_name = {}
-    for _, line in ipairs(self:lines(channel, "fd_all", "ages")) do
-      local who, age, rest = line:match "^(.-) (%d[%w.]*)(.*)$"
-      if who then
-        by_name[who] = { tonumber(quantity.ns(age)), rest:find "suspected" ~= nil }
-      end
-    end
-    return by_name
-  end)
-  local found = ages[name]
-  if found then return found[1], found[2] end
+  local found = self:inspect(channel, "fd_all", "last_heard"):get(name)
+  if found then return found.age.ns, found.suspected end
 end
 
 -- Where sends to `name` (nil: to all) are bounded; rows as core.gate gives them, or nil.
@@ -209,7 +156,7 @@ end
 
 -- 1.0 s, 12.3 ms: how long something has been so.
 function Scene.time(ns)
-  ns = tonumber(ns)
+  ns = tonumber(quantity.is(ns) and ns.ns or ns)
   if ns >= 1e9 then return ("%.1f s"):format(ns / 1e9) end
   return ("%.1f ms"):format(ns / 1e6)
 end

@@ -14,8 +14,8 @@ local function decisions(scene, watchers, name)
   local list = {}
   for _, channel in ipairs(watchers) do
     local texts = {}
-    for _, line in ipairs(scene:lines(channel, "gms", "decisions")) do
-      if line:sub(1, #name + 1) == name .. " " then texts[#texts + 1] = line:sub(#name + 2) end
+    for _, line in ipairs(scene:inspect(channel, "gms", "decisions")) do
+      if line.member == name then texts[#texts + 1] = line.action .. ": " .. line.reason end
     end
     for index = math.max(1, #texts - DECISIONS + 1), #texts do
       list[#list + 1] = { by = channel.name, text = texts[index] }

@@ -99,7 +99,7 @@ describe("the checkers", function()
         end)
       end
       g.sim:run "30s"
-      for _, name in ipairs(g.names) do g[name].stack.check_fifo:settled() end
+      for _, name in ipairs(g.names) do g[name].stack.check_fifo:check_complete() end
       assert.same({}, g.sim:violations())
       for _, name in ipairs(g.names) do
         for _, layer in ipairs { "check_fifo", "check_frag" } do
@@ -125,7 +125,7 @@ describe("the checkers", function()
     g.ann:send "lost"
     g.sim:run "1s"
     assert.same({}, g.sim:violations())
-    g.ann.stack.check_fifo:settled()
+    g.ann.stack.check_fifo:check_complete()
     assert.matches("of ann's %d+ multicasts #%d+ never came", g.sim:violations()[1])
   end)
 
@@ -136,7 +136,7 @@ describe("the checkers", function()
     g.ann:send("lost", { to = "bob" })
     g.sim:run "1s"
     assert.same({}, g.sim:violations())
-    g.ann.stack.check_fifo:settled()
+    g.ann.stack.check_fifo:check_complete()
     assert.matches("of ann's %d+ unicasts #%d+ never came", g.sim:violations()[1])
   end)
 

@@ -22,7 +22,7 @@ describe("drop", function()
     for n = 1, 20 do g.ann:send(tostring(n)) end
     g.sim:settle()
     assert.equal(group.sequence(20), g:got "bob")
-    assert.equal("no rules", g.bob.stack.drop:list())
+    assert.same({}, g.bob.stack.drop:list())
     assert.equal(0, g.bob.drop.hits)
   end)
 
@@ -32,7 +32,7 @@ describe("drop", function()
         local g = group.new { stack = stack "udp", seed = seed,
           with = { nakack = { retransmission = mode } } }
         local n = 1 + seed % 5
-        assert.equal("1", g.bob.stack.drop:rule {
+        assert.equal(1, g.bob.stack.drop:rule {
           layer = "nakack", from = "ann", body = tostring(n), way = "up", times = 1 })
         g:call(function()
           for i = 1, 5 do
@@ -63,10 +63,12 @@ describe("drop", function()
     g.sim:run "10s"
     table.sort(g.bodies.bob)
     assert.same({ "to bob", "x y" }, g.bodies.bob)
-    assert.equal('1: layer="nakack" seqno=1000000 type="msg", 0 hits\n'
-      .. ('2: from="%s" layer="unicast" times=2 to="bob" type="data", 2 hits\n'):format(
-        g.ann.address)
-      .. '3: body="x y\\x00\\"" from="cho", 1 hits', drop:list())
+    assert.same({
+      { id = 1, hits = 0, match = 'layer="nakack" seqno=1000000 type="msg"' },
+      { id = 2, hits = 2,
+        match = ('from="%s" layer="unicast" times=2 to="bob" type="data"'):format(g.ann.address) },
+      { id = 3, hits = 1, match = 'body="x y\\x00\\"" from="cho"' },
+    }, drop:list())
     assert.equal(3, g.bob.drop.hits)
     assert.equal(3, g.bob.drop.rules)
   end)
@@ -90,12 +92,13 @@ describe("drop", function()
     local drop = g.bob.stack.drop
     for _ = 1, 3 do drop:rule { layer = "nakack", body = "x" } end
     assert.is_true(drop:clear(2))
-    assert.same({ nil, "refused", "there is no rule '2'" }, { drop:clear(2) })
+    assert.same({ nil, "refused", "cannot clear drop rule '2': no such rule id" },
+      { drop:clear(2) })
     assert.equal(2, g.bob.drop.rules)
     assert.is_true(drop:clear())
-    assert.equal("no rules", drop:list())
-    assert.equal("4", drop:rule {}) -- Numbers are never used again.
-    assert.equal("4: everything, 0 hits", drop:list())
+    assert.same({}, drop:list())
+    assert.equal(4, drop:rule {}) -- Rule ids are never reused.
+    assert.same({ { id = 4, match = "", hits = 0 } }, drop:list())
   end)
 
   it("has a rule from the stack file, which may be set anew", function()

@@ -2,7 +2,7 @@
 
 local membership = require "support.membership"
 
--- What each member decided, one a line: "ann: cho taken in: it asked".
+-- What each member decided, one a line: "ann: cho admitted: join requested".
 local function watched(options)
   local group, told = membership.group(options or { latency = "1ms" }), {}
   local join = group.join
@@ -33,10 +33,12 @@ describe("decisions", function()
     group:form { "ann", "bob", "cho" }
     group:leave "bob":wait({ "ann", "cho" }, 3e9)
     group:leave "ann":run "2s"
-    tells(told, "ann: ann begins alone: nobody was heard", "ann: bob taken in: it asked",
-      "ann: cho taken in: it asked", "bob: bob leaves: asked to", "ann: bob let go: it leaves",
-      "ann: ann leaves: asked to", "cho: ann took over from it: it leaves",
-      "cho: ann let go: it leaves")
+    tells(told, "ann: ann founded: nobody was heard", "ann: bob admitted: join requested",
+      "ann: cho admitted: join requested", "bob: bob leaving: requested by the application",
+      "ann: bob removed: leave requested",
+      "ann: ann leaving: requested by the application",
+      "cho: ann replaced_as_coordinator: it leaves",
+      "cho: ann removed: leave requested")
     group:close()
   end)
 
@@ -44,7 +46,8 @@ describe("decisions", function()
     local group, told = watched()
     group:form { "ann", "bob", "cho" }
     group:kill "ann":wait({ "bob", "cho" }, 10e9)
-    tells(told, "bob: ann suspected: silent for 4", "bob: ann took over from it: it is suspected",
+    tells(told, "bob: ann suspected: silent for 4",
+      "bob: ann replaced_as_coordinator: it is suspected",
       "bob: ann excluded: it is suspected")
     group:close()
   end)
@@ -56,8 +59,8 @@ describe("decisions", function()
     group:run "12s"
     group.sim:resume "cho"
     group:wait({ "ann", "bob", "cho" }, 20e9)
-    tells(told, "ann: cho excluded: it is suspected", "cho: cho begins anew: excluded",
-      "ann: cho taken in: it asked")
+    tells(told, "ann: cho excluded: it is suspected", "cho: cho rejoining: excluded",
+      "ann: cho admitted: join requested")
     group:close()
   end)
 
@@ -67,19 +70,19 @@ describe("decisions", function()
     group:gms("ann"):suspect "ann" -- Nobody suspects itself.
     group:gms("cho"):suspect "bob"
     group.sim:run "1ms"
-    tells(told, "cho: bob suspected: told so by hand")
+    tells(told, "cho: bob suspected: requested by gms:suspect")
     group:close()
   end)
 
   it("are told to the operator: the last 32, oldest first", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
-    assert.equal("ann begins alone: nobody was heard\nbob taken in: it asked\n",
+    assert.same({ { member = "ann", action = "founded", reason = "nobody was heard" },
+      { member = "bob", action = "admitted", reason = "join requested" } },
       group:gms("ann"):decisions())
     assert.equal(2, group:gms("ann").decided)
     for _ = 1, 40 do group:leave "bob":run "1s":form { "bob" } end
-    local count = select(2, group:gms("ann"):decisions():gsub("\n", ""))
-    assert.equal(32, count)
+    assert.equal(32, #group:gms("ann"):decisions())
     group:close()
   end)
 

@@ -168,11 +168,12 @@ describe("gms, joining", function()
     seeds.all(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "5ms", loss = 0.2 }
       local function on_view(name, view)
-        local places = "\n" .. tostring(group.channels[name].stack.udp:where())
+        local addresses = group.channels[name].stack.udp:list_addresses()
         for _, member in ipairs(view.members) do
           if member ~= name then
             looked = looked + 1
-            if not places:find("\n" .. member .. " 10.", 1, true) then unplaced = unplaced + 1 end
+            local entry = addresses:get(member)
+            if not (entry and entry.physical_address:find "^10%.") then unplaced = unplaced + 1 end
           end
         end
       end
@@ -194,7 +195,7 @@ describe("gms, joining", function()
     group.sim:drop { layer = "ping", from = "cho", to = "dee" }
     group:join "dee":wait({ "ann", "cho", "dee" }, 10e9)
     assert.equal(0, group:gms("dee").unnamed)
-    assert.truthy(group:gms("dee"):history():find "{ann bob cho dee}")
+    assert.equal("ann bob cho dee", group:gms("dee"):history()[1].names)
     group:close()
   end)
 

@@ -107,8 +107,8 @@ describe("gms", function()
     -- Whatever bob says himself is lost on cho: she knows it from her join digest.
     group.sim:drop { from = "bob", to = "cho", layer = "nakack" }
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
-    local bob = group.channels.cho.stack.nakack:windows():match "bob [^\n]*"
-    assert.truthy(bob:find "mode=ack" and bob:find "epoch=1", bob)
+    local bob = group.channels.cho.stack.nakack:windows():get "bob"
+    assert.same({ "ack", 1 }, { bob.mode, bob.epoch })
     group:close()
   end)
 

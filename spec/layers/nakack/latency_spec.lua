@@ -101,8 +101,9 @@ describe("64 members that lost the same message", function()
       assert(requests <= 40 * lost, latency .. ": requests: " .. requests)
       assert(answers <= 40 * lost, latency .. ": answers: " .. answers)
     end
-    assert(channels[1].stack.nakack:windows():find "\n%.%.%. and more: name one\n$")
-    assert(channels[1].stack.nakack:windows("m64"):find "^m64 low=%d+ [^\n]+\n$")
+    assert.equal(#channels, #channels[1].stack.nakack:windows())
+    local selected = channels[1].stack.nakack:windows "m64"
+    assert.same({ 1, "m64", "number" }, { #selected, selected[1].member, type(selected[1].low) })
     sim:close()
   end)
 end)

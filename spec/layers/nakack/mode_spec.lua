@@ -33,8 +33,8 @@ describe("a toggle", function()
       assert.is_true(ok)
       assert.equal(2, took)
       assert.equal(0, nakack(g, "ann").mode_pending)
-      assert(nakack(g, "bob"):windows():find("ann [^\n]*mode=" .. mode))
-      assert(nakack(g, "bob"):windows():find("bob [^\n]*mode=" .. other))
+      assert.equal(mode, nakack(g, "bob"):windows():get("ann").mode)
+      assert.equal(other, nakack(g, "bob"):windows():get("bob").mode)
       assert.equal(mode, tostring(nakack(g, "ann").retransmission))
     end)
   end
@@ -176,7 +176,8 @@ describe("a toggle", function()
     g.sim:run "10ms"
     assert.same({ true, true, true, true }, done)
     assert.equal(4, nakack(g, "ann").toggles)
-    assert(nakack(g, "bob"):windows():find "ann [^\n]*mode=nak epoch=4")
+    local window = nakack(g, "bob"):windows():get "ann"
+    assert.same({ "nak", 4 }, { window.mode, window.epoch })
   end)
 
   it("by assignment returns at once, and mode_pending tells who follows", function()
@@ -245,7 +246,7 @@ describe("toggles that a digest has told already", function()
       g.sim:run "2s"
       assert.equal("held", g:got "dee")
       assert.equal(0, nakack(g, "dee").toggles_followed)
-      assert(nakack(g, "dee"):windows():find("ann [^\n]*mode=" .. first))
+      assert.equal(first, nakack(g, "dee"):windows():get("ann").mode)
       slow = false
       g.sim:run "1s"
       assert.equal(0, nakack(g, "ann").mode_pending)
@@ -256,8 +257,10 @@ end)
 describe("a member that begins in ack mode", function()
   it("says so first, and joiners learn it by digest", function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
-    assert(nakack(g, "cho"):windows():find "ann [^\n]*mode=ack epoch=1")
-    assert(nakack(g, "ann"):windows():find "cho [^\n]*mode=ack epoch=1")
+    for _, pair in ipairs { { "cho", "ann" }, { "ann", "cho" } } do
+      local window = nakack(g, pair[1]):windows():get(pair[2])
+      assert.same({ "ack", 1 }, { window.mode, window.epoch })
+    end
     assert.equal(0, nakack(g, "ann").toggles)
   end)
 

@@ -239,7 +239,7 @@ describe("nakack", function()
     assert.equal(1, #troubles)
     assert(tostring(troubles[1].text or troubles[1]):find "ann no longer has")
     assert.equal(1, nakack(g, "bob").purged_received)
-    assert(nakack(g, "bob"):windows():find "stopped")
+    assert.is_true(nakack(g, "bob"):windows():get("ann").unrecoverable)
     local asked = nakack(g, "bob").xmit_reqs_sent
     g.sim:run "1s" -- Then it hears that it is out, and comes again.
     assert.equal(asked, nakack(g, "bob").xmit_reqs_sent)
@@ -250,11 +250,11 @@ describe("nakack", function()
     send(g, "ann", 1, 3)
     g.sim:settle()
     local at = seqno_of(g, "ann")
-    local own = ("ann low=%d applied=%d received=%d"):format(at, at, at)
-    assert(nakack(g, "ann"):windows():find(own, 1, true))
-    assert(nakack(g, "bob"):windows():find(("ann low=%d applied=%d"):format(at, at)))
-    local one = nakack(g, "bob"):windows "ann"
-    assert(one:find(("^ann low=%d applied=%d"):format(at, at)) and not one:find "cho", one)
+    local sender = nakack(g, "ann"):windows():get "ann"
+    assert.same({ at, at, at }, { sender.low, sender.applied, sender.received })
+    local receiver = nakack(g, "bob"):windows():get "ann"
+    assert.same({ at, at }, { receiver.low, receiver.applied })
+    assert.same({ receiver }, nakack(g, "bob"):windows "ann")
   end)
 
   it("reads its limits back and refuses nonsense", function()

@@ -106,8 +106,7 @@ describe("copies", function()
     end)
     g.sim:run "1s"
     assert.equal(group.sequence(200), g:got "cho")
-    local mine = nakack(g, "cho"):windows():match "ann low=(%d+)"
-    assert.equal(16, nakack(g, "ann").current_seqno - tonumber(mine))
+    assert.equal(16, nakack(g, "ann").current_seqno - nakack(g, "cho"):windows():get("ann").low)
   end)
 
   it("are freed at once when nobody is to ask for them any more, and kept from now on", function()

@@ -1,10 +1,24 @@
--- Who holds back purging, by name and for how long.
+-- The held_back_by operation: which member prevents purging, and for how long.
 
 local group = require "support.group"
 local neap = require "neap"
 local voting = require "support.voting"
 
 local coordinator, other, quiet = voting.coordinator, voting.other, voting.quiet
+
+-- Returns the first entry of held_back_by with this member and reason, and its index.
+local function blocker(channel, member, reason)
+  local blockers = channel.stack.stable:held_back_by()
+  for index, entry in ipairs(blockers) do
+    if entry.member == member and entry.reason == reason then return entry, index end
+  end
+  error(("no entry for %s with reason %s in:\n%s"):format(member, reason, tostring(blockers)))
+end
+
+local function assert_lagging(entry, member, sender)
+  assert.same({ member, "lagging", sender }, { entry.member, entry.reason, entry.sender })
+  assert(entry.applied < entry.sent and entry.sent < 10 and entry.age.ns >= 0, tostring(entry))
+end
 
 describe("stable held_back_by", function()
   for _, mode in ipairs { "nak", "ack" } do
@@ -14,12 +28,12 @@ describe("stable held_back_by", function()
       return group.new(more)
     end
 
-    it("says that there is nobody, in " .. mode .. " mode", function()
+    it("is empty when everything is stable, in " .. mode .. " mode", function()
       local g = new()
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.sim:run "10s"
       for _, name in ipairs(g.names) do
-        assert.equal("nobody", g[name].stack.stable:held_back_by())
+        assert.same({}, g[name].stack.stable:held_back_by())
       end
     end)
 
@@ -31,33 +45,34 @@ describe("stable held_back_by", function()
         g.sim:run "1s"
         second:send "x"
         g.sim:run "10s"
-        assert.matches("cho has not voted in this round, last 1[0-3][%d.]*s ago",
-          first.stack.stable:held_back_by())
-        local text = second.stack.stable:held_back_by()
+        local age = blocker(first, "cho", "no_vote").age
+        assert(age >= "10s" and age < "14s", tostring(age))
+        local blockers = second.stack.stable:held_back_by()
         if mode == "ack" then
-          assert.matches(("^cho has applied #%%d of %s's #%%d, and no more for 10s$")
-            :format(second.name), text)
+          assert_lagging(blockers[1], "cho", second.name)
+          assert.same({ 1, 10e9 }, { #blockers, blockers[1].age.ns })
         else
-          assert.equal("who does not vote only the coordinator knows: ask " .. first.name, text)
+          assert.same({ { member = first.name, reason = "ask_coordinator" } }, blockers)
         end
         g.sim:resume "cho"
         g.sim:run "5s"
         for _, name in ipairs(g.names) do
-          assert.equal("nobody", g[name].stack.stable:held_back_by())
+          assert.same({}, g[name].stack.stable:held_back_by())
         end
         g.sim:close()
       end)
     end)
 
-    it("names one whose application is slow, in " .. mode .. " mode", function()
+    it("names a member whose application is slow, in " .. mode .. " mode", function()
       local g = new { message = function(_, name) if name == "cho" then neap.sleep "1h" end end }
       local first, second = coordinator(g), other(g)
       second:send "1"
       second:send "2"
       g.sim:run "10s"
-      local wanted = ("cho has applied #%%d of %s's #%%d, and no more for %%d"):format(second.name)
-      assert.matches(wanted, first.stack.stable:held_back_by())
-      if mode == "ack" then assert.matches(wanted, second.stack.stable:held_back_by()) end
+      assert_lagging(blocker(first, "cho", "lagging"), "cho", second.name)
+      if mode == "ack" then
+        assert_lagging(blocker(second, "cho", "lagging"), "cho", second.name)
+      end
     end)
 
     it("names the member itself when its own application is slow, in " .. mode, function()
@@ -65,35 +80,35 @@ describe("stable held_back_by", function()
       g.ann:send "1"
       g.ann:send "2"
       g.sim:run "10s"
-      assert.matches("^ann itself has applied #%d of ann's #%d, and no more for %d",
-        g.ann.stack.stable:held_back_by())
+      assert_lagging(g.ann.stack.stable:held_back_by()[1], "ann", "ann")
     end)
 
-    it("names a hold and a suspension of its own, in " .. mode .. " mode", function()
+    it("lists a local hold and a local suspension, in " .. mode .. " mode", function()
       local g = new()
       local first = coordinator(g)
       local acks = g.sim:drop { to = first.name, layer = "gms", type = "view_ack" }
       g:join("dee", { with = quiet(nil, { nakack = { retransmission = mode } }) })
       g.sim:run "1500ms"
-      assert.matches("^" .. first.name .. " itself: gms handed out a digest 1[%d.]*s ago that not "
-        .. "all have confirmed", first.stack.stable:held_back_by())
+      local hold, index = blocker(first, first.name, "unconfirmed_digest")
+      assert.same({ 1, "gms", 1 }, { index, hold.layer, math.floor(hold.age / "1s") })
       g.sim:clear(acks)
       g.sim:run "10s"
       first.stack.stable:suspend "1min"
       g.sim:run "10s"
-      assert.matches("^" .. first.name .. " itself: somebody suspended the votes 10s ago, for 50s "
-        .. "more at most", first.stack.stable:held_back_by())
+      hold, index = blocker(first, first.name, "suspended")
+      assert.same({ 1, 10e9, 50e9 }, { index, hold.age.ns, hold.expires_in.ns })
+      assert.is_nil(hold.layer)
     end)
   end
 
-  it("is answered from inside a callback, and refused before there is a view", function()
-    local said
+  it("works inside a callback and fails before the first view", function()
+    local blockers
     local g = group.new { names = { "ann" }, message = function(g)
-      said = g.ann.stack.stable:held_back_by()
+      blockers = g.ann.stack.stable:held_back_by()
     end }
     g.ann:send "x"
     g.sim:run "1s"
-    assert.matches("^ann itself has applied #%d of ann's #%d", said)
+    assert_lagging(blockers[1], "ann", "ann")
     local alone = neap.sim { seed = 1 }
     local zoe = alone:join("chat", { stack = group.stack, name = "zoe" })
     local ok, code = zoe.stack.stable:held_back_by()

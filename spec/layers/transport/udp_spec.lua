@@ -192,8 +192,9 @@ describe("udp, places", function()
 
   it("names the places it knows", function()
     local _, m = members.group { "ann", "bob" }
-    assert.equal("bob 10.0.0.2:7600", (m.ann.stack.udp:where():gsub("%s+$", "")
-      :gsub(":%d+$", ":7600")))
+    local cache = m.ann.stack.udp:list_addresses()
+    assert.same({ 1, "bob", false }, { #cache, cache[1].member, cache[1].non_member })
+    assert.matches("^10%.0%.0%.2:%d+$", cache[1].physical_address)
   end)
 end)
 

@@ -66,7 +66,7 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
     assert.equal(COUNTED, g:got "bob")
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     -- It asks where ann's window begins before the old report is there; the answer is slow too.
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 3,
       by = "50ms", times = 1 }
@@ -88,7 +88,7 @@ describe("a connection of unicast", function()
       times = 1 }
     say(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "send_first", by = "50ms",
       times = 1 }
     say(g, "ann", "bob", 11, 15)
@@ -103,7 +103,7 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 1, 3)
     g.sim:settle()
     g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "send_first" }
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     for i = 1, 1000 do
       g.ann:send(tostring(i), { to = "bob" })
       if i % 100 == 0 then g.sim:run "190ms" end
@@ -120,7 +120,7 @@ describe("a connection of unicast", function()
     local g = pair()
     say(g, "ann", "bob", 1, 3)
     g.sim:settle()
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     g.bodies.bob = {}
     g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
     say(g, "ann", "bob", 1, 10)
@@ -142,7 +142,7 @@ describe("a connection of unicast", function()
     end
     g.sim:run "50ms"
     assert.equal(0, g.ann.stack.unicast.unacked)
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     g.sim:run "300ms"
     assert.equal(1, g.ann.stack.unicast.firsts_answered)
     assert.equal(1, g.bob.stack.unicast.receivers)
@@ -164,7 +164,7 @@ describe("a connection of unicast", function()
       g.sim:run "1us"
     end
     g.sim:run "50ms"
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     g.sim:run "300ms" -- the late copy of the first opens a window that begins too early
     assert.equal("1 2 3 1", g:got "bob")
     say(g, "ann", "bob", 4, 6)
@@ -209,7 +209,7 @@ describe("a connection of unicast", function()
     g.sim:run "50ms"
     g.ann.stack.unicast:close "bob"
     g.sim:run "50ms"
-    g.bob.stack.unicast:forget "ann"
+    g.bob.stack.unicast:drop_receiver "ann"
     g.sim:run "2s"
     assert.equal(1, g.bob.stack.unicast.firsts_sent)
     assert.equal(1, g.ann.stack.unicast.firsts_answered)

@@ -49,8 +49,9 @@ describe("unicast towards a member that is not Neap's", function()
     g.ann:send("to fay", { to = "fay" })
     g.sim:run "1s"
     assert.same({ "to fay" }, fay.got)
-    assert.truthy(g.ann.stack.unicast:windows():find "fay to=%d+ [^\n]-mode=ack epoch=0")
-    assert.truthy(g.ann.stack.unicast:windows():find "bob to=%d+ [^\n]-mode=nak epoch=1")
+    local windows = g.ann.stack.unicast:windows()
+    assert.same({ "ack", 0 }, { windows:get("fay").send.mode, windows:get("fay").send.epoch })
+    assert.same({ "nak", 1 }, { windows:get("bob").send.mode, windows:get("bob").send.epoch })
     local ok, code, detail = g.ann.stack.unicast:nak "fay"
     assert.same({ nil, "refused" }, { ok, code })
     assert.truthy(detail:find "not a Neap member")

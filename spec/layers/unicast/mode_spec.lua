@@ -31,8 +31,8 @@ local function toggle(g, name, mode)
 end
 
 local function mode_of(g, name, peer)
-  local line = ("\n" .. g[name].stack.unicast:windows()):match("\n(" .. peer .. " [^\n]*)")
-  return line:match "to=.-mode=(%a+)", line:match "from=.-mode=(%a+)"
+  local window = g[name].stack.unicast:windows():get(peer)
+  return window.send and window.send.mode, window.receive and window.receive.mode
 end
 
 describe("a toggle of unicast", function()
@@ -143,7 +143,7 @@ describe("a toggle of unicast", function()
   end)
 
   it("is remembered with the table, and told by what begins a window", function()
-    for _, how in ipairs { "expire", "forget" } do
+    for _, how in ipairs { "expire", "drop_receiver" } do
       local g = new "ack"
       say(g, "ann", "bob", 1, 2)
       toggle(g, "ann", "nak")
@@ -158,7 +158,8 @@ describe("a toggle of unicast", function()
       g.ann.stack.unicast:close "bob"
       say(g, "ann", "bob", 7, 8)
       g.sim:settle()
-      assert.truthy(g.bob.stack.unicast:windows():find "from=%d+ [^\n]*mode=nak epoch=1")
+      local receive = g.bob.stack.unicast:windows():get("ann").receive
+      assert.same({ "nak", 1 }, { receive.mode, receive.epoch })
       assert_drained(g)
     end
   end)

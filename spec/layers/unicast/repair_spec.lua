@@ -144,7 +144,7 @@ describe("unicast", function()
     end) })
     unicast(g, "ann"):close "bob"
     g.sim:settle()
-    unicast(g, "bob"):forget "ann"
+    unicast(g, "bob"):drop_receiver "ann"
     -- Of one life the second message comes late, of the next the first.
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", body = "2", by = "12ms", times = 1 }
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "1" }
@@ -152,7 +152,7 @@ describe("unicast", function()
     g.sim:run "1us"
     say(g, "ann", "bob", 2, 2)
     g.sim:run "1us"
-    unicast(g, "ann"):lose "bob"
+    unicast(g, "ann"):drop_sender "bob"
     g.sim:run "11ms"
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", body = "3", by = "3ms", times = 1 }
     say(g, "ann", "bob", 3, 3)
@@ -166,7 +166,7 @@ describe("unicast", function()
 
   it("fails who waits for an answer when the connection is reset", function()
     local g = new "ack"
-    for _, how in ipairs { "close", "lose" } do
+    for _, how in ipairs { "close", "drop_sender" } do
       g.sim:cut { from = "ann", to = "bob" }
       local began, ok, code = g.sim:now(), nil, nil
       g.sim:spawn(function()
@@ -230,17 +230,21 @@ describe("ids of connections", function()
       say(g, "ann", "bob", i, i)
       g.sim:settle()
     end
-    assert.truthy(unicast(g, "ann"):windows():find "bob to=5 ")
-    assert.truthy(unicast(g, "ann"):windows():find "cho to=0 ")
+    local function conn_id(peer)
+      local window = unicast(g, "ann"):windows():get(peer)
+      return window and window.send and window.send.conn_id
+    end
+    assert.equal(5, conn_id "bob")
+    assert.equal(0, conn_id "cho")
     -- Closed by age, and bob could still remember it.
     g.sim:inject_view("ann", { "ann" })
     g.sim:run "150ms"
-    assert.is_nil(unicast(g, "ann"):windows():find "bob to=")
+    assert.is_nil(conn_id "bob")
     g.sim:inject_view("ann", { "ann", "bob", "cho" })
     g.sim:run "5ms" -- Where bob is has to be found again.
     say(g, "ann", "bob", 6, 10)
     g.sim:settle()
-    assert.truthy(unicast(g, "ann"):windows():find "bob to=6 ")
+    assert.equal(6, conn_id "bob")
     assert.equal(COUNTED, g:got "bob")
     -- Longer than anybody remembers.
     g.sim:inject_view("ann", { "ann" })
@@ -251,7 +255,7 @@ describe("ids of connections", function()
     g.sim:run "5ms" -- Where bob is has to be found again.
     say(g, "ann", "bob", 11, 12)
     g.sim:settle()
-    assert.truthy(unicast(g, "ann"):windows():find "bob to=0 ")
+    assert.equal(0, conn_id "bob")
     assert.equal(group.sequence(12), g:got "bob")
   end)
 

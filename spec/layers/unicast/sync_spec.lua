@@ -29,8 +29,8 @@ end
 
 local function conn_of(g, name, way)
   local peer = name == "ann" and "bob" or "ann"
-  local line = ("\n" .. unicast(g, name):windows()):match("\n(" .. peer .. " [^\n]*)")
-  return tonumber(line:match(way .. "=(%d+)"))
+  local side = unicast(g, name):windows():get(peer)[way == "to" and "send" or "receive"]
+  return side and side.conn_id
 end
 
 -- What came, each thing when it first came.
@@ -53,7 +53,7 @@ for _, kind in ipairs(KINDS) do
       g.sim:settle()
       g.bodies.bob = {}
       g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
-      unicast(g, "bob"):forget "ann"
+      unicast(g, "bob"):drop_receiver "ann"
       local xmits = unicast(g, "ann").xmits
       say(g, "ann", "bob", 1, 10)
       assert.is_true(await_count(g, "bob", 10) <= 4.25) -- There, gap_delay, there and back.
@@ -71,7 +71,7 @@ for _, kind in ipairs(KINDS) do
         g.sim:settle()
         g.bodies.bob = {}
         g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
-        unicast(g, "bob"):forget "ann"
+        unicast(g, "bob"):drop_receiver "ann"
         say(g, "ann", "bob", 1, 10)
         g.sim:settle()
         assert.equal(COUNTED, g:got "bob")
@@ -85,7 +85,7 @@ for _, kind in ipairs(KINDS) do
       local g = new(kind, { with = { unicast = { sync_min_interval = "500ms" } } })
       say(g, "ann", "bob", 1, 3)
       g.sim:settle()
-      unicast(g, "bob"):forget "ann"
+      unicast(g, "bob"):drop_receiver "ann"
       local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = question }
       for i = 1, 1000 do
         g.ann:send(tostring(i), { to = "bob" })
@@ -108,7 +108,7 @@ for _, kind in ipairs(KINDS) do
         local g = new(kind, { with = { unicast = { sync_min_interval = "100ms" } } })
         say(g, "ann", "bob", 1, 3)
         g.sim:settle()
-        unicast(g, "bob"):forget "ann"
+        unicast(g, "bob"):drop_receiver "ann"
         if lost == question then
           g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = question, times = 2 }
         elseif kind == "timestamp" then
@@ -128,7 +128,7 @@ for _, kind in ipairs(KINDS) do
       local g = new(kind)
       say(g, "ann", "bob", 1, 3)
       g.sim:settle()
-      unicast(g, "bob"):forget "ann"
+      unicast(g, "bob"):drop_receiver "ann"
       unicast(g, "bob"):sync_now "ann"
       g.sim:run "5ms"
       assert.equal(1, unicast(g, "bob").receivers)
@@ -192,7 +192,7 @@ for _, kind in ipairs(KINDS) do
           say(g, "ann", "bob", sent + 1, sent + many)
           sent = sent + many
           g.sim:run(1 + dice:below(30) .. "ms")
-          if dice:below(3) == 0 then unicast(g, "bob"):forget "ann" end
+          if dice:below(3) == 0 then unicast(g, "bob"):drop_receiver "ann" end
         end
         g.sim:settle()
         g.sim:run "1s"
@@ -225,7 +225,7 @@ for _, kind in ipairs(KINDS) do
       local g = new(kind)
       say(g, "ann", "bob", 1, 3)
       g.sim:settle()
-      unicast(g, "bob"):forget "ann"
+      unicast(g, "bob"):drop_receiver "ann"
       g.sim:duplicate { from = "bob", to = "ann", layer = "unicast", type = question,
         by = "50ms", times = 1 }
       say(g, "ann", "bob", 4, 10)
@@ -323,7 +323,7 @@ describe("a handshake", function()
     say(g, "ann", "bob", 1, 3)
     g.sim:settle()
     local before = conn_of(g, "ann", "to")
-    unicast(g, "bob"):forget "ann"
+    unicast(g, "bob"):drop_receiver "ann"
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok", times = 6 }
     say(g, "ann", "bob", 4, 10)
     g.sim:settle()
@@ -343,7 +343,7 @@ describe("a handshake", function()
     g.sim:settle()
     g.sim:run "10s"
     assert.is_true(g.sim:hits(rule) > 1 and g.sim:hits(rule) < 12, g.sim:hits(rule))
-    assert.is_nil(unicast(g, "ann"):windows():find "syncing")
+    assert.is_false(unicast(g, "ann"):windows():get("bob").send.syncing)
     say(g, "ann", "bob", 4, 10)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")
@@ -355,7 +355,7 @@ describe("a handshake", function()
       times = 1 }
     say(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
-    unicast(g, "bob"):forget "ann"
+    unicast(g, "bob"):drop_receiver "ann"
     local hold = g.sim:drop { from = "ann", to = "bob", layer = "unicast" } -- nor data either
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "20ms"
@@ -473,12 +473,12 @@ describe("a sending half that is lost", function()
       local g = new(KINDS[1 + seed % 2], { seed = seed })
       say(g, "ann", "bob", 1, 10)
       g.sim:settle()
-      unicast(g, "ann"):lose "bob"
+      unicast(g, "ann"):drop_sender "bob"
       assert.equal(0, unicast(g, "ann").resets)
       g.sim:cut { from = "ann", to = "bob" }
       say(g, "ann", "bob", 11, 15)
       g.sim:run(seed .. "ms")
-      unicast(g, "ann"):lose "bob"
+      unicast(g, "ann"):drop_sender "bob"
       assert.equal(1, unicast(g, "ann").resets)
       g.sim:heal()
       say(g, "ann", "bob", 16, 20)

@@ -238,10 +238,10 @@ describe("the prompt of unicast", function()
     local g = pair()
     say(g, "ann", "bob", 1, 3)
     g.sim:settle()
-    local text = g.ann.stack.unicast:windows()
-    local low, high = text:match "bob to=0 low=(%d+) high=(%d+) bytes=0 mode=ack epoch=0"
-    assert.equal(high, low)
-    assert.truthy(g.bob.stack.unicast:windows():find("ann.* applied=" .. high))
+    local send = g.ann.stack.unicast:windows():get("bob").send
+    assert.same({ 0, 0, "ack", 0 }, { send.conn_id, send.bytes, send.mode, send.epoch })
+    assert.equal(send.high, send.low)
+    assert.equal(send.high, g.bob.stack.unicast:windows():get("ann").receive.applied)
     local ok, _, detail = g.ann.stack.unicast:close "bub"
     assert.is_nil(ok)
     assert.truthy(detail:find "did you mean 'bob'")

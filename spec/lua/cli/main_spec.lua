@@ -263,7 +263,7 @@ describe("neap repl", function()
     has(neap("repl --nodes ann,bob", "members()\n"), "  name  coordinator  members  view\n")
     has(text, "the stack has no layer called 'und' (did you mean 'undo'?)\nnil\n1\n")
     has(text, "\"ann has set nothing that is not taken back\"\n")
-    has(text, "the name of a peer is wanted, such as \\\"bob\\\"")
+    has(text, "expected the name of a peer, such as \\\"bob\\\"")
     has(text, "ann: a timer of rsvp is due in 333.4ms\n")
   end)
 

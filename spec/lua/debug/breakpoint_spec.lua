@@ -345,7 +345,7 @@ describe("a step", function()
   it("of nobody leaves the world as it was", function()
     local g = group.new()
     fails("step_paused takes a member", g.sim.step_paused, g.sim, true)
-    for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "look", "op", "gate", "open",
+    for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "inspect", "op", "gate", "open",
       "run", "step", "state_digest" } do
       fails("bad argument", core[call], g.sim.handle, {}, {}, {}, {}, {})
     end

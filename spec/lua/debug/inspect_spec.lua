@@ -1,27 +1,29 @@
--- What can be looked at without touching it (csrc/bind/inspect.c), and what layers say of
--- themselves when they are asked what they wait for.
+-- Side-effect-free inspection (csrc/bind/inspect.c) and the layer operations that `why` uses.
 
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local group = require "support.group"
+local result = require "neap.runtime.result"
 
-local function look(g, name, layer, op, argument)
-  return core.look(g.sim.world.handle, g[name][PRIVATE].id, layer, op, argument)
+local function inspect(g, name, layer, op, argument)
+  local id = g[name][PRIVATE].id
+  return result.decode(core.inspect(g.sim.world.handle, id, layer, op, argument))
 end
 
--- A synchronous send while bob is stopped.  `looks`: everything is looked at after each step.
-local function story(looks)
+-- Runs a synchronous send while bob is paused, optionally inspecting all members after each step.
+-- Returns the hash of the run.
+local function run(inspecting)
   local g = group.new { seed = 4 }
   g.sim:pause "bob"
   g.ann:send("now", { rsvp = true, wait = false })
   g.cho:send "too"
   for _ = 1, 30 do
     g.sim:run "10ms"
-    for _, name in ipairs(looks and { "ann", "bob", "cho" } or {}) do
-      look(g, name, "nakack", "windows")
-      look(g, name, "stable", "held_back_by")
-      look(g, name, "rsvp", "waiting")
-      look(g, name, "gms", "doing")
+    for _, name in ipairs(inspecting and { "ann", "bob", "cho" } or {}) do
+      inspect(g, name, "nakack", "windows")
+      inspect(g, name, "stable", "held_back_by")
+      inspect(g, name, "rsvp", "list_pending")
+      inspect(g, name, "gms", "status")
       core.gate(g.sim.world.handle, g[name][PRIVATE].id)
       core.inboxes(g.sim.world.handle, g[name][PRIVATE].id)
     end
@@ -33,12 +35,12 @@ local function story(looks)
   return g.sim:hash()
 end
 
-describe("looking", function()
-  it("leaves a run as it is", function()
-    assert.equal(story(false), story(true))
+describe("inspection", function()
+  it("does not change the hash of a run", function()
+    assert.equal(run(false), run(true))
   end)
 
-  it("shows what bounds the sends, and that somebody waits for room", function()
+  it("shows which layer limits the send gate and that a send is waiting", function()
     local g = group.new { with = { mfc = { max_credits = "10KB", max_block_time = 0 } } }
     local id = g.ann[PRIVATE].id
     g.sim:pause "bob"
@@ -57,7 +59,7 @@ describe("looking", function()
     assert.is_nil(core.gate(g.sim.world.handle, id, "neap-0-0"))
   end)
 
-  it("shows what waits for the application", function()
+  it("shows the messages queued for the application", function()
     local g = group.new {}
     local id = g.bob[PRIVATE].id
     g.bob:on("message", nil)
@@ -70,7 +72,7 @@ describe("looking", function()
     assert(inbox[1].bytes >= 6)
   end)
 
-  it("tells a paused, a killed and a cut-off member of a simulation", function()
+  it("reports paused and killed members and cut links in a simulation", function()
     local g = group.new {}
     local handle = g.sim.world.handle
     assert.is_nil(core.sim_fate(handle, "bob"))
@@ -92,49 +94,56 @@ describe("looking", function()
 end)
 
 describe("rsvp", function()
-  it("says which sends wait, for what and for whom", function()
+  it("lists pending sends with their ack level and missing members", function()
     local g = group.new {}
-    assert.equal("", look(g, "ann", "rsvp", "waiting"))
+    assert.same({}, inspect(g, "ann", "rsvp", "list_pending"))
     g.ann:send "before"
     g.sim:pause "bob"
     g.ann:send("now", { rsvp = "completion", wait = false, timeout = "5s" })
     g.ann:send("you", { rsvp = true, wait = false, to = "bob", timeout = 0 })
     g.sim:run "1s"
-    local lines = look(g, "ann", "rsvp", "waiting")
-    local own = look(g, "ann", "nakack", "windows"):match "ann low=%d+ applied=%d+ received=(%d+)"
-    local first, second = lines:match "^([^\n]*)\n([^\n]*)\n$"
-    assert.equal(("ticket=1 to=all place=%s age=1s left=4s for=completion missing=bob"):format(own),
-      first)
-    assert(second:find "^ticket=2 to=bob place=%d+ age=1s for=delivery missing=bob$", second)
+    local pending = inspect(g, "ann", "rsvp", "list_pending")
+    local seqno = inspect(g, "ann", "nakack", "windows"):get("ann").received
+    local second = require("neap.base.quantity").time(1e9)
+    assert.same({
+      { request_id = 1, seqno = seqno, age = second, expires_in = second * 4,
+        ack_on = "completion", missing = { "bob" } },
+      { request_id = 2, to = "bob", seqno = assert(pending[2].seqno), age = second,
+        ack_on = "delivery", missing = { "bob" } },
+    }, pending)
   end)
 end)
 
 describe("gms", function()
-  it("says what it does until it is a member, and when it is alone", function()
+  it("reports its status while joining and as the only member", function()
     local g = group.new { names = { "ann" } }
-    assert(look(g, "ann", "gms", "doing"):find "member of view ann|0 with 1; alone, looks for oth")
+    local status = inspect(g, "ann", "gms", "status")
+    assert.same({ "member", "ann|0", 1 }, { status.state, status.view, status.size })
+    assert.truthy(status.discovering or status.retry_in)
     g.sim:pause "ann"
     g:join("bob", {})
     g.sim:run "10ms"
-    assert.equal("looks for a group, attempt 1", look(g, "bob", "gms", "doing"))
+    assert.same({ state = "discovering", attempt = 1 }, inspect(g, "bob", "gms", "status"))
     g.sim:resume "ann"
     g.sim:run "10ms"
     g.sim:cut { from = "ann", to = "bob" }
     g.sim:run "20ms"
-    assert(look(g, "bob", "gms", "doing"):find "^asked ann to be taken in, attempt 1; waits for ")
+    status = inspect(g, "bob", "gms", "status")
+    assert.same({ "joining", "ann", 1 }, { status.state, status.coordinator, status.attempt })
+    assert.is_true(status.retry_in.ns > 0)
   end)
 end)
 
 describe("nakack", function()
-  it("says who lacks what of a member's stream, and for how long", function()
+  it("reports unacknowledged multicasts per receiver and how long each has stalled", function()
     local g = group.new {}
     g.sim:cut { from = "bob", to = "ann" }
     g.ann.nakack.retransmission = "ack"
     g.ann:send "x"
     g.sim:run "2s"
-    local windows = look(g, "ann", "nakack", "windows")
-    assert(windows:find "bob [^\n]* lacks=2 for=2s\n", windows)
-    assert(not windows:find "cho [^\n]* lacks", windows)
-    assert(windows:find "ann [^\n]* toggled=%d+\n", windows)
+    local windows = inspect(g, "ann", "nakack", "windows")
+    assert.same({ 2, 2e9 }, { windows:get("bob").unacked, windows:get("bob").stalled_for.ns })
+    assert.is_nil(windows:get("cho").unacked)
+    assert.is_number(windows:get("ann").mode_change_seqno)
   end)
 end)

@@ -243,7 +243,7 @@ describe("why.not_joined", function()
     g.sim:partition({ "ann", "bob", "cho" }, { "eve" })
     local eve = g.sim:join("chat", { stack = "lan", name = "eve" })
     g.sim:run "100ms"
-    has(why.not_joined(eve), "eve has not joined: it looks for a group, attempt 1",
+    has(why.not_joined(eve), "eve has not joined: state=discovering attempt=1",
       "eve and ann are cut off from each other", "sim:heal()")
   end)
 end)

@@ -154,7 +154,10 @@ function LAYERS.drop(member, options)
   local id, code, detail = member.drop:rule(options)
   if not id then errors.raise("%s", tostring(detail or code)) end
   return function()
-    return tonumber(member.drop:list():match("%f[%d]" .. id .. ": [^\n]-, (%d+) hits")) or 0
+    for _, rule in ipairs(member.drop:list()) do
+      if rule.id == id then return rule.hits end
+    end
+    return 0
   end, function() return member.drop:clear(id) end
 end
 
