@@ -1,82 +1,208 @@
--- calls: what a program, a stack file and a layer in Lua can call, for help.
+-- The public Lua API, as help text and as the Markdown reference (lua/API.md).
 --
--- Read out of the tables of lua/README.md, which is there wherever these files are: what help says
--- and what the page says cannot differ.  A row is one line, `| call, call | what it does |`.
+-- The entries are parsed from the documentation comments of the installed modules on first use,
+-- so help always describes the code that is running. See annotations.lua for the syntax.
 
-local calls = {}
+local annotations = require "neap.doc.annotations"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
 
--- The folder above this file's.
-local function page()
-  local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
-  return here .. "../../README.md"
-end
+local api = {}
 
-local read
+-- The sections of the reference. Each lists the name prefixes of its functions, in order.
+local SECTIONS = {
+  { title = "The neap module", "neap" },
+  { title = "Channels", "channel", "handle" },
+  { title = "Inspecting and reconfiguring a stack", "stack" },
+  { title = "Replicated maps", "map" },
+  { title = "Stack files", "stackfile" },
+  { title = "Writing a layer", "layer", "self", "batch" },
+  { title = "Simulation", "sim", "trace" },
+  { title = "Scenarios and replay", "scenario", "replay", "player" },
+  { title = "Diagnostics", "why", "remote" },
+}
 
--- All rows, in the order of the page: section, call, doc.
-local function rows()
-  if read then return read end
-  local file, section = io.open(page(), "r"), ""
-  read = {}
-  if not file then return read end
-  for line in file:lines() do
-    section = line:match "^## (.*)" or section
-    local call, doc = line:match "^| (.-`.-) | (.*) |$"
-    if call then
-      read[#read + 1] = { section = section, call = call:gsub("`", ""), doc = doc }
-    elseif line:match "^| `" then
-      read[#read + 1] = { section = section, call = line:match "^| (.-) |":gsub("`", ""), doc = "" }
-    end
-  end
-  file:close()
-  return read
-end
+local entries, types -- Cached: all entries, and the types by name.
 
--- What a row is about: names that are called or read, not those of options.
-local function names_of(row)
-  local plain, list = row.call:gsub("%b()", ""):gsub("%b{}", ""):gsub('%b""', ""), {}
-  for name in plain:gmatch "[%a_][%w_]*" do list[#list + 1] = name end
-  return list
-end
-
-local function is_about(row, word)
-  for _, name in ipairs(names_of(row)) do
-    if name == word then return true end
-  end
-  return false
-end
-
-local function mentions(row, word)
-  return (row.call .. " " .. row.doc):find("%f[%w_]" .. word .. "%f[^%w_]") ~= nil
-end
-
--- The rows that fit a word, as text; nil when none does.
-local function text_of(word, fits)
+--- Returns all public functions and types, in source order.
+---@return doc.Entry[]
+function api.entries()
+  if entries then return entries end
   local found = {}
-  if not word:match "^[%a_][%w_]*$" then return nil end
-  for _, row in ipairs(rows()) do
-    if fits(row, word) then
-      found[#found + 1] = ("%s\n  %s\n  (lua/README.md, %s)"):format(row.call, row.doc, row.section)
+  types = {}
+  for _, path in ipairs(fs.find(errors.source_prefix:sub(2, -2), "%.lua$")) do
+    for _, entry in ipairs(annotations.parse(assert(fs.read_file(path)))) do
+      found[#found + 1] = entry
+      if entry.kind == "type" then types[entry.name] = entry end
     end
   end
-  return found[1] and table.concat(found, "\n\n")
+  entries = found
+  return entries
 end
 
-function calls.about(word) return text_of(word, is_about) end
+local function short_name(entry) return entry.name:match "[%w_]*$" end
 
--- For words that nothing is called by, such as an option.
-function calls.mentioning(word) return text_of(word, mentions) end
+local function signature(entry)
+  if entry.kind == "type" then return entry.name end
+  local names = {}
+  for index, param in ipairs(entry.params) do
+    names[index] = param.optional and "[" .. param.name .. "]" or param.name
+  end
+  return ("%s(%s)"):format(entry.name:gsub("^stackfile%.", ""), table.concat(names, ", "))
+end
 
--- All names, each once: for "did you mean".
-function calls.names()
-  local list, seen = {}, {}
-  for _, row in ipairs(rows()) do
-    for _, name in ipairs(names_of(row)) do
-      if not seen[name] then list[#list + 1] = name end
-      seen[name] = true
+-- Help text.
+
+-- Joins the lines of each paragraph so that it can be wrapped again. Examples, list items and
+-- table rows keep their own lines.
+local function unwrap(text)
+  local lines = {}
+  for line in (text .. "\n"):gmatch "([^\n]*)\n" do
+    local previous = lines[#lines] or ""
+    if previous:find "^[^%s|]" and line:find "^ ? ?[^%s|*-]" then
+      lines[#lines] = previous .. " " .. line:match "%S.*"
+    else
+      lines[#lines + 1] = line
     end
   end
-  return list
+  return lines
 end
 
-return calls
+local function item_text(item)
+  local label = item.name == "" and item.type or ("%s (%s)"):format(item.name, item.type)
+  return item.text == "" and label or label .. ": " .. item.text
+end
+
+local function entry_text(entry, width)
+  local lines = { signature(entry) .. (entry.base and ": " .. entry.base or "") }
+  local function add_item(item, indent)
+    lines[#lines + 1] = format.wrap(indent .. item_text(item), width, indent .. "    ")
+  end
+  local function add_items(heading, items)
+    if items[1] then lines[#lines + 1] = "  " .. heading end
+    for _, item in ipairs(items) do
+      add_item(item, "    ")
+      -- The fields of an option table are in effect further parameters.
+      local options = items == entry.params and types[item.type:match "neap%.%w+Options"]
+      for _, field in ipairs(options and options.fields or {}) do add_item(field, "      ") end
+    end
+  end
+  for _, line in ipairs(unwrap(entry.text)) do
+    lines[#lines + 1] = line == "" and "" or format.wrap("  " .. line, width, "  ")
+  end
+  add_items("Parameters:", entry.params)
+  add_items("Returns:", entry.returns)
+  add_items("Fields:", entry.fields)
+  return table.concat(lines, "\n")
+end
+
+-- Returns the text of all entries for which matches(entry) is true, or nil if there are none.
+local function describe_all(matches, width)
+  local texts = {}
+  for _, entry in ipairs(api.entries()) do
+    if matches(entry) then texts[#texts + 1] = entry_text(entry, width) end
+  end
+  return texts[1] and table.concat(texts, "\n\n")
+end
+
+--- Describes the functions and types that have a name. If there is no exact match, the prefix is
+--- ignored, so "send" and "ann:send" both find "channel:send".
+---@param name string
+---@param width integer maximum line length
+---@return string? text
+function api.describe(name, width)
+  local short = name:match("[%w_]*$"):lower()
+  return name:find "[.:]" and describe_all(function(entry) return entry.name == name end, width)
+    or describe_all(function(entry) return short_name(entry):lower() == short end, width)
+end
+
+--- Describes the functions and types whose documentation contains a word, such as an option name.
+---@param word string case is ignored
+---@param width integer maximum line length
+---@return string? text
+function api.search(word, width)
+  if not word:find "^[%a_][%w_]*$" then return nil end
+  local pattern = "%f[%w_]" .. word:lower() .. "%f[^%w_]"
+  return describe_all(function(entry)
+    -- Option tables are shown as part of their function.
+    return not entry.name:find "Options$" and entry_text(entry, math.huge):lower():find(pattern)
+  end, width)
+end
+
+--- Returns the names of all public functions, without their prefixes.
+---@return string[] names sorted, without duplicates
+function api.names()
+  local names = {}
+  for _, entry in ipairs(api.entries()) do
+    if entry.kind == "function" then names[short_name(entry)] = true end
+  end
+  return keys.sorted(names)
+end
+
+-- Markdown.
+
+-- Returns the anchor that GitHub generates for a heading.
+local function anchor(heading)
+  return "#" .. heading:lower():gsub("[^%w_ -]", ""):gsub(" ", "-")
+end
+
+local function type_markdown(type)
+  local target = types[type:match "neap%.%w+"]
+  return target and ("[`%s`](%s)"):format(type, anchor(target.name)) or "`" .. type .. "`"
+end
+
+local function add_entry(out, entry)
+  local function add_items(heading, items)
+    local lines = {}
+    for index, item in ipairs(items) do
+      lines[index] = "- " .. item_text { name = item.name:gsub(".+", "`%0`"), text = item.text,
+        type = type_markdown(item.type) .. (item.optional and ", optional" or "") }
+    end
+    if lines[1] then out[#out + 1] = heading .. "\n\n" .. table.concat(lines, "\n") end
+  end
+  out[#out + 1] = ("### `%s`\n\n%s"):format(signature(entry), entry.text)
+  if entry.base then out[#out + 1] = "Based on " .. type_markdown(entry.base) .. "." end
+  add_items("Parameters:", entry.params)
+  add_items("Returns:", entry.returns)
+  add_items("Fields:", entry.fields)
+end
+
+--- Generates the body of lua/API.md.
+---@return string
+function api.markdown()
+  local by_prefix, contents, out = {}, {}, {}
+  for _, entry in ipairs(api.entries()) do
+    if entry.kind == "function" then
+      local prefix = entry.name:match "^[%w_]+"
+      by_prefix[prefix] = by_prefix[prefix] or {}
+      table.insert(by_prefix[prefix], entry)
+    end
+  end
+  local function add_heading(title)
+    contents[#contents + 1] = ("- [%s](%s)"):format(title, anchor(title))
+    out[#out + 1] = "## " .. title
+  end
+  local function add_functions(prefixes)
+    for _, prefix in ipairs(prefixes) do
+      local functions = by_prefix[prefix] or {}
+      table.sort(functions, function(a, b) return a.name < b.name end)
+      for _, entry in ipairs(functions) do add_entry(out, entry) end
+      by_prefix[prefix] = nil
+    end
+  end
+  for _, section in ipairs(SECTIONS) do
+    add_heading(section.title)
+    add_functions(section)
+  end
+  if next(by_prefix) then
+    add_heading "Other functions"
+    add_functions(keys.sorted(by_prefix))
+  end
+  add_heading "Types"
+  for _, name in ipairs(keys.sorted(types)) do add_entry(out, types[name]) end
+  return table.concat(contents, "\n") .. "\n\n" .. table.concat(out, "\n\n")
+end
+
+return api

@@ -184,8 +184,8 @@ function help.text(word, width)
   add(layer_text(word, width) or promise_text(word))
   add(stack_text(word))
   add(everywhere(called))
-  add(calls.about(called))
-  if not out[1] then add(calls.mentioning(called)) end
+  add(calls.describe(word, width or 100))
+  if not out[1] then add(calls.search(called, width or 100)) end
   if out[1] then return table.concat(out, "\n\n") end
   return nil, ("nothing is called '%s'%s"):format(word, suggest.nearest(called, known_words()))
 end

@@ -26,7 +26,7 @@ end
 describe("diagnostics", function()
   it("warn once when a synchronous send waits for the sender's missing handler", function()
     local warnings = {}
-    local sim, ann = single_member { warning = function(warning) warnings[#warnings + 1] = warning.text end }
+    local sim, ann = single_member { warning = function(w) warnings[#warnings + 1] = w.text end }
     ann:send("x", { rsvp = "reception", wait = false })
     sim:run "1s"
     assert.same({}, warnings)
