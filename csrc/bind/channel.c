@@ -6,6 +6,7 @@
 
 #include "base/text.h"
 #include "core/guarantee.h"
+#include "layers/builtin.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -300,8 +301,6 @@ void neap_bind_quantity_text(uint64_t number, const char *unit, char *text, int 
 {
   neap_quantity_text(number, unit, text, (size_t)size);
 }
-
-extern const struct neap_class *const neap_classes[];
 
 const struct neap_class *neap_bind_class(int index)
 {

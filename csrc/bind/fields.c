@@ -4,9 +4,9 @@
 
 #include "core/layer.h"
 #include "schema/protocols.h"
+#include "layers/builtin.h"
 
 /* From the table that the Makefile writes. */
-extern const struct neap_class *const neap_classes[];
 
 /* ---- values ---- */
 

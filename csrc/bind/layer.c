@@ -46,13 +46,13 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   snprintf(trouble.text, sizeof trouble.text, "%s: %.120s", l->layer.name, text ? l->why : "error");
   lua_rawgeti(L, l->bind->env, 2);
   lua_insert(L, -2);
-  lua_pushinteger(L, (lua_Integer)(stack->channel ? stack->channel->id : 0));
+  lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
   lua_insert(L, -2);
   lua_pushstring(L, l->layer.name);
   if (lua_pcall(L, 3, 0, 0)) lua_pop(L, 1);
-  if (stack->closing || stack->closed || !stack->channel) return;
+  if (stack->closing || stack->closed || !neap_channel_of(stack)) return;
   neap_stack_pause(stack);
-  neap_channel_event(stack->channel, &trouble);
+  neap_channel_event(neap_channel_of(stack), &trouble);
 }
 
 /* Calls one of the instance's functions; its result is left on the stack if it returns true. */

@@ -10,6 +10,7 @@
 
 #include "real/real.h"
 #include "sim/sim.h"
+#include "layers/builtin.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -178,7 +179,7 @@ static void problem(void *context, const char *text)
 static int spec_check(lua_State *L)
 {
   lua_newtable(L);
-  neap_stack_check(lua_topointer(L, 1), problem, L);
+  neap_stack_check(lua_topointer(L, 1), neap_classes, problem, L);
   return 1;
 }
 
@@ -213,6 +214,7 @@ static int world_sim(lua_State *L)
   struct neap_bind *bind = world_push(L);
   bind->world = neap_sim_new(&options);
   bind->world->host = bind;
+  bind->world->known_classes = neap_classes;
   lua_getfenv(L, -1);
   return 2;
 }
@@ -228,6 +230,7 @@ static int world_real(lua_State *L)
   bind->world = neap_real_new(seed, &trail);
   if (!bind->world) return luaL_error(L, "no world: %s", trail.text);
   bind->world->host = bind;
+  bind->world->known_classes = neap_classes;
   lua_getfenv(L, -1);
   return 2;
 }

@@ -44,13 +44,58 @@ void neap_note_free(struct neap_note *n)
   if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }
 
+/* ---- Callbacks from the stack ---- */
+
+#define CHANNEL_OF(pointer) NEAP_CONTAINER_OF(pointer, struct neap_channel, owner)
+
+static void owner_up(struct neap_stack_owner *owner, struct neap_batch *batch)
+{
+  neap_channel_up(CHANNEL_OF(owner), batch);
+}
+
+static void owner_event(struct neap_stack_owner *owner, struct neap_event *event)
+{
+  neap_channel_event(CHANNEL_OF(owner), event);
+}
+
+static void owner_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
+{
+  neap_channel_writable(CHANNEL_OF(owner), peer);
+}
+
+static void owner_peer_freed(struct neap_stack_owner *owner, struct neap_peer *peer)
+{
+  neap_channel_forget(CHANNEL_OF(owner), peer);
+}
+
+static void owner_closed(struct neap_stack_owner *owner, struct neap_stack *stack)
+{
+  struct neap_channel *channel = CHANNEL_OF(owner);
+  /* A stack that failed to open was never assigned to the channel. */
+  if (channel->stack == stack) neap_channel_closed(channel);
+}
+
+static void owner_check(const struct neap_stack_owner *owner)
+{
+  neap_channel_check(CHANNEL_OF(owner));
+}
+
+static const struct neap_stack_owner_ops owner_ops = {
+  .up = owner_up,
+  .event = owner_event,
+  .writable = owner_writable,
+  .peer_freed = owner_peer_freed,
+  .closed = owner_closed,
+  .check = owner_check,
+};
+
 /* ---- life ---- */
 
 static int stack_start(struct neap_channel *channel, struct neap_error *trail)
 {
   channel->state = NEAP_CHANNEL_JOINING;
   channel->stack = neap_stack_open(
-    channel->world, &channel->spec, channel, channel->cluster, channel->name, trail);
+    channel->world, &channel->spec, &channel->owner, channel->cluster, channel->name, trail);
   if (!channel->stack) return NEAP_SYSTEM;
   neap_delivery_update_space(channel);
   neap_stack_restore_settings(channel->stack);
@@ -98,6 +143,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
 {
   struct neap_channel *channel = calloc(1, sizeof *channel);
   NEAP_ASSERT(channel);
+  channel->owner = (struct neap_stack_owner){&owner_ops, &channel->journal, channel->name};
   channel->world = world;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
@@ -225,7 +271,7 @@ void neap_channel_event(struct neap_channel *channel, struct neap_event *event)
 
 void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer)
 {
-  if (!channel || !channel->stack) return;
+  if (!channel->stack) return;
   note(channel, channel->stack, NEAP_NOTE_ROOM, 0)->peer = neap_peer_ref(peer);
 }
 

@@ -80,7 +80,8 @@ struct neap_row {
 };
 
 struct neap_channel {
-  struct neap_link busy; /* in world->busy: notes or messages wait for the application */
+  struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
+  struct neap_link busy;         /* in world->busy: notes or messages wait for the application */
   struct neap_world *world;
   struct neap_stack *stack; /* NULL once closed */
   uint8_t state;            /* enum neap_channel_state */
@@ -195,5 +196,11 @@ void neap_channel_check(const struct neap_channel *channel);
 void neap_channel_forget(struct neap_channel *channel, struct neap_peer *peer);
 /* There is room again in a class somebody was turned away from. */
 void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer);
+
+/* Returns the channel that opened `stack`, or NULL once the stack is closed. */
+static inline struct neap_channel *neap_channel_of(const struct neap_stack *stack)
+{
+  return stack->owner ? NEAP_CONTAINER_OF(stack->owner, struct neap_channel, owner) : NULL;
+}
 
 #endif

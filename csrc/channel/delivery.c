@@ -152,7 +152,7 @@ struct neap_inbox *neap_channel_waiting(struct neap_channel *channel, uint32_t *
 
 void neap_channel_forget(struct neap_channel *channel, struct neap_peer *peer)
 {
-  if (!channel || peer->slot >= channel->inboxes_room || !channel->inboxes[peer->slot]) return;
+  if (peer->slot >= channel->inboxes_room || !channel->inboxes[peer->slot]) return;
   NEAP_ASSERT(!channel->inboxes[peer->slot]->count); /* A message would hold its peer. */
   free(channel->inboxes[peer->slot]);
   channel->inboxes[peer->slot] = NULL;
@@ -187,7 +187,6 @@ void neap_delivery_free_inboxes(struct neap_channel *channel)
 
 void neap_channel_check(const struct neap_channel *channel)
 {
-  if (!channel) return;
   uint64_t bytes = 0;
   for (uint32_t i = 0; i < channel->inboxes_room; i++) {
     const struct neap_inbox *inbox = channel->inboxes[i];

@@ -13,10 +13,7 @@
 
 #include "core/stack.h"
 
-#include "channel/channel.h"
 #include "core/layer.h"
-#include "debug/breakpoint.h"
-#include "debug/trace.h"
 
 /* Mailbox items per turn; the rest goes on after timers and sockets had their chance. */
 enum { TURN_BUDGET = 4096 };
@@ -25,14 +22,6 @@ enum { TURN_BUDGET = 4096 };
 enum { SWEEP_ITEMS = 2 };
 
 enum { RISES, TOP, FALLS }; /* where a sweep is */
-
-/* Somebody looks at what moves, or wants to be stopped. */
-#ifdef NEAP_UNTRACED
-#define WATCHED(world) false
-#else
-#define WATCHED(world)                                                                             \
-  __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->stops) != 0, false)
-#endif
 
 static void pass_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
 {
@@ -102,13 +91,13 @@ static void pass_event(struct neap_layer *layer, struct neap_event *event, bool 
 static bool enters(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
-  const struct neap_stops *stops = stack->world->stops;
-  bool asked = stops && (stops->count | stops->items) && !stack->resuming;
-  if (asked && neap_stops_at(stack, layer, box, up)) return false;
+  const struct neap_observer *observer = stack->world->observer;
+  if (stack->world->stops && !stack->resuming && observer->should_break(stack, layer, box, up))
+    return false;
   stack->resuming = false;
   const struct neap_item *item = box->first;
   if (NEAP_TRACED(stack->world) && (item->is_event || item->batch.first))
-    neap_trace_item(stack, layer, item, up);
+    observer->item(stack, layer, item, up);
   return true;
 }
 
@@ -121,7 +110,7 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
   struct neap_mailbox *box = &stack->boxes[s->at];
   bool up = s->phase == RISES;
   for (; s->n; s->n--, s->done++) {
-    if (WATCHED(stack->world) && !enters(stack, layer, box, up)) return false;
+    if (NEAP_OBSERVED(stack->world) && !enters(stack, layer, box, up)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, box);
     if (item->is_event)
       pass_event(layer, item->event, up);
@@ -135,18 +124,18 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 {
   for (; s->n; s->n--, s->done++) {
-    if (WATCHED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
+    if (NEAP_OBSERVED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, &stack->top);
     if (item->is_event) {
       if (item->event->query && !item->event->answered) { /* Nobody above answers. */
         item->event->answered = item->event->none = true;
         neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
-        neap_channel_event(stack->channel, item->event);
+        stack->owner->ops->event(stack->owner, item->event);
         neap_event_drop(item->event);
       }
     } else {
-      neap_channel_up(stack->channel, &item->batch);
+      stack->owner->ops->up(stack->owner, &item->batch);
       NEAP_ASSERT(!item->batch.first);
     }
     neap_item_free(stack, item);
@@ -316,5 +305,5 @@ void neap_stack_check_invariants(const struct neap_stack *stack)
   }
   NEAP_ASSERT(pending == stack->pending && pending <= stack->items_out);
   NEAP_ASSERT(!stack->completions == !stack->completions_last);
-  neap_channel_check(stack->channel);
+  if (stack->owner) stack->owner->ops->check(stack->owner);
 }

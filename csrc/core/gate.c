@@ -1,7 +1,6 @@
 #include "core/gate.h"
 
 #include "base/array.h"
-#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -79,7 +78,7 @@ static void tell(struct neap_stack *stack, struct neap_gate_class *class, struct
   /* A little room would be used up at once and wake the sender for every message. */
   if (!class->wanted || !half || !room.messages) return;
   class->wanted = false;
-  neap_channel_writable(stack->channel, peer);
+  if (stack->owner) stack->owner->ops->writable(stack->owner, peer);
 }
 
 void neap_gate_set_limit(
@@ -162,7 +161,7 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
   stack->rsvp_limited = true;
   if (!stack->rsvp_wanted || stack->rsvp_count >= horizon) return;
   stack->rsvp_wanted = false;
-  neap_channel_writable(stack->channel, NULL); /* Whatever class it is for. */
+  if (stack->owner) stack->owner->ops->writable(stack->owner, NULL); /* Whatever class it is for. */
 }
 
 struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer)

@@ -30,9 +30,6 @@ const struct neap_guarantee neap_guarantees[] = {
   {NULL, NULL},
 };
 
-/* The table of built-in layers, for advice.  Weak: a program may do without it. */
-extern const struct neap_class *const neap_classes[] __attribute__((weak));
-
 enum { WORDS_MAX = 64, PROBLEM_TEXT = 768 };
 
 /* ---- lists of words ---- */
@@ -149,16 +146,17 @@ static void add_conditions(struct neap_text *text, const struct term *t)
 }
 
 /* Adds the names of built-in layers that give the word. */
-static void add_givers(struct neap_text *text, int word)
+static void add_givers(
+  struct neap_text *text, const struct neap_class *const *known_classes, int word)
 {
   unsigned found = 0;
-  for (unsigned i = 0; neap_classes && neap_classes[i]; i++) {
-    const char *list = neap_classes[i]->provides;
+  for (unsigned i = 0; known_classes && known_classes[i]; i++) {
+    const char *list = known_classes[i]->provides;
     struct term t;
     while (next_term(&list, &t)) {
       if (word_index(t.word, t.word_len) != word) continue;
       neap_text_add(
-        text, "%s%s", found++ ? " or " : "; it would be given by ", neap_classes[i]->name);
+        text, "%s%s", found++ ? " or " : "; it would be given by ", known_classes[i]->name);
       if (!t.conditions) continue;
       neap_text_add(text, " when ");
       add_conditions(text, &t);
@@ -189,6 +187,7 @@ static bool add_reason(struct neap_text *text, const struct neap_layer_config *l
 struct asked {
   const struct neap_layer_config *layers;
   unsigned count;
+  const struct neap_class *const *known_classes;
   neap_problem_fn *problem;
   void *context;
   unsigned problems;
@@ -225,7 +224,8 @@ static void check_needs(struct asked *asked, unsigned at)
     begin(&text, layer, "needs", &t);
     neap_text_add(&text, " (%s) below it; there holds:", neap_guarantees[word].doc);
     add_words(&text, there);
-    if (!add_reason(&text, asked->layers, asked->count, at + 1, word)) add_givers(&text, word);
+    if (!add_reason(&text, asked->layers, asked->count, at + 1, word))
+      add_givers(&text, asked->known_classes, word);
     tell(asked, &text);
   }
 }
@@ -246,7 +246,7 @@ static void check_hears(struct asked *asked, unsigned at)
     begin(&text, layer, "hears", &t);
     neap_text_add(
       &text, " (%s) from above, and no layer above it gives it", neap_guarantees[word].doc);
-    add_givers(&text, word);
+    add_givers(&text, asked->known_classes, word);
     tell(asked, &text);
   }
 }
@@ -272,10 +272,10 @@ static void check_list(struct asked *asked, unsigned at, const char *verb, const
   }
 }
 
-unsigned neap_guarantees_check(
-  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context)
+unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
+  const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context)
 {
-  struct asked asked = {layers, count, problem, context, 0};
+  struct asked asked = {layers, count, known_classes, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
     const struct neap_class *class = layers[i].class;
     check_list(&asked, i, "needs", class->requires);

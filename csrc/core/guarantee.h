@@ -33,8 +33,8 @@ struct neap_layer_config {
 
 /* Checks layers, top first; tells each problem, with what holds there and which layer would
  * help. */
-unsigned neap_guarantees_check(
-  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context);
+unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
+  const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
 /* True if `word` holds above layer `position` (0: at the application). */
 bool neap_guarantee_holds(

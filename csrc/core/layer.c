@@ -2,9 +2,6 @@
 
 #include "core/layer.h"
 
-#include "channel/channel.h"
-#include "debug/trace.h"
-
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,8 +2,6 @@
 
 #include "core/layer.h"
 
-#include "debug/trace.h"
-
 #include <stdlib.h>
 
 /* Batches that wait in one mailbox grow together up to this: beyond it longer ones gain nothing. */
@@ -222,7 +220,7 @@ void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m)
 
 void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m)
 {
-  if (NEAP_TRACED(layer->stack->world)) neap_trace_dropped(layer, m);
+  if (NEAP_TRACED(layer->stack->world)) layer->stack->world->observer->dropped(layer, m);
   neap_msg_free(m);
 }
 

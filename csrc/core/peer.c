@@ -1,6 +1,5 @@
 #include "core/peer.h"
 
-#include "channel/channel.h"
 #include "core/layer.h"
 
 #include <stdio.h>
@@ -198,7 +197,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
     free(stack->gates[i]);
     stack->gates[i] = NULL;
   }
-  neap_channel_forget(stack->channel, &entry->peer);
+  if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
   free(entry);
   index_build(peers, peers->index_size);
 }

@@ -4,7 +4,6 @@
  * at once.  Then everything is set, and only then is anybody told. */
 
 #include "base/text.h"
-#include "channel/channel.h"
 #include "core/layer.h"
 #include "core/guarantee.h"
 #include "core/reconfig.h"
@@ -103,15 +102,16 @@ int neap_stack_validate_set(
   struct planned plans[NEAP_LAYERS_MAX];
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   unsigned count = plan_all(stack, set, plans, layers);
-  if (neap_guarantees_check(layers, count, add_problem, &why) && !code) code = NEAP_REFUSED;
+  if (neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &why) && !code)
+    code = NEAP_REFUSED;
   return code;
 }
 
 /* Writes down what is about to be. */
 static void note_down(struct neap_stack *stack, const struct neap_set *set)
 {
-  if (!stack->channel) return;
-  struct neap_journal *journal = &stack->channel->journal;
+  if (!stack->owner) return;
+  struct neap_journal *journal = stack->owner->journal;
   char from[TEXT], to[TEXT];
   journal->sets++;
   for (unsigned i = 0; i < set->count; i++) {
@@ -121,7 +121,7 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
                                 .set = journal->sets,
                                 .time = stack->world->now,
                                 .epoch = set->epoch,
-                                .by = set->by ? set->by : stack->channel->name,
+                                .by = set->by ? set->by : stack->owner->name,
                                 .layer = change->layer->name,
                                 .attr = change->attr->name,
                                 .from = neap_attr_text(change->attr, &before, from, sizeof from),
@@ -183,7 +183,7 @@ static bool read_again(
 
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
-  const struct neap_journal *journal = &stack->channel->journal;
+  const struct neap_journal *journal = stack->owner->journal;
   uint64_t at = journal->written > NEAP_JOURNAL_SIZE ? journal->written - NEAP_JOURNAL_SIZE : 0;
   char by[NEAP_NAME_MAX + 8], why[NEAP_EVENT_TEXT];
   if (!journal->written) return;
@@ -191,7 +191,7 @@ void neap_stack_restore_settings(struct neap_stack *stack)
   struct neap_change *changes = calloc(NEAP_JOURNAL_SIZE, sizeof *changes);
   struct neap_set set = {.changes = changes, .by = by};
   NEAP_ASSERT(list && changes);
-  snprintf(by, sizeof by, "%s, again", stack->channel->name);
+  snprintf(by, sizeof by, "%s, again", stack->owner->name);
   for (; at < journal->written; at++) {
     struct again *again = &list[set.count];
     if (!last_own(journal, at) || !read_again(stack, neap_journal_at(journal, at), again)) continue;

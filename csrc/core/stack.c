@@ -2,8 +2,6 @@
 
 #include "core/stack.h"
 
-#include "channel/channel.h"
-#include "debug/breakpoint.h"
 #include "core/layer.h"
 #include "core/guarantee.h"
 
@@ -158,14 +156,16 @@ static void describe(const struct neap_stack_spec *spec, struct described *value
   }
 }
 
-static void check_promises(const struct neap_stack_spec *spec, struct report *report)
+static void check_promises(const struct neap_stack_spec *spec,
+  const struct neap_class *const *known_classes, struct report *report)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   struct described *values = calloc(spec->count, sizeof *values);
   char(*places)[WHERE] = calloc(spec->count, sizeof *places);
   NEAP_ASSERT(values && places);
   describe(spec, values, places, layers);
-  report->count += neap_guarantees_check(layers, spec->count, report->problem, report->context);
+  report->count +=
+    neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
   free(values);
   free(places);
 }
@@ -183,8 +183,8 @@ bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *wo
   return holds;
 }
 
-unsigned neap_stack_check(
-  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context)
+unsigned neap_stack_check(const struct neap_stack_spec *spec,
+  const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context)
 {
   struct report report = {problem, context, 0};
   if (!spec->count || spec->count > NEAP_LAYERS_MAX) {
@@ -195,7 +195,7 @@ unsigned neap_stack_check(
   check_names(spec, &report);
   for (uint32_t i = 0; i < spec->count; i++) check_settings(spec, &spec->layers[i], &report);
   check_headers(spec, &report);
-  if (!spec->partial) check_promises(spec, &report);
+  if (!spec->partial) check_promises(spec, known_classes, &report);
   return report.count;
 }
 
@@ -251,12 +251,12 @@ static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_l
 }
 
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_channel *channel, const char *cluster, const char *name, struct neap_error *trail)
+  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *trail)
 {
   struct neap_stack *stack = calloc(1, sizeof *stack);
   NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
   stack->world = world;
-  stack->channel = channel;
+  stack->owner = owner;
   stack->count = spec->count;
   stack->rx_space = stack->max_body = UINT64_MAX;
   neap_link_init(&stack->ready);
@@ -314,8 +314,7 @@ void neap_stack_close(struct neap_stack *stack)
   if (stack->closed) return;
   stack->closing = true;
   if (stack->turning) return; /* The turn that runs ends with it. */
-  if (stack->world->stops) neap_stops_forget(stack);
-  neap_held_forget(stack);
+  if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];
     if (layer->open && layer->class->close) layer->class->close(layer);
@@ -341,9 +340,9 @@ void neap_stack_close(struct neap_stack *stack)
     stack->msgs = m->next;
     free(m);
   }
-  struct neap_channel *channel = stack->channel;
-  stack->channel = NULL;
-  if (channel && channel->stack == stack) neap_channel_closed(channel);
+  struct neap_stack_owner *owner = stack->owner;
+  stack->owner = NULL;
+  if (owner) owner->ops->closed(owner, stack);
   /* What the application still holds comes back later; the last one buries the stack. */
   if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }

@@ -19,10 +19,14 @@
 #include "base/error.h"
 #include "core/event.h"
 #include "core/gate.h"
+#include "core/reconfig.h"
 #include "core/registry.h"
 #include "core/world.h"
 
 enum { NEAP_LAYERS_MAX = 32 };
+
+/* Layer names are zero-padded to at least this size, so tracing can copy a fixed length. */
+enum { NEAP_LAYER_NAME = 24 };
 
 struct neap_class;
 struct neap_layer;
@@ -77,11 +81,36 @@ typedef void neap_problem_fn(void *context, const char *text);
 
 /* Checks a description: attributes, promises, header ids.  Opens nothing.  Returns the number of
  * problems, each of which was told to `problem`. */
-unsigned neap_stack_check(
-  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context);
+unsigned neap_stack_check(const struct neap_stack_spec *spec,
+  const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
 /* Does this word hold above a description that passed neap_stack_check? */
 bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *word);
+
+/* The object above the top layer, normally a channel, which embeds this struct. It must remain
+ * valid until its `closed` callback has run. */
+struct neap_stack_owner {
+  const struct neap_stack_owner_ops *ops;
+  struct neap_journal *journal; /* Borrowed; records attribute changes. */
+  const char *name; /* Borrowed; recorded in the journal as the author of local changes. */
+};
+
+/* Callbacks from a stack to its owner. All are required. */
+struct neap_stack_owner_ops {
+  /* A batch left the top layer. The owner takes its messages and leaves the batch empty. */
+  void (*up)(struct neap_stack_owner *owner, struct neap_batch *batch);
+  /* An event left the top layer. The stack afterwards releases the references left in it. */
+  void (*event)(struct neap_stack_owner *owner, struct neap_event *event);
+  /* A send to `peer` that the gate refused may be retried. `peer` is NULL for multicasts, and when
+   * the limit on RSVP sends was raised. */
+  void (*writable)(struct neap_stack_owner *owner, struct neap_peer *peer);
+  /* The peer is about to be freed, and its slot will be reused. */
+  void (*peer_freed)(struct neap_stack_owner *owner, struct neap_peer *peer);
+  /* The stack has closed, or has failed to open. No further callback follows. */
+  void (*closed)(struct neap_stack_owner *owner, struct neap_stack *stack);
+  /* Asserts the owner's invariants. */
+  void (*check)(const struct neap_stack_owner *owner);
+};
 
 /* How far a turn has come, so that it can stand still in the middle and go on. */
 struct neap_sweep {
@@ -97,7 +126,7 @@ struct neap_stack {
   struct neap_link link;  /* in world->stacks */
   struct neap_link ready; /* in world->ready */
   struct neap_world *world;
-  struct neap_channel *channel;
+  struct neap_stack_owner *owner;
   struct neap_random random; /* own stream, from the world's seed and the number of the stack */
   struct neap_layer *layers[NEAP_LAYERS_MAX];
   uint32_t count;
@@ -151,7 +180,7 @@ struct neap_stack {
 /* Builds and opens, bottom first.  NULL, with everything undone and the trail told, when a layer
  * cannot open.  The description must have passed neap_stack_check.  `address` NULL: a new one. */
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_channel *channel, const char *cluster, const char *name, struct neap_error *trail);
+  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *trail);
 
 /* Closes the layers, top first, drops what is in the mailboxes and frees everything.  Inside a turn
  * it happens at the end of that turn. */

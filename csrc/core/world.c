@@ -1,11 +1,6 @@
 #include "core/world.h"
 
-#include "debug/capture.h"
-#include "channel/channel.h"
 #include "core/layer.h"
-#include "debug/oracle.h"
-#include "debug/breakpoint.h"
-#include "debug/trace.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -17,14 +12,13 @@ static void witness(void *context)
   const struct neap_world *world = context;
   fprintf(stderr, "neap: world %s, seed %" PRIu64 ", turn %" PRIu64 ", %.6f s\n",
     world->class->name, world->seed, world->turn, (double)world->now / 1e9);
-  char *moves = neap_trace_text(world, 24);
-  if (moves) fputs(moves, stderr);
-  free(moves);
+  if (world->observer) world->observer->assertion_failed(world);
 }
 
-void neap_world_init(struct neap_world *world, const struct neap_world_class *class, uint64_t seed)
+void neap_world_init(struct neap_world *world, const struct neap_world_class *class,
+  const struct neap_observer *observer, uint64_t seed)
 {
-  *world = (struct neap_world){.class = class, .seed = seed};
+  *world = (struct neap_world){.class = class, .observer = observer, .seed = seed};
   neap_random_seed(&world->random, seed);
   neap_link_init(&world->ready);
   neap_link_init(&world->stacks);
@@ -35,12 +29,7 @@ void neap_world_deinit(struct neap_world *world)
 {
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
-  struct neap_capture_counts unused;
-  neap_capture_stop(world, &unused);
-  neap_taps_free(world);
-  neap_stops_free(world);
-  neap_trace_start(world, 0, false);
-  neap_oracle_free(world);
+  if (world->observer) world->observer->world_closing(world);
   NEAP_ASSERT(!world->slab_out); /* Pools are full again: nobody forgot a message or a packet. */
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
@@ -95,7 +84,7 @@ void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
     return;
   }
   world->background = timer->background_now;
-  if (layer) NEAP_TRACE(world, layer, NEAP_MOVE_TIMER, "", 0, 0);
+  if (layer && NEAP_TRACED(world)) world->observer->timer(world, layer);
   timer->fire(layer, timer);
   if (stack && !stack->closed) {
     if (!world->background) stack->foreground = true;

@@ -11,10 +11,11 @@
 #include "base/random.h"
 #include "base/addr.h"
 #include "core/msg.h"
+#include "core/observer.h"
 #include "core/timer.h"
 
 struct neap_capture;
-struct neap_channel;
+struct neap_class;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
@@ -125,10 +126,13 @@ struct neap_world {
                              * simulated */
   struct neap_oracle *oracle;   /* where checkers meet; NULL without any */
   struct neap_capture *capture; /* what ports send and get, in a file; NULL: off */
-  void *host;                   /* for bindings */
+  const struct neap_observer *observer;
+  const struct neap_class *const *known_classes;
+  void *host; /* for bindings */
 };
 
-void neap_world_init(struct neap_world *world, const struct neap_world_class *class, uint64_t seed);
+void neap_world_init(struct neap_world *world, const struct neap_world_class *class,
+  const struct neap_observer *observer, uint64_t seed);
 /* Closes all stacks, frees pools, asserts that nothing is out. */
 void neap_world_deinit(struct neap_world *world);
 void neap_world_free(struct neap_world *world);

@@ -15,10 +15,9 @@
 #define NEAP_DEBUG_TRACE_H
 
 #include "debug/trace_filter.h"
-#include "core/world.h"
+#include "core/stack.h"
 
-/* Names of layers lie in at least NEAP_LAYER_NAME bytes, which are copied as they are. */
-enum { NEAP_TAPS_MAX = 16, NEAP_TAP_ROWS = 65536, NEAP_LAYER_NAME = 24 };
+enum { NEAP_TAPS_MAX = 16, NEAP_TAP_ROWS = 65536 };
 
 struct neap_trace_row {
   uint64_t time, turn;
@@ -69,12 +68,7 @@ struct neap_trace_packet {
 };
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
-/* Off: nothing but the test.  NEAP_UNTRACED is how `make bench` finds out what that costs. */
-#ifdef NEAP_UNTRACED
-#define NEAP_TRACED(world) false
-#else
-#define NEAP_TRACED(world) __builtin_expect((world)->trace != NULL, false)
-#endif
+/* Records a trace entry if tracing is on. */
 #define NEAP_TRACE(world, ...) (NEAP_TRACED(world) ? neap_trace_write(world, __VA_ARGS__) : (void)0)
 
 /* A row of this item, for whoever wants one without a trace. */

@@ -1,6 +1,6 @@
 /* The NULL-terminated table of built-in layer classes. To add a layer, list it in builtin.def. */
 
-#include "core/layer.h"
+#include "layers/builtin.h"
 
 #define NEAP_BUILTIN(name) extern const struct neap_class neap_##name;
 #include "layers/builtin.def"

@@ -3,6 +3,7 @@
 #include "real/private.h"
 
 #include "core/layer.h"
+#include "debug/observer.h"
 
 #include <errno.h>
 #include <sched.h>
@@ -308,7 +309,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail)
     neap_real_trail(trail, -error, "loop");
     return NULL;
   }
-  neap_world_init(&real->world, &real_class, seed);
+  neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
   neap_link_init(&real->ports);
   neap_link_init(&real->watches);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);

@@ -123,8 +123,8 @@ int neap_sim_kill(struct neap_world *world, const char *name)
     NEAP_CONTAINER_OF(link, struct port, link)->dead = true;
   for (; stack; stack = next) {
     next = next_of(stack, name);
-    if (stack->channel)
-      neap_channel_close(stack->channel);
+    if (neap_channel_of(stack))
+      neap_channel_close(neap_channel_of(stack));
     else
       neap_stack_close(stack);
   }

@@ -11,6 +11,7 @@
  * difference. */
 
 #include "sim/net.h"
+#include "debug/observer.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -266,7 +267,7 @@ struct neap_world *neap_sim_new(const struct neap_sim_options *options)
 {
   struct sim *sim = calloc(1, sizeof *sim);
   NEAP_ASSERT(sim);
-  neap_world_init(&sim->world, &sim_class, options->seed);
+  neap_world_init(&sim->world, &sim_class, &neap_debug_observer, options->seed);
   sim->hash = fold(options->seed ^ SALT_A, SALT_B);
   neap_sim_net_init(sim);
   neap_trace_start(&sim->world, TRACE_ROWS, false);

@@ -8,14 +8,13 @@
 #include "channel/channel.h"
 #include "core/layer.h"
 #include "real/real.h"
+#include "layers/builtin.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 enum { LAYERS = 24, SETTINGS = 16, WORDS = 1024, PORT = 20000 };
-
-extern const struct neap_class *const neap_classes[];
 
 void member_fail(const char *what, const char *why)
 {
@@ -79,7 +78,7 @@ const struct neap_stack_spec *bench_plan(const struct bench_load *load)
     PORT + load->run, load->namespaces ? "udp.interface=eth0" : "", load->loss,
     load->set ? load->set : "");
   apply(&plan);
-  if (neap_stack_check(&plan.spec, problem, NULL)) exit(1);
+  if (neap_stack_check(&plan.spec, neap_classes, problem, NULL)) exit(1);
   return &plan.spec;
 }
 

@@ -12,6 +12,7 @@
 
 #include "channel/channel.h"
 #include "core/layer.h"
+#include "debug/observer.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -216,7 +217,7 @@ uint64_t bench_path(const struct bench_load *load, unsigned batch, unsigned roun
   struct neap_send send = {
     .body = body, .len = load->size, .timeout = UINT64_MAX, .no_loopback = true};
   const struct neap_stack_spec *spec = bench_plan(load);
-  neap_world_init(&wire.world, &wire_class, 1);
+  neap_world_init(&wire.world, &wire_class, &neap_debug_observer, 1);
   ann.channel = neap_channel_open(&wire.world, spec, "bench", "ann", &trail);
   form(&wire, &ann, NULL);
   bob.channel = neap_channel_open(&wire.world, spec, "bench", "bob", &trail);

@@ -15,10 +15,6 @@
 
 enum { OUT = 1 << 21 };
 
-/* The frame wants a table of layers; there are none here. */
-extern const struct neap_class *const neap_classes[];
-const struct neap_class *const neap_classes[] = {NULL};
-
 static struct neap_registry all, few;
 static struct neap_msg *first, *second;
 static uint8_t *written, *again;

@@ -3,6 +3,7 @@
 #include "proof.h"
 
 #include "channel/channel.h"
+#include "debug/observer.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,7 +47,7 @@ void proof_open(struct proof *proof, uint64_t seed)
   struct neap_stack_spec spec = {.name = "proof", .file = "proof", .layers = &layer, .count = 1};
   struct neap_error trail = {""};
   *proof = (struct proof){.applied = 0};
-  neap_world_init(&proof->world, &proof_world, seed);
+  neap_world_init(&proof->world, &proof_world, &neap_debug_observer, seed);
   proof->channel = neap_channel_open(&proof->world, &spec, "proof", "ann", &trail);
   NEAP_ASSERT(proof->channel);
   proof->stack = proof->channel->stack;

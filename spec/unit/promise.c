@@ -46,7 +46,7 @@ static unsigned check(const struct neap_class *const *classes, const char *mode)
       (struct neap_layer_config){classes[count], classes[count]->name, where[count], mode_of, mode};
   }
   told[0] = 0;
-  return neap_guarantees_check(layers, count, problem, NULL);
+  return neap_guarantees_check(layers, count, NULL, problem, NULL);
 }
 
 #define STACK(...) ((const struct neap_class *const[]){__VA_ARGS__, NULL})

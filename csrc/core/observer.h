@@ -1,0 +1,53 @@
+/* The interface through which debugging tools observe the engine.
+ *
+ * The core calls tracing, breakpoints and packet capture only through the optional observer of a
+ * world, so it can be linked without them. debug/observer.c is the implementation. On the data
+ * path the observer is called only while world->trace or world->stops is set; a world in which
+ * either is set must have an observer. */
+
+#ifndef NEAP_CORE_OBSERVER_H
+#define NEAP_CORE_OBSERVER_H
+
+#include <stdbool.h>
+
+struct neap_item;
+struct neap_layer;
+struct neap_mailbox;
+struct neap_msg;
+struct neap_stack;
+struct neap_world;
+
+/* All callbacks are required, and all arguments are borrowed. A NULL `layer` stands for the owner
+ * of the stack. */
+struct neap_observer {
+  /* Returns true to suspend the turn before `layer` handles the first item of `box`. Called only
+   * while world->stops is set. */
+  bool (*should_break)(
+    struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
+  /* While tracing: `layer` is about to handle `item`. */
+  void (*item)(struct neap_stack *stack, const struct neap_layer *layer,
+    const struct neap_item *item, bool up);
+  /* While tracing: `layer` passed `m` to neap_drop_msg(). */
+  void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
+  /* While tracing: a timer of `layer` is about to fire. */
+  void (*timer)(struct neap_world *world, const struct neap_layer *layer);
+  /* The stack is about to close. The observer must release its references to it. */
+  void (*stack_closing)(struct neap_stack *stack);
+  /* All stacks are closed and the world is about to be freed. */
+  void (*world_closing)(struct neap_world *world);
+  /* An assertion failed. The observer may print context to stderr. */
+  void (*assertion_failed)(const struct neap_world *world);
+};
+
+/* NEAP_TRACED is true while tracing is on; NEAP_OBSERVED also while breakpoints are in use. The
+ * benchmarks define NEAP_UNTRACED to measure the cost of these tests. */
+#ifdef NEAP_UNTRACED
+#define NEAP_TRACED(world) false
+#define NEAP_OBSERVED(world) false
+#else
+#define NEAP_TRACED(world) __builtin_expect((world)->trace != NULL, false)
+#define NEAP_OBSERVED(world)                                                                       \
+  __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->stops) != 0, false)
+#endif
+
+#endif

@@ -1,0 +1,59 @@
+/* Implements struct neap_observer by dispatching to the tools in this directory. */
+
+#include "debug/observer.h"
+
+#include "debug/breakpoint.h"
+#include "debug/capture.h"
+#include "debug/oracle.h"
+#include "debug/trace.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+/* Number of trace entries printed after a failed assertion: about one terminal screen. */
+enum { CRASH_TRACE_ENTRIES = 24 };
+
+static bool should_break(
+  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
+{
+  const struct neap_stops *stops = stack->world->stops;
+  return (stops->count || stops->items) && neap_stops_at(stack, layer, box, up);
+}
+
+static void on_timer(struct neap_world *world, const struct neap_layer *layer)
+{
+  neap_trace_write(world, layer, NEAP_MOVE_TIMER, "", 0, 0);
+}
+
+static void on_stack_closing(struct neap_stack *stack)
+{
+  if (stack->world->stops) neap_stops_forget(stack);
+  neap_held_forget(stack);
+}
+
+static void on_world_closing(struct neap_world *world)
+{
+  struct neap_capture_counts unused;
+  neap_capture_stop(world, &unused);
+  neap_taps_free(world);
+  neap_stops_free(world);
+  neap_trace_start(world, 0, false);
+  neap_oracle_free(world);
+}
+
+static void print_recent_trace(const struct neap_world *world)
+{
+  char *text = neap_trace_text(world, CRASH_TRACE_ENTRIES);
+  if (text) fputs(text, stderr);
+  free(text);
+}
+
+const struct neap_observer neap_debug_observer = {
+  .should_break = should_break,
+  .item = neap_trace_item,
+  .dropped = neap_trace_dropped,
+  .timer = on_timer,
+  .stack_closing = on_stack_closing,
+  .world_closing = on_world_closing,
+  .assertion_failed = print_recent_trace,
+};
