@@ -1,170 +1,179 @@
--- The main job, shown: three members as processes of their own over real UDP multicast, with loss.
+-- The demonstration behind `make run`: three processes form a group over UDP multicast, exchange
+-- messages despite loss, switch their retransmission protocol, and survive a crash.
 --
--- They find each other and talk; one send waits for everybody; repair goes from nak to ack under
--- load, while messages flow; one member is killed.  Every figure is counted by a member on the way.
+--     neap run examples/demo.lua
 --
---     neap run examples/demo.lua          (what `make run` does; ends by itself)
+-- The first process, ann, starts bob and cho from this same file and prints the results. Every
+-- member checks its own deliveries; the demo fails if one is missing, duplicated or out of order.
 
 local neap = require "neap"
 
-local EACH, LOAD, LOSS = 3000, 6000, 0.1
 local NAMES = { "ann", "bob", "cho" }
-local me, group = arg[1] or "ann", arg[2] or ("job-%d"):format(os.time())
+local BURST = 3000 -- Multicasts per burst.
+local LOSS = 0.1
+local TIMEOUT_S = 30
 
--- What this member has seen: last number per sender, counts, the longest silence of ann.
-local seen = { last = {}, got = 0, twice = 0, gap = 0, heard = nil, facts = {}, over = false }
+local pid = require("neap.core").pid()
+local me, group = arg[1] or "ann", arg[2] or "demo-" .. pid
 
-local function ms(ns) return ("%.1f ms"):format(tonumber(ns) / 1e6) end
+local channel
+local sent, delivered, misordered = 0, 0, 0
+local last_number = {} -- Last number delivered, by sender.
+local reports = {} -- At ann: the latest report of each member.
+local finished = false
 
-local function say(who, text, ...)
-  io.write(("%-13s "):format(who), text:format(...), "\n")
+local function printf(format, ...)
+  io.write(format:format(...), "\n")
+  io.flush()
 end
 
-local function until_true(what, f)
-  local limit = neap.now() + 20e9
-  while not f() do
-    if neap.now() > limit then error(("%s waited 20 s for %s"):format(me, what)) end
+local function wait_for(description, condition)
+  local deadline = neap.now() + TIMEOUT_S * 1e9
+  while not condition() do
+    if neap.now() > deadline then
+      error(("%s: timed out after %d s waiting for %s"):format(me, TIMEOUT_S, description))
+    end
     neap.sleep "1ms"
   end
 end
 
--- ---- what a member does with a message ----------------------------------------------------------
-
-local function on_number(from, number)
-  local now = neap.now()
-  local count = number <= (seen.last[from] or 0) and "twice" or "got"
-  seen[count] = seen[count] + 1
-  seen.last[from] = number
-  if from == "ann" then
-    if seen.heard then seen.gap = math.max(seen.gap, now - seen.heard) end
-    seen.heard = now
+-- Multicasts numbered 100-byte messages, at most 10,000 per second.
+local function send_burst()
+  for _ = 1, BURST do
+    sent = sent + 1
+    assert(channel:send(("data %-95d"):format(sent)))
+    if sent % 10 == 0 then neap.sleep "1ms" end
   end
 end
 
-local function handler(member)
-  return function(msg)
-    local number = msg.body:match "^#(%d+)"
-    if number then
-      on_number(msg.from, tonumber(number))
-    elseif msg.body == "measure" then
-      seen.gap, seen.heard = 0, nil
-    elseif msg.body == "measured" and me ~= "ann" then
-      local gap = seen.gap
-      neap.spawn(function() member():send("gap " .. gap, { to = "ann" }) end)
-    elseif msg.body == "over" then
-      seen.over = true
-    elseif msg.to == me then
-      seen.facts[msg.from] = msg.body
-    end
+-- Sends this member's counters to ann once `expected` messages have been delivered.
+local function send_report(expected)
+  wait_for(expected .. " messages", function() return delivered >= expected end)
+  local recovered = channel.nakack.repaired
+  local report = ("report %d %d %d %d"):format(pid, delivered, recovered, misordered)
+  assert(channel:send(report, { to = "ann" }))
+end
+
+-- A message is a keyword followed by numbers.
+local function on_message(message)
+  local kind, from, numbers = message.body:match "^%a+", message.from, {}
+  for number in message.body:gmatch "%d+" do numbers[#numbers + 1] = tonumber(number) end
+  if kind == "data" then
+    if numbers[1] ~= (last_number[from] or 0) + 1 then misordered = misordered + 1 end
+    last_number[from], delivered = numbers[1], delivered + 1
+  elseif kind == "burst" then
+    neap.spawn(send_burst)
+  elseif kind == "drop" then
+    channel.discard.up = LOSS
+  elseif kind == "query" then
+    neap.spawn(function() send_report(numbers[1]) end)
+  elseif kind == "report" then
+    reports[from] =
+      { pid = numbers[1], delivered = numbers[2], recovered = numbers[3], misordered = numbers[4] }
+  elseif kind == "quit" then
+    finished = true
   end
 end
 
--- Numbered messages, about ten thousand a second.
-local function burst(member, from, count)
-  for n = from, from + count - 1 do
-    member:send(("#%d %s"):format(n, ("x"):rep(90)))
-    if n % 10 == 0 then neap.sleep "1ms" end
-  end
+-- Sends a command to each member by unicast, which keeps it out of the multicast statistics.
+local function command(text)
+  for _, name in ipairs(NAMES) do assert(channel:send(text, { to = name, rsvp = true })) end
 end
 
-local function facts_of(member)
-  return ("%d %d %d %d %d"):format(member.discard.dropped_up, member.nakack.repaired,
-    member.nakack.repair_time.ns, seen.twice, require("neap.core").pid())
-end
-
--- ---- ann tells the story ------------------------------------------------------------------------
-
-local function delivered(ann)
-  until_true("everybody's figures", function() return seen.facts.bob and seen.facts.cho end)
-  seen.facts.ann = facts_of(ann)
-  local lost, repaired, time, twice = 0, 0, 0, 0
+-- Updates `reports` and checks that every member delivered exactly `expected` messages, in order.
+local function verify(expected)
+  reports = {}
+  command("query " .. expected)
   for _, name in ipairs(NAMES) do
-    local l, r, t, d = seen.facts[name]:match "(%d+) (%d+) (%d+) (%d+)"
-    lost, repaired, twice = lost + l, repaired + r, twice + d
-    time = math.max(time, tonumber(t))
+    wait_for("the report of " .. name, function() return reports[name] end)
+    local report = reports[name]
+    assert(report.delivered == expected and report.misordered == 0,
+      ("%s delivered %d of %d messages, %d out of order"):format(
+        name, report.delivered, expected, report.misordered))
   end
-  say("ann bob cho", "view %s over udp 239.7.7.7 on lo, %d %% loss      %d delivered each: "
-    .. "%d messages lost, %d repaired (%s), %d twice", ann:view().id, LOSS * 100, #NAMES * EACH,
-    lost, repaired, ms(time), twice)
 end
 
-local function synchronous(ann)
-  local began = neap.now()
-  local s = ann:send("commit", { rsvp = true, timeout = "5s", wait = false })
-  assert(s:wait())
-  say("ann", "rsvp \"commit\" returned after %s      bob %s  cho %s", ms(neap.now() - began),
-    ms(s.acked.bob.ns), ms(s.acked.cho.ns))
+local function join()
+  channel = assert(neap.join(group, {
+    stack = "lossy", name = me, on = { message = on_message },
+    with = { -- No loss until step 2, and fast failure detection for step 5.
+      discard = { up = 0 },
+      fd_all = { timeout = "2s", interval = "250ms" },
+      verify_suspect = { timeout = "300ms" },
+    },
+  }))
 end
 
--- Load; what went over the wire per second, and the longest silence bob and cho saw.
-local function measure(ann, from, during)
-  local before, began = ann.stack:metrics().nakack, neap.now()
-  seen.facts = {}
-  ann:send "measure"
-  burst(ann, from, LOAD / 2)
-  if during then during() end
-  burst(ann, from + LOAD / 2, LOAD / 2)
-  ann:send "measured"
-  until_true("the others' gaps", function() return seen.facts.bob and seen.facts.cho end)
-  local after, time = ann.stack:metrics().nakack, (neap.now() - began) / 1e9
-  local gap = 0
-  for _, name in ipairs { "bob", "cho" } do
-    gap = math.max(gap, tonumber(seen.facts[name]:match "gap (%S+)"))
+local function show_join()
+  printf "1. Join: three processes discover each other over UDP multicast on this machine."
+  join()
+  for index = 2, #NAMES do
+    os.execute(("'%s' run '%s' %s %s &"):format(os.getenv "NEAP_COMMAND", arg[0], NAMES[index],
+      group))
   end
-  return { naks = (after.xmit_reqs_received - before.xmit_reqs_received) / time,
-    acks = (after.acks_received - before.acks_received) / time, gap = gap }
+  wait_for("three members", function() return #channel:view().members == #NAMES end)
+  verify(0)
+  printf("   Members: ann (pid %d), bob (pid %d), cho (pid %d)",
+    reports.ann.pid, reports.bob.pid, reports.cho.pid)
 end
 
-local function toggle(ann)
-  local nak = measure(ann, EACH + 1)
-  local at
-  local switch = measure(ann, EACH + LOAD + 1, function()
-    at = ann.nakack.current_seqno
-    neap.spawn(function() assert(ann.stack:set { nakack = { retransmission = "ack" } }) end)
-  end)
-  local ack = measure(ann, EACH + 2 * LOAD + 1)
-  say("ann", "nakack.retransmission nak -> ack at #%d under load      naks %.0f/s -> %.0f/s   "
-    .. "acks %.0f/s -> %.0f/s   longest pause %s (%s before, %s after)", tonumber(at), nak.naks,
-    ack.naks, nak.acks, ack.acks, ms(switch.gap), ms(nak.gap), ms(ack.gap))
+local function show_multicast()
+  printf("\n2. Reliable multicast: each member sends %d messages; %d%% of traffic is dropped on "
+    .. "purpose.", BURST, LOSS * 100)
+  command "drop"
+  command "burst"
+  verify(#NAMES * BURST)
+  for _, name in ipairs(NAMES) do
+    local report = reports[name]
+    printf("   %s delivered %d of %d: %d on the first attempt + %d by retransmission", name,
+      report.delivered, #NAMES * BURST, report.delivered - report.recovered, report.recovered)
+  end
+  printf "   Every message arrived exactly once and in its sender's order."
 end
 
-local function killed(ann, pid)
-  local began = neap.now()
-  os.execute("kill -9 " .. pid)
-  local ok, result = ann:send("still there?", { rsvp = true, timeout = "15s" })
-  assert(ok, result)
-  say("cho", "killed: view %s { %s } after %.1f s;  ann's waiting send released (left: %s)",
-    ann:view().id, table.concat(ann:view().members, " "), (neap.now() - began) / 1e9,
-    table.concat(result.left, " "))
+local function show_synchronous_send()
+  printf "\n3. Synchronous send: ann waits until every member has processed a message."
+  local pending = assert(channel:send("commit", { rsvp = true, wait = false }))
+  assert(pending:wait())
+  printf("   Acknowledged by bob after %.1f ms and by cho after %.1f ms.",
+    pending.acked.bob.ns / 1e6, pending.acked.cho.ns / 1e6)
 end
 
--- ---- everybody ----------------------------------------------------------------------------------
+local function show_reconfiguration()
+  printf("\n4. Live reconfiguration: ann sends %d more messages and changes protocol halfway.",
+    2 * BURST)
+  local before = delivered
+  send_burst()
+  neap.spawn(send_burst)
+  assert(channel.stack:set { nakack = { retransmission = "ack" } })
+  verify(before + 2 * BURST)
+  printf "   Switched from nak (receivers report gaps) to ack (receivers confirm what they have)."
+  printf("   Every member delivered %d of %d, in order.", delivered - before, 2 * BURST)
+end
+
+local function show_crash()
+  printf "\n5. Crash: cho is killed with SIGKILL, and ann makes another synchronous send."
+  local start = neap.now()
+  os.execute("kill -9 " .. reports.cho.pid)
+  local _, result = assert(channel:send("ping", { rsvp = true, timeout = TIMEOUT_S .. "s" }))
+  printf("   The group excluded %s and the send completed after %.1f s.",
+    table.concat(result.left, ", "), (neap.now() - start) / 1e9)
+  printf("   Members: %s", table.concat(channel:view().members, ", "))
+end
 
 neap.run(function()
-  local member
   if me == "ann" then
-    for _, name in ipairs { "bob", "cho" } do -- This file again, as processes of their own.
-      os.execute(("'%s' run '%s' %s %s &"):format(os.getenv "NEAP_COMMAND", arg[0], name, group))
-    end
-  end
-  member = assert(neap.join(group, { stack = "lossy", name = me,
-    on = { message = handler(function() return member end) },
-    with = { discard = { up = LOSS }, fd_all = { timeout = "2s", interval = "500ms" },
-      verify_suspect = { timeout = "300ms" } } }))
-  until_true("a view of three", function() return #member:view().members == #NAMES end)
-  burst(member, 1, EACH)
-  until_true("all messages", function() return seen.got == #NAMES * EACH end)
-  if me == "ann" then
-    delivered(member)
-    local pid = seen.facts.cho:match "(%d+)$"
-    synchronous(member)
-    toggle(member)
-    killed(member, pid)
-    member:send("over", { rsvp = true })
-    io.write "next: make repl\n"
+    show_join()
+    show_multicast()
+    show_synchronous_send()
+    show_reconfiguration()
+    show_crash()
+    channel:send("quit", { rsvp = true })
+    printf "\nNext: `make repl` opens an interactive group, and examples/README.md is the tutorial."
   else
-    member:send(facts_of(member), { to = "ann" })
-    until_true("the end", function() return seen.over end)
+    join()
+    -- Also exit if ann has failed, so that no process is left behind.
+    while not finished and channel:view().coordinator == "ann" do neap.sleep "10ms" end
   end
-  member:leave()
+  channel:leave()
 end)
