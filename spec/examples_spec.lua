@@ -56,7 +56,7 @@ describe("examples", function()
 
   it("06 is a member of a group in C #real", function()
     if os.getenv "NEAP_SAN" then pending "a program of its own, without the sanitizers" end
-    local lib, program = build.lib, build.folder .. "/06-embed"
+    local lib, program = build.lib, build.dir .. "/06-embed"
     local text, code = build.run(("cc -Wall -Werror -Icsrc examples/06-embed.c -L%s -lneap "
       .. "-Wl,-rpath,$(realpath %s) -o %s && timeout 20 %s ann"):format(lib, lib, program, program))
     assert(code == 0, text)

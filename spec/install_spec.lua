@@ -15,7 +15,7 @@ describe("make install", function()
   -- Installs below DESTDIR, as who makes packages does, and moves it to where it belongs.
   setup(function()
     local text, code = build.run(("rm -rf %s && LD_PRELOAD= make -s -o all install BUILD=%s "
-      .. "%s DESTDIR=%s/dest PREFIX=%s && mv %s/dest%s %s"):format(here, build.folder,
+      .. "%s DESTDIR=%s/dest PREFIX=%s && mv %s/dest%s %s"):format(here, build.dir,
       os.getenv "NEAP_SAN" and "SAN=1" or "", here, prefix, here, prefix, prefix))
     assert(code == 0, text)
   end)

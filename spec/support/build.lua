@@ -8,9 +8,9 @@
 local build = {}
 
 build.lib = ((os.getenv "NEAP_LIB" or "build/lib"):gsub("^%./", ""))
-build.folder = (build.lib:gsub("/lib/?$", ""))
-build.neap = build.folder .. "/neap"
-build.scratch = build.folder .. "/" .. (os.getenv "NEAP_SCRATCH" or "spec")
+build.dir = (build.lib:gsub("/lib/?$", ""))
+build.neap = build.dir .. "/neap"
+build.scratch = build.dir .. "/" .. (os.getenv "NEAP_SCRATCH" or "spec")
 
 --- Writes a file in the scratch directory, creating parent directories as needed.
 ---@return string path

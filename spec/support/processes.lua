@@ -166,10 +166,11 @@ end
 
 --- Returns the reason why network namespaces are unavailable, or nil if they work.
 function processes.no_namespaces()
-  if not processes.shell "command -v ip" then return "there is no ip command" end
-  local created = processes.shell "ip netns add neap-probe"
-  local works = created and processes.shell "ip -n neap-probe link set lo up"
-  processes.shell "ip netns del neap-probe"
+  if not processes.shell "command -v ip" then return "the ip command is not installed" end
+  local probe = "neap-probe-" .. require("neap.core").pid()
+  local created = processes.shell("ip netns add " .. probe)
+  local works = created and processes.shell("ip -n " .. probe .. " link set lo up")
+  processes.shell("ip netns del " .. probe)
   if not created then return "ip netns is not permitted" end
   -- In a chroot, creating a namespace can succeed although entering it fails.
   if not works then return "network namespaces cannot be entered here" end

@@ -4,34 +4,31 @@
 --
 -- NEAP_WRAPPER is an optional command prefix, such as valgrind.
 
-local dir = require("support.build").folder
+local build = require "support.build"
+
+local dir = build.dir
 local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
 local objects = ("base schema core wire channel debug"):gsub("%a+", dir .. "/obj/%0/*.o")
+local program = dir .. "/unit-tests"
 
+-- Runs a command without the sanitizer runtimes that may have been preloaded for LuaJIT.
 local function run(command)
-  -- Do not pass on sanitizer runtimes that were preloaded for LuaJIT.
-  local pipe = assert(io.popen(("env -u LD_PRELOAD sh -c '%s' 2>&1; echo rc $?"):format(command)))
-  local text = pipe:read "*a"
-  pipe:close()
-  return text:match "rc (%d+)\n$" == "0", text
+  local output, code = build.run("env -u LD_PRELOAD " .. command)
+  assert(code == 0, output)
+  return output
 end
 
--- Returns true if the program is missing or older than one of its inputs.
-local function stale(program)
-  local ok = run(("test -x %s && ! find spec/unit %s/obj -newer %s "
-    .. "| grep -q ."):format(program, dir, program))
-  return not ok
+-- Rebuilds the program if it is out of date. The lock is needed because specs run in parallel.
+local function compile()
+  local is_current = ("test -x %s && ! find spec/unit %s -newer %s | grep -q ."):format(
+    program, objects, program)
+  local link = ("${CC:-cc} -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc -Ispec/unit "
+    .. "%s -o %s.new spec/unit/*.c %s -lm && mv %s.new %s"):format(
+    sanitizers, program, objects, program, program)
+  run(("flock %s.lock sh -c '%s || { %s; }'"):format(program, is_current, link))
 end
 
 return function(name)
-  local program = dir .. "/proof"
-  if stale(program) then
-    local ok, text = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc "
-      .. "-Ispec/unit %s -o %s.new spec/unit/*.c %s "
-      .. "-lm && mv %s.new %s"):format(sanitizers, program, objects, program, program))
-    assert(ok, text)
-  end
-  local ok, text = run(("%s %s %s"):format(os.getenv "NEAP_WRAPPER" or "", program, name))
-  assert(ok, text)
-  return text
+  compile()
+  return run(("%s %s %s"):format(os.getenv "NEAP_WRAPPER" or "", program, name))
 end

@@ -11,7 +11,7 @@ end
 describe("digest events", function()
   it("set what is missing, raise what is lower, restart what is overwritten"
     .. ", but for a state", function()
-    local folder, program = build.folder, build.folder .. "/digest_events"
+    local folder, program = build.dir, build.dir .. "/digest_events"
     local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
     local objects = ("@/base/*.o @/schema/*.o @/core/*.o @/wire/*.o @/channel/*.o @/debug/*.o "
       .. "@/layers/nakack/*.o")
