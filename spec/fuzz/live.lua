@@ -1,66 +1,68 @@
--- fuzz_live: a living group whose own packets come back to it, changed.
+-- Protocol fuzzer: injects mutated copies of a simulated group's own packets into that group.
 --
---     fuzz_live.round { seed = 7, kind = "strangers" }   raises what is wrong
+-- Three members send multicasts, unicasts and RSVP messages and switch retransmission modes, while
+-- a fourth joins and leaves. Every guarantee has a checker in the stack. A round is determined by
+-- its seed and its kind, which selects the packets to inject:
 --
--- Three members talk, toggle and send synchronously, a fourth comes and goes, every promise is
--- watched.  What they send is captured; packets of it are taken apart, changed (fields, types,
--- numbers, connection ids, views, digests, lengths, flags, headers of other packets) or broken as
--- bytes, and put on the wire again.
--- What may be expected depends on whose name a packet bears:
+--     non_members   original or mutated packets with a source address that is in no view
+--     replays       unmodified packets, at the wrong time or to the wrong member
+--     corrupt       packets damaged so that the decoder rejects them
+--     members       randomly mutated packets with a member's source address
+--     boundaries    packets in which decoded header or payload fields have boundary values. They
+--                   arrive before the original, so they are not discarded as duplicates. These
+--                   rounds also exercise fragmentation, state transfer and group settings.
 --
---     strangers   changed or not, it comes from addresses that are in no view: the promises
---     replays     a member's own, unchanged, early or late:                       hold
---     refused     a member's, broken so that the decoder refuses it:
---     members     changed, in the name of a member: it can break any promise, as that member could.
---                 Nothing may crash or hang, beliefs of layers hold, and all memory comes back.
+-- In the first three kinds, all guarantees must hold. The last two impersonate a member and can
+-- break any guarantee, but must not cause a crash, a failed assertion, a hang or a leak.
 
+local boundary = require "fuzz.boundary"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local payload = require "neap.wire.payload"
 local random = require "support.random"
 
-local fuzz_live = { kinds = { "strangers", "replays", "refused", "members" } }
+local fuzz_live = { kinds = { "non_members", "replays", "corrupt", "members", "boundaries" } }
 
-local VERSION = 5 * 2048 + 5 * 64 + 6
-local KEPT = 400   -- packets that are remembered
-local LOG = 4096
-local SENDS = 40   -- of each member, in a round
-local PAUSE = "5ms"
-local STRANGERS = 4
+local VERSION = 5 * 2048 + 5 * 64 + 6 -- JGroups 5.5.6
+local CORPUS_SIZE = 400 -- captured packets available for mutation
+local LOG_CAPACITY = 4096
+local SENDS = 40 -- per member and round
+local STEP = "5ms"
+local OVERTAKEN_LATENCY = "6ms" -- above STEP, so that a packet is still in flight when captured
+local NON_MEMBERS = 4
 
--- ---- changing packets ---------------------------------------------------------------------------
+-- ---- random mutation ----
 
 local Round = {}
 Round.__index = Round
 
 local function pick(r, list) return list[1 + r:below(#list)] end
 
--- A number that is near, or nowhere near.
-local function number_like(r, number)
-  local what = r:below(6)
-  if type(number) ~= "number" then return r:below(1000) end -- a 64-bit one
-  if what == 0 then return number + 1 end
-  if what == 1 then return math.max(0, number - 1) end
-  if what == 2 then return 0 end
-  if what == 3 then return r:below(256) end
-  if what == 4 then return 2 ^ (1 + r:below(31)) - 1 end
+-- Returns a replacement for `number`: a nearby value, zero or an unrelated value.
+local function mutate_number(r, number)
+  local choice = r:below(6)
+  if choice == 0 then return number + 1 end
+  if choice == 1 then return math.max(0, number - 1) end
+  if choice == 2 then return 0 end
+  if choice == 3 then return r:below(256) end
+  if choice == 4 then return 2 ^ (1 + r:below(31)) - 1 end
   return math.max(0, number + r:below(40) - 20)
 end
 
 function Round:address()
   local r = self.random
-  local what = r:below(3)
-  if what == 0 then return pick(r, self.addresses) end
-  if what == 1 then return pick(r, self.strangers) end
+  local choice = r:below(3)
+  if choice == 0 then return pick(r, self.addresses) end
+  if choice == 1 then return pick(r, self.non_members) end
   return r:member()
 end
 
--- Any value of a header or a payload, a little different.  An object's own type stays: what is
--- written here is written by the encoder, which believes that there is such a type.
-function Round:changed(value, depth)
+-- Returns a copy of a decoded header or payload with one value changed. The type code of a
+-- serialized object is preserved, because the encoder requires a valid one.
+function Round:mutate_value(value, depth)
   local r = self.random
-  if type(value) == "number" then return number_like(r, value) end
+  if type(value) == "number" then return mutate_number(r, value) end
   if type(value) == "boolean" then return not value end
   if type(value) == "string" then
     if value:match "^%x+%-%x+%-%x+%-%x+%-%x+$" then return self:address() end
@@ -74,36 +76,37 @@ function Round:changed(value, depth)
   local copy = {}
   for _, key in ipairs(keys) do copy[key] = value[key] end
   local key = pick(r, keys)
-  if type(key) == "number" and r:below(4) == 0 then -- one of a list goes, or comes twice
+  if type(key) == "number" and r:below(4) == 0 then -- remove or duplicate a list element
     if r:below(2) == 0 then table.remove(copy, key) else table.insert(copy, key, copy[key]) end
   else
-    copy[key] = self:changed(value[key], depth + 1)
+    copy[key] = self:mutate_value(value[key], depth + 1)
   end
   if copy.code then copy.code, copy.kind = value.code, value.kind end
-  -- As many words are written as a request has bits; absurd counts come as broken bytes.
+  -- The encoded size of a seqno list grows with `bits`. Byte-level mutation covers huge counts.
   if type(copy.bits) == "number" then copy.bits = copy.bits % 4096 end
   return copy
 end
 
-function Round:change_message(message)
+function Round:mutate_message(message)
   local r = self.random
-  local what = r:below(8)
-  local head = #message.headers > 0 and pick(r, message.headers)
-  if what <= 3 and head then
-    head.fields = self:changed(head.fields, 0)
-  elseif what == 4 and message.payload ~= nil then
-    local ok, bytes = pcall(payload.write, message.payload_kind, self:changed(message.payload, 0))
+  local choice = r:below(8)
+  local header = #message.headers > 0 and pick(r, message.headers)
+  if choice <= 3 and header then
+    header.fields = self:mutate_value(header.fields, 0)
+  elseif choice == 4 and message.payload ~= nil then
+    local mutated = self:mutate_value(message.payload, 0)
+    local ok, bytes = pcall(payload.write, message.payload_kind, mutated)
     if ok then message.body = bytes end
-  elseif what == 5 then
+  elseif choice == 5 then
     message.body = message.body and #message.body > 0 and r:mutated(message.body) or "x"
-  elseif what == 6 then
+  elseif choice == 6 then
     message.flags = r:below(4096)
-  else -- a header of another message, or one less
-    local other = dissect.packet(pick(r, self.kept).bytes)
-    local given = other.messages[1] and other.messages[1].headers
-    if given and #given > 0 and r:below(2) == 0 then
+  else -- add a header of another message, or remove one
+    local other = dissect.packet(pick(r, self.corpus).bytes)
+    local headers = other.messages[1] and other.messages[1].headers
+    if headers and #headers > 0 and r:below(2) == 0 then
       local at = 1 + r:below(#message.headers + 1)
-      table.insert(message.headers, at, pick(r, given))
+      table.insert(message.headers, at, pick(r, headers))
     elseif #message.headers > 1 then
       table.remove(message.headers, 1 + r:below(#message.headers))
     end
@@ -117,68 +120,84 @@ local function set_source(packet, source)
   end
 end
 
--- The bytes of a packet after a few changes; nil when that cannot be written.
-function Round:rewritten(bytes, source, changes)
+-- Returns the packet with `changes` mutations applied, or nil if the result cannot be encoded.
+function Round:mutate_packet(bytes, source, changes)
   local r = self.random
   local packet = dissect.packet(bytes, VERSION)
   if packet.fault or #packet.messages == 0 then return nil end
-  for _ = 1, changes do self:change_message(pick(r, packet.messages)) end
+  for _ = 1, changes do self:mutate_message(pick(r, packet.messages)) end
   if r:below(8) == 0 then packet.cluster = "other" end
   if source then set_source(packet, source) end
   local ok, out = pcall(dissect.encode, packet)
   return ok and out or nil
 end
 
--- ---- what is put on the wire --------------------------------------------------------------------
+-- ---- injection ----
 
-local makers = {}
+-- One generator per kind of round. Each returns a packet and the host that sends it, or nil.
+local generators = {}
 
-function makers.strangers(self)
+function generators.non_members(self)
   local r = self.random
-  local one = pick(r, self.kept)
-  return self:rewritten(one.bytes, pick(r, self.strangers), r:below(4)), "eve"
+  local sample = pick(r, self.corpus)
+  return self:mutate_packet(sample.bytes, pick(r, self.non_members), r:below(4)), "eve"
 end
 
-function makers.replays(self)
-  local one = pick(self.random, self.kept)
-  return one.bytes, one.from
+function generators.replays(self)
+  local sample = pick(self.random, self.corpus)
+  return sample.bytes, sample.from
 end
 
-function makers.refused(self)
-  local one = pick(self.random, self.kept)
-  local bytes = self.random:mutated(one.bytes)
+function generators.corrupt(self)
+  local sample = pick(self.random, self.corpus)
+  local bytes = self.random:mutated(sample.bytes)
   local packet = dissect.packet(bytes, VERSION)
-  -- Only what is refused before its first message: what follows good ones is refused as well.
+  -- Messages before the damage would be accepted, so require that there are none.
   if not packet.fault or #packet.messages > 0 then return nil end
-  return bytes, one.from
+  return bytes, sample.from
 end
 
-function makers.members(self)
+function generators.members(self)
   local r = self.random
-  local one = pick(r, self.kept)
-  local what = r:below(6)
-  if what == 0 then return r:mutated(one.bytes), one.from end
-  local source = what == 1 and pick(r, self.addresses) or nil
-  return self:rewritten(one.bytes, source, 1 + r:below(3)), one.from
+  local sample = pick(r, self.corpus)
+  local choice = r:below(6)
+  if choice == 0 then return r:mutated(sample.bytes), sample.from end
+  local source = choice == 1 and pick(r, self.addresses) or nil
+  return self:mutate_packet(sample.bytes, source, 1 + r:below(3)), sample.from
 end
 
--- Remembers some of what was sent since the last time.
+-- Sends mutated copies of a packet that is in flight, so that they arrive first.
+function Round:overtake(packet)
+  local sim = self.g.sim
+  sim:set { latency = "1us" }
+  for _, bytes in ipairs(self.boundary:mutate(packet.bytes)) do
+    sim:inject { from = "eve", bytes = bytes }
+    self.injected = self.injected + 1
+  end
+  sim:set { latency = OVERTAKEN_LATENCY }
+end
+
+-- Processes the packets that the group has sent since the previous call.
 function Round:capture()
   local handle = self.g.sim.handle
   for n = 1, core.sim_log_count(handle) do
-    local row = core.sim_log(handle, n)
-    if row.from ~= "eve" and #row.bytes > 0 then
-      local at = #self.kept < KEPT and #self.kept + 1 or 1 + self.random:below(KEPT)
-      self.kept[at] = { bytes = row.bytes, from = row.from, to = row.to }
+    local packet = core.sim_log(handle, n)
+    if packet.from ~= "eve" and #packet.bytes > 0 then
+      if self.boundary then
+        self:overtake(packet)
+      else
+        local at = #self.corpus < CORPUS_SIZE and #self.corpus or self.random:below(CORPUS_SIZE)
+        self.corpus[at + 1] = packet
+      end
     end
   end
-  core.sim_log_start(handle, LOG)
+  core.sim_log_start(handle, LOG_CAPACITY)
 end
 
 function Round:inject()
   for _ = 1, 1 + self.random:below(6) do
-    if #self.kept == 0 then return end
-    local bytes, from = makers[self.kind](self)
+    if #self.corpus == 0 then return end
+    local bytes, from = generators[self.kind](self)
     if bytes and #bytes > 0 and #bytes < 60000 then
       local to = self.random:below(3) > 0 and pick(self.random, self.g.names) or nil
       self.g.sim:inject { from = from, to = to, bytes = bytes }
@@ -187,10 +206,10 @@ function Round:inject()
   end
 end
 
--- ---- the group ----------------------------------------------------------------------------------
+-- ---- workload ----
 
--- What each member says, in order, and whether it was taken.
-function Round:talk(name)
+-- Starts a coroutine that sends from one member and records the expected deliveries.
+function Round:start_sender(name)
   local g, r = self.g, random.new(self.seed * 31 + #name)
   local channel = g[name]
   g.sim:spawn(function()
@@ -204,10 +223,10 @@ function Round:talk(name)
         options.rsvp, options.timeout = true, "3s"
       end
       local body = ("%s %d %s"):format(name, n, ("x"):rep(r:below(10) == 0 and 3000 or 10))
-      local taken, code, detail = channel:send(body, options)
-      -- A synchronous send whose time is over was sent, if there ever was room.
-      if taken or code == "timeout" and detail.sent ~= false then
-        self:said(name, options.to, body)
+      local accepted, code, detail = channel:send(body, options)
+      -- An RSVP message that timed out was still sent, unless it never passed the send gate.
+      if accepted or code == "timeout" and detail.sent ~= false then
+        self:expect_delivery(name, options.to, body)
       end
       if not channel:is_open() then return end
       if n % 10 == 0 and r:below(2) == 0 then
@@ -219,12 +238,12 @@ function Round:talk(name)
   end)
 end
 
-function Round:said(from, to, body)
+function Round:expect_delivery(from, to, body)
   for _, name in ipairs(self.g.names) do
     if to == nil or to == name then
-      local key = name .. " <- " .. from .. (to and " alone" or "")
-      self.wanted[key] = self.wanted[key] or {}
-      table.insert(self.wanted[key], body)
+      local key = name .. " <- " .. from .. (to and " unicast" or "")
+      self.expected[key] = self.expected[key] or {}
+      table.insert(self.expected[key], body)
     end
   end
 end
@@ -233,15 +252,31 @@ function Round:listen(name)
   self.g[name]:on("message", function(msg)
     local from = msg.body and msg.body:match "^(%l+) %d+ x*$"
     if not from or msg.from_address ~= self.address_of[from] then return end
-    local key = name .. " <- " .. from .. (msg.to and " alone" or "")
-    self.got[key] = self.got[key] or {}
-    table.insert(self.got[key], msg.body)
+    local key = name .. " <- " .. from .. (msg.to and " unicast" or "")
+    self.delivered[key] = self.delivered[key] or {}
+    table.insert(self.delivered[key], msg.body)
   end)
 end
 
--- Somebody comes and goes, so that there are packets about that.
-function Round:visit()
-  local dee = self.g.sim:join("chat", { stack = "spec/fixtures/checked.lua", name = "dee",
+-- Triggers the protocols that plain sends do not use. The operations are allowed to fail.
+function Round:run_control_operation()
+  local r = self.random
+  local channel = self.g[pick(r, self.g.names)]
+  local operation = pick(r, {
+    function() channel:get_state { timeout = "300ms" } end,
+    function() channel.stable:gossip_now() end,
+    function() channel:send("oob", { oob = true }) end,
+    function()
+      local mode = pick(r, { "nak", "ack" })
+      channel.stack:set({ unicast = { retransmission = mode } }, { all = true })
+    end,
+  })
+  self.g.sim:spawn(function() if channel:is_open() then operation() end end)
+end
+
+-- A fourth member joins and leaves, which produces discovery and membership traffic.
+function Round:join_and_leave()
+  local dee = self.g.sim:join("chat", { stack = self.stack, name = "dee",
     on = { message = function() end } })
   self.g.sim:spawn(function()
     require("neap").sleep "300ms"
@@ -249,20 +284,21 @@ function Round:visit()
   end)
 end
 
-local function short(list)
+local function message_numbers(list)
   local parts = {}
   for n, body in ipairs(list or {}) do parts[n] = body:match "%d+" end
   return table.concat(parts, " ")
 end
 
--- Nothing that members promised each other is broken.
-function Round:kept_promises()
+-- Raises an error if a guarantee was violated or the membership changed.
+function Round:check_guarantees()
   local g = self.g
   for _, line in ipairs(g.sim:violations()) do
-    -- A stranger may call itself ann, and what it says rises as far as gms; see `got` instead.
+    -- A non-member can use a member's name, and its messages reach the checkers below gms.
+    -- Deliveries are verified by address at the end of this function instead.
     local below_gms = line:find("check_f", 1, true)
-    if self.kind ~= "strangers" or not below_gms then
-      error("a checker complains: " .. line, 0)
+    if self.kind ~= "non_members" or not below_gms then
+      error("a checker reported a violation: " .. line, 0)
     end
   end
   for _, name in ipairs(g.names) do
@@ -271,52 +307,68 @@ function Round:kept_promises()
       error(("%s is in view %s: %s"):format(name, view.id, table.concat(view.members, " ")), 0)
     end
     if g[name].address ~= self.address_of[name] then
-      error(name .. " was made to start over", 0)
+      error(name .. " was forced to rejoin", 0)
     end
   end
-  if self.done < #g.names then error("a sender waits for ever", 0) end
-  for key, wanted in pairs(self.wanted) do
-    if short(self.got[key]) ~= short(wanted) then
-      error(("%s: got  %s\nwanted %s"):format(key, short(self.got[key]), short(wanted)), 0)
+  if self.done < #g.names then error("a sender is still blocked at the end of the round", 0) end
+  for key, expected in pairs(self.expected) do
+    if message_numbers(self.delivered[key]) ~= message_numbers(expected) then
+      error(("%s: delivered %s\nexpected %s"):format(key,
+        message_numbers(self.delivered[key]), message_numbers(expected)), 0)
     end
   end
 end
 
+--- Runs one round. Raises an error if a guarantee that must hold is violated.
+---@param options table `seed`, `kind` (one of `fuzz_live.kinds`), `steps` (of 5 ms; default 200)
+---@return integer injected number of injected packets
 function fuzz_live.round(options)
   local r = random.new(options.seed)
   local round = setmetatable({
-    seed = options.seed, kind = options.kind, random = r, kept = {}, injected = 0, done = 0,
-    wanted = {}, got = {}, strangers = {}, addresses = {}, address_of = {},
+    seed = options.seed, kind = options.kind, random = r, corpus = {}, injected = 0, done = 0,
+    expected = {}, delivered = {}, non_members = {}, addresses = {}, address_of = {},
   }, Round)
-  local g = group.new { seed = options.seed, stack = "spec/fixtures/checked.lua", with = {
+  local boundaries = options.kind == "boundaries"
+  round.stack = boundaries and "spec/fixtures/checked_state.lua" or "spec/fixtures/checked.lua"
+  local g = group.new { seed = options.seed, stack = round.stack, with = {
+    frag = boundaries and { frag_size = "1KB" } or nil,
     nakack = { retransmission = pick(r, { "nak", "ack" }) },
     stable = { interval = pick(r, { "500ms", "20s" }) },
     fd_all = { timeout = "6s", interval = "1s" },
     mfc = { max_credits = pick(r, { "20KB", "4MB" }) },
   } }
   round.g = g
-  for n = 1, STRANGERS do
-    local address = r:member()
-    if n % 2 == 0 then address = "6e656170-01" .. address:sub(12) end -- Of Neap's kind.
-    round.strangers[n] = address
+  if boundaries then
+    round.boundary = boundary.new(r, function() return round:address() end)
+    g.sim:set { latency = OVERTAKEN_LATENCY, loss = pick(r, { 0, 0.05, 0.2 }) }
+    for _, name in ipairs(g.names) do
+      g[name]:on("state_request", function() return "state" end)
+      g[name]:on("state", function() end)
+    end
   end
-  core.sim_log_start(g.sim.handle, LOG)
+  for n = 1, NON_MEMBERS do
+    local address = r:member()
+    if n % 2 == 0 then address = "6e656170-01" .. address:sub(12) end -- a Neap address
+    round.non_members[n] = address
+  end
+  core.sim_log_start(g.sim.handle, LOG_CAPACITY)
   for _, name in ipairs(g.names) do
     round.addresses[#round.addresses + 1] = g[name].address
     round.address_of[name] = g[name].address
     round:listen(name)
-    round:talk(name)
+    round:start_sender(name)
   end
   local steps = options.steps or 200
   for step = 1, steps do
-    if step == math.floor(steps / 5) then round:visit() end
-    g.sim:run(PAUSE)
+    if step == math.floor(steps / 5) then round:join_and_leave() end
+    if boundaries and step % 5 == 0 then round:run_control_operation() end
+    g.sim:run(STEP)
     round:capture()
     round:inject()
   end
   core.sim_log_start(g.sim.handle, 0)
   g.sim:run "90s"
-  if options.kind ~= "members" then round:kept_promises() end
+  if options.kind ~= "members" and not boundaries then round:check_guarantees() end
   g.sim:close()
   return round.injected
 end

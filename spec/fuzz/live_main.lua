@@ -1,5 +1,7 @@
--- fuzz_live_main: `make fuzz-live SECONDS=300`, or one round: SEED=17.  The seed that is running
--- stands in the build folder, for whatever ends the process: again with make fuzz-live SEED=17.
+-- Driver of `make fuzz-live`. Usage: live_main.lua SECONDS [SEED [STATUS_FILE]]
+--
+-- Runs rounds of fuzz/live.lua for SECONDS, or only the round SEED. Before each round it writes the
+-- command that reproduces the round to STATUS_FILE, because a failure may abort the process.
 
 local root = debug.getinfo(1, "S").source:match "^@(.*)spec/fuzz/" or "./"
 package.path = ("%slua/?.lua;%slua/?/init.lua;%sspec/?.lua;"):format(root, root, root)
@@ -8,33 +10,34 @@ package.cpath = (os.getenv "NEAP_LIB" or root .. "build/lib") .. "/?.so;" .. pac
 
 local fuzz_live = require "fuzz.live"
 
-local seconds, seed, note = tonumber(arg[1]), tonumber(arg[2]), arg[3]
-local only = seed ~= nil
+local seconds, seed, status_path = tonumber(arg[1]), tonumber(arg[2]), arg[3]
+local single_round = seed ~= nil
 seed = seed or os.time() % 1000000 * 100
 
-local function remember(text)
-  if not note then return end
-  local file = assert(io.open(note, "w"))
+local function write_status(text)
+  if not status_path then return end
+  local file = assert(io.open(status_path, "w"))
   file:write(text, "\n")
   file:close()
 end
 
-local began, rounds, packets = os.time(), 0, {}
+local start_time, rounds, packets = os.time(), 0, {}
 repeat
-  local kind = fuzz_live.kinds[1 + seed % #fuzz_live.kinds]
-  remember(("make fuzz-live SEED=%d"):format(seed))
-  local ok, found = xpcall(fuzz_live.round, debug.traceback, { seed = seed, kind = kind })
+  -- Half of the rounds use boundary values, which reach the most code.
+  local kind = seed % 2 == 1 and "boundaries" or fuzz_live.kinds[1 + seed / 2 % 4]
+  write_status(("make fuzz-live SEED=%d"):format(seed))
+  local ok, result = xpcall(fuzz_live.round, debug.traceback, { seed = seed, kind = kind })
   if not ok then
-    print(("%s: %s\nagain: make fuzz-live SEED=%d"):format(kind, found, seed))
+    print(("%s: %s\nreproduce with: make fuzz-live SEED=%d"):format(kind, result, seed))
     os.exit(1)
   end
-  packets[kind] = (packets[kind] or 0) + found
+  packets[kind] = (packets[kind] or 0) + result
   rounds, seed = rounds + 1, seed + 1
   collectgarbage()
-until only or os.time() - began >= seconds
+until single_round or os.time() - start_time >= seconds
 
-remember "nothing is running"
+write_status "finished without failures"
 local parts = {}
 for n, kind in ipairs(fuzz_live.kinds) do parts[n] = ("%s %d"):format(kind, packets[kind] or 0) end
-print(("%d rounds in %d s, the last with seed %d: packets %s"):format(
-  rounds, os.time() - began, seed - 1, table.concat(parts, ", ")))
+print(("%d rounds in %d s, last seed %d; injected packets: %s"):format(
+  rounds, os.time() - start_time, seed - 1, table.concat(parts, ", ")))

@@ -1,22 +1,22 @@
--- A living group among packets of its own, changed: see fuzz/live for what may be expected
--- of which.  A few rounds of each kind; `make fuzz-live` goes on for as long as one likes.
+-- Runs a few rounds of each kind of fuzz/live.lua. `make fuzz-live` runs many more.
 
 local fuzz_live = require "fuzz.live"
 local group = require "support.group"
 
-local EXPECTS = {
-  strangers = "keeps every promise whatever strangers send",
-  replays = "keeps every promise when what members sent comes again",
-  refused = "keeps every promise when packets of members come broken",
-  members = "stands when packets in the name of members are changed",
+local TITLES = {
+  non_members = "keeps all guarantees when non-members send arbitrary packets",
+  replays = "keeps all guarantees when packets are replayed",
+  corrupt = "keeps all guarantees when packets are corrupted",
+  members = "survives mutated packets that impersonate a member",
+  boundaries = "survives boundary values in header and payload fields",
 }
 
-describe("a living group", function()
+describe("a group under fuzzing", function()
   for _, kind in ipairs(fuzz_live.kinds) do
-    it(EXPECTS[kind], function()
+    it(TITLES[kind], function()
       group.each_seed(5, function(seed)
         local packets = fuzz_live.round { seed = seed, kind = kind, steps = 100 }
-        assert(packets > 100, packets)
+        assert(packets > (kind == "boundaries" and 0 or 100), packets)
       end)
     end)
   end

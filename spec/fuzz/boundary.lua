@@ -1,0 +1,141 @@
+-- Sets decoded fields of a packet to boundary values: the limits of the integer types, and the
+-- distances at which windows end and comparison by signed difference changes its result.
+--
+-- Messages are classified by their headers and header types. Each mutator attacks a random subset
+-- of the classes (swarm testing, Groce et al. 2012), so that the group lives long enough to reach
+-- later protocol states. Rare classes are mutated with a higher probability than frequent ones.
+
+local dissect = require "neap.wire.dissect"
+local ffi = require "ffi"
+local field = require "neap.wire.field"
+local payload = require "neap.wire.payload"
+
+local Mutator = {}
+Mutator.__index = Mutator
+
+local EXPONENTS = { 1, 7, 8, 14, 15, 16, 18, 20, 31, 32, 53, 61, 62, 62, 63, 63, 63, 63, 64, 64 }
+local MAX_PACKET = 60000
+
+-- Valid on the wire, but not member addresses: an IP address, and an extended UUID of 220 bytes.
+local ODD_ADDRESSES = {
+  "10.0.0.1:1", "raw:00000c" .. ("11"):rep(16) .. "0001" .. ("63" .. ("41"):rep(99)):rep(2),
+}
+
+local function pick(r, list) return list[1 + r:below(#list)] end
+
+local function boundary_number(r, number)
+  local power = 2ULL ^ pick(r, EXPONENTS) + (r:below(3) - 1)
+  local old = ffi.cast("int64_t", number)
+  return field.exact(ffi.cast("int64_t", pick(r, { power, power, old + power, old - power })))
+end
+
+-- Appends { container, key } to `slots` for every value nested in `container`.
+local function collect_slots(container, slots)
+  local keys = {}
+  for key in pairs(container) do keys[#keys + 1] = key end
+  table.sort(keys, function(a, b) return tostring(a) < tostring(b) end)
+  for _, key in ipairs(keys) do
+    slots[#slots + 1] = { container, key }
+    if type(container[key]) == "table" then collect_slots(container[key], slots) end
+  end
+  return slots
+end
+
+local function is_number(value) return type(value) == "number" or type(value) == "cdata" end
+
+function Mutator:mutate_table(value)
+  local r = self.random
+  if #value > 0 and r:below(2) == 0 then
+    local index = 1 + r:below(#value)
+    if r:below(2) == 0 then table.remove(value, index) else table.insert(value, value[index]) end
+    return
+  end
+  -- Shift all numbers together, so that ranges and seqno lists stay consistent.
+  local shift = ffi.cast("int64_t", boundary_number(r, 0))
+  for key, number in pairs(value) do -- any order
+    if is_number(number) and key ~= "bits" then value[key] = field.exact(shift + number) end
+  end
+end
+
+function Mutator:mutate_slot(container, key)
+  local r, value = self.random, container[key]
+  if key == "type" then
+    container[key] = r:below(17)
+  elseif key == "bits" then -- Flags, or the width of a seqno list, which sizes its encoding.
+    container[key] = pick(r, { 0, r:below(32), 63, 64, 65, 2049, 65536 })
+  elseif is_number(value) then
+    container[key] = boundary_number(r, value)
+  elseif type(value) == "boolean" then
+    container[key] = not value
+  elseif type(value) == "table" then
+    self:mutate_table(value)
+  elseif value and value:find "^%x+%-%x+%-" then
+    container[key] = r:below(3) == 0 and pick(r, ODD_ADDRESSES) or self.pick_address()
+  elseif value then
+    container[key] = pick(r, { "", ("\255"):rep(#value), ("x"):rep(64), ("x"):rep(32767) })
+  end
+end
+
+-- Returns the decoded body of a message and a function that encodes it, or nil if it is opaque.
+local function decode_body(message)
+  if message.payload ~= nil then
+    return message.payload, function(value) return payload.write(message.payload_kind, value) end
+  end
+  -- The dissector does not decode state transfer bodies, which start with a digest.
+  local digest, length = field.read("digest", message.body or "")
+  if not digest then return nil end
+  local rest = message.body:sub(length + 1)
+  return digest, function(value) return field.write("digest", value) .. rest end
+end
+
+function Mutator:mutate_message(message)
+  local r, slots = self.random, {}
+  local decoded, encode = decode_body(message)
+  local body = { decoded }
+  collect_slots(body, slots)
+  for _, header in ipairs(message.headers) do
+    if header.name ~= "tp" then collect_slots(header.fields, slots) end
+  end
+  if #slots == 0 then return end
+  for _ = 0, r:below(2) do self:mutate_slot(unpack(pick(r, slots))) end
+  if r:below(8) == 0 then message.flags = r:below(2048) end
+  if not encode then return end
+  local ok, bytes = pcall(encode, body[1])
+  if ok then message.body = bytes end
+end
+
+function Mutator:is_target(message)
+  local class = ""
+  for _, header in ipairs(message.headers) do
+    class = ("%s %d:%s"):format(class, header.protocol, header.fields.type)
+  end
+  if self.counts[class] == nil then self.counts[class] = self.random:below(3) == 0 and 0 end
+  if not self.counts[class] then return false end
+  self.counts[class] = self.counts[class] + 1
+  return self.random:below(self.counts[class]) < 8
+end
+
+--- Returns mutated copies of a packet; none if it contains no targeted message.
+---@param bytes string a valid packet
+---@return string[] packets
+function Mutator:mutate(bytes)
+  local packets = {}
+  for index, message in ipairs(dissect.packet(bytes).messages) do
+    for _ = 1, self:is_target(message) and 2 or 0 do
+      local packet = dissect.packet(bytes)
+      self:mutate_message(packet.messages[index])
+      local ok, encoded = pcall(dissect.encode, packet) -- Not every value fits its field.
+      if ok and #encoded < MAX_PACKET then packets[#packets + 1] = encoded end
+    end
+  end
+  return packets
+end
+
+--- Creates a mutator for one round.
+---@param random table generator from support/random.lua
+---@param pick_address function returns the address of a member or non-member
+function Mutator.new(random, pick_address)
+  return setmetatable({ random = random, pick_address = pick_address, counts = {} }, Mutator)
+end
+
+return Mutator
