@@ -1,6 +1,7 @@
 #include "core/digest.h"
 
 #include "base/assert.h"
+#include "base/seqno.h"
 
 #include <stdlib.h>
 
@@ -80,8 +81,11 @@ static uint32_t read_count(struct neap_reader *r, size_t least)
 
 static struct neap_digest *read_pairs(struct neap_reader *r, struct neap_digest *digest)
 {
-  for (uint32_t i = 0; i < digest->count; i++)
-    neap_read_seq2(r, &digest->entries[i].delivered, &digest->entries[i].received);
+  for (uint32_t i = 0; i < digest->count; i++) {
+    struct neap_digest_entry *entry = &digest->entries[i];
+    neap_read_seq2(r, &entry->delivered, &entry->received);
+    if (!neap_seqno_range_valid(entry->delivered, entry->received)) neap_fault(r, NEAP_FAULT_VALUE);
+  }
   if (!r->fault) return digest;
   neap_digest_unref(digest);
   return NULL;

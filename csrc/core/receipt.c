@@ -5,8 +5,8 @@
 
 #include <stdlib.h>
 
-/* Receipts beyond `applied` that can be out of order: 2^20 seqnos, more than any window. */
-enum { BITS_MIN = 256, BITS_MAX = 1 << 20 };
+/* Initial size of the bitmap of receipts that were returned out of order. */
+enum { BITS_MIN = 256 };
 
 static void mover_init(
   struct neap_completion *mover, struct neap_layer *layer, struct neap_peer *peer, unsigned event)
@@ -92,9 +92,9 @@ void neap_receipts_reset(struct neap_receipts *run, uint64_t applied)
 
 static void bits_grow(struct neap_receipts *run, uint64_t ahead)
 {
+  NEAP_ASSERT(ahead < NEAP_RECEIPTS_SPAN);
   uint32_t size = run->size ? run->size : BITS_MIN;
   while (size <= ahead) size *= 2;
-  NEAP_ASSERT(size <= BITS_MAX);
   if (size == run->size) return;
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);

@@ -43,6 +43,16 @@ struct neap_receipts {
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
+/* Number of seqnos, starting at `applied`, whose receipts can be outstanding at the same time. */
+enum { NEAP_RECEIPTS_SPAN = 1 << 20 };
+
+/* Returns true if a receipt may be issued for `seqno`. Receivers must check this, because a sender
+ * that ignores its window can get arbitrarily far ahead of a message that is not yet applied. */
+static inline bool neap_receipts_can_track(const struct neap_receipts *receipts, uint64_t seqno)
+{
+  return seqno - receipts->applied < NEAP_RECEIPTS_SPAN;
+}
+
 /* The stream is gone.  What is still out comes back without effect. */
 void neap_receipts_close(struct neap_receipts *run);
 

@@ -228,7 +228,7 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
   }
   neap_msg_set_from(whole, t->zero->from);
   neap_msg_set_to(whole, t->zero->to);
-  if (whole->body) whole->slab = neap_slab_ref(slab);
+  whole->slab = neap_slab_ref(slab); /* Header fields point into it even if there is no body. */
   return whole;
 }
 

@@ -420,6 +420,7 @@ bool neap_stable_read(struct stable *s, const struct neap_msg *m)
     uint64_t low, high;
     neap_read_addr(&addrs, &addr);
     neap_read_seq2(&pairs, &low, &high);
+    if (!neap_seqno_range_valid(low, high)) return false;
     const struct neap_peer *peer = neap_peer_find(s->layer.stack, &addr);
     int rank = peer ? neap_rank(s->view, peer) : NEAP_NO_RANK;
     if (rank < 0) continue;
@@ -515,6 +516,15 @@ void neap_stable_count(struct stable *s, uint32_t rank)
     return;
   }
 
+  /* Votes that are valid one by one can still be too far apart to combine. At least one of them is
+   * forged, and there is no way to tell which, so the round is discarded. */
+  for (uint32_t i = 0; i < count; i++) {
+    if (neap_seqno_range_valid(s->sums[i].low, s->sums[i].high)) continue;
+    s->dropped++;
+    neap_stable_reset(s);
+    return;
+  }
+
   for (uint32_t i = 0; i < count; i++) {
     if (!s->concluded || s->last[i].low != s->sums[i].low) s->stuck[i] = neap_now(&s->layer);
     s->holder[i] = s->least[i];
@@ -593,6 +603,8 @@ static bool own_rows(struct stable *s, const struct neap_digest *digest)
       const struct neap_digest_entry *cap = neap_digest_find(h->digest, member);
       if (cap && neap_seqno_after(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
     }
+    /* A forged digest can move a stream far away from a hold that was taken earlier. */
+    if (!neap_seqno_range_valid(s->read[i].low, s->read[i].high)) return false;
   }
   return true;
 }

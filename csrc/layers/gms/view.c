@@ -35,6 +35,13 @@ static bool made_by(const struct neap_view *view, const struct neap_peer *peer)
   return neap_addr_equal(&view->creator, &peer->addr);
 }
 
+/* Validates a view id from the network. The number is a Java long; a larger one could wrap around
+ * when the next view is created. */
+static bool is_valid_view_id(const struct neap_addr *creator, uint64_t number)
+{
+  return creator->kind == NEAP_ADDR_UUID && number <= INT64_MAX;
+}
+
 struct neap_view *gms_view_of(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members)
 {
@@ -50,7 +57,7 @@ struct neap_view *gms_view_of(
       if (peers[i] == peer) return NULL;
     peers[count++] = peer;
   }
-  if (!count || creator->kind != NEAP_ADDR_UUID) return NULL;
+  if (!count || !is_valid_view_id(creator, number)) return NULL;
   return neap_view_new(g->layer.stack, creator, number, peers, count, gms_view(g));
 }
 
@@ -293,7 +300,7 @@ static struct neap_view *from_delta(struct gms *g, const struct neap_delta_view_
       if (peers[i] == peer) return NULL;
     peers[count++] = peer;
   }
-  if (!count) return NULL;
+  if (!count || !is_valid_view_id(&parts->creator, parts->number)) return NULL;
   return neap_view_new(g->layer.stack, &parts->creator, parts->number, peers, count, mine);
 }
 

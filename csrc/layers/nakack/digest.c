@@ -310,7 +310,13 @@ void nakack_replay(struct nakack *n, struct stream *s, uint64_t from)
   uint64_t top = last_risen(n, s);
   nakack_replay_over(n, s, true);
   if (own) from = neap_max(from, s->win.low); /* Nobody's digest is below what all have. */
-  if (!neap_seqno_after(top, from)) return;
+  /* `from` comes from the network and may be too distant for comparison by signed difference. */
+  if (from >= top) return;
+  if (top - from >= NEAP_RECEIPTS_SPAN) {
+    /* No sender retains this much. It will answer the NAK with PURGED, which ends the replay. */
+    n->malformed++;
+    from = top - (NEAP_RECEIPTS_SPAN - 1);
+  }
   struct stream *r = s->replay = calloc(1, sizeof *r);
   NEAP_ASSERT(r);
   nakack_begin(n, r, s->peer, from);

@@ -195,6 +195,7 @@ static void tell_behind(struct nakack *n, struct stream *s)
 /* Far beyond what its sender may have out: twice the bound.  The next in order never is. */
 static bool too_far(const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
 {
+  if (!neap_receipts_can_track(s->run, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
   return seqno - s->win.hd > 2 * n->window_messages || waits(s) + len > 2 * n->bound_bytes;
 }
@@ -402,6 +403,7 @@ static bool take_run(
 
   uint64_t want = (uint64_t)1 << n->layer.slots[0], seqno = head->seqno;
   struct kind kind = {want | (uint64_t)1 << n->layer.slots[1], want};
+  if (!neap_receipts_can_track(s->run, seqno + batch->count)) return false;
   if (seqno == w->hd + 1)
     return !w->stored && room_for(n, batch->bytes) && in_order(n, s, kind, batch, out);
   if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->asked)) return false;

@@ -59,9 +59,9 @@ void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, str
 static bool too_far(struct unicast *u, struct in *in, const struct neap_msg *m, uint64_t seqno)
 {
   uint64_t most = in->window.hd + 2 * u->window_messages;
-  if (seqno == in->window.hd + 1) return false;
-  if (!neap_seqno_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes)
-    return false;
+  bool fits = seqno == in->window.hd + 1 ||
+              (!neap_seqno_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes);
+  if (fits && neap_receipts_can_track(in->run, seqno)) return false;
   u->far++;
   if (neap_seqno_after(seqno, most)) seqno = most;
   if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
@@ -177,6 +177,7 @@ static bool in_line(struct unicast *u, const struct in *in, const struct neap_ba
   if (!in->open || in->closing || in->heard != in->window.hd) return false;
   if (neap_batch_has(batch, &u->layer, 1)) return false;
   if (!room(u, batch->bytes)) return false;
+  if (!neap_receipts_can_track(in->run, next + batch->count)) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
     if (!head || head->type != NEAP_UNI_DATA || head->seqno != next++) return false;

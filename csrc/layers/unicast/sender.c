@@ -73,6 +73,9 @@ static uint64_t keep(struct unicast *u, struct peer *p, struct neap_msg *m)
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct out *o = &p->out;
+  /* Replies from other layers bypass the gate, so a peer that sends requests and never acks can
+   * fill the window. Reset the connection in that case. */
+  if (o->window.stored == NEAP_UNI_SEQNOS) neap_unicast_close_out(u, p, true);
   bool fresh = !o->open;
   uint64_t seqno = keep(u, p, m);
   *neap_uni_hdr_put_variant(m, &u->layer, p->form) = (struct neap_uni_hdr){

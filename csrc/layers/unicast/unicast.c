@@ -720,6 +720,15 @@ static void head_up(struct unicast *u, struct peer *p, struct neap_msg *m, struc
   neap_msg_free(m);
 }
 
+/* Returns false if `m` could start a receive window at a position from which seqnos wrap around. */
+static bool has_valid_start(const struct neap_layer *layer, const struct neap_msg *m)
+{
+  const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, layer);
+  if (hdr) return !hdr->first || (hdr->seqno && hdr->seqno <= NEAP_SEQNO_MAX);
+  const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, layer);
+  return ext->low <= NEAP_SEQNO_MAX && ext->high <= NEAP_SEQNO_MAX;
+}
+
 static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct unicast *u = (struct unicast *)layer;
@@ -738,7 +747,7 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     bool head = neap_uni_hdr_get(m, layer), own = neap_uni_ext_hdr_get(m, layer);
     if (!head && !own) {
       neap_batch_push(&up, m);
-    } else if (p->peer->self || m->receipts) {
+    } else if (p->peer->self || m->receipts || !has_valid_start(layer, m)) {
       /* What this member sends to itself never leaves, and a message has one place in one stream:
        * it is forged. */
       u->bad++;
