@@ -1,4 +1,4 @@
--- gates: how fast the rules are where nothing costs CPU, in virtual time.  `neap bench` prints
+-- gates: how fast the rules are where nothing costs CPU, in virtual time.  `make bench` prints
 -- them, specs hold them to their goals (that of the crowd by a harder story of its own).
 --
 --     gates.toggle { seed = 3, first = "nak" }  ->  { live = 0.15, drained = 4.1 }     ms

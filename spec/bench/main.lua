@@ -1,5 +1,5 @@
--- neap bench [--json]: measures, and prints the table; most of it does build/neap-bench.  Then come
--- the gates in virtual time (neap/gates.lua; neap bench gates: these alone).
+-- Benchmark driver: `make bench`, or `neap run spec/bench/main.lua [gates] [--json]`. Most figures
+-- come from build/neap-bench; "gates" selects only the virtual-time measurements of latency.lua.
 --
 -- The last row is of layers in Lua: instructions that callgrind counts from the call of the layer
 -- to its return, for a message that passes it in a batch of 64, in both forms.  Two runs, one twice
@@ -142,7 +142,7 @@ function bench.main(args)
   if args[1] == "gates" then return bench.gates(args[2] == "--json") end
   local path = program()
   if not path then
-    io.stderr:write "neap bench: its programs are not built: make bench, in the source tree\n"
+    io.stderr:write "bench: neap-bench is not built; run `make bench`\n"
     return 1
   end
   local words = { path }

@@ -348,9 +348,9 @@ function Scenario:join(name)
           self.oracle:fail("callback: %s: %s", name, text)
         end
       end,
-      warning = function(trouble)
+      warning = function(warning)
         self.warnings = self.warnings + 1
-        self.last_warning = name .. ": " .. trouble.text
+        self.last_warning = name .. ": " .. warning.text
       end,
     },
   })
