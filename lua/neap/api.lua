@@ -1,9 +1,15 @@
+-- The functions of the `neap` module, except for neap.run and neap.repl, which init.lua adds.
+-- Applications require "neap"; the REPL requires this file, to avoid a dependency cycle.
+--
+-- An invalid argument raises an error at the caller's line. A run-time failure is returned as
+-- `nil, code, detail`, where `code` is a short fixed string such as "timeout".
+
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
 local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
-local input = require "neap.runtime.stdin"
+local stdin = require "neap.runtime.stdin"
 local layer = require "neap.layer"
 local map = require "neap.blocks.map"
 local errors = require "neap.base.errors"
@@ -12,43 +18,87 @@ local stack = require "neap.stack"
 
 local neap = {}
 
--- The world of whoever asks: the one that runs, or the prompt's.
-local function world_for(what)
+-- Returns the world of the running coroutine, or else that of the live REPL.
+local function world_for(operation)
   local world = World.current() or neap.repl_world
   if not world then
-    errors.raise("%s is called inside neap.run(function() ... end) or sim:spawn", what)
+    errors.raise("%s: must be called inside neap.run or sim:spawn", operation)
   end
   return world
 end
 
--- Joins a group; returns when the first view is there.  nil, code, detail.
+--- Joins a group and yields until the first view is installed.
+--- Every member needs a "message" or "batch" handler, even one that only sends: it receives its own
+--- multicasts, and undelivered messages eventually block all senders. An empty function is enough.
+---@api neap.join
+---@param cluster string group name, 1 to 63 bytes
+---@param options neap.JoinOptions
+---@return neap.Channel|nil channel
+---@return string? code for example "system" if a socket cannot be opened, or "refused"
+---@return string? detail
 function neap.join(cluster, options)
   return Channel.join(world_for "join", cluster, options)
 end
 
--- A replicated map (neap/blocks/map.lua): joins and takes it, then returns.  nil, code, detail.
+--- Joins a group as a replica of a map from strings to strings.
+--- Yields until the current contents have been fetched from another member. The stack must contain
+--- state_transfer, as the stack "state" does.
+---@api neap.map
+---@param group string group name
+---@param options neap.MapOptions
+---@return neap.Map|nil map
+---@return string? code an error code of neap.join or channel:get_state
+---@return string? detail
 function neap.map(group, options)
   return map(neap.join, group, options)
 end
 
-local function calls_of(channel, what)
+local function rpc_of(channel, operation)
   local inside = type(channel) == "table" and channel[PRIVATE]
-  if not inside then errors.raise("%s takes a channel first: neap.%s(ann, ...)", what, what) end
+  if not inside then
+    errors.raise("%s: expected a channel: neap.%s(ann, ...)", operation, operation)
+  end
   return inside.calls
 end
 
--- Asks a member, or all (`to` nil), what it serves under this name, and waits: its answer, or nil,
--- code, detail; of all a row for each.
+--- Calls a service at one member or at all members, and yields until they have replied.
+--- Arguments and results may be nil, booleans, numbers, strings, durations, sizes and tables of
+--- these, up to 1 MB. A request is delivered in order with the caller's other messages. Replies
+--- overtake messages that wait behind a callback, so a message callback may make calls too.
+---
+---     local price = neap.call(ann, "bob", "price", "tea", { timeout = "2s" })
+---@api neap.call
+---@param channel neap.Channel
+---@param to string|nil member name or address; nil calls all members
+---@param name string service name, as given to neap.serve
+---@param args? any
+---@param options? neap.CallOptions
+---@return any result The result of the service, or nil on failure. If `to` is nil, a list of
+---  `{ member, value }` or `{ member, code, detail }` that can also be indexed by member name.
+---@return string? code "no answer" (timeout), "left", "closed", "reset" (the connection was reset;
+---  the service may have run), "refused" (no such service), "error" (the service raised an error),
+---  "would block" (1024 calls are pending here, or 256 at the target), "too big", or another code
+---  of channel:send
+---@return string? detail
 function neap.call(channel, to, name, args, options)
-  return calls_of(channel, "call"):call(to, name, args, options)
+  return rpc_of(channel, "call"):call(to, name, args, options)
 end
 
--- Answers calls of this name: f(args, from).
+--- Registers a service that members can invoke with neap.call.
+--- Each request runs in its own coroutine. If the function yields, the next request can start.
+---@api neap.serve
+---@param channel neap.Channel
+---@param name string service name, 1 to 64 bytes
+---@param f function|nil called as `f(args, from)` and returns the result; nil removes the service
 function neap.serve(channel, name, f)
-  return calls_of(channel, "serve"):serve(name, f)
+  return rpc_of(channel, "serve"):serve(name, f)
 end
 
--- As assert, for results: what is raised has the detail too, "timeout: missing cho".
+--- Like `assert`, but includes the error detail in the message, as in "timeout: missing cho".
+---@api neap.assert
+---@param ok any the first result of a Neap function
+---@param ... any its other results
+---@return any ... all arguments, unless `ok` is nil or false
 function neap.assert(ok, ...)
   if ok then return ok, ... end
   local code, detail = ...
@@ -60,11 +110,20 @@ function neap.assert(ok, ...)
   errors.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")
 end
 
+--- Starts a coroutine, which first runs after the caller yields or returns.
+--- An error in the coroutine is raised by neap.run or sim:run.
+---@api neap.spawn
+---@param f function
+---@param ... any arguments for `f`
 function neap.spawn(f, ...)
-  if type(f) ~= "function" then errors.raise("spawn takes a function") end
+  if type(f) ~= "function" then errors.raise("spawn: the first argument must be a function") end
   world_for("spawn"):spawn(f, nil, ...)
 end
 
+--- Suspends the calling coroutine. Uses virtual time in a simulation.
+--- Raises an error if called outside a coroutine started by Neap.
+---@api neap.sleep
+---@param time string|neap.Duration for example "50ms"
 function neap.sleep(time)
   local world = world_for "sleep"
   local length = quantity.ns(time)
@@ -72,23 +131,36 @@ function neap.sleep(time)
   world:wait(world:waiter(), length)
 end
 
--- Nanoseconds on the world's clock.
+--- Returns the monotonic time, or the virtual time in a simulation.
+---@api neap.now
+---@return number time nanoseconds
 function neap.now()
   return world_for("now"):now()
 end
 
+--- Makes neap.run return once the caller yields or returns.
+--- Channels that are still open are closed without leaving their groups.
+---@api neap.stop
 function neap.stop()
   world_for("stop"):stop()
 end
 
--- What all members in here send and get, into a pcapng file; false ends it.
+--- Starts or stops capturing the packets that the members in this process send and receive.
+--- The file is in pcapng format, for `neap decode`, tshark and Wireshark.
+---@api neap.capture
+---@param path string|false file to write, or false to stop
+---@param options? neap.CaptureOptions
+---@return true|table|nil result true when starting, `{ frames, bytes, dropped }` when stopping
+---@return string? problem why the file could not be written
 function neap.capture(path, options)
   return capture(world_for "capture", path, options)
 end
 
--- The next line of the standard input, nil at its end; the group goes on meanwhile.
+--- Reads a line from standard input. Yields, so the group keeps running in the meantime.
+---@api neap.read_line
+---@return string|nil line without the newline; nil at the end of the input
 function neap.read_line()
-  return input.read_line(world_for "read_line")
+  return stdin.read_line(world_for "read_line")
 end
 
 neap.sim = Sim.new

@@ -10,7 +10,7 @@ describe("of members that left", function()
     g:call(function() g.cho:leave() end)
     local sending = g.ann[PRIVATE].sending
     assert.same({ {}, {}, {}, {} },
-      { sending.used, sending.is_used, sending.classes, sending.queues })
+      { sending.used, sending.is_used, sending.streams, sending.queues })
   end)
 
   it("so few are remembered that joiners find room #once", function()

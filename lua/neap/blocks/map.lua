@@ -1,22 +1,20 @@
--- map: a replicated map.  Every member has all of it; who joins takes it from another member.
+-- A replicated map. Every member holds a full copy; a joiner fetches it by state transfer.
 --
 --     local prices = neap.map("prices", { stack = "state", name = "ann" })
---     prices:put("tea", "3")                         plain: everybody has it soon
---     prices:put("tea", "4", { rsvp = true })        returns when everybody has it
---     prices:remove "tea"; prices:get "tea"
---     prices:watch(function(key, value, before, by) ... end)
+--     prices:put("tea", "3")                    -- asynchronous
+--     prices:put("tea", "4", { rsvp = true })   -- returns when all members have applied it
 --
--- Each entry carries the stamp of its writing, larger than any its writer had seen, and the address
--- of the writer.  The larger (stamp, writer) wins wherever two meet, so it does not matter in which
--- order members hear of them, or whether twice.  A removal is an entry without a value; it is
--- remembered for as long as an older put may be on its way.
+-- Each key is a last-writer-wins register. An entry carries a Lamport timestamp and the writer's
+-- address, and the larger (timestamp, address) pair wins, so updates commute and are idempotent. A
+-- removal is a tombstone (an entry without a value), retained while an older put may still arrive.
 --
--- A member that dies may have been heard by some only.  Therefore, when members left, the
--- coordinator tells what the map has from writers that are gone, each entry once, and who has more
--- of theirs tells that.  The next coordinator begins anew: this one, too, may have reached some.
+-- The last updates of a crashed member may have reached only some survivors. When members leave,
+-- the coordinator therefore multicasts its orphans, the entries whose writers are no longer in the
+-- view. Members that have newer orphans then multicast theirs. Each orphan is announced once per
+-- coordinator: a new coordinator starts over, because its predecessor may have failed halfway.
 --
--- Who comes back under a new address takes the group's map, and brings the keys that the group
--- lacks: of two that were alone it may be the one with the data that joins the other.
+-- A member that rejoins under a new address adopts the group's map and contributes the keys that
+-- the group lacks. When two isolated members meet, the one that rejoins may be the one with data.
 
 local PRIVATE = require "neap.runtime.private"
 local keys = require "neap.base.keys"
@@ -25,28 +23,30 @@ local errors = require "neap.base.errors"
 local Map = {}
 Map.__index = Map
 
-local own = setmetatable({}, { __tostring = function() return "(inside)" end })
+-- Key of a map's private state.
+local REPLICA = setmetatable({}, { __tostring = function() return "(private)" end })
 
-local REMEMBERED = 1024   -- removals, however old
-local KEPT = 600e9        -- ns for which all are: far longer than a member can go unheard
-local FILL_BYTES = 8000   -- of one message about the entries of writers that are gone
-local TRIES, PAUSE = 100, "100ms" -- for the state, where nobody can give it right now
-local LIMIT = "30s"       -- for each of them
+local MIN_TOMBSTONES = 1024 -- The newest tombstones are retained regardless of their age.
+local TOMBSTONE_TTL = 600e9 -- Nanoseconds; far longer than failure detection takes.
+local BATCH_BYTES = 8000 -- Approximate size of a message that carries many entries.
+local MAX_ATTEMPTS, RETRY_NS = 100, 100e6 -- Used while state transfer is refused.
+local STATE_TIMEOUT = "30s" -- Per attempt.
 
--- ---- rows ---------------------------------------------------------------------------------------
+-- ---- Encoding -----------------------------------------------------------------------------------
 
-local function row_text(key, entry)
+-- Format: "STAMP WRITER KEY_SIZE VALUE_SIZE\n", the key, the value. A tombstone has VALUE_SIZE -1.
+local function encode(key, entry)
   local value = entry.value
   return ("%.0f %s %d %d\n%s%s"):format(entry.stamp, entry.by, #key, value and #value or -1, key,
     value or "")
 end
 
--- f(key, entry) for each row of a text.
-local function each_row(text, f)
+-- Decodes concatenated entries and calls f(key, entry) for each.
+local function each_entry(text, f)
   local at = 1
   while at <= #text do
     local stamp, by, key_size, value_size, last = text:match("^(%d+) (%S+) (%d+) (-?%d+)\n()", at)
-    if not stamp then return end -- No row of ours.
+    if not stamp then return end -- Ignore malformed input.
     local from = last + tonumber(key_size)
     local key, size = text:sub(last, from - 1), tonumber(value_size)
     at = from + math.max(size, 0)
@@ -59,220 +59,252 @@ local function newer(a, b)
   return not b or a.stamp > b.stamp or (a.stamp == b.stamp and a.by > b.by)
 end
 
--- ---- applying -----------------------------------------------------------------------------------
+-- ---- Applying updates ---------------------------------------------------------------------------
 
-local function tell(map, key, value, before, by)
-  local inside = map[own]
+local function notify(map, key, value, before, by)
+  local replica = map[REPLICA]
   if value == before then return end
-  for _, f in ipairs(inside.watchers) do
+  for _, f in ipairs(replica.watchers) do
     local ok, problem = xpcall(f, errors.traceback, key, value, before, by)
-    if not ok then table.insert(inside.problems, problem) end
+    if not ok then table.insert(replica.problems, problem) end
   end
 end
 
--- What watchers raised has not kept the map from changing.
-local function report(inside)
-  while inside.channel and #inside.problems > 0 do
-    inside.channel[PRIVATE].receiving:report(table.remove(inside.problems, 1))
+-- Reports the errors of watchers. They are deferred so that they cannot interrupt an update.
+local function report_errors(replica)
+  while replica.channel and #replica.problems > 0 do
+    replica.channel[PRIVATE].receiving:report(table.remove(replica.problems, 1))
   end
 end
 
--- One more removal; the oldest are forgotten.  Those before the join are replaced by the state.
-local function remember(inside, key, entry)
-  if not inside.channel then return end
-  local removed, now = inside.removed, inside.channel[PRIVATE].world:now()
+-- Tracks a tombstone and expires old ones. Skipped while joining: the state replaces all entries.
+local function add_tombstone(replica, key, entry)
+  if not replica.channel then return end
+  local removed, now = replica.removed, replica.channel[PRIVATE].world:now()
   removed.last = removed.last + 1
   removed[removed.last] = { key = key, entry = entry, at = now }
-  while removed.last - removed.first >= REMEMBERED and now - removed[removed.first].at > KEPT do
+  while removed.last - removed.first >= MIN_TOMBSTONES
+    and now - removed[removed.first].at > TOMBSTONE_TTL do
     local oldest = removed[removed.first]
-    if inside.entries[oldest.key] == oldest.entry then inside.entries[oldest.key] = nil end
+    if replica.entries[oldest.key] == oldest.entry then replica.entries[oldest.key] = nil end
     removed[removed.first], removed.first = nil, removed.first + 1
   end
 end
 
 local function apply(map, key, entry)
-  local inside = map[own]
-  local before = inside.entries[key]
-  inside.clock = math.max(inside.clock, entry.stamp)
+  local replica = map[REPLICA]
+  local before = replica.entries[key]
+  replica.clock = math.max(replica.clock, entry.stamp)
   if not newer(entry, before) then return end
-  inside.entries[key] = entry
-  inside.size = inside.size + (entry.value and 1 or 0) - (before and before.value and 1 or 0)
-  if not entry.value then remember(inside, key, entry) end
-  tell(map, key, entry.value, before and before.value, entry.by)
+  replica.entries[key] = entry
+  replica.size = replica.size + (entry.value and 1 or 0) - (before and before.value and 1 or 0)
+  if not entry.value then add_tombstone(replica, key, entry) end
+  notify(map, key, entry.value, before and before.value, entry.by)
 end
 
--- ---- writers that are gone ----------------------------------------------------------------------
+-- ---- Orphans ------------------------------------------------------------------------------------
 
 local function members_of(view)
   return keys.set(view.addresses)
 end
 
--- Rows of writers that are not here any more, each told once; `has`: what others have of them.
-local function orphans(map, has)
-  local inside, list = map[own], {}
-  local here = members_of(inside.channel:view())
-  for _, key in ipairs(keys.sorted(inside.entries)) do
-    local entry = inside.entries[key]
-    if not here[entry.by] and not entry.told and newer(entry, has[key]) then
-      list[#list + 1] = row_text(key, entry)
+-- Encodes the orphans that are not yet announced and are newer than those in `known`. Marks all
+-- orphans as announced.
+local function orphans(map, known)
+  local replica, list = map[REPLICA], {}
+  local in_view = members_of(replica.channel:view())
+  for _, key in ipairs(keys.sorted(replica.entries)) do
+    local entry = replica.entries[key]
+    if not in_view[entry.by] and not entry.announced and newer(entry, known[key]) then
+      list[#list + 1] = encode(key, entry)
     end
-    entry.told = not here[entry.by]
+    entry.announced = not in_view[entry.by]
   end
   return list
 end
 
-local function send_rows(map, mark, rows)
+local function send_entries(map, prefix, encoded)
   local size, from = 0, 1
-  for index = 1, #rows do
-    size = size + #rows[index]
-    if size >= FILL_BYTES or index == #rows then
-      map[own].channel:send(mark .. table.concat(rows, "", from, index))
+  for index = 1, #encoded do
+    size = size + #encoded[index]
+    if size >= BATCH_BYTES or index == #encoded then
+      map[REPLICA].channel:send(prefix .. table.concat(encoded, "", from, index))
       size, from = 0, index + 1
     end
   end
 end
 
--- ---- what arrives -------------------------------------------------------------------------------
+-- ---- Incoming messages --------------------------------------------------------------------------
 
-local words = {}
+local receive = {}
 
--- An entry that its writer writes.
-function words.put(map, text) each_row(text, function(key, entry) apply(map, key, entry) end) end
+-- Applies ordinary updates.
+function receive.put(map, text)
+  each_entry(text, function(key, entry) apply(map, key, entry) end)
+end
 
--- Entries of writers that are gone; who has more of them says so.
-function words.orphans(map, text, from)
-  local inside = map[own]
-  each_row(text, function(key, entry)
+-- Applies announced orphans and remembers which versions the coordinator has.
+function receive.orphans(map, text, from)
+  local replica = map[REPLICA]
+  each_entry(text, function(key, entry)
     apply(map, key, entry)
-    if from == inside.coordinator then inside.has[key] = entry end
+    if from == replica.coordinator then replica.known[key] = entry end
   end)
 end
 
--- The coordinator has told all of them.
-function words.differences(map)
-  local inside = map[own]
-  local rows = orphans(map, inside.has)
-  inside.has = {}
-  send_rows(map, "orphans ", rows)
+-- The coordinator has announced all its orphans. Announces those that it lacks.
+function receive.differences(map)
+  local replica = map[REPLICA]
+  local encoded = orphans(map, replica.known)
+  replica.known = {}
+  send_entries(map, "orphans ", encoded)
 end
 
 local function on_message(map, msg)
-  local word, text = (msg.body or ""):match "^(%l+) (.*)$"
-  if words[word] then words[word](map, text, msg.from_address) end
-  report(map[own])
+  local kind, text = (msg.body or ""):match "^(%l+) (.*)$"
+  if receive[kind] then receive[kind](map, text, msg.from_address) end
+  report_errors(map[REPLICA])
 end
 
--- Back under another address: what we have may be old.
+-- Fetches the state after a rejoin, because updates may have been missed in the meantime.
 local function catch_up(map)
-  local inside = map[own]
-  local address = inside.channel.address
-  inside.returned = true
+  local replica = map[REPLICA]
+  local address = replica.channel.address
+  replica.rejoined = true
   local ok, code, detail = map:refresh()
-  if ok or not inside.channel:is_open() or inside.channel.address ~= address then return end
-  table.insert(inside.problems, ("the map may be old until map:refresh() succeeds: %s (%s)"):format(
-    code, tostring(detail)))
-  report(inside)
+  if ok or not replica.channel:is_open() or replica.channel.address ~= address then return end
+  table.insert(replica.problems,
+    ("the map may be stale until map:refresh() succeeds: %s (%s)"):format(code, tostring(detail)))
+  report_errors(replica)
 end
 
--- Ours to tell, if we are the coordinator.
+-- Detects a rejoin or a new coordinator. If members left, the coordinator announces its orphans.
 local function on_view(map, view)
-  local inside = map[own]
-  local channel = inside.channel
-  if inside.address and channel.address ~= inside.address then
+  local replica = map[REPLICA]
+  local channel = replica.channel
+  if replica.address and channel.address ~= replica.address then
     channel[PRIVATE].world:spawn(function() catch_up(map) end)
   end
-  inside.address = channel.address
-  if view.addresses[1] ~= inside.coordinator then
-    inside.coordinator, inside.has = view.addresses[1], {}
-    for _, key in ipairs(keys.sorted(inside.entries)) do inside.entries[key].told = nil end
+  replica.address = channel.address
+  if view.addresses[1] ~= replica.coordinator then
+    replica.coordinator, replica.known = view.addresses[1], {}
+    for _, key in ipairs(keys.sorted(replica.entries)) do replica.entries[key].announced = nil end
   end
   if #view.left == 0 or view.addresses[1] ~= channel.address then return end
-  send_rows(map, "orphans ", orphans(map, {}))
+  send_entries(map, "orphans ", orphans(map, {}))
   channel:send "differences "
 end
 
--- ---- the state ----------------------------------------------------------------------------------
+-- ---- State transfer -----------------------------------------------------------------------------
 
 local function state_text(map)
-  local rows = {}
-  local entries = map[own].entries
-  for _, key in ipairs(keys.sorted(entries)) do rows[#rows + 1] = row_text(key, entries[key]) end
-  return table.concat(rows)
+  local encoded = {}
+  local entries = map[REPLICA].entries
+  for _, key in ipairs(keys.sorted(entries)) do
+    encoded[#encoded + 1] = encode(key, entries[key])
+  end
+  return table.concat(encoded)
 end
 
--- Keys that the group lacks stay, and it hears of them; unless it may have forgotten their removal.
-local function bring(map, before)
-  local inside, rows = map[own], {}
-  if inside.removed.last >= REMEMBERED then return end
+-- After a rejoin, restores and multicasts the local keys that the group lacks. Skipped if the
+-- group may have expired tombstones, because removed keys could then reappear.
+local function contribute_keys(map, before)
+  local replica, encoded = map[REPLICA], {}
+  if replica.removed.last >= MIN_TOMBSTONES then return end
   for _, key in ipairs(keys.sorted(before)) do
-    if before[key].value and not inside.entries[key] then
-      inside.entries[key], inside.size = before[key], inside.size + 1
-      table.insert(rows, row_text(key, before[key]))
+    if before[key].value and not replica.entries[key] then
+      replica.entries[key], replica.size = before[key], replica.size + 1
+      table.insert(encoded, encode(key, before[key]))
     end
   end
-  inside.channel[PRIVATE].world:spawn(function() send_rows(map, "put ", rows) end)
+  replica.channel[PRIVATE].world:spawn(function() send_entries(map, "put ", encoded) end)
 end
 
--- All at once; whoever watches hears what is different.
+-- Replaces all entries with a fetched state and notifies the watchers of the differences.
 local function set_state(map, text)
-  local inside = map[own]
-  local before = inside.entries
-  inside.entries, inside.size, inside.removed, inside.has = {}, 0, { first = 1, last = 0 }, {}
-  each_row(text, function(key, entry)
-    inside.clock = math.max(inside.clock, entry.stamp)
-    inside.entries[key] = entry
+  local replica = map[REPLICA]
+  local before = replica.entries
+  replica.entries, replica.size, replica.removed, replica.known = {}, 0, { first = 1, last = 0 }, {}
+  each_entry(text, function(key, entry)
+    replica.clock = math.max(replica.clock, entry.stamp)
+    replica.entries[key] = entry
     if entry.value then
-      inside.size = inside.size + 1
+      replica.size = replica.size + 1
     else
-      remember(inside, key, entry)
+      add_tombstone(replica, key, entry)
     end
-    tell(map, key, entry.value, before[key] and before[key].value, entry.by)
+    notify(map, key, entry.value, before[key] and before[key].value, entry.by)
   end)
-  if inside.returned then bring(map, before) end
-  inside.returned = false
+  if replica.rejoined then contribute_keys(map, before) end
+  replica.rejoined = false
   for _, key in ipairs(keys.sorted(before)) do
-    if not inside.entries[key] then tell(map, key, nil, before[key].value, before[key].by) end
+    if not replica.entries[key] then notify(map, key, nil, before[key].value, before[key].by) end
   end
-  report(inside)
+  report_errors(replica)
 end
 
--- ---- what users call ----------------------------------------------------------------------------
+-- ---- Public methods -----------------------------------------------------------------------------
 
 local function check_key(key)
-  if type(key) ~= "string" then errors.raise("a key is a string, not a %s", type(key)) end
+  if type(key) ~= "string" then errors.raise("map: key must be a string, got %s", type(key)) end
 end
 
--- As a send: { rsvp = true } waits until everybody has it.
+-- Multicasts an update. The local copy changes only when that message is delivered.
 local function write(map, key, value, options)
-  local inside = map[own]
+  local replica = map[REPLICA]
   check_key(key)
   if type(options) == "table"
     and (options.to ~= nil or options.loopback == false or options.reliable == false) then
-    errors.raise("a change of a map is for every member: no to, loopback or reliable")
+    errors.raise("map: updates must reach every member; remove 'to', 'loopback' and 'reliable'")
   end
-  inside.clock = inside.clock + 1
-  local entry = { stamp = inside.clock, by = inside.channel.address, value = value }
-  return inside.channel:send("put " .. row_text(key, entry), options)
+  replica.clock = replica.clock + 1
+  local entry = { stamp = replica.clock, by = replica.channel.address, value = value }
+  return replica.channel:send("put " .. encode(key, entry), options)
 end
 
+--- Sets a key at all members.
+--- The update is asynchronous even at the writer, so an immediate map:get returns the old value.
+--- With `rsvp = true`, yields until all members have acknowledged it.
+---@api map:put
+---@param key string
+---@param value string
+---@param options? neap.SendOptions except `to`, `loopback` and `reliable`
+---@return any ... the results of channel:send
 function Map:put(key, value, options)
-  if type(value) ~= "string" then errors.raise("a value is a string, not a %s", type(value)) end
+  if type(value) ~= "string" then
+    errors.raise("map: value must be a string, got %s", type(value))
+  end
   return write(self, key, value, options)
 end
 
+--- Removes a key at all members, asynchronously like map:put.
+--- Members remember all removals for ten minutes, and the last 1024 indefinitely.
+---@api map:remove
+---@param key string
+---@param options? neap.SendOptions except `to`, `loopback` and `reliable`
+---@return any ... the results of channel:send
 function Map:remove(key, options) return write(self, key, nil, options) end
 
+--- Reads a key from the local copy.
+---@api map:get
+---@param key string
+---@return string|nil value
 function Map:get(key)
   check_key(key)
-  local entry = self[own].entries[key]
+  local entry = self[REPLICA].entries[key]
   return entry and entry.value
 end
 
-function Map:size() return self[own].size end
+--- Returns the number of keys in the local copy.
+---@api map:size
+---@return integer count
+function Map:size() return self[REPLICA].size end
 
--- Keys and values, in the order of the keys:  for key, value in map:each() do ... end
+--- Iterates over the local copy in key order: `for key, value in map:each() do ... end`.
+---@api map:each
+---@return function iterator
 function Map:each()
-  local entries = self[own].entries
+  local entries = self[REPLICA].entries
   local sorted, at = keys.sorted(entries), 0
   return function()
     repeat at = at + 1 until at > #sorted or (entries[sorted[at]] and entries[sorted[at]].value)
@@ -280,62 +312,90 @@ function Map:each()
   end
 end
 
--- f(key, value, before, by): value nil: removed; before nil: it is new; by: the writer's address.
+--- Registers a function that is called whenever the local copy changes.
+---@api map:watch
+---@param f function called as `f(key, value, previous, writer_address)`; `value` is nil for a
+---  removal, and `previous` is nil for a new key
 function Map:watch(f)
-  if type(f) ~= "function" then errors.raise("watch takes a function") end
-  table.insert(self[own].watchers, f)
+  if type(f) ~= "function" then errors.raise("watch: the argument must be a function") end
+  table.insert(self[REPLICA].watchers, f)
 end
 
--- Takes the state again from another member.  True, or nil, code, detail.
+--- Fetches the contents again from another member, and yields until that is done.
+--- A member that was excluded does this automatically after rejoining. It then also contributes the
+--- keys that the group has never seen, provided the group has had fewer than 1024 removals.
+---@api map:refresh
+---@param progress? function as for channel:get_state
+---@return true|nil ok
+---@return string? code an error code of channel:get_state
+---@return string? detail
 function Map:refresh(progress)
-  local inside = self[own]
-  local world = inside.channel[PRIVATE].world
+  local replica = self[REPLICA]
+  local world = replica.channel[PRIVATE].world
   local ok, code, detail
-  for _ = 1, TRIES do
-    ok, code, detail = inside.channel:get_state { timeout = LIMIT, progress = progress }
-    if ok or code ~= "refused" or not inside.channel:is_open() then break end
-    world:wait(world:waiter(), require("neap.base.quantity").ns(PAUSE)) -- Who could give waits itself.
+  for _ = 1, MAX_ATTEMPTS do
+    ok, code, detail = replica.channel:get_state { timeout = STATE_TIMEOUT, progress = progress }
+    if ok or code ~= "refused" or not replica.channel:is_open() then break end
+    -- The provider may still be fetching the state itself.
+    world:wait(world:waiter(), RETRY_NS)
   end
   if ok then return true end
   return nil, code, detail
 end
 
-function Map:leave(options) return self[own].channel:leave(options) end
+--- Leaves the group gracefully.
+---@api map:leave
+---@param options? table as for channel:leave
+---@return any ... the results of channel:leave
+function Map:leave(options) return self[REPLICA].channel:leave(options) end
 
--- ---- making one ---------------------------------------------------------------------------------
+-- ---- Construction -------------------------------------------------------------------------------
 
 function Map.__tostring(map)
-  return ("map of %d entries, %s"):format(map[own].size, tostring(map[own].channel))
+  return ("map of %d entries, %s"):format(map[REPLICA].size, tostring(map[REPLICA].channel))
 end
 
--- The map's own handlers, and the user's for all else.
+-- Combines the map's channel handlers with those of the application.
 local function handlers_of(map, given)
-  if type(given) ~= "table" then errors.raise("on is a table of handlers") end
+  if type(given) ~= "table" then errors.raise("map: option 'on' must be a table of handlers") end
   local on = {
     message = function(msg) on_message(map, msg) end,
     state = function(text) set_state(map, text) end,
   }
   for _, event in ipairs(keys.sorted(given)) do
     if on[event] or event == "batch" or event == "state_request" then
-      errors.raise("a map handles '%s' itself: watch = f hears of each change", event)
+      errors.raise("map: the '%s' handler is reserved; use option 'watch' to observe changes",
+        event)
     end
     on[event] = given[event]
   end
   function on.view(view)
-    if map[own].channel then on_view(map, view) end
+    if map[REPLICA].channel then on_view(map, view) end
     if given.view then given.view(view) end
   end
   return on
 end
 
--- Joins the group and takes the map; `join` is neap.join.  nil, code, detail.
+--- A replicated map, created by neap.map.
+---@class neap.Map
+---@field channel neap.Channel The underlying channel.
+
+--- Options of neap.map, in addition to those of neap.join. The handlers "message", "batch", "state"
+--- and "state_request" are reserved for the map.
+---@class neap.MapOptions
+---@field watch? function As for map:watch, but also called for the initial contents.
+---@field progress? function As for channel:get_state.
+
+--- Implements neap.map, which documents the other parameters and the results.
+---@param join function neap.join
 return function(join, group, options)
   local map = setmetatable({}, Map)
-  local inside = { entries = {}, size = 0, clock = 0, removed = { first = 1, last = 0 }, has = {},
+  local replica = { entries = {}, size = 0, clock = 0, removed = { first = 1, last = 0 },
+    known = {},
     watchers = {}, problems = {} }
-  map[own] = inside
+  map[REPLICA] = replica
   if type(options) ~= "table" then
-    errors.raise("map is called as map(\"group\", { stack = \"state\", name = \"ann\" })")
+    errors.raise("map: options must be a table, such as { stack = \"state\" }")
   end
   local given = {}
   for _, key in ipairs(keys.sorted(options)) do given[key] = options[key] end
@@ -347,13 +407,13 @@ return function(join, group, options)
   if not channel then return nil, code, detail end
   if not keys.set(channel.stack:layers()).state_transfer then
     channel:close()
-    errors.raise("a map needs the layer state_transfer: stack = \"state\"")
+    errors.raise("map: the stack must contain state_transfer; use stack = \"state\"")
   end
-  inside.channel, inside.address = channel, channel.address
+  replica.channel, replica.address = channel, channel.address
   map.channel = channel
   local ok
   ok, code, detail = map:refresh(progress)
-  if ok then -- Not before: another newcomer would take an empty map for the group's.
+  if ok then -- Serving the state any earlier could hand an empty map to another joiner.
     channel:on("state_request", function() return state_text(map) end)
     return map
   end

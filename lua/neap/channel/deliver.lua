@@ -1,42 +1,44 @@
--- receiving: messages to the application's callbacks, and what callbacks raise.
+-- Delivers messages to the application's callbacks and handles the errors they raise.
 --
--- Messages of one sender are worked off by one coroutine, the sender's worker:
+-- Each sender has a worker coroutine that takes messages from that sender's inbox, invokes the
+-- callback and frees the messages. A callback that yields therefore delays only its own sender.
+-- The messages in use are tracked in C (`worker.hand`), so they are freed even if the world ends
+-- while the callback is suspended.
 --
---     row: ann 3   ->  worker of ann   take, call, free   take, call, (waits) ... free   take ...
---     row: bob 1   ->  worker of bob   take, call, free
---
--- so a callback that waits holds back its own sender only.  What a worker has taken lies in its
--- hand, which C knows: when the callback returned, or the world ends, it goes back.
---
--- An error of a callback goes to the channel's error hook, is counted, and delivery goes on with
--- the next message; without a hook it comes out of sim:run, or of neap.run at its end.
+-- If a callback raises an error, the error goes to the channel's "error" handler and delivery
+-- continues with the next message. Without that handler, sim:run or neap.run raises it.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
-local is_call = require("neap.channel.rpc").is
+local is_rpc = require("neap.channel.rpc").is
 local message = require "neap.runtime.message"
 local errors = require "neap.base.errors"
 
 local Receiving = {}
 Receiving.__index = Receiving
 
-local LIST_MAX = 256 -- messages that a batch handler gets at once
+local BATCH_MAX = 256 -- Maximum number of messages per call of a batch handler.
 
+--- Creates the dispatcher of a channel.
+---@param channel neap.Channel
+---@return table dispatcher
 function Receiving.new(channel)
   local inside = channel[PRIVATE]
   return setmetatable({
     channel = channel, inside = inside, world = inside.world, handlers = inside.handlers,
-    calls = inside.calls,   -- takes what is a question or an answer (call.lua)
-    workers = {}, top = -1, -- by slot
+    calls = inside.calls, -- consumes RPC requests and replies
+    workers = {}, top = -1, -- by the sender's peer slot; `top` is the highest slot in use
     busy = 0,               -- workers whose callback has not returned
     errors = 0, called = 0, takings = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Receiving)
 end
 
--- ---- errors -------------------------------------------------------------------------------------
+-- ---- Errors -------------------------------------------------------------------------------------
 
+--- Passes an error to the channel's "error" handler, or to the world if there is no handler.
+---@param text string
 function Receiving:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
@@ -45,21 +47,23 @@ function Receiving:report(text)
   if not ok then self.world:complain(problem) end
 end
 
--- Calls a handler of the user's.
+--- Calls an application handler and reports any error that it raises.
+---@param handler function
+---@param value any its argument
 function Receiving:call(handler, value)
   local ok, text = xpcall(handler, errors.traceback, value)
   if not ok then self:report(text) end
 end
 
--- ---- workers ------------------------------------------------------------------------------------
+-- ---- Workers ------------------------------------------------------------------------------------
 
--- Of this callback, so that a wait for a message sent inside it is known for what it is.
-local function number(self)
+-- Numbers the callback invocations, so that send.lua can detect one that waits for its own send.
+local function next_callback_id(self)
   self.called = self.called + 1
   return self.called
 end
 
--- A callback has returned: whoever waits for that goes on.
+-- Records that a callback has returned, and wakes the coroutines that wait for it in `drain`.
 local function finished(worker)
   worker.finished = worker.taken
   for index = #worker.watches, 1, -1 do
@@ -71,59 +75,60 @@ local function finished(worker)
   end
 end
 
--- A taking begins: a worker has messages in its hand, and calls what they are for.  A run that is
--- kept has what happened inside and behind it, also when it waited (record.lua).
-local function begin(self, worker)
+-- Starts a delivery. Returns the recorder's token for it, if the run is being recorded.
+local function begin_delivery(self, worker)
   local recorder = self.world.recorder
   self.takings = self.takings + 1
-  worker.taking = self.takings
-  return recorder and recorder:take(self.inside.label, self.takings)
+  worker.delivery = self.takings
+  return recorder and recorder:begin_delivery(self.inside.label, self.takings)
 end
 
--- It ends: the messages go, and then it is told what was raised.
-local function finish(self, worker, mark, ok, text)
-  local taking, recorder, player = worker.taking, self.world.recorder, self.world.player
-  if mark then recorder:taken(mark) end
+-- Ends a delivery: frees its messages, then reports the callback's error, if any.
+local function end_delivery(self, worker, token, ok, text)
+  local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
+  if token then recorder:callback_returned(token) end
   C.neap_bind_hand_done(worker.hand)
   finished(worker)
-  if player then player:late(self.inside, taking) end
+  if player then player:late(self.inside, delivery) end
   if not ok then self:report(text) end
-  if mark then recorder:gone(mark) end
+  if token then recorder:end_delivery(token) end
   return true
 end
 
--- A question, or an answer: no message for a callback.
-local function asked(self, m)
+-- Handles an RPC request or reply, which message callbacks never see.
+local function deliver_rpc(self, m)
   local player = self.world.player
   if player then player:called(self.inside) else self.calls:take(m) end
 end
 
-local function one(self, worker, handler)
+-- Delivers the sender's next message. Returns false if there is none.
+local function deliver_one(self, worker, handler)
   local m = C.neap_bind_hand_take(worker.hand, worker.slot)
   if m == nil then return false end
   worker.taken = worker.taken + 1
-  local mark = begin(self, worker)
-  if is_call(m) then
-    asked(self, m)
-    return finish(self, worker, mark, true)
+  local token = begin_delivery(self, worker)
+  if is_rpc(m) then
+    deliver_rpc(self, m)
+    return end_delivery(self, worker, token, true)
   end
   if self.world.collector then self.world.collector:delivered(self.channel, m) end
   local box = message.box(m)
-  worker.from_self, worker.call = m.from.self, number(self)
+  worker.from_self, worker.call = m.from.self, next_callback_id(self)
   worker.box, worker.since = box, self.world:now()
   local ok, text = xpcall(handler, errors.traceback, box)
   box.m = nil
-  return finish(self, worker, mark, ok, text)
+  return end_delivery(self, worker, token, ok, text)
 end
 
--- The list is the handler's; ours is another, so that every box is emptied.
-local function many(self, worker, handler)
+-- Delivers a batch; returns false if there is none. The handler may modify `list`, so the boxes to
+-- invalidate afterwards are tracked separately.
+local function deliver_batch(self, worker, handler)
   local boxes, list, call = {}, {}, nil
-  while #boxes < LIST_MAX do
+  while #boxes < BATCH_MAX do
     local m = C.neap_bind_hand_take(worker.hand, worker.slot)
     if m == nil then break end
-    if is_call(m) then
-      call = m -- After those before it.
+    if is_rpc(m) then
+      call = m -- Ends the batch and is handled after it, to preserve the order.
       break
     end
     worker.from_self = m.from.self
@@ -133,26 +138,26 @@ local function many(self, worker, handler)
   end
   worker.taken = worker.taken + #boxes + (call and 1 or 0)
   if #boxes == 0 and not call then return false end
-  local mark = begin(self, worker)
+  local token = begin_delivery(self, worker)
   if #boxes == 0 then
-    asked(self, call)
-    return finish(self, worker, mark, true)
+    deliver_rpc(self, call)
+    return end_delivery(self, worker, token, true)
   end
-  worker.call = number(self)
+  worker.call = next_callback_id(self)
   worker.box, worker.since = boxes[1], self.world:now()
   local ok, text = xpcall(handler, errors.traceback, list)
   for index = 1, #boxes do boxes[index].m = nil end
-  if call and not worker.retired then asked(self, call) end
-  return finish(self, worker, mark, ok, text)
+  if call and not worker.retired then deliver_rpc(self, call) end
+  return end_delivery(self, worker, token, ok, text)
 end
 
--- Calls are taken also where nobody takes messages.
-local function asks_next(self, slot)
+-- Tests whether the sender's next message is an RPC, which needs no message handler.
+local function next_is_rpc(self, slot)
   local m = C.neap_bind_peek(self.inside.pointer, slot)
-  return m ~= nil and is_call(m)
+  return m ~= nil and is_rpc(m)
 end
 
--- One sender's coroutine.
+-- The body of a worker coroutine.
 local function work(self, worker)
   local handlers = self.handlers
   while true do
@@ -160,11 +165,11 @@ local function work(self, worker)
     if worker.retired then
       more = false
     elseif handlers.message then
-      more = one(self, worker, handlers.message)
+      more = deliver_one(self, worker, handlers.message)
     elseif handlers.batch then
-      more = many(self, worker, handlers.batch)
-    elseif asks_next(self, worker.slot) then
-      more = one(self, worker)
+      more = deliver_batch(self, worker, handlers.batch)
+    elseif next_is_rpc(self, worker.slot) then
+      more = deliver_one(self, worker)
     end
     if not more then
       worker.busy = false
@@ -190,10 +195,11 @@ local function worker_of(self, slot)
   return worker
 end
 
--- Messages of the sender in this slot may be handed out.
+--- Starts delivering a sender's messages, unless its worker is already busy.
+---@param slot integer the sender's peer slot
 function Receiving:on_messages(slot)
   if self.inside.closed then return end
-  if self.handlers.message or self.handlers.batch or asks_next(self, slot) then
+  if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
     local worker = worker_of(self, slot)
     if not worker.busy then
       worker.busy = true
@@ -204,7 +210,7 @@ function Receiving:on_messages(slot)
   self.calls:pick(slot)
 end
 
--- A handler came: what waited until now is handed out.
+--- Delivers the messages that were held back, for example because there was no handler.
 function Receiving:serve_waiting()
   if self.inside.closed then return end
   local slot = ffi.new "uint32_t[1]"
@@ -212,13 +218,13 @@ function Receiving:serve_waiting()
     local inbox = C.neap_bind_waiting(self.inside.pointer, slot)
     if inbox == nil then break end
     self:on_messages(inbox.peer.slot)
-    if self.inside.closed then break end -- by that callback
+    if self.inside.closed then break end -- The callback closed the channel.
   end
 end
 
--- How far each worker has to get until what may be handed out now is done with; nil: nobody takes
--- it.
-local function targets_of(self)
+-- Returns, by slot, the message count that each worker reaches once all currently deliverable
+-- messages are processed. Returns nil if messages are waiting and there is no handler.
+local function drain_targets(self)
   local slot, targets = ffi.new "uint32_t[1]", {}
   for at = 0, self.top do
     local worker = self.workers[at]
@@ -233,10 +239,10 @@ local function targets_of(self)
   end
 end
 
--- Waits until callbacks are done with everything that may be handed out now; false when there is
--- nobody to take it, or the stack is gone.
+--- Yields until the callbacks have processed all messages that are deliverable now.
+---@return boolean ok false if messages have no handler or the channel is closed
 function Receiving:drained()
-  local targets = not self.inside.closed and targets_of(self)
+  local targets = not self.inside.closed and drain_targets(self)
   if not targets then return false end
   for at = 0, self.top do
     local worker, target = self.workers[at], targets[at] or 0
@@ -249,8 +255,7 @@ function Receiving:drained()
   return not self.inside.closed
 end
 
--- The stack is gone, or starts over: its senders' workers end, busy ones when their callback
--- returns.
+--- Ends all workers when the stack closes or restarts. A busy one ends when its callback returns.
 function Receiving:retire()
   for slot = 0, self.top do
     local worker = self.workers[slot]
@@ -263,7 +268,8 @@ function Receiving:retire()
   self.workers, self.top = {}, -1
 end
 
--- The worker whose callback runs right now, or nil.
+--- Returns the worker whose callback is running in the calling coroutine.
+---@return table|nil worker
 function Receiving:current()
   local co = coroutine.running()
   return co and self.by_coroutine[co]

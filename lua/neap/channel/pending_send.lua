@@ -1,9 +1,4 @@
--- handle: a synchronous send that is under way.  s.missing: names that have not answered; s.acked:
--- how long each of the others took; s:wait(limit): true, { left = ... } or nil, code, detail.
---
--- left: who was not waited for, because it left.  Only if there are any, split: those of them that
--- are in another part of a group that fell apart; by_own_setting: who could not be told what to
--- wait for before it answers (members that are not Neap's) and did as its own stack says.
+-- Tracks the acknowledgements and the result of one synchronous send.
 
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -12,6 +7,19 @@ local ffi = require "ffi"
 
 local LEFT, SPLIT, BY_OWN_SETTING = 1, 2, 4
 
+--- The details of a finished synchronous send. All lists contain member names.
+---@class neap.SendResult
+---@field left string[] Targets that left the view before they acknowledged.
+---@field missing? string[] On failure: targets that have not acknowledged.
+---@field split? string[] Those in `left` that are in another partition, if any.
+---@field by_own_setting? string[] Targets that applied their own ack policy instead of the
+---  requested one, if any: non-Neap members, and all targets of a multicast that includes one.
+---@field sent? boolean False if the send timed out before the stack had capacity for it.
+
+--- The handle of a synchronous send made with `wait = false`.
+---@class neap.PendingSend
+---@field missing string[] Names of the targets that have not acknowledged yet.
+---@field acked table The time each acknowledgement took, by member name.
 local Handle = {}
 Handle.__index = Handle
 
@@ -23,66 +31,84 @@ local function without(list, name)
   return rest
 end
 
--- From a struct neap_found: rows of { name, left, split, by_own_setting }.
+--- Converts the per-member outcomes of a request from C.
+---@param found ffi.cdata* may be NULL
+---@return table[] outcomes each `{ name, left, split, by_own_setting }`
 function Handle.found(found)
-  local rows = {}
-  if found == nil then return rows end
+  local outcomes = {}
+  if found == nil then return outcomes end
   for index = 1, found.count do
-    local row = found.rows[index - 1]
-    rows[index] = {
-      name = message.name(row.peer),
-      left = bit.band(row.bits, LEFT) ~= 0,
-      split = bit.band(row.bits, SPLIT) ~= 0,
-      by_own_setting = bit.band(row.bits, BY_OWN_SETTING) ~= 0,
+    local outcome = found.rows[index - 1]
+    outcomes[index] = {
+      name = message.name(outcome.peer),
+      left = bit.band(outcome.bits, LEFT) ~= 0,
+      split = bit.band(outcome.bits, SPLIT) ~= 0,
+      by_own_setting = bit.band(outcome.bits, BY_OWN_SETTING) ~= 0,
     }
   end
-  return rows
+  return outcomes
 end
 
+--- Creates a handle.
+---@param world table
+---@param targets string[] names of the members that must acknowledge
+---@return neap.PendingSend handle
 function Handle.new(world, targets)
   return setmetatable({ world = world, missing = targets, acked = {}, waiters = {} }, Handle)
 end
 
+--- Records an acknowledgement.
+---@param name string the member that sent it
+---@param time number nanoseconds since the send
 function Handle:on_acked(name, time)
   self.acked[name] = quantity.time(time)
   self.missing = without(self.missing, name)
 end
 
+--- Completes the send and wakes its waiters. Only the first call has an effect.
+---@param ... any the results for handle:wait
 function Handle:finish(...)
   if self.result then return end
   self.result = { n = select("#", ...), ... }
   for _, waiter in ipairs(self.waiters) do waiter.wake() end
 end
 
--- The verdict: who left is not missing.
-function Handle:on_done(code, rows)
-  local said = { left = {}, split = {}, by_own_setting = {}, missing = {} }
-  for _, row in ipairs(rows) do
-    if row.by_own_setting then
-      table.insert(said.by_own_setting, row.name)
+--- Completes the send with the stack's result. Members that left do not count as missing.
+---@param code integer 0 or a negative error code
+---@param outcomes table[] per-member outcomes
+function Handle:on_done(code, outcomes)
+  local result = { left = {}, split = {}, by_own_setting = {}, missing = {} }
+  for _, outcome in ipairs(outcomes) do
+    if outcome.by_own_setting then
+      table.insert(result.by_own_setting, outcome.name)
     else
-      table.insert((row.left or row.split) and said.left or said.missing, row.name)
+      table.insert((outcome.left or outcome.split) and result.left or result.missing, outcome.name)
     end
-    if row.split then table.insert(said.split, row.name) end
+    if outcome.split then table.insert(result.split, outcome.name) end
   end
-  self.missing = code < 0 and said.missing or {}
-  if #said.split == 0 then said.split = nil end
-  if #said.by_own_setting == 0 then said.by_own_setting = nil end
+  self.missing = code < 0 and result.missing or {}
+  if #result.split == 0 then result.split = nil end
+  if #result.by_own_setting == 0 then result.by_own_setting = nil end
   if code >= 0 then
-    said.missing = nil
-    return self:finish(true, said)
+    result.missing = nil
+    return self:finish(true, result)
   end
   local text = ffi.string(C.neap_bind_code_text(code))
-  self:finish(nil, text, text == "refused" and self.why_refused or said)
+  self:finish(nil, text, text == "refused" and self.why_refused or result)
 end
 
--- Waits for the verdict, at most `limit` (the send goes on: it can be waited for again).
+--- Yields until the send completes. May be called more than once.
+---@api handle:wait
+---@param limit? string|neap.Duration maximum time to wait; the send continues after it expires
+---@return true|nil ok
+---@return neap.SendResult|string result or an error code, as for a synchronous channel:send
+---@return neap.SendResult|string|nil detail
 function Handle:wait(limit)
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:must_wait "wait"
-    local why = self.hopeless and self.hopeless(limit)
-    if why then return nil, "refused", why end
+    local reason = self.hopeless and self.hopeless(limit)
+    if reason then return nil, "refused", reason end
     local waiter = self.world:waiter()
     table.insert(self.waiters, waiter)
     local _, code = self.world:wait(waiter, limit)
@@ -94,8 +120,8 @@ function Handle:wait(limit)
 end
 
 function Handle:__tostring()
-  return ("send: %s, missing %s"):format(self.result and "done" or "under way",
-    #self.missing > 0 and table.concat(self.missing, " ") or "nobody")
+  return ("send: %s, missing %s"):format(self.result and "done" or "pending",
+    #self.missing > 0 and table.concat(self.missing, " ") or "none")
 end
 
 return Handle

@@ -1,12 +1,12 @@
--- policy: the application's order of the members of a view that this member makes.
+-- Membership policies: the application chooses the order of the members in the next view.
 --
 --     ann:on("membership", function(change)
---       table.sort(change.members)      -- who stays, then who comes: as they would stand
---       return change.members           -- change.joined, change.left, change.addresses: see view
+--       table.sort(change.members)
+--       return change.members
 --     end)
 --
--- The answer names each member once, by name or by address.  A policy does not wait: the change
--- does.  What it gets wrong goes to the channel's error hook, and members stand as they would.
+-- The view change waits for the handler, which must not yield. It must list every member exactly
+-- once, by name or address. Otherwise an error is reported and the default order (by age) applies.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
@@ -15,32 +15,37 @@ local view_of = require "neap.runtime.view"
 
 local policy = {}
 
--- The places of those that `answer` lists in `members` and `addresses`, from 0; or nil and why not.
-function policy.places(members, addresses, answer)
+--- Validates the result of a policy and converts it to a permutation.
+---@param members string[] names in the default order
+---@param addresses string[] addresses in the same order
+---@param answer any the result of the policy
+---@return integer[]|nil ranks zero-based indices into `members`, in the new order
+---@return string? problem
+function policy.ranks(members, addresses, answer)
   if type(answer) ~= "table" then
-    return nil, ("a membership policy returns a list of members, not a %s"):format(type(answer))
+    return nil, ("a membership policy must return a list of members, got %s"):format(type(answer))
   end
-  local by_word, places, taken = {}, {}, {}
-  local function learn(word, place)
-    by_word[word] = by_word[word] or {}
-    table.insert(by_word[word], place)
+  local by_key, ranks, taken = {}, {}, {}
+  local function add_key(key, rank)
+    by_key[key] = by_key[key] or {}
+    table.insert(by_key[key], rank)
   end
   for index = 1, #members do
-    learn(members[index], index - 1)
-    if addresses[index] ~= members[index] then learn(addresses[index], index - 1) end
+    add_key(members[index], index - 1)
+    if addresses[index] ~= members[index] then add_key(addresses[index], index - 1) end
   end
   for index = 1, #answer do
     local free
-    for _, place in ipairs(by_word[answer[index]] or {}) do
-      if not taken[place] and not free then free = place end -- Of equal names, one after the other.
+    for _, rank in ipairs(by_key[answer[index]] or {}) do
+      if not taken[rank] and not free then free = rank end -- Members may share a name.
     end
     if not free then
       return nil, ("a membership policy returned '%s', which is %s"):format(tostring(answer[index]),
-        by_word[answer[index]] and "there twice" or "no member of the next view")
+        by_key[answer[index]] and "listed twice" or "not a member of the next view")
     end
-    taken[free], places[index] = true, free
+    taken[free], ranks[index] = true, free
   end
-  if #places == #members then return places end
+  if #ranks == #members then return ranks end
   for index = 1, #members do
     if not taken[index - 1] then
       return nil, ("a membership policy left out '%s'"):format(members[index])
@@ -48,30 +53,35 @@ function policy.places(members, addresses, answer)
   end
 end
 
--- Calls it; the places, none when members shall stand as they would.  `report` is told what went
--- wrong.
+--- Runs a policy on a proposed view.
+---@param handler function the policy
+---@param report function called with a message if the policy raises or its result is invalid
+---@return integer[] ranks empty for the default order
 function policy.answer(note, handler, report)
   local change = view_of(note.view)
-  local members, addresses = {}, {} -- Of our own: the handler may do with its lists as it likes.
+  local members, addresses = {}, {} -- Copies, because the handler may modify `change`.
   for index = 1, #change.members do
     members[index], addresses[index] = change.members[index], change.addresses[index]
   end
-  local places, problem
+  local ranks, problem
   local ok, answer = xpcall(handler, errors.traceback, change)
   if ok then
-    places, problem = policy.places(members, addresses, answer)
+    ranks, problem = policy.ranks(members, addresses, answer)
   else
     problem = answer
   end
   if problem then report(problem) end
-  return places or {}
+  return ranks or {}
 end
 
--- Passes its word on.
-function policy.order(pointer, number, places)
-  local list = ffi.new("uint16_t[?]", math.max(#places, 1))
-  for index = 1, #places do list[index - 1] = places[index] end
-  C.neap_bind_ordered(pointer, number, list, #places)
+--- Passes the chosen order to the stack.
+---@param pointer ffi.cdata* struct neap_channel
+---@param number integer identifies the proposed view
+---@param ranks integer[]
+function policy.order(pointer, number, ranks)
+  local list = ffi.new("uint16_t[?]", math.max(#ranks, 1))
+  for index = 1, #ranks do list[index - 1] = ranks[index] end
+  C.neap_bind_ordered(pointer, number, list, #ranks)
 end
 
 return policy

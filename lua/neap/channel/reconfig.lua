@@ -1,12 +1,12 @@
--- changes: what is set while a member runs: planned, made, written down, taken back.
+-- Changes the parameters of a running stack: assignment, stack:set, stack:undo and stack:journal.
 --
---     plan     each row is read as in a stack file; all that is wrong is raised at once
---     make     here at once (core.set), or with the whole group: a ticket, and later its end
---     journal  C writes down what was set, by whom and when, also what others set for all
---     undo     the last set of this member that was not taken back, for as many as it was for
+-- Each new value is first parsed into a plan, by the rules of stack files, and all problems are
+-- raised together. C then applies the plans atomically: at once for a local change, or through the
+-- settings layer for a group-wide one, whose result arrives later as an event. C also maintains the
+-- journal, from which undo takes the previous values.
 --
--- Where waiting is possible a set waits until everybody has followed a mode, and one for the whole
--- group until everybody has made it.
+-- A change of retransmission mode is complete only when the receivers have switched too. stack:set
+-- waits for that if the caller can yield.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -25,7 +25,7 @@ local changes = {}
 local PARAM, GAUGE, TEXT = 1, 2, 3
 local OPTIONS = { all = "any", timeout = "any", wait = "any" }
 
-local MODE = "in its streams, which all follow"
+local MODE = "applies per stream as receivers switch"
 
 local value, why = ffi.new "struct neap_value", ffi.new "char[512]"
 
@@ -33,9 +33,9 @@ local function inside_of(channel) return channel[PRIVATE] end
 
 local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
--- ---- planning -----------------------------------------------------------------------------------
+-- ---- Validation ---------------------------------------------------------------------------------
 
--- One row of a change; or nil and what is wrong with it.
+-- Validates one new value. Returns its plan, or nil and an error message.
 local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = type(name) == "string" and C.neap_bind_attr_find(layer.class, name) or nil
@@ -55,7 +55,7 @@ local function plan(channel, layer_name, name, given)
   return {
     layer = layer_name, name = name, given = given, pointer = layer, attr = attr, type = value.type,
     number = value.number, real = value.real,
-    -- Text points into what was given; that lives as long as the row.
+    -- C borrows this string, so the plan must keep it alive.
     text = value.type == TEXT and tostring(given) or nil,
   }
 end
@@ -66,10 +66,10 @@ local function raise_all(problems)
   errors.raise("set has %d problems:\n  %s", #problems, table.concat(problems, "\n  "))
 end
 
--- Rows from the stack's shape, { stable = { interval = "5s" } }, in the order of the alphabet.
+-- Converts { layer = { parameter = value } } to a list of plans, in alphabetical order.
 local function plans_of(channel, shape)
   if type(shape) ~= "table" then
-    errors.raise("set takes the stack's shape: { stable = { interval = \"5s\" } }")
+    errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }")
   end
   local plans, problems = {}, {}
   for _, layer in ipairs(keys.sorted(shape)) do
@@ -79,7 +79,7 @@ local function plans_of(channel, shape)
         layer == "all" and ": options come second, set({ ... }, { all = true })"
         or suggest.nearest(layer, channel.stack:layers()))
     elseif type(settings) ~= "table" then
-      problems[#problems + 1] = ("%s is followed by its settings: { %s = { name = value } }")
+      problems[#problems + 1] = ("%s: expected a table of parameters: { %s = { name = value } }")
         :format(layer, layer)
     else
       for _, name in ipairs(keys.sorted(settings)) do
@@ -92,9 +92,9 @@ local function plans_of(channel, shape)
   return plans
 end
 
--- ---- making -------------------------------------------------------------------------------------
+-- ---- Submitting ---------------------------------------------------------------------------------
 
--- A run that is kept has each row as it was given.
+-- Records a change with the values as the application gave them.
 local function watch(inside, plans, options)
   local rows = {}
   for index, row in ipairs(plans) do
@@ -104,7 +104,7 @@ local function watch(inside, plans, options)
     timeout = options.timeout and Record.plain(options.timeout) }
 end
 
--- Hands the rows to C: its code, and what is wrong.
+-- Passes the plans to C. Returns a result code (the request id, if group-wide) and an error text.
 local function hand_over(channel, plans, options)
   local inside = inside_of(channel)
   if inside.world.watched then watch(inside, plans, options) end
@@ -120,8 +120,17 @@ local function hand_over(channel, plans, options)
   return core.set(inside.world.handle, inside.id, set, options.all or false)
 end
 
--- ---- the journal --------------------------------------------------------------------------------
+-- ---- Journal ------------------------------------------------------------------------------------
 
+--- One change in the journal; `tostring` formats it as a line. Its array part has one
+--- `{ layer, name, from, to, effect }` per parameter, where `effect` says when the value applies.
+---@class neap.JournalEntry
+---@field time number When the change was applied, in nanoseconds.
+---@field by string Name of the member that requested it.
+---@field all boolean The change is group-wide.
+---@field epoch? integer Version of the group's settings after a group-wide change.
+---@field undo boolean The change reverts an earlier one.
+---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
 
 local function effect(row)
@@ -134,7 +143,7 @@ end
 
 local MS = 1e6 -- ns
 
--- To the millisecond: the nanoseconds are in entry.time.
+-- Formats the time of an entry, rounded to milliseconds.
 local function when(entry)
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
@@ -147,8 +156,8 @@ function Entry.__tostring(entry)
   end
   return ("%s %s%s%s: %s%s"):format(when(entry), entry.by,
     entry.all and (" for all (epoch %d)"):format(entry.epoch) or "", entry.undo and ", undo" or "",
-    #rows > 0 and table.concat(rows, ", ") or "nothing changes here",
-    entry.undone and " [taken back]" or "")
+    #rows > 0 and table.concat(rows, ", ") or "no change at this member",
+    entry.undone and " [undone]" or "")
 end
 
 function Journal.__tostring(journal)
@@ -165,7 +174,9 @@ local function entry_of(row)
   }, Entry)
 end
 
--- Entries, oldest first: { time, by, all, { layer, name, from, to, effect } ... }.
+--- Reads the journal. C stores one record per parameter; this groups them by change.
+---@param channel neap.Channel
+---@return neap.JournalEntry[] entries oldest first
 function changes.journal(channel)
   local pointer = inside_of(channel).pointer
   local entries, back = {}, 0
@@ -190,7 +201,7 @@ function changes.journal(channel)
   return setmetatable(entries, Journal)
 end
 
--- The last entry that `fits`, or nil.
+-- Returns the newest journal entry that satisfies a predicate, or nil.
 local function last_entry(channel, fits)
   local journal = changes.journal(channel)
   for index = #journal, 1, -1 do
@@ -198,17 +209,17 @@ local function last_entry(channel, fits)
   end
 end
 
--- That set was taken back.
+-- Marks the change with the given number as reverted.
 local function undone(channel, set)
   local inside = inside_of(channel)
   if inside.world.watched then inside.world:input { "undone", inside.label, tonumber(set) } end
   C.neap_bind_journal_undone(inside.pointer, set)
 end
 
--- ---- waiting ------------------------------------------------------------------------------------
+-- ---- Mode switches ------------------------------------------------------------------------------
 
--- Layers whose change others still have to follow say so in a gauge.  The name of one, nil if there
--- is none; with "closed", because the stack is gone and nobody will know.
+-- Returns the name of a changed layer whose mode switch is still in progress, or nil if there is
+-- none. Returns nil, "closed" if the stack no longer exists.
 local function pending(channel, plans)
   local pointer = inside_of(channel).pointer
   for _, row in ipairs(plans) do
@@ -221,7 +232,7 @@ local function pending(channel, plans)
   end
 end
 
--- Waits, where that is possible, until everybody has followed a mode.
+-- Yields until all receivers have switched mode. Message callbacks do not wait.
 local function settle(channel, plans)
   local inside = inside_of(channel)
   if not inside.world:may_wait() or inside.receiving:current() then return true end
@@ -237,7 +248,11 @@ local function settle(channel, plans)
   return true
 end
 
--- A set that others had to follow ended; nil: the stack is gone.
+--- Wakes the coroutines that wait for a mode switch.
+---@param channel neap.Channel
+---@param text string|nil names the layer whose switch ended; "" for any, nil if the stack is gone
+---@param code? integer 0 or a negative error code
+---@param unconfirmed? table[] the members that did not confirm the switch
 function changes.settled(channel, text, code, rows_missing)
   local inside = inside_of(channel)
   local settlers = inside.settlers
@@ -257,13 +272,14 @@ function changes.settled(channel, text, code, rows_missing)
   end
 end
 
--- ---- the whole group ----------------------------------------------------------------------------
+-- ---- Group-wide changes -------------------------------------------------------------------------
 
--- A change that is under way and that nobody waits for, yet.
+-- The handle of a group-wide change that is in progress.
 local Asked = {}
 Asked.__index = Asked
 
--- Waits for its end: what set returns.
+--- Yields until the change ends.
+---@return any ... the results of stack:set
 function Asked:wait()
   self.world:must_wait "wait"
   self.world:wait(self.waiter)
@@ -272,7 +288,7 @@ function Asked:wait()
 end
 
 function Asked.__tostring(asked)
-  if not asked.ended then return "asked of the group; it ends as time runs" end
+  if not asked.ended then return "group-wide change in progress" end
   return asked.ok and tostring(asked.entry) or ("%s: %s"):format(asked.code, tostring(asked.detail))
 end
 
@@ -302,7 +318,7 @@ local function finish(channel, asked, code, epoch, text)
   asked.waiter.wake()
 end
 
--- Its end came.
+--- Completes a group-wide change with the result that the settings layer reported.
 function changes.agreed(channel, note)
   local asked = inside_of(channel).asked
   local one = asked[note.ticket]
@@ -312,7 +328,9 @@ function changes.agreed(channel, note)
   if one then finish(channel, one, note.code, tonumber(note.number), text) end
 end
 
--- The stack is gone: nobody will say how what is under way ends.
+--- Fails all pending changes, because the stack has closed or restarted.
+---@param channel neap.Channel
+---@param code string
 function changes.reset(channel, code)
   local inside = inside_of(channel)
   changes.settled(channel, nil)
@@ -339,7 +357,7 @@ local function agree(channel, plans, options)
   return true, asked.entry
 end
 
--- ---- setting and taking back --------------------------------------------------------------------
+-- ---- Set and undo -------------------------------------------------------------------------------
 
 local function make(channel, plans, options)
   if options.all then return agree(channel, plans, options) end
@@ -353,8 +371,12 @@ local function make(channel, plans, options)
   return true, entry
 end
 
--- By assignment: one attribute, at once, or an error.  It returns nothing: who wants to say what it
--- did (a prompt) hangs a function on the world.
+--- Implements `channel.layer.name = value`. Never yields; raises an error on failure. An assignment
+--- has no result, so the journal entry goes to world.on_assign, which a REPL uses to print it.
+---@param channel neap.Channel
+---@param layer string
+---@param name string
+---@param given any
 function changes.assign(channel, layer, name, given)
   local row, problem = plan(channel, layer, name, given)
   if not row then errors.raise("%s", problem) end
@@ -365,7 +387,9 @@ function changes.assign(channel, layer, name, given)
   if told then told(last_entry(channel, function() return true end)) end
 end
 
--- A change of a run that was kept, made again.
+--- Repeats a recorded change.
+---@param channel neap.Channel
+---@param entry table a "change" entry of a recording
 function changes.again(channel, entry)
   local plans = {}
   for index, row in ipairs(entry[3]) do
@@ -375,12 +399,12 @@ function changes.again(channel, entry)
   hand_over(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
 end
 
--- ann.stack:set(shape, options): true and the journal's entry, or nil, code, detail.
+--- Implements stack:set, which documents the parameters and results.
 function changes.set(channel, shape, options)
   options = Options.check("set", options, OPTIONS)
   for _, key in ipairs { "timeout", "wait" } do
     if options[key] ~= nil and not options.all then
-      errors.raise("%s is for { all = true }, where others have to agree", key)
+      errors.raise("set: option '%s' requires all = true", key)
     end
   end
   local plans = plans_of(channel, shape)
@@ -388,7 +412,7 @@ function changes.set(channel, shape, options)
   return make(channel, plans, options)
 end
 
--- Is it still as that set left it?  Else who changed it.
+-- Returns an explanation if a parameter no longer has the value that a journal item gave it.
 local function changed_since(channel, row)
   local _, now = attribute.read_text(channel, row.layer, row.name)
   if now == row.to_text then return end
@@ -397,17 +421,17 @@ local function changed_since(channel, row)
       if line.layer == row.layer and line.name == row.name then return true end
     end
   end)
-  return ("%s.%s is %s now, set by %s since"):format(row.layer, row.name, now,
-    newest and newest.by or "nobody")
+  return ("%s.%s has since been set to %s by %s"):format(row.layer, row.name, now,
+    newest and newest.by or "an unknown member")
 end
 
--- Takes back the last set of this member that was not taken back: here, or for all.
+--- Implements stack:undo, which documents the results.
 function changes.undo(channel)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
   if not entry then
-    return nil, "refused", ("%s has set nothing that is not taken back"):format(channel.name)
+    return nil, "refused", ("%s has no change to undo"):format(channel.name)
   end
   local plans, problems = {}, {}
   for _, row in ipairs(entry) do

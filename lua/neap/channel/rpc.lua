@@ -1,21 +1,19 @@
--- call: questions that the application asks other members, and their answers.
+-- Remote procedure calls between members: the implementation of neap.call and neap.serve.
 --
---     neap.serve(bob, "price", function(args, from) return prices[args.of] end)
---     neap.call(ann, "bob", "price", { of = "tea" }, { timeout = "2s" })     3
+-- Requests and replies are ordinary application messages whose body starts with PREFIX. Message
+-- callbacks never see them. The fields after the type character are encoded by base/serialize.lua:
 --
--- Both travel as messages that the application sends: a question in order with its sender's other
--- messages, an answer to who asked.  Their bodies begin with MARK, which no callback gets to see:
+--     PREFIX ? id name args           request
+--     PREFIX @ id name args           inspection request (debug/remote.lua), with a negative id
+--     PREFIX ! id true value          reply
+--     PREFIX ! id false code detail   error reply
 --
---     MARK ? number name args         MARK ! number true value | MARK ! number false code text
---     MARK @ number name args         a look (look.lua), which may pass callbacks that wait; the
---                                     number is below 0
+-- A request starts in order with its sender's other messages, in a coroutine of its own. Replies
+-- and inspection requests overtake messages that wait behind a suspended callback. A callback can
+-- thus call the sender of its message, and a member that is stuck can still be inspected.
 --
--- A question is begun in its turn, between the messages before and after it; where its function
--- waits, the next one goes on.  An answer passes messages that wait behind a callback, so that a
--- callback can ask the very member whose message it has got.
---
--- Invariant: every question has an answer, or the end of who was asked, of a connection between the
--- two, or of its time.
+-- Invariant: for each target, a call ends with a reply, the target's departure, a connection reset
+-- or a timeout.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -31,70 +29,80 @@ local serialize = require "neap.base.serialize"
 local Calls = {}
 Calls.__index = Calls
 
-local MARK = "\0neap call "
-local HEAD = #MARK + 1
+local PREFIX = "\0neap call "
+local HEADER_SIZE = #PREFIX + 1
 local NAME_MAX = 64
-local PENDING_MAX = 1024 -- questions of this member that wait
-local SERVING_MAX = 256  -- questions of others whose functions wait
+local PENDING_MAX = 1024 -- Maximum number of outgoing calls in progress.
+local SERVING_MAX = 256 -- Maximum number of incoming requests in progress.
 local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
-local LOOK = "neap.look" -- lua/neap/debug/remote.lua
-local SCAN_AFTER = 100e6 -- ns between two searches of what waits behind a callback
+local INSPECT = "neap.look" -- Wire name of the service in debug/remote.lua.
+local SCAN_INTERVAL = 100e6 -- Minimum nanoseconds between full scans of a blocked inbox.
 
+--- Options of neap.call.
+---@class neap.CallOptions
+---@field timeout? string Time to wait for replies (default "5s"); 0 waits indefinitely.
+---@field loopback? boolean If false, a call to all members omits the caller.
+
+--- Creates the RPC endpoint of a channel.
+---@param channel neap.Channel
+---@return table rpc
 function Calls.new(channel)
   return setmetatable({
     channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
     served = {}, names = {}, serving = 0, scanned = {},
-    pending = {}, count = 0, last = 0, -- by number
-    answered = {}, -- by address: a ring of the numbers that it was answered last
-    unread = 0, -- questions and answers that could not be read
+    pending = {}, count = 0, last = 0, -- outgoing calls by id, their count, and the last id used
+    replied = {}, -- by caller address: ring buffer of the ids most recently replied to
+    malformed = 0, -- requests and replies that could not be decoded
   }, Calls)
 end
 
--- ---- asking -------------------------------------------------------------------------------------
+-- ---- Client -------------------------------------------------------------------------------------
 
--- Rows of who is asked can be found by their names, too.
-local Answers = {}
+-- Metatable that lets a list of results be indexed by member name.
+local Results = {}
 
-function Answers.__index(rows, name)
-  for _, row in ipairs(rows) do
-    if row.member == name then return row end
+function Results.__index(results, name)
+  for _, result in ipairs(results) do
+    if result.member == name then return result end
   end
 end
 
 local function finish(self, call)
-  if not self.pending[call.number] then return end
-  self.pending[call.number] = nil
+  if not self.pending[call.id] then return end
+  self.pending[call.id] = nil
   self.count = self.count - 1
   call.waiter.wake(true)
 end
 
--- This member has said what it has to say, or never will.
-local function settle(self, call, row, fields)
-  if not row or row.done then return end
-  row.done = true
-  call.open = call.open - 1
-  row.value, row.code, row.detail = fields.value, fields.code, fields.detail
-  if call.open == 0 then finish(self, call) end
+-- Stores the result for one target. The call ends when every target has a result.
+local function resolve(self, call, result, fields)
+  if not result or result.done then return end
+  result.done = true
+  call.outstanding = call.outstanding - 1
+  result.value, result.code, result.detail = fields.value, fields.code, fields.detail
+  if call.outstanding == 0 then finish(self, call) end
 end
 
--- All that have not answered get this.
-local function settle_all(self, call, code, detail)
-  for _, row in ipairs(call.rows) do settle(self, call, row, { code = code, detail = detail }) end
+-- Fails the call for all targets that have not replied.
+local function fail_call(self, call, code, detail)
+  for _, result in ipairs(call.results) do
+    resolve(self, call, result, { code = code, detail = detail })
+  end
 end
 
--- Who is to answer: rows, by address, too.
+-- Creates an empty result per target. Returns them as a list and by address, or nil, code, detail.
 local function targets(self, to, loopback)
-  local rows, by_address = {}, {}
+  local results, by_address = {}, {}
   local function add(name, address)
-    local row = { member = name }
-    rows[#rows + 1], by_address[address] = row, row
+    local result = { member = name }
+    results[#results + 1], by_address[address] = result, result
   end
   if to ~= nil then
     local peer, code, detail = self.inside.sending:peer(to)
     if not peer then return nil, code, detail end
     add(message.name(peer), message.address(peer))
-    return rows, by_address
+    return results, by_address
   end
   local view = self.inside.view
   if self.inside.closed then return nil, "closed" elseif not view then return nil, "not joined" end
@@ -103,35 +111,35 @@ local function targets(self, to, loopback)
       add(name, view.addresses[index])
     end
   end
-  return rows, by_address
+  return results, by_address
 end
 
 local function check(name, options)
   if type(name) ~= "string" or #name == 0 or #name > NAME_MAX then
-    errors.raise("what is called has a name of 1 to %d bytes", NAME_MAX)
+    errors.raise("service name must be a string of 1 to %d bytes", NAME_MAX)
   end
   Options.check("call", options, OPTIONS)
 end
 
--- Sends the question; its time runs meanwhile, so nobody waits for this.
-local function ask(self, call, to, text, loopback)
+-- Sends from a separate coroutine, so that the call can time out while the send is blocked.
+local function send_request(self, call, to, text, loopback)
   self.world:spawn(function()
-    if not self.pending[call.number] then return end
+    if not self.pending[call.id] then return end
     local ok, code, detail = self.channel:send(text, { to = to, loopback = loopback,
-      oob = call.looks })
+      oob = call.inspects })
     call.sent_to = to
-    if not ok then settle_all(self, call, code, detail) end
+    if not ok then fail_call(self, call, code, detail) end
   end)
 end
 
-local function outcome(to, rows)
-  for _, row in ipairs(rows) do row.done = nil end
-  if to == nil then return setmetatable(rows, Answers) end
-  if not rows[1].code then return rows[1].value end
-  return nil, rows[1].code, rows[1].detail
+local function outcome(to, results)
+  for _, result in ipairs(results) do result.done = nil end
+  if to == nil then return setmetatable(results, Results) end
+  if not results[1].code then return results[1].value end
+  return nil, results[1].code, results[1].detail
 end
 
--- One member: what it answers, or nil, code, detail.  All (`to` nil): a row for each.
+--- Implements neap.call, which documents the parameters and results.
 function Calls:call(to, name, args, options)
   options = options or {}
   check(name, options)
@@ -140,59 +148,59 @@ function Calls:call(to, name, args, options)
   if not text then errors.raise("%s", problem) end
   self.world:must_wait "call"
   if self.count >= PENDING_MAX then
-    return nil, "would block", ("%d calls wait already"):format(self.count)
+    return nil, "%d calls are already pending", ("%d calls wait already"):format(self.count)
   end
-  local rows, by_address, detail = targets(self, to, options.loopback)
-  if not rows then return nil, by_address, detail end
-  if #rows == 0 then return outcome(to, rows) end
+  local results, by_address, detail = targets(self, to, options.loopback)
+  if not results then return nil, by_address, detail end
+  if #results == 0 then return outcome(to, results) end
   self.last, self.count = self.last + 1, self.count + 1
-  -- Looks have numbers below 0: a trace knows them, and their answers, by that (trace.lua).
-  local call = { number = name == LOOK and -self.last or self.last, rows = rows,
-    by_address = by_address, open = #rows, waiter = self.world:waiter(),
-    looks = name == LOOK and to ~= nil }
-  self.pending[call.number] = call
-  ask(self, call, to and keys.sorted(by_address)[1], ("%s%s%s%s%s"):format(MARK,
-    call.looks and "@" or "?", serialize.write(call.number), serialize.write(name), text),
+  -- Negative ids let debug/trace.lua recognize inspection requests and their replies.
+  local call = { id = name == INSPECT and -self.last or self.last, results = results,
+    by_address = by_address, outstanding = #results, waiter = self.world:waiter(),
+    inspects = name == INSPECT and to ~= nil }
+  self.pending[call.id] = call
+  send_request(self, call, to and keys.sorted(by_address)[1], ("%s%s%s%s%s"):format(PREFIX,
+    call.inspects and "@" or "?", serialize.write(call.id), serialize.write(name), text),
     options.loopback)
   self.world:wait(call.waiter, limit > 0 and limit or nil)
-  settle_all(self, call, "no answer", "not within " .. tostring(options.timeout or TIMEOUT))
-  return outcome(to, rows)
+  fail_call(self, call, "timed out after ", "not within " .. tostring(options.timeout or TIMEOUT))
+  return outcome(to, results)
 end
 
--- ---- answering ----------------------------------------------------------------------------------
+-- ---- Server -------------------------------------------------------------------------------------
 
--- Serves calls of this name from now on; f(args, from) may wait.  nil: serves them no more.
+--- Implements neap.serve, which documents the parameters.
 function Calls:serve(name, f)
   check(name, {})
   if f ~= nil and type(f) ~= "function" then
-    errors.raise("serve takes a name and a function, not a %s", type(f))
+    errors.raise("serve: expected a function or nil, got %s", type(f))
   end
   if self.served[name] == nil and f then table.insert(self.names, name) end
   self.served[name] = f or false
 end
 
--- Nobody waits for more than PENDING_MAX answers.
-local function remember(self, to, number)
+-- Remembers a reply for Rpc:on_reset. A caller never waits for more than PENDING_MAX replies.
+local function remember_reply(self, to, id)
   if not self.inside.by_address[to] then return end
-  local ring = self.answered[to] or { at = 0 }
-  self.answered[to] = ring
+  local ring = self.replied[to] or { at = 0 }
+  self.replied[to] = ring
   ring.at = ring.at % PENDING_MAX + 1
-  ring[ring.at] = number
+  ring[ring.at] = id
 end
 
-local function answer(self, to, number, text)
-  local body = ("%s!%s%s"):format(MARK, serialize.write(number), text)
+local function reply(self, to, id, text)
+  local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
   local ok, code = self.channel:send(body, { to = to })
-  if ok then remember(self, to, number) end
+  if ok then remember_reply(self, to, id) end
   return ok, code
 end
 
-local function refuse(self, to, number, code, detail)
-  return answer(self, to, number,
+local function reply_error(self, to, id, code, detail)
+  return reply(self, to, id,
     ("%s%s%s"):format(serialize.write(false), serialize.write(code), serialize.write(detail)))
 end
 
--- A mistake's first line; the rest of a traceback is of the machine that made it.
+-- Returns the first line of an error. The traceback is of no use to a remote caller.
 local function line_of(problem)
   return (errors.traceback(problem):match "^[^\n]*")
 end
@@ -201,8 +209,8 @@ end
 --- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
 Calls.default_services = {}
 
--- Calls the function and answers; whatever is wrong with its result is an answer, too.
-local function serve(self, to, from, number, name, args)
+-- Runs a service and replies. An error, or a result that cannot be sent, becomes an error reply.
+local function serve(self, to, from, id, name, args)
   local f = self.served[name]
   local default = Calls.default_services[name]
   if f == nil and default then f = function() return default(self.channel, args) end end
@@ -211,73 +219,76 @@ local function serve(self, to, from, number, name, args)
     for _, known in ipairs(self.names) do
       if self.served[known] then served[#served + 1] = known end
     end
-    return refuse(self, to, number, "refused",
+    return reply_error(self, to, id, "refused",
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served)))
   end
   local ok, result = xpcall(f, line_of, args, from)
-  if not ok then return refuse(self, to, number, "error", result:sub(1, 1000)) end
-  local text, problem = serialize.write(result, "its result")
-  if not text then return refuse(self, to, number, "error", problem) end
-  local _, code = answer(self, to, number, serialize.write(true) .. text)
-  if code == "too big" then refuse(self, to, number, code, "its result") end
+  if not ok then return reply_error(self, to, id, "error", result:sub(1, 1000)) end
+  local text, problem = serialize.write(result, "result")
+  if not text then return reply_error(self, to, id, "error", problem) end
+  local _, code = reply(self, to, id, serialize.write(true) .. text)
+  if code == "too big" then reply_error(self, to, id, code, "the result is too large to send") end
 end
 
-local function on_question(self, to, from, number, name, args)
+local function on_request(self, to, from, id, name, args)
   if self.serving >= SERVING_MAX then
-    return refuse(self, to, number, "would block", "it serves too many already")
+    return reply_error(self, to, id, "would block", "too many requests are in progress")
   end
   self.serving = self.serving + 1
-  serve(self, to, from, number, name, args)
+  serve(self, to, from, id, name, args)
   self.serving = self.serving - 1
 end
 
-local function on_answer(self, from, number, ok, text, at)
-  local call = self.pending[number]
-  local row = call and call.by_address[from]
-  if not row then return end -- Too late.
+local function on_reply(self, from, id, ok, text, at)
+  local call = self.pending[id]
+  local result = call and call.by_address[from]
+  if not result then return end -- The call has already ended.
   local first, second
   first, at = serialize.read(text, at)
   if not at then
-    self.unread = self.unread + 1
-    return settle(self, call, row, { code = "error", detail = "its answer cannot be read" })
+    self.malformed = self.malformed + 1
+    return resolve(self, call, result, { code = "error", detail = "malformed reply" })
   end
-  if ok then return settle(self, call, row, { value = first }) end
+  if ok then return resolve(self, call, result, { value = first }) end
   second = serialize.read(text, at)
-  settle(self, call, row, { code = tostring(first), detail = second })
+  resolve(self, call, result, { code = tostring(first), detail = second })
 end
 
--- ---- what arrives -------------------------------------------------------------------------------
+-- ---- Incoming messages --------------------------------------------------------------------------
 
--- Is it one of ours?
+--- Tests whether a message is an RPC request or reply.
+---@param m ffi.cdata* struct neap_msg
+---@return boolean
 function Calls.is(m)
-  return m.len >= HEAD and m.body[0] == 0 and ffi.string(m.body, #MARK) == MARK
+  return m.len >= HEADER_SIZE and m.body[0] == 0 and ffi.string(m.body, #PREFIX) == PREFIX
 end
 
 local function read(self, text, address, name)
-  local kind, second, third = text:sub(HEAD, HEAD), nil, nil
+  local kind, second, third = text:sub(HEADER_SIZE, HEADER_SIZE), nil, nil
   if kind == "@" then kind = "?" end
-  local number, at = serialize.read(text, HEAD + 1)
+  local id, at = serialize.read(text, HEADER_SIZE + 1)
   if at then second, at = serialize.read(text, at) end
-  if at and kind == "!" then return on_answer(self, address, number, second, text, at) end
+  if at and kind == "!" then return on_reply(self, address, id, second, text, at) end
   if at then third, at = serialize.read(text, at) end
-  if at and kind == "?" and type(number) == "number" and type(second) == "string" then
-    return self.world:start(on_question, self, address, name, number, second, third)
+  if at and kind == "?" and type(id) == "number" and type(second) == "string" then
+    return self.world:start(on_request, self, address, name, id, second, third)
   end
-  self.unread = self.unread + 1
-  if kind == "?" and type(number) == "number" then
-    refuse(self, address, number, "error", "the question cannot be read")
+  self.malformed = self.malformed + 1
+  if kind == "?" and type(id) == "number" then
+    reply_error(self, address, id, "error", "malformed request")
   end
 end
 
--- Takes one that is the next of its sender.
+--- Handles a request or reply that was delivered in order.
+---@param m ffi.cdata* struct neap_msg, borrowed
 function Calls:take(m)
   read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
 end
 
--- Takes all of this kind that wait behind this sender's callback.
+-- Removes all RPC messages of one type from a sender's inbox and handles them.
 local function pick_all(self, slot, kind)
   while not self.inside.closed do
-    local m = C.neap_bind_pick(self.inside.pointer, slot, MARK .. kind, HEAD)
+    local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
     if m == nil then return end
     if self.world.watched then self.world:input { "pick", self.inside.label, slot, kind } end
     local text, from, name = ffi.string(m.body, m.len), message.address(m.from),
@@ -287,69 +298,76 @@ local function pick_all(self, slot, kind)
   end
 end
 
--- Is it worth a search for looks?  What waits may be long: the last that came is looked at each
--- time, all of it now and then.
-local function may_look(self, slot)
-  local last = C.neap_bind_last(self.inside.pointer, slot, MARK .. "@", HEAD)
+-- Decides whether to scan an inbox for inspection requests. The inbox may be long, so it is scanned
+-- only if its newest message is such a request, or once per SCAN_INTERVAL.
+local function should_scan(self, slot)
+  local last = C.neap_bind_last(self.inside.pointer, slot, PREFIX .. "@", HEADER_SIZE)
   if last ~= 1 then return last == 2 end
   local now = self.world:now()
-  if now - (self.scanned[slot] or now - SCAN_AFTER) < SCAN_AFTER then return false end
+  if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end
   self.scanned[slot] = now
   return true
 end
 
--- Takes answers and looks among what waits behind this sender's callback, or for a handler.
+--- Handles the replies and inspection requests that wait behind a sender's undelivered messages.
+---@param slot integer the sender's peer slot
 function Calls:pick(slot)
   if self.count > 0 then pick_all(self, slot, "!") end
-  if not self.inside.closed and may_look(self, slot) then pick_all(self, slot, "@") end
+  if not self.inside.closed and should_scan(self, slot) then pick_all(self, slot, "@") end
 end
 
--- The same in a run that is played again, where nobody waits for it.
+--- Replays one removal by Rpc:pick. The message is discarded, since a replay has no application.
+---@param slot integer the sender's peer slot
+---@param kind string type character
 function Calls:pick_again(slot, kind)
-  local m = C.neap_bind_pick(self.inside.pointer, slot, MARK .. kind, HEAD)
+  local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
   if m ~= nil then C.neap_bind_msg_free(m) end
 end
 
--- ---- the end ------------------------------------------------------------------------------------
+-- ---- Failures -----------------------------------------------------------------------------------
 
--- Unicasts to this member are lost, and nobody knows which: questions to it end, and it hears the
--- same of its own.  Where the answer has arrived, that comes too late and does no harm.
+--- Handles a connection reset, in which any recent unicast to the member may have been lost.
+--- Fails the calls to that member, and sends it an error for each request recently replied to. The
+--- member ignores the error if the original reply did arrive.
+---@param address string
 function Calls:on_reset(address)
-  for _, number in ipairs(keys.sorted(self.pending)) do
-    local call = self.pending[number]
+  for _, id in ipairs(keys.sorted(self.pending)) do
+    local call = self.pending[id]
     if call and call.sent_to == address then
-      settle_all(self, call, "reset", "the question may be lost")
+      fail_call(self, call, "reset", "the request may have been lost")
     end
   end
-  local ring = self.answered[address]
+  local ring = self.replied[address]
   if not ring then return end
-  self.answered[address] = nil
+  self.replied[address] = nil
   self.world:spawn(function()
-    for _, number in ipairs(ring) do
-      refuse(self, address, number, "reset", "its answer is lost")
+    for _, id in ipairs(ring) do
+      reply_error(self, address, id, "reset", "the reply was lost")
     end
   end)
 end
 
--- Who is gone does not answer.
+--- Fails the calls to members that are no longer in the view.
 function Calls:view_changed()
-  for _, address in ipairs(keys.sorted(self.answered)) do
-    if not self.inside.by_address[address] then self.answered[address] = nil end
+  for _, address in ipairs(keys.sorted(self.replied)) do
+    if not self.inside.by_address[address] then self.replied[address] = nil end
   end
-  for _, number in ipairs(keys.sorted(self.pending)) do
-    local call = self.pending[number]
+  for _, id in ipairs(keys.sorted(self.pending)) do
+    local call = self.pending[id]
     for _, address in ipairs(keys.sorted(call.by_address)) do
       if not self.inside.by_address[address] then
-        settle(self, call, call.by_address[address], { code = "left" })
+        resolve(self, call, call.by_address[address], { code = "left" })
       end
     end
   end
 end
 
--- Nobody's answer will come.
+--- Fails all pending calls, because the stack has closed, failed or restarted.
+---@param code string
+---@param detail? string
 function Calls:reset(code, detail)
-  for _, number in ipairs(keys.sorted(self.pending)) do
-    settle_all(self, self.pending[number], code, detail)
+  for _, id in ipairs(keys.sorted(self.pending)) do
+    fail_call(self, self.pending[id], code, detail)
   end
 end
 

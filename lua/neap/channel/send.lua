@@ -1,11 +1,14 @@
--- sending: from ann:send to C, and what happens when there is no room.
+-- The send path of a channel: option handling, backpressure and flush_sent.
 --
--- Per class (the multicasts, or one member) there is a queue.  Whoever may wait stands in it until
--- there is room; a message callback leaves its message there, a few of them, and goes on.  While
--- somebody stands there, everybody goes behind: messages keep their order.
+-- A stream is either the multicasts ("all") or the unicasts to one address. When the send gate
+-- refuses a message, the message enters its stream's queue. An ordinary coroutine then yields until
+-- the message is accepted. A message callback continues instead, because blocking delivery could
+-- deadlock the group; it may queue up to QUEUE_MAX messages.
 --
--- A synchronous send takes a place until it has ended, too, of which there are so many; its time
--- runs from the call, also while it stands in the queue.
+-- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
+-- and includes the time spent in the queue.
+--
+-- Invariant: while a queue is not empty, no new send on that stream bypasses it.
 
 local C = require "neap.base.cdef"
 local Handle = require "neap.channel.pending_send"
@@ -23,35 +26,58 @@ Sending.__index = Sending
 
 local OOB, NO_RELIABILITY = 1, 16 -- enum neap_flag
 local CLOSED, WOULD_BLOCK = -2, -6 -- enum neap_code
-local QUEUE_MAX = 64 -- messages that callbacks may leave in one class
+local QUEUE_MAX = 64 -- Maximum number of messages that callbacks may queue per stream.
 local ACK_ON = { reception = 0, completion = 1, delivery = 2 }
-local AS_THE_STACK, ANY_TIME = 255, 18446744073709551615ULL
-local DEAF_TIME = 1e9 -- ns that a send waits before a missing handler is blamed
+local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = 255, 18446744073709551615ULL
+local NO_HANDLER_DELAY = 1e9 -- Nanoseconds a send is blocked before a missing handler is reported.
 local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
 local FLUSH_OPTIONS = { to = "any", timeout = "any" }
 local NONE = {}
 
+--- Options of channel:send.
+---@class neap.SendOptions
+---@field to? string Name or address of the destination. By default the message is a multicast.
+---@field oob? boolean Out of band: the message may overtake earlier ones.
+---@field reliable? boolean If false, the message is not retransmitted and may be lost.
+---@field loopback? boolean If false, a multicast is not delivered to its sender.
+---@field block? boolean If false, return "would block" instead of waiting for capacity.
+---@field rsvp? boolean|string Makes the send synchronous, and selects when a target acknowledges:
+---  "reception" (it has buffered the message), "completion" (it also has all earlier messages of
+---  the stream) or "delivery" (its callbacks for all of these have returned). `true` uses the
+---  parameter rsvp.ack_on.
+---@field timeout? string With `rsvp`: time limit from the call; 0 for none. Default: rsvp.timeout.
+---@field wait? boolean With `rsvp`: if false, return a neap.PendingSend instead of waiting.
+
+--- Creates the sender of a channel.
+---@param channel neap.Channel
+---@return table sender
 function Sending.new(channel)
   return setmetatable({
     channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
-    queues = {}, classes = {}, scratch = ffi.new "struct neap_send",
-    used = {}, is_used = {}, -- classes of members that were sent to since the last flush
+    queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
+    used = {}, is_used = {}, -- unicast streams used since the last flush, as list and set
   }, Sending)
 end
 
--- ---- what is asked for --------------------------------------------------------------------------
+-- ---- Arguments ----------------------------------------------------------------------------------
 
 local function text_of(body)
   if body == nil or type(body) == "string" then return body end
   if type(body) == "number" then return tostring(body) end
-  errors.raise("a message's body is a string or nil, not a %s", type(body))
+  errors.raise("send: body must be a string or nil, got %s", type(body))
 end
 
--- The peer by name or address; nil, code, detail.
+--- Finds a member of the current view. Raises an error if several members have the name.
+---@param to string|neap.Channel name, address or channel
+---@return ffi.cdata*|nil peer valid until the next view
+---@return string? code "closed", "not joined" or "not a member"
+---@return string? detail
 function Sending:peer(to)
   if type(to) == "table" and to.stack then to = to.address end -- a channel
-  if type(to) ~= "string" then errors.raise("to is a name or an address, not a %s", type(to)) end
+  if type(to) ~= "string" then
+    errors.raise("expected a member name or address, got %s", type(to))
+  end
   local peer = self.inside.by_address[to]
   if peer then return peer end
   local found = self.inside.peers[to]
@@ -63,48 +89,48 @@ function Sending:peer(to)
   if #found == 1 then return found[1] end
   local addresses = {}
   for index, one in ipairs(found) do addresses[index] = message.address(one) end
-  errors.raise("the name '%s' is ambiguous: say which address: %s", to,
+  errors.raise("the name '%s' is ambiguous; use one of these addresses: %s", to,
     table.concat(addresses, " "))
 end
 
--- What the stack says now is what counts for this send, whatever is set before it has left.
+-- Resolves the ack policy now, so that a change of rsvp.ack_on does not affect a queued send.
 local function ack_on_of(value, rsvp)
-  if value == true then return rsvp and ACK_ON[rsvp.ack_on] or AS_THE_STACK end
+  if value == true then return rsvp and ACK_ON[rsvp.ack_on] or DEFAULT_ACK_ON end
   local number = ACK_ON[value]
   if not number then
-    errors.raise("rsvp is true, \"reception\", \"completion\" or \"delivery\", not %s%s",
+    errors.raise("send: option 'rsvp' must be true, reception, completion or delivery, got %s%s",
       tostring(value), suggest.nearest(value, "reception completion delivery"))
   end
   return number
 end
 
--- What is sent, as plain fields; an entry of a queue is one of these.
+-- Validates the arguments of a send. Returns an entry that can be queued, or nil, code, detail.
 function Sending:entry(body, options)
-  local entry = { body = text_of(body), flags = 0, class = "all" }
+  local entry = { body = text_of(body), flags = 0, stream = "all" }
   if options == NONE then return entry end
   Options.check("send", options, SEND_OPTIONS)
   if options.to ~= nil then
     local peer, code, detail = self:peer(options.to)
     if not peer then return nil, code, detail end
-    entry.to, entry.class = peer, message.address(peer)
+    entry.to, entry.stream = peer, message.address(peer)
   end
   if options.oob then entry.flags = entry.flags + OOB end
   if options.reliable == false then entry.flags = entry.flags + NO_RELIABILITY end
   entry.no_loopback = options.loopback == false
   if options.rsvp then
-    local rsvp = not self.inside.closed and self.channel.rsvp or nil -- No layers to read then.
+    local rsvp = not self.inside.closed and self.channel.rsvp or nil
     local timeout = options.timeout or rsvp and rsvp.timeout
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, rsvp)
     entry.timeout = timeout and quantity.ns(timeout)
   elseif options.timeout ~= nil then
-    errors.raise("timeout goes with rsvp")
+    errors.raise("send: option 'timeout' requires option 'rsvp'")
   end
   return entry
 end
 
--- ---- synchronous sends --------------------------------------------------------------------------
+-- ---- Synchronous sends --------------------------------------------------------------------------
 
--- Which members will have to answer.
+-- Lists the names of the members that must acknowledge a send.
 function Sending:targets(entry)
   if entry.to then return { message.name(entry.to) } end
   local targets = {}
@@ -117,57 +143,59 @@ function Sending:targets(entry)
   return targets
 end
 
-local function on_delivery(sending, entry)
-  if entry.ack_on ~= AS_THE_STACK then return entry.ack_on == ACK_ON.delivery end
+local function acks_on_delivery(sending, entry)
+  if entry.ack_on ~= DEFAULT_ACK_ON then return entry.ack_on == ACK_ON.delivery end
   local rsvp = sending.channel.rsvp
   return rsvp and rsvp.ack_on == "delivery"
 end
 
--- Waits that could never end are refused at once.  `born`: the callback in which it was sent; nil:
--- this one.
-function Sending:hopeless(entry, born, limit)
+-- Returns an explanation if waiting for a send in the current message callback could deadlock.
+-- `sent_in` is the id of the callback that made the send; nil means the current one.
+function Sending:hopeless(entry, sent_in, limit)
   local worker = self.inside.receiving:current()
-  if not worker or not on_delivery(self, entry) then return end
+  if not worker or not acks_on_delivery(self, entry) then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
-  if worker.from_self and to_self and (not born or born == worker.call) then
-    return "would wait for itself; use neap.spawn or wait = false"
+  if worker.from_self and to_self and (not sent_in or sent_in == worker.call) then
+    return "the message callback would wait for itself; use neap.spawn or wait = false"
   end
   local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout or 1
   if timeout == 0 and not limit then
-    return "delivery without a time limit inside a callback: two members could wait for each other"
+    return "waiting for delivery in a callback requires a timeout: two members could deadlock"
   end
 end
 
--- The handle of a send that is under way.
+-- Creates the handle for a synchronous send that the stack has accepted.
 function Sending:handle(entry)
   local handle = Handle.new(self.world, self:targets(entry))
   handle.channel, handle.began = self.channel, self.world:now()
   local worker = self.inside.receiving:current()
-  local born = worker and worker.call or 0
-  function handle.hopeless(limit) return self:hopeless(entry, born, limit) end
-  if entry.flush then handle.why_refused = "a member that is not Neap's could not answer" end
+  local sent_in = worker and worker.call or 0
+  function handle.hopeless(limit) return self:hopeless(entry, sent_in, limit) end
+  if entry.flush then handle.why_refused = "flush_sent is not supported by non-Neap members" end
   return handle
 end
 
--- ---- sending ------------------------------------------------------------------------------------
+-- ---- Sending ------------------------------------------------------------------------------------
 
--- A run that is kept has what C gets, also what it turns away.
-local function watch(self, entry, timeout)
+-- Records every attempt, including those that the stack refuses.
+local function record_send(self, entry, timeout)
   self.world:input {
     "send", self.inside.label, body = entry.body, to = entry.to and message.address(entry.to),
     flags = entry.flags ~= 0 and entry.flags or nil, no_loopback = entry.no_loopback or nil,
     rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush,
-    timeout = timeout ~= ANY_TIME and tonumber(timeout) or nil,
+    timeout = timeout ~= DEFAULT_TIMEOUT and tonumber(timeout) or nil,
   }
 end
 
--- Hands it to C: a code or a ticket.
+--- Offers a message to the stack, bypassing the queues. Never yields.
+---@param entry table
+---@return integer result 0, the request id of a synchronous send, or a negative error code
 function Sending:try(entry)
   local send = self.scratch
   if self.inside.closed or self.inside.broken then return CLOSED end
-  local timeout = entry.timeout or ANY_TIME
+  local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
-  if self.world.watched then watch(self, entry, timeout) end
+  if self.world.watched then record_send(self, entry, timeout) end
   if entry.flush then
     return C.neap_bind_flush_sent(self.inside.pointer, entry.to, timeout)
   end
@@ -181,14 +209,14 @@ function Sending:try(entry)
   end
   local code = C.neap_bind_send(self.inside.pointer, send)
   if code >= 0 and self.world.collector then self.world.collector:sent(self.channel, send.len) end
-  if entry.to and code >= 0 and not self.is_used[entry.class] and not entry.to.self then
-    self.is_used[entry.class] = true
-    table.insert(self.used, entry.class)
+  if entry.to and code >= 0 and not self.is_used[entry.stream] and not entry.to.self then
+    self.is_used[entry.stream] = true
+    table.insert(self.used, entry.stream)
   end
   return code
 end
 
--- The result of a send that C has taken or refused.
+-- Converts the result of Sender:try to true, a handle, or nil, code, detail.
 function Sending:outcome(entry, code)
   if code < 0 then
     local name = ffi.string(C.neap_bind_code_text(code))
@@ -200,7 +228,7 @@ function Sending:outcome(entry, code)
       detail = self.inside.broken
     elseif name == "refused" and entry.rsvp then
       detail = entry.flags >= NO_RELIABILITY and "rsvp needs a reliable message" or
-        "the stack has no layer that gives rsvp"
+        "the stack has no layer that provides rsvp"
     end
     return nil, name, detail
   end
@@ -210,34 +238,37 @@ function Sending:outcome(entry, code)
   return handle
 end
 
-function Sending:queue(class)
-  local queue = self.queues[class]
+-- Returns the queue of a stream, creating it on first use.
+function Sending:queue(stream)
+  local queue = self.queues[stream]
   if not queue then
-    queue = { class = class, first = 1, last = 0, left = 0 }
-    self.queues[class] = queue
-    table.insert(self.classes, class)
+    queue = { stream = stream, first = 1, last = 0, from_callbacks = 0 }
+    self.queues[stream] = queue
+    table.insert(self.streams, stream)
   end
   return queue
 end
 
-local function line_up(queue, entry)
+local function enqueue(queue, entry)
   queue.last = queue.last + 1
   queue[queue.last] = entry
 end
 
-local function listens(self)
+local function has_handler(self)
   local handlers = self.inside.handlers
   return handlers.message or handlers.batch
 end
 
--- A member that takes nothing holds everybody back, itself too.  Said once: it looks like a hang.
-function Sending:tell_deaf(what)
+--- Warns once if messages are waiting for a handler. They eventually block all senders, which
+--- otherwise looks like a hang.
+---@param symptom string the start of the warning
+function Sending:tell_deaf(symptom)
   local inside = self.inside
   local handlers = inside.handlers
-  if listens(self) or inside.told_deaf or inside.pointer.rx_bytes == 0 then return end
-  inside.told_deaf = true
-  local text = ("%s, and what arrived at %s waits for a handler: set one with "
-    .. "%s:on(\"message\", f)"):format(what, self.channel.name, self.channel.name)
+  if has_handler(self) or inside.warned_no_handler or inside.pointer.rx_bytes == 0 then return end
+  inside.warned_no_handler = true
+  local text = ("%s, and messages at %s are waiting for a handler: set one with "
+    .. "%s:on(\"message\", f)"):format(symptom, self.channel.name, self.channel.name)
   if handlers.warning then
     self.world:start(function() handlers.warning { text = text } end)
   elseif not self.world.is_sim then
@@ -245,65 +276,67 @@ function Sending:tell_deaf(what)
   end
 end
 
--- How long a synchronous send may take, in nanoseconds; nil: for ever.
+-- Returns the timeout of a synchronous send in nanoseconds, or nil if there is none.
 function Sending:limit(entry)
   local rsvp = self.channel.rsvp
   local limit = entry.timeout or rsvp and rsvp.timeout.ns
   return limit ~= 0 and limit or nil
 end
 
--- Whoever hears this is told by "writable", once.  A synchronous send may have lacked a place.
+-- Fails a send and arranges for one "writable" event when the stream has capacity again.
 local function would_block(queue, entry)
-  queue.owed = true
-  queue.placeless = queue.placeless or entry.rsvp
+  queue.writable_wanted = true
+  queue.needs_rsvp_slot = queue.needs_rsvp_slot or entry.rsvp
   queue.name = entry.to and message.name(entry.to) or nil
   return nil, "would block"
 end
 
--- No room: queue it, wait for it, or say so.
-function Sending:blocked(entry, may_wait)
-  local queue = self:queue(entry.class)
-  self:tell_deaf "sends wait for room"
-  if not may_wait or not self.world:may_wait() then return would_block(queue, entry) end
+-- Handles a send that cannot proceed now: fails it, queues it, or queues it and yields.
+function Sending:blocked(entry, may_block)
+  local queue = self:queue(entry.stream)
+  self:tell_deaf "sends are blocked"
+  if not may_block or not self.world:may_wait() then return would_block(queue, entry) end
   if self.inside.receiving:current() and not entry.rsvp then
-    if queue.left >= QUEUE_MAX then return would_block(queue, entry) end
-    queue.left = queue.left + 1
-    entry.left = true
-    line_up(queue, entry)
+    if queue.from_callbacks >= QUEUE_MAX then return would_block(queue, entry) end
+    queue.from_callbacks = queue.from_callbacks + 1
+    entry.from_callback = true
+    enqueue(queue, entry)
     return true
   end
   entry.waiter = self.world:waiter()
   local limit = entry.rsvp and self:limit(entry)
   if limit then entry.deadline = self.world:now() + limit end
-  line_up(queue, entry)
-  -- What it waits for may still be on its way to the inbox.
-  if not listens(self) and not self.inside.told_deaf then
+  enqueue(queue, entry)
+  -- The inbox may still be empty, so check for a missing handler again later.
+  if not has_handler(self) and not self.inside.warned_no_handler then
     self.world:spawn(function()
-      self.world:wait(self.world:waiter(), DEAF_TIME)
-      if not entry.waiter.done then self:tell_deaf "sends wait for room" end
+      self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
+      if not entry.waiter.done then self:tell_deaf "sends are blocked" end
     end)
   end
   local result, code, detail = self.world:wait(entry.waiter, limit)
   if result or code ~= "timeout" then return result, code, detail end
-  entry.over = true
-  self:serve(queue) -- It may have kept others from going.
+  entry.expired = true
+  self:send_queued(queue) -- The expired entry may have been blocking later ones.
   return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
 end
 
-local function standing(queue) return queue and queue.first <= queue.last end
+local function has_entries(queue) return queue and queue.first <= queue.last end
 
--- Sends it, or has it wait behind those that stand there: true, a handle, or nil, code, detail.
-function Sending:push(entry, may_wait)
+-- Sends an entry after those already queued. Returns true, a handle, or nil, code, detail.
+function Sending:push(entry, may_block)
   local code = WOULD_BLOCK
-  if not standing(self.queues[entry.class]) then code = self:try(entry) end
+  if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
   if code == 0 then return true end
-  if code == WOULD_BLOCK then return self:blocked(entry, may_wait) end
+  if code == WOULD_BLOCK then return self:blocked(entry, may_block) end
   return self:outcome(entry, code)
 end
 
+--- Implements channel:send, which documents the parameters and results.
 function Sending:send(body, options)
   options = options or NONE
-  if not self.inside.closed and self.inside.pointer.stack == nil then -- Between two lives.
+  -- For example while rejoining.
+  if not self.inside.closed and self.inside.pointer.stack == nil then
     return nil, self.channel:is_open() and "not joined" or "closed"
   end
   local entry, code, detail = self:entry(body, options)
@@ -311,95 +344,102 @@ function Sending:send(body, options)
   if not entry.rsvp then return self:push(entry, options.block ~= false) end
   local waits = options.wait ~= false
   if waits then self.world:must_wait "a synchronous send" end
-  local why = waits and self:hopeless(entry)
-  if why then return nil, "refused", why end
+  local reason = waits and self:hopeless(entry)
+  if reason then return nil, "refused", reason end
   local handle
   handle, code, detail = self:push(entry, options.block ~= false)
   if not handle or not waits then return handle, code, detail end
   return handle:wait()
 end
 
--- ---- room ---------------------------------------------------------------------------------------
+-- ---- Backpressure -------------------------------------------------------------------------------
 
--- Somebody was told that a send would block, and it no longer would: nobody stands before it.
-function Sending:tell_writable(queue)
+-- Emits "writable" if a send on this stream failed with "would block" and the queue is now empty.
+function Sending:notify_writable(queue)
   local handler, name = self.inside.handlers.writable, queue.name
-  if not queue.owed or standing(queue) then return end
-  queue.owed, queue.placeless = false, false
+  if not queue.writable_wanted or has_entries(queue) then return end
+  queue.writable_wanted, queue.needs_rsvp_slot = false, false
   if not handler then return end
   self.world:start(function() self.inside.receiving:call(handler, name) end)
 end
 
--- Sends what stands in the queue, as far as there is room.
-function Sending:serve(queue)
-  local stood = standing(queue)
-  while standing(queue) do
+-- Sends queued entries until the queue is empty or the stack would block.
+function Sending:send_queued(queue)
+  local had_entries = has_entries(queue)
+  while has_entries(queue) do
     local entry = queue[queue.first]
-    local code = not entry.over and self:try(entry)
+    local code = not entry.expired and self:try(entry)
     if code == WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
-    if entry.left then queue.left = queue.left - 1 end
+    if entry.from_callback then queue.from_callbacks = queue.from_callbacks - 1 end
     if entry.waiter and code then entry.waiter.wake(self:outcome(entry, code)) end
   end
-  if stood then self:tell_writable(queue) end
+  if had_entries then self:notify_writable(queue) end
 end
 
+--- Resumes sending when the stack reports free capacity.
+---@param peer ffi.cdata* the destination, or NULL for multicasts
 function Sending:on_room(peer)
   local named = self.queues[peer ~= nil and message.address(peer) or "all"]
   if named then
-    self:serve(named)
-    self:tell_writable(named)
+    self:send_queued(named)
+    self:notify_writable(named)
   end
-  -- Whoever stands first may have waited for a place of a synchronous send.
-  for _, class in ipairs(self.classes) do
-    local queue = self.queues[class]
-    if queue ~= named and standing(queue) and queue[queue.first].rsvp then self:serve(queue) end
-    if queue ~= named and queue.placeless then self:tell_writable(queue) end
+  -- All streams share the rsvp slots, so synchronous sends on other streams may proceed too.
+  for _, stream in ipairs(self.streams) do
+    local queue = self.queues[stream]
+    if queue ~= named and has_entries(queue) and queue[queue.first].rsvp then
+      self:send_queued(queue)
+    end
+    if queue ~= named and queue.needs_rsvp_slot then self:notify_writable(queue) end
   end
 end
 
--- The classes of `list` that can still be sent to; the others are taken out of `set`.
-local function living(self, list, set)
+-- Returns `list` without the streams of departed members, and removes those from `set`.
+local function prune(self, list, set)
   local rest = {}
-  for _, class in ipairs(list) do
-    local lives = class == "all" or self.inside.by_address[class]
-    if lives then table.insert(rest, class) else set[class] = nil end
+  for _, stream in ipairs(list) do
+    local reachable = stream == "all" or self.inside.by_address[stream]
+    if reachable then table.insert(rest, stream) else set[stream] = nil end
   end
   return rest
 end
 
--- Queues of members that are gone end with "not a member"; others may go on.
+--- Fails the queued sends to departed members with "not a member", and retries the others.
 function Sending:view_changed()
-  for _, class in ipairs(self.classes) do
-    local queue = self.queues[class]
-    if class ~= "all" and not self.inside.by_address[class] then
-      self:turn_away(queue, "not a member")
-      self:tell_writable(queue)
+  for _, stream in ipairs(self.streams) do
+    local queue = self.queues[stream]
+    if stream ~= "all" and not self.inside.by_address[stream] then
+      self:fail_queued(queue, "not a member")
+      self:notify_writable(queue)
     else
-      self:serve(queue)
+      self:send_queued(queue)
     end
   end
-  self.classes = living(self, self.classes, self.queues)
-  self.used = living(self, self.used, self.is_used)
+  self.streams = prune(self, self.streams, self.queues)
+  self.used = prune(self, self.used, self.is_used)
 end
 
-function Sending:turn_away(queue, code, detail)
-  while standing(queue) do
+-- Empties a queue and returns the error to the coroutines that wait in it.
+function Sending:fail_queued(queue, code, detail)
+  while has_entries(queue) do
     local entry = queue[queue.first]
     queue[queue.first] = nil
     queue.first = queue.first + 1
     if entry.waiter then entry.waiter.wake(nil, code, detail) end
   end
-  queue.left = 0
+  queue.from_callbacks = 0
 end
 
--- The stack is gone: nobody waits any longer.
+--- Fails all queued and pending sends, because the stack has closed, failed or restarted.
+---@param code string
+---@param detail? string
 function Sending:reset(code, detail)
   self.used, self.is_used = {}, {}
-  for _, class in ipairs(self.classes) do
-    self:turn_away(self.queues[class], code, detail)
-    self.queues[class].owed = false
+  for _, stream in ipairs(self.streams) do
+    self:fail_queued(self.queues[stream], code, detail)
+    self.queues[stream].writable_wanted = false
   end
   for _, ticket in ipairs(keys.sorted(self.inside.tickets)) do
     local handle = self.inside.tickets[ticket]
@@ -410,7 +450,7 @@ end
 
 -- ---- flush_sent ---------------------------------------------------------------------------------
 
--- Begins to ask one stream whether all of it is there: a handle, or nil, code, detail.
+-- Starts flushing one stream. Returns a handle, or nil, code, detail.
 local function flush_one(self, to, timeout)
   local entry, code, detail = self:entry(nil,
     { to = to, rsvp = "completion", timeout = timeout, loopback = false })
@@ -426,14 +466,14 @@ local function add_names(list, known, names)
   end
 end
 
--- Asks several streams at a time; what they say is put together.
+-- Flushes the multicast stream and all used unicast streams in parallel, and merges the results.
 local function flush_all(self, timeout)
   local began, limit = self.world:now(), timeout ~= nil and quantity.ns(timeout) or nil
   local streams, handles, results = self.used, {}, {}
   self.used, self.is_used = {}, {}
   for index = 0, #streams do
     local left = limit and limit > 0 and math.max(limit - (self.world:now() - began), 1)
-    -- Who is gone has taken its stream along.
+    -- Index 0 is the multicast stream. Streams of departed members are skipped.
     if index == 0 or self.inside.by_address[streams[index]] then
       local handle, code, detail = flush_one(self, streams[index],
         left and quantity.time(left) or timeout)
@@ -444,24 +484,24 @@ local function flush_all(self, timeout)
     local ok, code, detail = handle:wait()
     table.insert(results, ok and { nil, code } or { code, detail })
   end
-  local whole, failed, text = { missing = {}, left = {} }, nil, nil
+  local merged, failed, text = { missing = {}, left = {} }, nil, nil
   local missing, gone = {}, {}
   for _, result in ipairs(results) do
     local detail = type(result[2]) == "table" and result[2] or NONE
     failed = failed or result[1]
     text = text or type(result[2]) == "string" and result[2] or nil
-    add_names(whole.missing, missing, detail.missing)
-    add_names(whole.left, gone, detail.left)
+    add_names(merged.missing, missing, detail.missing)
+    add_names(merged.left, gone, detail.left)
   end
-  if not failed then return true, { left = whole.left } end
-  for _, class in ipairs(streams) do -- To be asked again.
-    if not self.is_used[class] then table.insert(self.used, class) end
-    self.is_used[class] = true
+  if not failed then return true, { left = merged.left } end
+  for _, stream in ipairs(streams) do -- The next flush must cover these streams again.
+    if not self.is_used[stream] then table.insert(self.used, stream) end
+    self.is_used[stream] = true
   end
-  return nil, failed, text or whole
+  return nil, failed, text or merged
 end
 
--- Waits until everything is there that was sent before: to one, or to everybody and to each.
+--- Implements channel:flush_sent, which documents the parameters and results.
 function Sending:flush(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:must_wait "flush_sent"

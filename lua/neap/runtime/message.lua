@@ -1,7 +1,11 @@
--- message: what a callback gets.  A box with a pointer into C, read by FFI when a field is asked
--- for; when the callback has returned the box is empty and touching it raises.
+-- Messages as seen by application callbacks and Lua layers.
 --
--- The metatable keeps nothing of this file's state: a C type has one for the life of the process.
+-- A Lua message is a box: a small FFI struct that points to the C message. Fields are read on
+-- demand. The pointer is cleared when the message is released, so later use raises an error instead
+-- of reading freed memory.
+--
+-- An FFI type keeps its first metatable for the life of the process, even if this module is loaded
+-- again, so the metamethods must not depend on mutable module state.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -18,12 +22,17 @@ local NULL_BODY, NO_LOOPBACK, BACKGROUND, OWN, REPLAYED = 1, 4, 8, 32, 128 -- en
 local text = ffi.new "char[64]"
 local exact = quantity.exact
 
+--- Returns the logical address of a peer as text.
+---@param peer ffi.cdata* struct neap_peer
+---@return string address
 function message.address(peer)
   C.neap_bind_addr_text(peer.addr, text)
   return ffi.string(text)
 end
 
--- The name of a peer, or its address where it has none.
+--- Returns the name of a peer, or its address if the name is unknown.
+---@param peer ffi.cdata* struct neap_peer
+---@return string name
 function message.name(peer)
   if peer.name[0] == 0 then return message.address(peer) end
   return ffi.string(peer.name)
@@ -31,6 +40,24 @@ end
 
 local address, name = message.address, message.name
 
+--- A message. It is read-only and valid only until the callback that received it returns.
+---@class neap.Message
+---@field body string|nil The payload; nil if the message has none.
+---@field len integer Payload size in bytes.
+---@field from string Name of the sender, or its address if the name is unknown.
+---@field from_address string Address of the sender.
+---@field to string|nil Name of the destination; nil for a multicast.
+---@field to_address string|nil Address of the destination.
+---@field seqno integer Sequence number in the sender's stream.
+---@field oob boolean Sent out of band, so it may overtake earlier messages.
+---@field rsvp boolean The sender waits for an acknowledgement.
+---@field reliable boolean Retransmitted if lost.
+---@field replayed boolean Its effect may already be in the state that get_state fetched.
+---@field loopback boolean For layers: a multicast that is also delivered to its sender.
+---@field background boolean For layers: periodic traffic that sim:settle does not wait for.
+---@field internal boolean For layers: created by a layer rather than by the application.
+---@field request_id integer For layers: identifies a synchronous send at its sender.
+---@field type integer For layers: the JGroups message type.
 local fields = {}
 
 function fields.from(m) return name(m.from) end
@@ -56,8 +83,8 @@ function fields.body(m)
 end
 
 local function no_field(key)
-  if type(key) == "table" then -- The private key of a layer: the message was taken for self.
-    errors.raise("a layer calls with a colon: self:pass_up(m)")
+  if type(key) == "table" then -- A layer method is looking up its private key in a message.
+    errors.raise("layer methods must be called with a colon: self:pass_up(m)")
   end
   errors.raise("a message has no field '%s'%s", tostring(key),
     suggest.choices(key, keys.sorted(fields)))
@@ -75,7 +102,7 @@ function Box.__index(box, key)
 end
 
 function Box.__newindex(_, key)
-  errors.raise("a message cannot be changed (field '%s'): somebody else may hold it",
+  errors.raise("cannot assign to field '%s': messages are read-only",
     tostring(key))
 end
 

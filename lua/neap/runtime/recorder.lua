@@ -1,19 +1,22 @@
--- record: a run in the simulator as what came to it from outside, an entry each, in order.
+-- Records the external inputs of a simulation so that sim/replay.lua can reproduce the run.
 --
--- C is given the same calls in the same order when a run is played again (replay.lua), so what
--- counts is where between C's answers a call was made.  Outside of a drive time stands still, and
--- the order says it all.  Inside, an entry has its place:
+-- The engine is deterministic, so it is enough to repeat the same calls at the same points. Each
+-- input is one entry: a table in memory and a line in the file.
 --
---     after = 12             when so many rows were taken (views, messages: see channel.h)
---     after = 12, at = 3e6   and nothing was left to do until that time
---     by = "ann", call = 3   inside the third taking of messages by ann's callbacks, late: after it
---
---     { "send", "ann", body = "x" }                  a line of the file, and a table in memory
+--     { "send", "ann", body = "x" }
 --     { "run", to = 5000000 }
 --     { "send", "bob", body = "y", after = 12, by = "bob", call = 3 }
 --
--- Callbacks themselves are not kept: a taking ends at once unless an entry says that it waits.
--- A file is written as the run goes, so that a run that ends in an assertion has all of it.
+-- Between drives, time does not advance and the order of the entries is sufficient. An entry made
+-- during a drive also has a position:
+--
+--     after = 12             after 12 items (events or inboxes) were passed to the application
+--     after = 12, at = 3e6   the same, and the application was then idle until this time
+--     by = "ann", call = 3   during ann's third delivery; with `late`, just after it
+--
+-- A delivery is one invocation of a message or batch callback. Callbacks are not recorded: on
+-- replay, a delivery ends at once unless a "waits" entry says that it yielded. The file is flushed
+-- before every engine step, so it is complete even if an assertion aborts the process.
 
 local core = require "neap.core"
 local fs = require "neap.base.fs"
@@ -26,9 +29,9 @@ Record.__index = Record
 
 Record.VERSION = 1
 
-local recorders = setmetatable({}, { __mode = "k" }) -- all there are
+local recorders = setmetatable({}, { __mode = "k" }) -- the set of active recorders
 
--- ---- text ---------------------------------------------------------------------------------------
+-- ---- Serialization ------------------------------------------------------------------------------
 
 local function quoted(text)
   return '"' .. text:gsub('[%c"\\\127-\255]', function(byte)
@@ -36,7 +39,7 @@ local function quoted(text)
   end) .. '"'
 end
 
--- As short as it can be read back.
+-- Formats a number compactly and without loss of precision.
 local function number_text(number)
   if number ~= number then return "0/0" end
   if math.abs(number) == math.huge then return number > 0 and "1/0" or "-1/0" end
@@ -45,13 +48,15 @@ local function number_text(number)
   return tonumber(text) == number and text or ("%.17g"):format(number)
 end
 
--- A value that stands in an entry, as Lua reads it.
+--- Formats a value as a Lua expression, with table keys in sorted order.
+---@param value any
+---@return string text
 local function literal(value)
   local kind = type(value)
   if kind == "string" then return quoted(value) end
   if kind == "number" then return number_text(value) end
   if kind == "boolean" or kind == "nil" then return tostring(value) end
-  -- What is no data was refused by whoever got it, as a table will be.
+  -- A function or userdata was rejected by the recorded call; "{}" is rejected on replay too.
   if kind ~= "table" then return tostring(value):match "^%-?%d+U?LL$" or "{}" end
   local parts, count = {}, #value
   for index = 1, count do parts[index] = literal(value[index]) end
@@ -66,7 +71,9 @@ local function literal(value)
 end
 Record.text = literal
 
--- What was given to a call, as it stands in an entry: channels by name, quantities as text.
+--- Makes a deep copy of an argument, with channels replaced by their names and quantities by text.
+---@param value any
+---@return any copy
 local function plain(value)
   if quantity.is(value) then return tostring(value) end
   if type(value) ~= "table" then return value end
@@ -77,16 +84,19 @@ local function plain(value)
 end
 Record.plain = plain
 
--- ---- stacks -------------------------------------------------------------------------------------
+-- ---- Stacks and layers --------------------------------------------------------------------------
 
--- The file returns a layer and does so at its end.  A script that makes one among other things is
--- not to be run for its sake.
+-- Tests whether source code ends by returning a layer. A program that merely defines a layer along
+-- the way must not be embedded, because a replay would run the whole program.
 local function is_layer_file(text)
   local rest = ("\n" .. text):match "\nreturn [^\n]-layer%s*[\"'%(%[](.*)$"
   return rest and not rest:find "\n[%a_]"
 end
 
--- Path and text of the file that makes a layer in Lua; no text where that is no file of its own.
+--- Reads the source file of a Lua layer.
+---@param class table
+---@return string|nil path
+---@return string|nil text nil unless the layer has a file of its own
 local function source_of(class)
   local path = class.source and class.source:match "^@(.*)$"
   local file = path and io.open(path, "rb")
@@ -96,7 +106,7 @@ local function source_of(class)
 end
 Record.source_of = source_of
 
--- Layers in Lua come along as text, for who has not got them.
+-- Embeds the source of Lua layers, so that a replay does not need their files.
 local function add_layers(self, description)
   for _, layer in ipairs(description.layers) do
     local class = layer.class
@@ -109,17 +119,18 @@ local function add_layers(self, description)
   end
 end
 
--- A layer in Lua has new code in all worlds (reload.lua).
+--- Records the new code of a reloaded layer in every recording that uses the layer.
+---@param class table
 function Record.reloaded(class)
   local _, text = source_of(class)
-  for recorder in pairs(recorders) do -- any order: each for itself
+  for recorder in pairs(recorders) do -- any order: recorders are independent
     if recorder.layers[class.name] then
       recorder:add { "reload", class.name, file = class.source, text = text }
     end
   end
 end
 
--- The number of a stack as it is in effect.
+-- Returns the number that identifies a stack configuration, and records it on first use.
 local function stack_number(self, description)
   add_layers(self, description)
   local layers = {}
@@ -138,12 +149,14 @@ local function stack_number(self, description)
   return self.stacks[text]
 end
 
--- ---- entries ------------------------------------------------------------------------------------
+-- ---- Entries ------------------------------------------------------------------------------------
 
--- Begins the record of a world in which nothing has happened yet.
+--- Attaches a recorder to a world in which nothing has happened yet.
+---@param world table
+---@return table recorder
 function Record.new(world)
   local self = setmetatable({ world = world, entries = {}, written = 0, layers = {}, stacks = {},
-    stack_count = 0, names = {}, taking = nil }, Record)
+    stack_count = 0, names = {}, delivery = nil }, Record)
   self.entries[1] = { "neap run", Record.VERSION, seed = world.seed,
     checking = world.pointer.checking, direct = world.pointer.direct or nil }
   world.recorder, world.watched = self, true
@@ -151,7 +164,7 @@ function Record.new(world)
   return self
 end
 
--- A channel is called by its name in the record, or "bob#2" when it is the second one.
+-- Entries refer to a channel by a label: its name, or "bob#2" for the second channel named bob.
 local function join_entry(self, name, cluster, description)
   local number = stack_number(self, description)
   self.names[name] = (self.names[name] or 0) + 1
@@ -159,25 +172,27 @@ local function join_entry(self, name, cluster, description)
   return { "join", label, name = name, cluster = cluster, stack = number }
 end
 
--- Between two things of a drive, where run_until asks: as if it had halted there, and gone on.
+-- Records an input made by a run_until predicate as a halt, the input, and a new drive.
 local function add_between(self, entry)
   local steps, items = core.place(self.world.handle)
   table.insert(self.entries, { "halt", steps = steps, items = items })
   table.insert(self.entries, entry)
-  table.insert(self.entries, self.driven)
+  table.insert(self.entries, self.drive_entry)
   return entry
 end
 
--- Adds an entry with its place, and returns it.
+--- Appends an entry and adds the current position to it.
+---@param entry table owned by the recorder afterwards
+---@return table entry as stored
 function Record:add(entry)
-  local world, taking = self.world, self.taking
+  local world, delivery = self.world, self.delivery
   if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
   if world.between then return add_between(self, entry) end
   if world.driving then
     entry.after = world.rows
     if world.quiet then entry.at = world:now() end
-    if taking then
-      entry.by, entry.call, entry.late = taking.by, taking.call, taking.late
+    if delivery then
+      entry.by, entry.call, entry.late = delivery.by, delivery.call, delivery.late
       entry.at = nil
     end
   end
@@ -185,7 +200,8 @@ function Record:add(entry)
   return entry
 end
 
--- Adds an entry of a kept run that is played again, with the place that it has now.
+--- Appends a copy of an entry that is being replayed, with its position in the current run.
+---@param entry table
 function Record:again(entry)
   local copy = {}
   for _, key in ipairs(keys.sorted(entry)) do copy[key] = entry[key] end
@@ -194,69 +210,85 @@ function Record:again(entry)
   self:add(copy)
 end
 
--- An entry for a call of the sim; what it is given is copied, for the caller may change it.
+--- Builds the entry for a call of a simulator method.
+---@param name string method name
+---@param ... any arguments; copied, because the caller may modify them later
+---@return table entry
 function Record.call(name, ...)
   local entry = { name }
   for index = 1, select("#", ...) do entry[index + 1] = plain((select(index, ...))) end
   return entry
 end
 
+--- Records the start of a drive. The parameters are those of World:drive.
 function Record:drive(goal, settle)
-  self.taking = nil
+  self.delivery = nil
   if not self.world.is_sim then return end
-  self.driven = self:add { settle and "settle" or "run", to = goal < math.huge and goal or nil }
+  self.drive_entry = self:add { settle and "settle" or "run", to = goal < math.huge and goal
+    or nil }
 end
 
--- It halted at this place (stopping.lua).
+--- Records that the drive halted at the given position (see sim:position).
 function Record:halt(steps, items) self:add { "halt", steps = steps, items = items } end
 
--- Only background work is left, and a coroutine wakes at this time.
+--- Records that an otherwise idle simulation advanced in order to wake a sleeping coroutine.
+---@param limit number the time it advanced to
 function Record:idle(limit) self:add { "idle", to = limit } end
 
--- The error that driving ended with; nothing behind it may be there to write it down.
+--- Records the error that ended a drive. Flushes the file, since the process may be about to exit.
+---@param text string
+---@param time? number when the error occurred (default: now)
 function Record:failed(text, time)
   if self.entries[#self.entries][1] == "raised" then return end
   self:add { "raised", text, time = time or self.world:now() }
   self:flush()
 end
 
--- The program ends in an error, and with it all runs that are kept.
+--- Records an error that terminates the program in all active recordings.
+---@param text string
 function Record.ended_by(text)
-  for recorder in pairs(recorders) do recorder:failed(text) end -- any order: each for itself
+  for recorder in pairs(recorders) do recorder:failed(text) end -- any order: independent
 end
 
--- ---- takings ------------------------------------------------------------------------------------
+-- ---- Deliveries ---------------------------------------------------------------------------------
 
-function Record:take(label, call)
-  self.taking = { by = label, call = call }
-  return self.taking
+--- Marks the start of a delivery. Subsequent entries are positioned inside it.
+---@param label string the channel's label
+---@param call integer number of the delivery at that channel
+---@return table delivery
+function Record:begin_delivery(label, call)
+  self.delivery = { by = label, call = call }
+  return self.delivery
 end
 
--- The coroutine that was resumed is back: if that was inside a taking, it waits there.
-function Record:came_back(taking)
-  if self.taking == taking then return end
+--- Called when a resumed coroutine gives up control. Records whether it yielded inside a delivery.
+---@param delivery? table the delivery that was current before the resume
+function Record:after_resume(delivery)
+  if self.delivery == delivery then return end
   self:add { "waits" }
-  self.taking = taking
+  self.delivery = delivery
 end
 
--- Its callback returned.  From here on what happens is `late`: the messages are gone.
-function Record:taken(taking)
-  if self.taking ~= taking then self:add { "returns", taking.by, taking.call } end
-  taking.late = true
-  self.taking = taking
+--- Marks the return of the callback. Subsequent entries are `late`: the messages have been freed.
+---@param delivery table
+function Record:callback_returned(delivery)
+  if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
+  delivery.late = true
+  self.delivery = delivery
 end
 
--- All of it is over.
-function Record:gone(taking)
-  if self.taking ~= taking then self:add { "returns", taking.by, taking.call } end
-  self.taking = nil
+--- Marks the end of a delivery, including its error handling.
+---@param delivery table
+function Record:end_delivery(delivery)
+  if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
+  self.delivery = nil
 end
 
--- ---- the file -----------------------------------------------------------------------------------
+-- ---- Output -------------------------------------------------------------------------------------
 
-local HEAD = "-- A run of Neap, kept: neap replay FILE plays it again.  A table a line.\n"
+local FILE_HEADER = "-- Neap recording, one Lua table per line. Replay it with: neap replay FILE\n"
 
--- Writes what is new.
+--- Appends new entries to the file, if there is one. A write error is printed and closes the file.
 function Record:flush()
   if not self.file or #self.entries == self.written then return end
   local problem
@@ -266,43 +298,46 @@ function Record:flush()
   self.written = #self.entries
   problem = problem or select(2, self.file:flush())
   if not problem then return end
-  io.stderr:write(("neap: the run is kept no further: %s: %s\n"):format(self.path, problem))
+  io.stderr:write(("neap: recording stopped: cannot write %s: %s\n"):format(self.path, problem))
   self.file:close()
   self.file = nil
 end
 
-local function finish_text(self)
+local function end_entry(self)
   return { "end", hash = core.sim_hash(self.world.handle),
     time = self.world:now() }
 end
 
--- All entries so far, and how it stands now, as text.
+--- Serializes all entries so far, followed by the current hash and time.
+---@return string text
 function Record:all()
-  local lines = { HEAD }
+  local lines = { FILE_HEADER }
   for index, entry in ipairs(self.entries) do lines[index + 1] = literal(entry) .. "\n" end
-  lines[#lines + 1] = literal(finish_text(self)) .. "\n"
+  lines[#lines + 1] = literal(end_entry(self)) .. "\n"
   return table.concat(lines)
 end
 
--- Into a file, as it is now.
+--- Writes the recording so far to a file. Raises an error if that fails.
+---@param path string
 function Record:save(path)
   local ok, problem = fs.write_file(path, self:all())
-  if not ok then errors.raise("the run cannot be kept: %s", problem) end
+  if not ok then errors.raise("cannot write the recording: %s", problem) end
 end
 
--- Into a file from now on, to the end of the run.
+--- Writes the recording to a file and keeps appending to it. Raises if the file cannot be opened.
+---@param path string
 function Record:follow(path)
   local file, problem = io.open(path, "wb")
-  if not file then errors.raise("the run cannot be kept: %s", problem) end
-  file:write(HEAD)
+  if not file then errors.raise("cannot write the recording: %s", problem) end
+  file:write(FILE_HEADER)
   self.file, self.written, self.path = file, 0, path
   self:flush()
 end
 
--- The run is over.
+--- Records the final hash and closes the file.
 function Record:finish()
   recorders[self] = nil
-  self:add(finish_text(self))
+  self:add(end_entry(self))
   self:flush()
   if not self.file then return end
   self.file:close()

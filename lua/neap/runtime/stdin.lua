@@ -1,16 +1,16 @@
--- input: lines of the standard input, read by a coroutine while the group goes on.
+-- Reads lines from standard input without blocking the event loop.
 
 local core = require "neap.core"
 
-local input = {}
+local stdin = {}
 
 local function start(world)
-  -- A file has no readiness and can always be read; a pipe or a terminal is watched.
+  -- Pipes and terminals are polled. A regular file is always readable and gets no watch.
   world.lines = { bytes = "", watch = core.line_watch(world.handle) }
   return world.lines
 end
 
-local function take(state)
+local function pop_line(state)
   local line, rest = state.bytes:match "^([^\n]*)\n(.*)$"
   if line then
     state.bytes = rest
@@ -22,7 +22,7 @@ local function take(state)
   end
 end
 
-local function more(state)
+local function fill_buffer(state)
   local bytes = core.line_read(0)
   if bytes then state.bytes = state.bytes .. bytes else state.ended = true end
   if state.ended and state.watch then
@@ -31,32 +31,35 @@ local function more(state)
   end
 end
 
--- The next line, without its end; nil when there is no more.  Waits.
-function input.read_line(world)
+--- Yields until a complete line is available.
+---@param world table
+---@return string|nil line without the newline; nil at the end of the input
+function stdin.read_line(world)
   world:must_wait "read_line"
   local state = world.lines or start(world)
   while true do
-    local line = take(state)
+    local line = pop_line(state)
     if line then return line end
     if state.ended then return nil end
     if state.watch then
       state.waiter = world:waiter()
       world:wait(state.waiter)
     else
-      more(state)
+      fill_buffer(state)
     end
   end
 end
 
--- For who drives the world: takes what is there, for whoever waits for it: a prompt in a script, or
--- one that is attached, read_line.
-function input.poll(world)
+--- Dispatches pending input to attached REPLs, and to neap.repl or read_line.
+--- The driver of a real world calls it before every step.
+---@param world table
+function stdin.poll(world)
   if world.repl_server then world.repl_server:serve() end
   if world.poll_repl then return world.poll_repl() end
   local state = world.lines
   if not state or not state.watch or not core.line_input() then return end
-  more(state)
+  fill_buffer(state)
   if state.waiter then state.waiter.wake() end
 end
 
-return input
+return stdin

@@ -1,4 +1,4 @@
--- view: who is in the group, as plain Lua values.
+-- Converts a C view to a plain Lua table.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
@@ -13,7 +13,21 @@ local function names(peers, count)
   return list
 end
 
--- From a struct neap_view *.  `addresses` are those of the members, in the same order.
+--- The membership of a group at one point in time.
+---@class neap.View
+---@field id string The view id as text.
+---@field number integer Sequence number of the view.
+---@field creator string Address of the member that created the view.
+---@field members string[] Member names, coordinator first.
+---@field addresses string[] Member addresses, in the same order.
+---@field coordinator string Name of the first member.
+---@field joined string[] Members that were not in the previous view.
+---@field left string[] Members of the previous view that are not in this one.
+---@field merged boolean The view is the result of a merge.
+
+--- Copies a view. The result does not refer to C memory.
+---@param pointer ffi.cdata* struct neap_view
+---@return neap.View view
 return function(pointer)
   C.neap_bind_view_text(pointer, text, 160)
   local view = {

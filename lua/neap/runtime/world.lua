@@ -1,12 +1,16 @@
--- world: drives a world in C, and the coroutines that live in it.
+-- The Lua side of a world: the event loop driver and the coroutine scheduler.
 --
---     run what is ready -> step (C, until something waits) -> take it, row by row -> again
+-- World:drive repeats three steps:
 --
--- C never calls the application.  Everything of the user's runs in coroutines that are resumed
--- here, in the order in which what they waited for happened; nobody from inside another.
+--   1. Resume the coroutines that are ready, in the order in which they were woken.
+--   2. Run the C engine until it has items for the application or a sleeping coroutine is due.
+--   3. Pass those items (events, and inboxes with messages) to their channels, in order.
 --
--- A simulated world may halt in the middle of things (stopping.lua).  Until they are done with
--- nobody is woken whose time has come: that is for later, as if nothing had halted.
+-- C never calls application code, and waking a coroutine only queues it. The order of execution is
+-- therefore deterministic.
+--
+-- A simulation can halt at a breakpoint in the middle of a step (debug/breakpoint.lua). Sleeping
+-- coroutines are not woken until that step has completed, so halting does not change the run.
 
 local C = require "neap.base.cdef"
 local capture = require "neap.runtime.capture"
@@ -19,17 +23,19 @@ local World = {}
 World.__index = World
 
 local FOREVER = math.huge
-local COMPLAINTS_MAX = 16 -- errors that are told; of others only the number
+local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
--- The world whose coroutine runs right now; nil outside.
+-- The world whose coroutine is running, or nil.
 local current
 
--- Coroutines and the tasks they are; the collector may have both.
+-- Maps a coroutine to { failed = error handler }.
 local tasks = setmetatable({}, { __mode = "k" })
 
+--- Returns the world of the running coroutine.
+---@return table|nil world
 function World.current() return current end
 
--- ---- making one ---------------------------------------------------------------------------------
+-- ---- Lifecycle ----------------------------------------------------------------------------------
 
 local function failed(failures)
   return function(channel, text, layer)
@@ -37,33 +43,39 @@ local function failed(failures)
   end
 end
 
+--- Wraps a C world. The arguments are the results of core.real() or core.sim().
+---@param handle userdata
+---@param env table receives the functions that C calls when a Lua layer raises an error
+---@return table world
 function World.new(handle, env)
   local world = setmetatable({
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
     row = ffi.new "struct neap_row",
-    channels = {},    -- by number
-    rows = 0, quiet = true, -- taken so far; the last thing was a step that found no work
-    recorder = nil, player = nil, -- keeps this run (record.lua); plays a kept one (replay.lua)
-    watched = false,  -- there is one of them
-    open = 0,         -- channels that are not closed
-    ready = {}, first = 1, last = 0, -- what is to be resumed, in order
-    sleepers = heap(),
-    layer_failures = {},
-    complaints = {},  -- errors that nobody handles: the first ones,
-    complained = 0,   -- and how many there were
-    halted = false,   -- the last drive halted,
-    standing = false, -- and C in the middle of things
-    traces = {},      -- who takes rows of what moves (trace.lua)
+    channels = {}, -- by channel id
+    items_taken = 0, -- items passed to channels so far; positions the entries of a recording
+    quiet = true, -- the last engine step produced nothing for the application
+    recorder = nil, -- records this run (recorder.lua)
+    player = nil, -- replays a recording (sim/replay.lua)
+    tracks_input = false, -- external inputs must be reported to World:input
+    open_channels = 0,
+    ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
+    sleepers = heap(), -- waiters that have a deadline, earliest first
+    layer_failures = {}, -- errors raised by Lua layers and not yet reported
+    unhandled = {}, -- messages of the first unhandled errors
+    unhandled_count = 0,
+    halted = false, -- the last drive ended at a breakpoint or after a single step
+    suspended = false, -- the engine is halted in the middle of a step
+    traces = {}, -- active traces (debug/trace.lua)
   }, World)
   env[1] = errors.traceback
   env[2] = failed(world.layer_failures)
   return world
 end
 
--- Ends everything in it; twice is fine.  What C had is gone then, and nobody may look at it.
+--- Closes all channels and frees the C world, which invalidates all pointers into it. Idempotent.
 function World:finish()
-  if self.driving then errors.raise("this world cannot end from inside: call neap.stop()") end
+  if self.driving then errors.raise("close: the world is still running; call neap.stop()") end
   if self.finished then return end
   self.finished, self.ended_at = true, self:now()
   for id = 1, self.last_id or 0 do
@@ -75,27 +87,31 @@ function World:finish()
   self.pointer = nil
 end
 
+--- Returns the world's time, which stops advancing when the world is finished.
+---@return number time nanoseconds
 function World:now()
   return self.ended_at or tonumber(self.pointer.now)
 end
 
--- ---- coroutines ---------------------------------------------------------------------------------
+-- ---- Coroutines ---------------------------------------------------------------------------------
 
 local function push(world, entry)
   world.last = world.last + 1
   world.ready[world.last] = entry
 end
 
--- Resumes now; an error goes to the task's `failed`.
+--- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
+---@param co thread
+---@param ... any passed to the coroutine
 function World:resume(co, ...)
   local before, recorder = current, self.recorder
-  local taking = recorder and recorder.taking
+  local delivery = recorder and recorder.delivery
   current = self
-  local guard = self.guards and self.guards[co] -- Of a prompt whose chunks have a limit.
+  local guard = self.guards and self.guards[co] -- Enforces the time limit of a REPL chunk.
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
   current = before
-  if recorder then recorder:came_back(taking) end
+  if recorder then recorder:after_resume(delivery) end
   if ok then return end
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
   text = debug.traceback(co, text or tostring(problem))
@@ -103,11 +119,15 @@ function World:resume(co, ...)
   if task and task.failed then
     task.failed(problem, text)
   else
-    self:complain(text)
+    self:report_error(text)
   end
 end
 
--- Runs f in a coroutine when the world is driven next; `failed` gets what it raises.
+--- Creates a coroutine and queues it to run.
+---@param f function
+---@param on_failure? function called with the error value and a traceback if `f` raises
+---@param ... any arguments for `f`
+---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = coroutine.create(f)
   tasks[co] = { failed = on_failure }
@@ -115,7 +135,10 @@ function World:spawn(f, on_failure, ...)
   return co
 end
 
--- The same at once, from the driver.
+--- Creates a coroutine and runs it immediately, until it first yields.
+---@param f function
+---@param ... any arguments for `f`
+---@return thread co
 function World:start(f, ...)
   local co = coroutine.create(f)
   tasks[co] = {}
@@ -123,11 +146,13 @@ function World:start(f, ...)
   return co
 end
 
--- Calls f from the driver, not in a coroutine.
+--- Queues a function to be called by the driver.
+---@param f function must not yield
 function World:defer(f)
   push(self, { f = f })
 end
 
+--- Runs queued coroutines and functions until the ready queue is empty.
 function World:run_ready()
   while self.first <= self.last do
     local entry = self.ready[self.first]
@@ -142,26 +167,30 @@ function World:run_ready()
   self.first, self.last = 1, 0
 end
 
--- ---- waiting ------------------------------------------------------------------------------------
+-- ---- Waiting ------------------------------------------------------------------------------------
 
--- True where waiting is possible: in a coroutine of this world.
+--- Tests whether the caller runs in a coroutine of this world and can therefore yield.
+---@return boolean
 function World:may_wait()
   return current == self and coroutine.running() ~= nil
 end
 
-local function explain(world, what)
+local function raise_cannot_wait(world, operation)
   local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
   if current and current ~= world then
-    errors.raise("%s belongs to another world than this coroutine", what)
+    errors.raise("%s: called from a coroutine of another world", operation)
   end
-  errors.raise("%s waits: call it inside %s", what, where)
+  errors.raise("%s may yield and must be called inside %s", operation, where)
 end
 
-function World:must_wait(what)
-  if not self:may_wait() then explain(self, what) end
+--- Raises a usage error unless the caller can yield.
+---@param operation string name of the operation, for the message
+function World:must_wait(operation)
+  if not self:may_wait() then raise_cannot_wait(self, operation) end
 end
 
--- Something to wait for: w = world:waiter(); somebody calls w.wake(...); world:wait(w, limit).
+--- Creates a one-shot signal for World:wait. Only the first `waiter.wake(...)` has an effect.
+---@return table waiter
 function World:waiter()
   local w = { done = false }
   function w.wake(...)
@@ -174,7 +203,10 @@ function World:waiter()
   return w
 end
 
--- Waits for it and returns what it was woken with; after `limit` nanoseconds nil, "timeout".
+--- Yields until a waiter is woken. Returns at once if it has been woken already.
+---@param w table a waiter
+---@param limit? number timeout in nanoseconds
+---@return any ... the arguments of `wake`, or `nil, "timeout"`
 function World:wait(w, limit)
   if not w.done then
     w.co = coroutine.running()
@@ -187,25 +219,26 @@ function World:wait(w, limit)
   return unpack(w, 1, w.n)
 end
 
--- ---- errors -------------------------------------------------------------------------------------
+-- ---- Errors -------------------------------------------------------------------------------------
 
--- An error that nobody handles: said at once in the real world (by `say`, where a prompt has a line
--- below), raised when driving ends.
+--- Stores an unhandled error for World:raise_errors. Also prints it, through the `print_error` hook
+--- if a REPL has set one, or else to stderr unless this is a simulation.
+---@param text string
 function World:complain(text)
-  if self.is_sim and core.line_stopped() then return end -- ^C is told now, not by the next run.
-  self.complained = self.complained + 1
-  if self.complained == 1 then self.complained_at = self:now() end
-  if #self.complaints >= COMPLAINTS_MAX then return end
-  self.complaints[#self.complaints + 1] = text
-  if self.say then
-    self.say("neap: " .. text)
+  if self.is_sim and core.line_stopped() then return end -- World:drive reports Ctrl-C itself.
+  self.unhandled_count = self.unhandled_count + 1
+  if self.unhandled_count == 1 then self.first_error_time = self:now() end
+  if #self.unhandled >= UNHANDLED_MAX then return end
+  self.unhandled[#self.unhandled + 1] = text
+  if self.print_error then
+    self.print_error("neap: " .. text)
   elseif not self.is_sim then
     io.stderr:write("neap: ", errors.trimmed(text), "\n")
   end
 end
 
--- Layers written in Lua that raised: their stacks stand still.
-local function layers_that_failed(world)
+-- Reports the errors that Lua layers have raised. Their stacks have already stopped.
+local function report_layer_failures(world)
   while #world.layer_failures > 0 do
     local failure = table.remove(world.layer_failures, 1)
     local channel = world.channels[failure.channel]
@@ -214,26 +247,28 @@ local function layers_that_failed(world)
   end
 end
 
+--- Raises the first unhandled error, if there is one, and clears the list.
 function World:raise_violations()
-  layers_that_failed(self) -- Those that raised when they closed, and nothing came after.
-  local complaints = self.complaints
-  if #complaints == 0 then return end
-  local more = self.complained > 1 and ("\n(and %d more)"):format(self.complained - 1) or ""
-  self.complaints, self.complained = {}, 0
+  report_layer_failures(self) -- A layer may have raised while closing, after the last drain.
+  local unhandled = self.unhandled
+  if #unhandled == 0 then return end
+  local more = self.unhandled_count > 1 and ("\n(and %d more)"):format(self.unhandled_count - 1)
+    or ""
+  self.unhandled, self.unhandled_count = {}, 0
   if self.recorder and not self.player then
-    self.recorder:failed(complaints[1] .. more, self.complained_at)
+    self.recorder:failed(unhandled[1] .. more, self.first_error_time)
   end
-  error(complaints[1] .. more, 0)
+  error(unhandled[1] .. more, 0)
 end
 
--- ---- driving ------------------------------------------------------------------------------------
+-- ---- Driving ------------------------------------------------------------------------------------
 
--- Takes what waits for the application, in the order in which it rose.
+--- Passes all pending events and messages to their channels, in the order they left the stacks.
 function World:drain()
   while true do
     local pointer = C.neap_bind_next(self.pointer, self.row)
     if pointer == nil then break end
-    self.rows, self.quiet = self.rows + 1, false
+    self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
     if self.row.note ~= nil then
       channel:on_note(self.row.note)
@@ -243,11 +278,11 @@ function World:drain()
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:gap() end
   end
-  if #self.layer_failures > 0 then layers_that_failed(self) end
+  if #self.layer_failures > 0 then report_layer_failures(self) end
 end
 
--- The same between drives: nothing else happens.
-function World:take()
+--- Delivers pending items and runs ready coroutines outside a drive, without running the engine.
+function World:deliver_pending()
   self.driving = true
   local ok, problem = pcall(function()
     self:drain()
@@ -257,7 +292,7 @@ function World:take()
   if not ok then error(problem, 0) end
 end
 
--- Wakes whoever's time has come; the time of the next.
+-- Wakes the waiters whose deadline has passed. Returns the next deadline.
 local function wake_sleepers(world)
   local sleepers, now = world.sleepers, world:now()
   while sleepers[1] and sleepers[1].at <= now do sleepers[1].wake(nil, "timeout") end
@@ -269,7 +304,7 @@ local function next_due(world)
   return sleeper and sleeper.at or FOREVER
 end
 
-local function go_on(world, goal, settle, finished, how)
+local function run_loop(world, goal, settle, finished, stepping)
   local result
   repeat
     world:run_ready()
@@ -277,90 +312,96 @@ local function go_on(world, goal, settle, finished, how)
     if world.stopping or (finished and finished()) then
       result = "stop"
     else
-      local due = world.standing and next_due(world) or wake_sleepers(world)
-      if world.first > world.last then result = world:step(goal, due, settle, how) end
+      local due = world.suspended and next_due(world) or wake_sleepers(world)
+      if world.first > world.last then result = world:step(goal, due, settle, stepping) end
     end
-    if result == "halt" and how.again and not core.line_stopped() then
-      world.between = true
-      if how.again() then result = nil end
-      world.between = false
+    if result == "halt" and stepping.again and not core.line_stopped() then
+      world.between_steps = true
+      if stepping.again() then result = nil end
+      world.between_steps = false
     end
   until result
   return result
 end
 
--- Drives until the clock shows `goal`, until `finished()`, or until nothing more happens ("idle");
--- `settle`: until only background work is left.  A simulated world also until it halts ("halt"): at
--- a stop; with `how.once` after one thing, unless how.again() says to go on; with `how.steps` and
--- `how.items` at that place.
-function World:drive(goal, settle, finished, how)
-  if self.finished then errors.raise("this world is closed") end
-  if self.driving then errors.raise("this world is being driven already") end
+--- Runs the event loop. Not reentrant. Raises "interrupted" after Ctrl-C in a REPL.
+---@param goal number time at which to return, in nanoseconds; may be math.huge
+---@param settle? boolean return when only background timers remain
+---@param finished? function polled before every step; a true result ends the drive
+---@param stepping? table simulation only: `once` halts after each step, `steps` and `items` halt at
+---  that position, and `again()` continues after a halt by returning true
+---@return string reason "time", "idle", "stop" (`finished` or World:stop) or "halt"
+function World:drive(goal, settle, finished, stepping)
+  if self.finished then errors.raise("cannot run: the world is closed") end
+  if self.driving then errors.raise("cannot run: the world is already running") end
   local recorder = self.recorder
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
-  local ok, result = pcall(go_on, self, goal, settle, finished, how or {})
-  self.halted = result == "halt" or self.between == true -- Where `again` raised it stands, too.
-  self.driving, self.between = false, false
+  local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or {})
+  -- An error in stepping.again() also leaves the world halted.
+  self.halted = result == "halt" or self.between_steps == true
+  self.driving, self.between_steps = false, false
   if self.halted and recorder then recorder:halt(core.place(self.handle)) end
   if not ok then error(result, 0) end
   if core.line_stopped() then error("interrupted", 0) end
   return result
 end
 
--- C goes on up to `limit`; what traces have got is shown.
-local function run_c(world, limit, settle, how)
+-- Runs the engine until `limit` at the latest, then prints the trace events it produced.
+local function run_engine(world, limit, settle, stepping)
   limit = limit < FOREVER and limit or nil
   local outcome = world.is_sim
-    and core.run(world.handle, limit, settle, how.once, how.steps, how.items)
+    and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
     or core.step(world.handle, limit, settle)
-  world.standing = outcome == "stop"
+  world.suspended = outcome == "stop"
   local traces = world.traces
   for index = #traces, 1, -1 do traces[index]:take() end
   return outcome
 end
 
--- The same in pieces where a witness looks (lua/neap/report/collector.lua).
-local function step_of_c(world, limit, settle, how)
-  local witness = world.collector
-  if not witness or limit == FOREVER then return run_c(world, limit, settle, how) end
+-- Like run_engine, but pauses whenever the report collector is due to sample its metrics.
+local function run_sampled(world, limit, settle, stepping)
+  local collector = world.collector
+  if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
   while true do
-    -- After ^C on to the next thing, where C halts: there may be none for years.
-    local piece = core.line_stopped() and limit or math.min(limit, witness.at)
-    local outcome = run_c(world, piece, settle, how)
-    if world:now() >= witness.at then witness:sample(world:now()) end
-    if outcome ~= "time" or piece >= limit then return outcome end
+    -- After Ctrl-C, stop sampling: the engine halts only at its next event, which may be far off.
+    local slice_end = core.line_stopped() and limit or math.min(limit, collector.at)
+    local outcome = run_engine(world, slice_end, settle, stepping)
+    if world:now() >= collector.at then collector:sample(world:now()) end
+    if outcome ~= "time" or slice_end >= limit then return outcome end
   end
 end
 
--- The application takes what waits for it; that is one thing, and may be the last before a place.
-local function visit(world, how)
+-- Delivers pending items to the application. This counts as one step, so it can end in a halt.
+local function deliver_step(world, stepping)
   world:drain()
-  if how.once then return "halt" end
-  if not how.steps then return end
+  if stepping.once then return "halt" end
+  if not stepping.steps then return end
   local steps, items = core.place(world.handle)
-  if how.steps == steps and how.items == items then return "halt" end
+  if stepping.steps == steps and stepping.items == items then return "halt" end
 end
 
--- One step of C; a result when driving is over.
-function World:step(goal, due, settle, how)
+--- Runs the engine once and delivers its output. See World:drive for the other parameters.
+---@param due number time at which the next sleeping coroutine must be woken
+---@return string|nil reason nil if the drive continues
+function World:step(goal, due, settle, stepping)
   local player, recorder = self.player, self.recorder
   if player then due = math.min(due, player:due()) end
   if recorder then recorder:flush() end
   local limit = math.min(goal, due)
-  local outcome = step_of_c(self, limit, settle, how)
+  local outcome = run_sampled(self, limit, settle, stepping)
   self.quiet = outcome ~= "work"
   if outcome == "idle" and player then limit, due = player:idle(limit, due) end
   if outcome == "stop" then
     return "halt"
   elseif outcome == "work" then
-    return visit(self, how)
+    return deliver_step(self, stepping)
   elseif outcome == "idle" and limit < FOREVER and due < FOREVER then
-    -- Nothing but background work before a coroutine wakes: time goes there.
+    -- Only background timers remain, but a coroutine is sleeping: advance to its deadline.
     if recorder then recorder:idle(limit) end
-    outcome = step_of_c(self, limit, false, how)
+    outcome = run_sampled(self, limit, false, stepping)
     if outcome == "stop" then return "halt" end
-    if outcome == "work" then return visit(self, how) end
+    if outcome == "work" then return deliver_step(self, stepping) end
     if due > goal then return "time" end
   elseif outcome == "idle" then
     return "idle"
@@ -369,23 +410,27 @@ function World:step(goal, due, settle, how)
   end
 end
 
+--- Ends the current drive before its next step.
 function World:stop()
-  if self.watched then self:input { "stop" } end
+  if self.tracks_input then self:input { "stop" } end
   self.stopping = true
 end
 
--- The condition of a stop is asked in the middle of a turn (stopping.lua).
+--- Raises a usage error inside a breakpoint condition. Conditions run in the middle of a turn,
+--- where the stack must not be modified.
 function World:not_in_turn()
   if not self.in_turn then return end
-  errors.raise "a condition only reads attributes: do this when time has stopped"
+  errors.raise "a breakpoint condition may only read attributes; do this after the run has stopped"
 end
 
--- Something comes from outside, in a world that is watched: whoever keeps the run writes it down,
--- and what was kept is left when this is none of it.
+--- Reports an external input, such as a send, to the recorder. During a replay, an input that does
+--- not come from the player ends the replay. Call it only if `tracks_input` is set.
+---@param entry table recording entry
+---@return table|nil entry as recorded
 function World:input(entry)
   self:not_in_turn()
   local player = self.player
-  if player and player.acting > 0 then return end -- It keeps its entry itself.
+  if player and player.acting > 0 then return end -- The player records its own entries.
   if player then player:leave() end
   return self.recorder and self.recorder:add(entry)
 end
