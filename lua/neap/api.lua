@@ -127,7 +127,7 @@ end
 function neap.sleep(time)
   local world = world_for "sleep"
   local length = quantity.ns(time)
-  world:must_wait "sleep"
+  world:check_can_wait "sleep"
   world:wait(world:waiter(), length)
 end
 

@@ -134,7 +134,7 @@ function embed.step(milliseconds)
   end)
   notify = tell
   if not ok then error(problem, 0) end
-  return world.open > 0
+  return world.open_channels > 0
 end
 
 function embed.finish()

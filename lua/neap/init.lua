@@ -66,7 +66,7 @@ function neap.run(f, options)
   end)
   local result = world:drive(math.huge, false, function()
     stdin.poll(world)
-    return raised or (ended and world.open == 0)
+    return raised or (ended and world.open_channels == 0)
   end)
   if server then server:close() end
   world:finish()
@@ -74,7 +74,7 @@ function neap.run(f, options)
   if result == "idle" and not ended then
     error("neap.run: deadlock: the main function is waiting, but no timer or I/O is pending", 0)
   end
-  world:raise_violations()
+  world:raise_errors()
   return true
 end
 

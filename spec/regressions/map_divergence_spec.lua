@@ -100,7 +100,7 @@ describe("neap.map is the same everywhere", function()
   it("since a put that would not reach all is a mistake", function()
     local _, maps = new(1, { "ann", "bob" })
     for _, options in ipairs { { to = "bob" }, { loopback = false }, { reliable = false } } do
-      assert.error_matches(function() maps.ann:put("tea", "3", options) end, "for every member")
+      assert.error_matches(function() maps.ann:put("tea", "3", options) end, "must reach every member")
     end
   end)
 end)

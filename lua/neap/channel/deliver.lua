@@ -30,7 +30,7 @@ function Receiving.new(channel)
     calls = inside.calls, -- consumes RPC requests and replies
     workers = {}, top = -1, -- by the sender's peer slot; `top` is the highest slot in use
     busy = 0,               -- workers whose callback has not returned
-    errors = 0, called = 0, takings = 0,
+    errors = 0, called = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Receiving)
 end
@@ -42,9 +42,9 @@ end
 function Receiving:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
-  if not handler then return self.world:complain(text) end
+  if not handler then return self.world:report_error(text) end
   local ok, problem = xpcall(handler, errors.traceback, text)
-  if not ok then self.world:complain(problem) end
+  if not ok then self.world:report_error(problem) end
 end
 
 --- Calls an application handler and reports any error that it raises.
@@ -78,9 +78,9 @@ end
 -- Starts a delivery. Returns the recorder's token for it, if the run is being recorded.
 local function begin_delivery(self, worker)
   local recorder = self.world.recorder
-  self.takings = self.takings + 1
-  worker.delivery = self.takings
-  return recorder and recorder:begin_delivery(self.inside.label, self.takings)
+  self.deliveries = self.deliveries + 1
+  worker.delivery = self.deliveries
+  return recorder and recorder:begin_delivery(self.inside.label, self.deliveries)
 end
 
 -- Ends a delivery: frees its messages, then reports the callback's error, if any.
@@ -211,7 +211,7 @@ function Receiving:on_messages(slot)
 end
 
 --- Delivers the messages that were held back, for example because there was no handler.
-function Receiving:serve_waiting()
+function Receiving:deliver_waiting()
   if self.inside.closed then return end
   local slot = ffi.new "uint32_t[1]"
   while true do

@@ -96,7 +96,8 @@ function Channel.open(world, cluster, options)
     end
   end
   local name = options.name or world:default_name()
-  local label = world.watched and world:input { "join", name, cluster, ready.description } or nil
+  local label = world.tracks_input and world:input { "join", name, cluster, ready.description }
+    or nil
   local pointer, id = core.open(world.handle, ready.spec, cluster, name)
   if not pointer then return nil, "system", id end
 
@@ -112,7 +113,7 @@ function Channel.open(world, cluster, options)
   channel[PRIVATE].state = State.new(channel)
   channel.stack = Stack.new(channel)
   refresh_address(channel)
-  world.channels[id], world.open, world.last_id = channel, world.open + 1, id
+  world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.collector then world.collector:opened(channel) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   return channel
@@ -120,7 +121,7 @@ end
 
 -- Waits until the first view is there.
 function Channel.join(world, cluster, options)
-  world:must_wait "join"
+  world:check_can_wait "join"
   local channel, code, detail = Channel.open(world, cluster, options)
   if not channel then return nil, code, detail end
   local waiter = world:waiter()
@@ -162,12 +163,12 @@ function methods:on(event, handler)
       errors.raise("there is a handler for \"%s\": a message goes to one of the two", other)
     end
     inside.world:defer(function()
-      if inside.world.watched then inside.world:input { "serve", inside.label } end
-      inside.receiving:serve_waiting()
+      if inside.world.tracks_input then inside.world:input { "serve", inside.label } end
+      inside.receiving:deliver_waiting()
     end)
   end
   inside.handlers[event] = handler or nil
-  if inside.world.watched then watch_handler(inside, event, handler ~= nil) end
+  if inside.world.tracks_input then watch_handler(inside, event, handler ~= nil) end
   if event == "membership" and inside.pointer then
     C.neap_bind_policy(inside.pointer, handler ~= nil)
   end
@@ -199,7 +200,7 @@ local function leave(channel)
     channel:flush_sent { timeout = gms and gms.leave_timeout or "1s" }
   end
   if inside.closed then return true end
-  if inside.world.watched then inside.world:input { "leave", inside.label } end
+  if inside.world.tracks_input then inside.world:input { "leave", inside.label } end
   core.leave(inside.world.handle, inside.id)
   local waiter = inside.world:waiter()
   table.insert(inside.leavers, waiter)
@@ -215,7 +216,7 @@ function methods:leave(options)
     inside.world:spawn(leave, nil, self)
     return true
   end
-  inside.world:must_wait "leave"
+  inside.world:check_can_wait "leave"
   return leave(self)
 end
 
@@ -223,7 +224,7 @@ end
 function methods:close()
   local inside = inside_of(self, "close")
   if inside.closed then return true end
-  if inside.world.watched then inside.world:input { "close", inside.label } end
+  if inside.world.tracks_input then inside.world:input { "close", inside.label } end
   core.close(inside.world.handle, inside.id)
   if inside.pointer.state == CLOSED then Channel.shut(self) end
   return true
@@ -317,7 +318,7 @@ notes[NOTE.DONE] = function(channel, note)
   if not handle then return end
   handle:on_done(note.code, Handle.found(note.found))
   if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
-    channel[PRIVATE].sending:tell_deaf "a synchronous send timed out"
+    channel[PRIVATE].sending:warn_no_handler "a synchronous send timed out"
   end
 end
 
@@ -355,7 +356,9 @@ notes[NOTE.ORDER] = function(channel, note)
   if not handler then return end -- C has been told that there is none.
   local places = policy.answer(note, handler, function(text) inside.receiving:report(text) end)
   local number = tonumber(note.number)
-  if inside.world.watched then inside.world:input { "ordered", inside.label, number, places } end
+  if inside.world.tracks_input then
+    inside.world:input { "ordered", inside.label, number, places }
+  end
   policy.order(inside.pointer, number, places)
 end
 
@@ -376,7 +379,7 @@ notes[NOTE.DRAIN] = function(channel, note)
 end
 
 notes[NOTE.THAW] = function(channel)
-  channel[PRIVATE].receiving:serve_waiting()
+  channel[PRIVATE].receiving:deliver_waiting()
 end
 
 -- Excluded: the stack starts over under a new address, and so do the senders' workers.
@@ -422,7 +425,7 @@ function Channel:shut()
   if inside.world.collector then inside.world.collector:ends(self) end
   inside.closed = true
   inside.peers, inside.by_address = {}, {} -- They go with the stack.
-  inside.world.open = inside.world.open - 1
+  inside.world.open_channels = inside.world.open_channels - 1
   inside.receiving:retire()
   inside.sending:reset "closed"
   inside.calls:reset "closed"

@@ -94,7 +94,7 @@ function Handle:on_done(code, outcomes)
     return self:finish(true, result)
   end
   local text = ffi.string(C.neap_bind_code_text(code))
-  self:finish(nil, text, text == "refused" and self.why_refused or result)
+  self:finish(nil, text, text == "refused" and self.refusal_reason or result)
 end
 
 --- Yields until the send completes. May be called more than once.
@@ -106,7 +106,7 @@ end
 function Handle:wait(limit)
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
-    self.world:must_wait "wait"
+    self.world:check_can_wait "wait"
     local reason = self.hopeless and self.hopeless(limit)
     if reason then return nil, "refused", reason end
     local waiter = self.world:waiter()

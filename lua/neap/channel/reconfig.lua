@@ -107,7 +107,7 @@ end
 -- Passes the plans to C. Returns a result code (the request id, if group-wide) and an error text.
 local function hand_over(channel, plans, options)
   local inside = inside_of(channel)
-  if inside.world.watched then watch(inside, plans, options) end
+  if inside.world.tracks_input then watch(inside, plans, options) end
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, row in ipairs(plans) do
     local change = list[index - 1]
@@ -212,7 +212,7 @@ end
 -- Marks the change with the given number as reverted.
 local function undone(channel, set)
   local inside = inside_of(channel)
-  if inside.world.watched then inside.world:input { "undone", inside.label, tonumber(set) } end
+  if inside.world.tracks_input then inside.world:input { "undone", inside.label, tonumber(set) } end
   C.neap_bind_journal_undone(inside.pointer, set)
 end
 
@@ -235,7 +235,7 @@ end
 -- Yields until all receivers have switched mode. Message callbacks do not wait.
 local function settle(channel, plans)
   local inside = inside_of(channel)
-  if not inside.world:may_wait() or inside.receiving:current() then return true end
+  if not inside.world:can_wait() or inside.receiving:current() then return true end
   local layer, gone = pending(channel, plans)
   while layer do
     local waiter = inside.world:waiter()
@@ -281,7 +281,7 @@ Asked.__index = Asked
 --- Yields until the change ends.
 ---@return any ... the results of stack:set
 function Asked:wait()
-  self.world:must_wait "wait"
+  self.world:check_can_wait "wait"
   self.world:wait(self.waiter)
   if self.ok then return true, self.entry end
   return nil, self.code, self.detail
@@ -349,7 +349,7 @@ local function agree(channel, plans, options)
   local asked = setmetatable({ world = inside.world, waiter = inside.world:waiter(),
     undoes = options.undoes }, Asked)
   inside.asked[ticket] = asked
-  if options.wait == false or not inside.world:may_wait() then return true, asked end
+  if options.wait == false or not inside.world:can_wait() then return true, asked end
   local ok, code, detail = asked:wait()
   if not ok then return nil, code, detail end
   ok, code, detail = settle(channel, plans)
@@ -383,7 +383,7 @@ function changes.assign(channel, layer, name, given)
   local code
   code, problem = hand_over(channel, { row }, {})
   if code < 0 then errors.raise("%s", problem ~= "" and problem or code_text(code)) end
-  local told = inside_of(channel).world.told
+  local told = inside_of(channel).world.on_assign
   if told then told(last_entry(channel, function() return true end)) end
 end
 

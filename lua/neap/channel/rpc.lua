@@ -146,7 +146,7 @@ function Calls:call(to, name, args, options)
   local limit = quantity.ns(options.timeout or TIMEOUT)
   local text, problem = serialize.write(args, "args")
   if not text then errors.raise("%s", problem) end
-  self.world:must_wait "call"
+  self.world:check_can_wait "call"
   if self.count >= PENDING_MAX then
     return nil, "%d calls are already pending", ("%d calls wait already"):format(self.count)
   end
@@ -290,7 +290,7 @@ local function pick_all(self, slot, kind)
   while not self.inside.closed do
     local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
     if m == nil then return end
-    if self.world.watched then self.world:input { "pick", self.inside.label, slot, kind } end
+    if self.world.tracks_input then self.world:input { "pick", self.inside.label, slot, kind } end
     local text, from, name = ffi.string(m.body, m.len), message.address(m.from),
       message.name(m.from)
     C.neap_bind_msg_free(m)
@@ -319,7 +319,7 @@ end
 --- Replays one removal by Rpc:pick. The message is discarded, since a replay has no application.
 ---@param slot integer the sender's peer slot
 ---@param kind string type character
-function Calls:pick_again(slot, kind)
+function Calls:replay_pick(slot, kind)
   local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
   if m ~= nil then C.neap_bind_msg_free(m) end
 end
@@ -342,7 +342,7 @@ function Calls:on_reset(address)
   self.replied[address] = nil
   self.world:spawn(function()
     for _, id in ipairs(ring) do
-      reply_error(self, address, id, "reset", "the reply was lost")
+      reply_error(self, address, id, "reset", "its answer is lost")
     end
   end)
 end

@@ -171,7 +171,7 @@ function Sending:handle(entry)
   local worker = self.inside.receiving:current()
   local sent_in = worker and worker.call or 0
   function handle.hopeless(limit) return self:hopeless(entry, sent_in, limit) end
-  if entry.flush then handle.why_refused = "flush_sent is not supported by non-Neap members" end
+  if entry.flush then handle.refusal_reason = "flush_sent is not supported by non-Neap members" end
   return handle
 end
 
@@ -195,7 +195,7 @@ function Sending:try(entry)
   if self.inside.closed or self.inside.broken then return CLOSED end
   local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
-  if self.world.watched then record_send(self, entry, timeout) end
+  if self.world.tracks_input then record_send(self, entry, timeout) end
   if entry.flush then
     return C.neap_bind_flush_sent(self.inside.pointer, entry.to, timeout)
   end
@@ -262,7 +262,7 @@ end
 --- Warns once if messages are waiting for a handler. They eventually block all senders, which
 --- otherwise looks like a hang.
 ---@param symptom string the start of the warning
-function Sending:tell_deaf(symptom)
+function Sending:warn_no_handler(symptom)
   local inside = self.inside
   local handlers = inside.handlers
   if has_handler(self) or inside.warned_no_handler or inside.pointer.rx_bytes == 0 then return end
@@ -294,8 +294,8 @@ end
 -- Handles a send that cannot proceed now: fails it, queues it, or queues it and yields.
 function Sending:blocked(entry, may_block)
   local queue = self:queue(entry.stream)
-  self:tell_deaf "sends are blocked"
-  if not may_block or not self.world:may_wait() then return would_block(queue, entry) end
+  self:warn_no_handler "sends are blocked"
+  if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
   if self.inside.receiving:current() and not entry.rsvp then
     if queue.from_callbacks >= QUEUE_MAX then return would_block(queue, entry) end
     queue.from_callbacks = queue.from_callbacks + 1
@@ -311,7 +311,7 @@ function Sending:blocked(entry, may_block)
   if not has_handler(self) and not self.inside.warned_no_handler then
     self.world:spawn(function()
       self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
-      if not entry.waiter.done then self:tell_deaf "sends are blocked" end
+      if not entry.waiter.done then self:warn_no_handler "sends are blocked" end
     end)
   end
   local result, code, detail = self.world:wait(entry.waiter, limit)
@@ -343,7 +343,7 @@ function Sending:send(body, options)
   if not entry then return nil, code, detail end
   if not entry.rsvp then return self:push(entry, options.block ~= false) end
   local waits = options.wait ~= false
-  if waits then self.world:must_wait "a synchronous send" end
+  if waits then self.world:check_can_wait "a synchronous send" end
   local reason = waits and self:hopeless(entry)
   if reason then return nil, "refused", reason end
   local handle
@@ -504,7 +504,7 @@ end
 --- Implements channel:flush_sent, which documents the parameters and results.
 function Sending:flush(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
-  self.world:must_wait "flush_sent"
+  self.world:check_can_wait "flush_sent"
   if options.to == nil then return flush_all(self, options.timeout) end
   local handle, code, detail = flush_one(self, options.to, options.timeout)
   if not handle then return nil, code, detail end

@@ -70,7 +70,7 @@ end
 -- A run that is kept has operations, also those that only look.
 local function watch_op(inside, layer, name, ...)
   local recorder, arguments = inside.world.recorder, { ... }
-  inside.world:not_in_turn()
+  inside.world:check_not_in_turn()
   if not recorder then return end
   for index = 1, #arguments do arguments[index] = Record.plain(arguments[index]) end
   recorder:add { "op", inside.label, layer, name, arguments }

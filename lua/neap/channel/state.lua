@@ -45,7 +45,7 @@ end
 -- Tells C; 0 or a negative code.
 function State:tell(number, ticket, bytes, time, peer)
   if self.inside.closed then return REFUSED end
-  if self.world.watched then
+  if self.world.tracks_input then
     self.world:input { "state", self.inside.label, number, ticket, bytes = bytes,
       time = time and tonumber(time), to = peer and message.address(peer) }
   end
@@ -99,7 +99,7 @@ local function out_of(self, session)
 end
 
 local function digest(self, word, ticket)
-  if self.world.watched then self.world:input { "digest", self.inside.label, word, ticket } end
+  if self.world.tracks_input then self.world:input { "digest", self.inside.label, word, ticket } end
   return core.state_digest(self.world.handle, self.inside.id, word, ticket)
 end
 
@@ -287,7 +287,7 @@ function State:on_drain(number)
     local ok = self.inside.receiving:drained()
     if self.inside.closed then return end
     local code = ok and 0 or TIMEOUT
-    if self.world.watched then
+    if self.world.tracks_input then
       self.world:input { "drained", self.inside.label, tonumber(number), code }
     end
     C.neap_bind_drained(self.inside.pointer, number, code)
@@ -316,7 +316,7 @@ function State:get(options)
   local limit = tonumber(quantity.ns(options.timeout or 0))
   local code, detail = hopeless(self)
   if code then return nil, code, detail end
-  self.world:must_wait "get_state"
+  self.world:check_can_wait "get_state"
   local peer
   if options.from ~= nil then
     peer, code, detail = self.inside.sending:peer(options.from)

@@ -115,7 +115,7 @@ local function live(options)
   if watch then core.line_unwatch(watch) end
   if breaks then core.line_unwatch(breaks) end
   channel:leave { wait = false }
-  world:drive(math.huge, false, function() return world.open == 0 end)
+  world:drive(math.huge, false, function() return world.open_channels == 0 end)
   world:finish()
   return result
 end

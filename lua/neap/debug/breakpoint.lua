@@ -108,10 +108,10 @@ end
 -- A condition is asked in the middle of a turn, where nothing may come from outside.
 local function looking(world, where)
   return function(move)
-    local watched = world.watched
-    world.watched, world.in_turn = true, true
+    local watched = world.tracks_input
+    world.tracks_input, world.in_turn = true, true
     local ok, result = pcall(where, move)
-    world.watched, world.in_turn = watched, false
+    world.tracks_input, world.in_turn = watched, false
     if not ok then error(result, 0) end
     return result
   end
@@ -207,7 +207,7 @@ function Sim:halted() return self.world.halted end
 
 -- What a run gives: true; or nil, "stopped", where.
 function Sim:driven(result)
-  self.world:raise_violations()
+  self.world:raise_errors()
   if result ~= "halt" then return true end
   return nil, "stopped", self:stopped()
 end
@@ -256,7 +256,7 @@ function Sim:step_paused(member)
   local code = core.sim_step(self.handle, name)
   if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)) end
   for _, t in ipairs(self.world.traces) do t:take() end
-  self.world:take()
+  self.world:deliver_pending()
   return code == 1
 end
 
@@ -283,7 +283,7 @@ function Sim:step(member)
     if member ~= nil then return member_step(self, name_of(member), rows) end
     if once(self) == "idle" then rows.empty = "nothing is left to happen" end
   end)
-  self.world:raise_violations()
+  self.world:raise_errors()
   return rows
 end
 
@@ -299,7 +299,7 @@ function Sim:run_until(f, limit)
     return not f()
   end)
   if self:stopped() then return self:driven(result) end
-  self.world:raise_violations()
+  self.world:raise_errors()
   if result == "halt" then return true end
   return nil, "timeout"
 end
@@ -327,7 +327,7 @@ function Sim:run_to(place)
     if result ~= "halt" then return nil, "timeout", "this run does not come by that place" end
   end
   while not place.halted and self.world:drive(place.time) == "halt" do end
-  self.world:raise_violations()
+  self.world:raise_errors()
   return true
 end
 

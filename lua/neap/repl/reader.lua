@@ -16,11 +16,11 @@ local reader = {}
 function reader.above(self)
   local before_print, before_write = print, io.write
   local world = self.world
-  if world and not world.is_sim then world.say = self.print end
+  if world and not world.is_sim then world.print_error = self.print end
   rawset(_G, "print", self.base.print)
   rawset(io, "write", self.write)
   return function()
-    if world then world.say = nil end
+    if world then world.print_error = nil end
     rawset(_G, "print", before_print)
     rawset(io, "write", before_write)
   end

@@ -166,7 +166,7 @@ function save.write(self, path)
   local body = log and body_of(log.chunks)
   local way = body and proven(log, body, hash) and "typed" or "kept"
   local function told(name)
-    if way == "kept" then return kept_text(name, self.world.recorder:all()) end
+    if way == "kept" then return kept_text(name, self.world.recorder:contents()) end
     return BY_HAND:format(name, Record.text(log.options), indented(body))
   end
   local text

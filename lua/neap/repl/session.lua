@@ -356,7 +356,7 @@ end
 -- What a chunk may have left behind.
 local function tidy_up(self)
   collectgarbage "restart"
-  if self.world then self.world.told = nil end
+  if self.world then self.world.on_assign = nil end
   self.request, self.failure, self.driving = nil, nil, nil
 end
 
@@ -373,7 +373,7 @@ function session.run(self, text)
   end
   self.failed = false
   if self.runs then self.runs(text) end
-  if self.world then self.world.told = function(entry) self.print(tostring(entry)) end end
+  if self.world then self.world.on_assign = function(entry) self.print(tostring(entry)) end end
   local ok, stopped, over = uncompiled(core.line_guard, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
   tidy_up(self)

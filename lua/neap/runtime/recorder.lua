@@ -159,7 +159,7 @@ function Record.new(world)
     stack_count = 0, names = {}, delivery = nil }, Record)
   self.entries[1] = { "neap run", Record.VERSION, seed = world.seed,
     checking = world.pointer.checking, direct = world.pointer.direct or nil }
-  world.recorder, world.watched = self, true
+  world.recorder, world.tracks_input = self, true
   recorders[self] = true
   return self
 end
@@ -187,9 +187,9 @@ end
 function Record:add(entry)
   local world, delivery = self.world, self.delivery
   if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
-  if world.between then return add_between(self, entry) end
+  if world.between_steps then return add_between(self, entry) end
   if world.driving then
-    entry.after = world.rows
+    entry.after = world.items_taken
     if world.quiet then entry.at = world:now() end
     if delivery then
       entry.by, entry.call, entry.late = delivery.by, delivery.call, delivery.late
@@ -202,7 +202,7 @@ end
 
 --- Appends a copy of an entry that is being replayed, with its position in the current run.
 ---@param entry table
-function Record:again(entry)
+function Record:add_replayed(entry)
   local copy = {}
   for _, key in ipairs(keys.sorted(entry)) do copy[key] = entry[key] end
   copy.after, copy.at, copy.by, copy.call, copy.late = nil, nil, nil, nil, nil
@@ -310,7 +310,7 @@ end
 
 --- Serializes all entries so far, followed by the current hash and time.
 ---@return string text
-function Record:all()
+function Record:contents()
   local lines = { FILE_HEADER }
   for index, entry in ipairs(self.entries) do lines[index + 1] = literal(entry) .. "\n" end
   lines[#lines + 1] = literal(end_entry(self)) .. "\n"
@@ -320,13 +320,13 @@ end
 --- Writes the recording so far to a file. Raises an error if that fails.
 ---@param path string
 function Record:save(path)
-  local ok, problem = fs.write_file(path, self:all())
+  local ok, problem = fs.write_file(path, self:contents())
   if not ok then errors.raise("cannot write the recording: %s", problem) end
 end
 
 --- Writes the recording to a file and keeps appending to it. Raises if the file cannot be opened.
 ---@param path string
-function Record:follow(path)
+function Record:stream_to(path)
   local file, problem = io.open(path, "wb")
   if not file then errors.raise("cannot write the recording: %s", problem) end
   file:write(FILE_HEADER)

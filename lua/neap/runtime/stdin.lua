@@ -35,7 +35,7 @@ end
 ---@param world table
 ---@return string|nil line without the newline; nil at the end of the input
 function stdin.read_line(world)
-  world:must_wait "read_line"
+  world:check_can_wait "read_line"
   local state = world.lines or start(world)
   while true do
     local line = pop_line(state)

@@ -171,7 +171,7 @@ end
 
 --- Tests whether the caller runs in a coroutine of this world and can therefore yield.
 ---@return boolean
-function World:may_wait()
+function World:can_wait()
   return current == self and coroutine.running() ~= nil
 end
 
@@ -185,8 +185,8 @@ end
 
 --- Raises a usage error unless the caller can yield.
 ---@param operation string name of the operation, for the message
-function World:must_wait(operation)
-  if not self:may_wait() then raise_cannot_wait(self, operation) end
+function World:check_can_wait(operation)
+  if not self:can_wait() then raise_cannot_wait(self, operation) end
 end
 
 --- Creates a one-shot signal for World:wait. Only the first `waiter.wake(...)` has an effect.
@@ -224,7 +224,7 @@ end
 --- Stores an unhandled error for World:raise_errors. Also prints it, through the `print_error` hook
 --- if a REPL has set one, or else to stderr unless this is a simulation.
 ---@param text string
-function World:complain(text)
+function World:report_error(text)
   if self.is_sim and core.line_stopped() then return end -- World:drive reports Ctrl-C itself.
   self.unhandled_count = self.unhandled_count + 1
   if self.unhandled_count == 1 then self.first_error_time = self:now() end
@@ -243,12 +243,12 @@ local function report_layer_failures(world)
     local failure = table.remove(world.layer_failures, 1)
     local channel = world.channels[failure.channel]
     local text = ("layer %s stopped its stack: %s"):format(failure.layer, failure.text)
-    if channel then channel:on_layer_failure(text) else world:complain(text) end
+    if channel then channel:on_layer_failure(text) else world:report_error(text) end
   end
 end
 
 --- Raises the first unhandled error, if there is one, and clears the list.
-function World:raise_violations()
+function World:raise_errors()
   report_layer_failures(self) -- A layer may have raised while closing, after the last drain.
   local unhandled = self.unhandled
   if #unhandled == 0 then return end
@@ -418,7 +418,7 @@ end
 
 --- Raises a usage error inside a breakpoint condition. Conditions run in the middle of a turn,
 --- where the stack must not be modified.
-function World:not_in_turn()
+function World:check_not_in_turn()
   if not self.in_turn then return end
   errors.raise "a breakpoint condition may only read attributes; do this after the run has stopped"
 end
@@ -428,7 +428,7 @@ end
 ---@param entry table recording entry
 ---@return table|nil entry as recorded
 function World:input(entry)
-  self:not_in_turn()
+  self:check_not_in_turn()
   local player = self.player
   if player and player.acting > 0 then return end -- The player records its own entries.
   if player then player:leave() end

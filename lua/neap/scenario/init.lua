@@ -152,7 +152,7 @@ local function go(run, goal)
     return not failed
   end
   world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
-  world:raise_violations()
+  world:raise_errors()
   if not failed then holds() end -- Nothing may have happened, or only in the application.
   return failed
 end

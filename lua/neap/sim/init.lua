@@ -328,7 +328,7 @@ function Sim:settle()
   local limit = self.world:now() + HOUR
   local result = self.world:drive(limit, true)
   if result ~= "time" then return self:driven(result) end
-  self.world:raise_violations()
+  self.world:raise_errors()
   errors.raise("not settled after a virtual hour (seed %d); what is left:\n%s", self.seed,
     core.sim_pending(self.handle))
 end
@@ -376,7 +376,7 @@ function Sim:record(path)
     self:set(self.settings)
   end
   recorder = self.world.recorder
-  if fresh then recorder:follow(path) else recorder:save(path) end
+  if fresh then recorder:stream_to(path) else recorder:save(path) end
   return true
 end
 
@@ -402,7 +402,7 @@ for _, name in ipairs(Sim.WATCHED) do
   local f = Sim[name]
   Sim[name] = function(sim, ...)
     local world = world_of(sim, name)
-    if world.watched then world:input(Record.call(name, ...)) end
+    if world.tracks_input then world:input(Record.call(name, ...)) end
     if not world.collector then return f(sim, ...) end
     return world.collector:did(name, { n = select("#", ...), ... }, f(sim, ...))
   end

@@ -116,7 +116,7 @@ end
 
 function acts.serve(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.receiving:serve_waiting()
+  inside.receiving:deliver_waiting()
 end
 
 function acts.policy(self, entry)
@@ -182,7 +182,7 @@ end
 
 function acts.pick(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.calls:pick_again(entry[3], entry[4])
+  inside.calls:replay_pick(entry[3], entry[4])
 end
 
 function acts.stop(self) self.world:stop() end
@@ -215,7 +215,7 @@ local function perform(self, entry)
   if not act then files.told(entry, ("a kept run has no entry '%s'"):format(entry[1])) end
   local recorder = self.world.recorder
   if self.watch then self.watch(entry, self.world:now()) end
-  if recorder and not TOLD[entry[1]] then recorder:again(entry) end
+  if recorder and not TOLD[entry[1]] then recorder:add_replayed(entry) end
   self.acting = self.acting + 1
   local ok, problem = pcall(act, self, entry)
   self.acting = self.acting - 1
@@ -238,12 +238,12 @@ end
 local function is_here(self, entry)
   local world = self.world
   if not entry.after or entry.call or entry[1] == "idle" then return false end
-  if entry.after < world.rows then self:astray(("after %d rows"):format(world.rows)) end
-  if not entry.at then return entry.after == world.rows end
+  if entry.after < world.items_taken then self:astray(("after %d rows"):format(world.items_taken)) end
+  if not entry.at then return entry.after == world.items_taken end
   local now = world:now()
   if entry.at < now then self:astray "its time has passed" end
   if not world.quiet or entry.at > now then return false end
-  if entry.after > world.rows then self:astray(("after only %d rows"):format(world.rows)) end
+  if entry.after > world.items_taken then self:astray(("after only %d rows"):format(world.items_taken)) end
   return true
 end
 
@@ -278,7 +278,7 @@ local function taking(self, inside, call, late, given)
 end
 
 function Player:called(inside, given)
-  taking(self, inside, inside.receiving.takings, false, given)
+  taking(self, inside, inside.receiving.deliveries, false, given)
 end
 
 function Player:late(inside, call) taking(self, inside, call, true) end
@@ -292,7 +292,7 @@ end
 -- Nothing but background work is left: until when it goes on all the same.
 function Player:idle(limit, due)
   local entry = self.entries[self.at]
-  if not entry or entry[1] ~= "idle" or entry.after ~= self.world.rows then return limit, due end
+  if not entry or entry[1] ~= "idle" or entry.after ~= self.world.items_taken then return limit, due end
   self.at = self.at + 1
   return math.min(limit, entry.to), entry.to
 end
@@ -320,14 +320,14 @@ function replay.open(entries, options)
     watch = options.watch, last = options.stop and #entries or FOREVER,
   }, Player)
   self.notes[1] = entries.cut and entries.cut .. " is cut short, and was left out"
-  sim.world.player, sim.world.watched = self, true
+  sim.world.player, sim.world.tracks_input = self, true
   return self
 end
 
 -- From here on nothing is played.
 local function leave(self)
   local world = self.world
-  self.over, world.player, world.watched = true, nil, world.recorder ~= nil
+  self.over, world.player, world.tracks_input = true, nil, world.recorder ~= nil
 end
 
 -- Plays all of a text; the player, whose sim is open.

@@ -86,14 +86,14 @@ describe("a membership policy", function()
 
   it("that is wrong is told, and the order stays", function()
     for text, f in pairs {
-      ["returns a list of members, not a nil"] = function() end,
-      ["which is no member"] = function() return { "zoe", "ann" } end,
-      ["which is there twice"] = function(change)
+      ["must return a list of members, got nil"] = function() end,
+      ["which is not a member"] = function() return { "zoe", "ann" } end,
+      ["which is listed twice"] = function(change)
         return { change.members[1], change.members[1] }
       end,
       ["left out 'bob'"] = function() return { "ann" } end,
       ["it broke"] = function() error "it broke" end,
-      ["sleep is called inside"] = function() require("neap").sleep "1s" end,
+      ["sleep: must be called inside"] = function() require("neap").sleep "1s" end,
     } do
       local group = group_with(f)
       group:form { "ann", "bob" }

@@ -476,7 +476,7 @@ describe("undo for all", function()
       assert.equal("", settings_group.assert_consistent(g))
       assert.equal("20s", tostring(g.ann.stable.interval))
       assert.equal("30s", tostring(g.cho.stable.interval))
-      assert.same({ nil, "refused", "bob has set nothing that is not taken back" },
+      assert.same({ nil, "refused", "bob has no change to undo" },
         { g:call(function() return g.bob.stack:undo() end) })
       assert.is_true(g.cho.stack:undo()) -- Its own, from the beginning.
       assert.equal("20s", tostring(g.cho.stable.interval))

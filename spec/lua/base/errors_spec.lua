@@ -47,7 +47,7 @@ describe("diagnostics", function()
   it("reject a map's reserved and unknown handlers, while the others are called", function()
     local sim, called = neap.sim {}, {}
     sim:spawn(function()
-      fails("a map handles 'message' itself", neap.map, "m",
+      fails("map: the 'message' handler is reserved", neap.map, "m",
         { stack = "state", on = { message = print } })
       fails("did you mean 'view'", neap.map, "m", { stack = "state", on = { veiw = print } })
       assert(neap.map("m", { stack = "state", on = {

@@ -78,7 +78,7 @@ describe("a message", function()
     end)
     m.ann:send "x"
     sim:settle()
-    assert.truthy(problems[1]:find("cannot be changed", 1, true))
+    assert.truthy(problems[1]:find("messages are read-only", 1, true))
     assert.truthy(problems[2]:find("no field 'bodi'", 1, true))
   end)
 end)
@@ -249,7 +249,7 @@ describe("the end of a channel", function()
   end)
 
   it("waits are called inside a coroutine", function()
-    fails("leave waits: call it inside sim:spawn", m.ann.leave, m.ann)
+    fails("leave may yield and must be called inside sim:spawn", m.ann.leave, m.ann)
     for _, method in ipairs { "on", "view", "send", "flush_sent", "leave", "close", "is_open" } do
       for _, bad in ipairs { "x", 5, {} } do
         local function slip() m.ann[method](bad) end

@@ -234,9 +234,9 @@ describe("neap.call", function()
   end)
 
   it("refuses what is no call", function()
-    fails("call takes a channel first", neap.call, "ann", "bob", "x")
-    fails("serve takes a name and a function", neap.serve, m.ann, "x", 1)
-    fails("a name of 1 to 64 bytes", neap.serve, m.ann, "", print)
+    fails("call: expected a channel", neap.call, "ann", "bob", "x")
+    fails("serve: expected a function or nil", neap.serve, m.ann, "x", 1)
+    fails("name must be a string of 1 to 64 bytes", neap.serve, m.ann, "", print)
     fails("no option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
     fails("args.1: cannot serialize a function", neap.call, m.ann, "bob", "x", { print })

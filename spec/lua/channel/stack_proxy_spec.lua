@@ -29,7 +29,7 @@ describe("an attribute", function()
     fails('stable.interval: cannot read "2m"', function() m.ann.stack.stable.interval = "2m" end)
     fails('stable.interval: cannot read "5" as a time such as "50ms": a number needs a unit',
       function() m.ann.stack.stable.interval = 5 end)
-    fails("a table is no value", function() m.ann.stack.stable.interval = {} end)
+    fails("number or boolean, got table", function() m.ann.stack.stable.interval = {} end)
     fails('"${X}" is not replaced', function() m.ann.stack.stable.interval = "${X}" end)
     assert.equal("10s", tostring(m.ann.stack.stable.interval))
   end)
@@ -94,8 +94,8 @@ describe("stack:set", function()
   it("says what it does not know", function()
     fails("the stack has no layer called 'stabel' (did you mean 'stable'?)", m.ann.stack.set,
       m.ann.stack, { stabel = {} })
-    fails("followed by its settings", m.ann.stack.set, m.ann.stack, { stable = "5s" })
-    fails("set takes the stack's shape", m.ann.stack.set, m.ann.stack, "x")
+    fails("expected a table of parameters", m.ann.stack.set, m.ann.stack, { stable = "5s" })
+    fails("set: expected parameters by layer", m.ann.stack.set, m.ann.stack, "x")
     fails("set: unknown option 'al' (did you mean 'all'?)", m.ann.stack.set, m.ann.stack, {},
       { al = true })
   end)
@@ -175,16 +175,16 @@ describe("stack:set", function()
       effects[index] = ("%s %s: %s"):format(row.name, tostring(row.to), row.effect)
     end
     assert.same({
-      "announce_delay 20ms: at its next use",
-      "resend_last_seqno_max_times 3: at the layer's next round",
-      "interval 5s: its timer starts anew at once",
+      "announce_delay 20ms: applies at its next use",
+      "resend_last_seqno_max_times 3: applies from the next round",
+      "interval 5s: restarts its timer immediately",
     }, effects)
     assert.equal(20e9, entry[3].from.ns)
     assert.equal("ann", entry.by)
     assert.equal(sim:now(), entry.time)
     assert.is_false(entry.all)
     _, entry = m.ann.stack:set { nakack = { retransmission = "ack" } }
-    assert.equal("in its streams, which all follow", entry[1].effect)
+    assert.equal("applies per stream as receivers switch", entry[1].effect)
   end)
 
   it("for all members waits, and outside a coroutine tells later what came of it", function()
@@ -196,7 +196,7 @@ describe("stack:set", function()
     assert.is_true(asked.ended and asked.ok)
     assert.equal(1, asked.entry.epoch)
     assert.equal("5s", tostring(m.bob.stable.interval))
-    fails("timeout is for { all = true }", m.ann.stack.set, m.ann.stack, {}, { timeout = "1s" })
+    fails("'timeout' requires all = true", m.ann.stack.set, m.ann.stack, {}, { timeout = "1s" })
   end)
 
   it("for all members is refused where nothing agrees on it", function()
@@ -240,7 +240,7 @@ describe("stack:undo", function()
     assert.equal("40s", tostring(m.ann.fd_all.timeout))
     assert.is_true(m.ann.stack:undo())
     assert.equal("20s", tostring(m.ann.stable.interval))
-    assert.same({ nil, "refused", "ann has set nothing that is not taken back" },
+    assert.same({ nil, "refused", "ann has no change to undo" },
       { m.ann.stack:undo() })
   end)
 

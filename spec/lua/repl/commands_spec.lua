@@ -157,7 +157,7 @@ end)
 describe("a kept file", function()
   it("that is cut in its last line is played up to there", function()
     local replay, t = require "neap.sim.replay", repl_session.new { "ann" }
-    local text = t.sim.world.recorder:all()
+    local text = t.sim.world.recorder:contents()
     for less = 2, 30, 7 do
       local player = replay.play(text:sub(1, -less - 1))
       assert.equal(t.sim:hash(), player.sim:hash())
@@ -200,7 +200,7 @@ describe("a step where nobody is left", function()
     local t = repl_session.new { "ann" }
     has(t:ask "kill(ann) run '1s' return step()", "nothing is left")
     t:ask "join 'bob' run '1s'"
-    local player = require("neap.sim.replay").play(t.sim.world.recorder:all())
+    local player = require("neap.sim.replay").play(t.sim.world.recorder:contents())
     assert.is_true(player.same)
     player.sim:close()
     t:close()

@@ -164,7 +164,7 @@ describe("the prompt at a terminal #real", function()
 
   it("takes back what was set, also for all", function()
     has(t:ask "bob.stable.interval = '5s'",
-      " bob: stable.interval 20s -> 5s (its timer starts anew at once)\n")
+      " bob: stable.interval 20s -> 5s (restarts its timer immediately)\n")
     has(t:ask "undo()", "bob, undo: stable.interval 5s -> 20s")
     t:ask "set { stable = { interval = '7s' } }"
     t:ask "run '100ms'"

@@ -310,7 +310,7 @@ describe("undo()", function()
     has(t:ask "undo()", "bob, undo: fd_all.timeout 9s -> 40s")
     has(t:ask "undo()", "ann, undo: stable.interval 5s -> 20s")
     has(t:ask "undo()", "nothing was set that is not taken back")
-    has(t:ask "journal(ann)", "[taken back]")
+    has(t:ask "journal(ann)", "[undone]")
     t:close()
   end)
 end)
@@ -408,7 +408,7 @@ describe("a word", function()
       ["trace { time = '9000000000s' }"] = "duration 9000000000s is too large",
       ["run '9000000000s'"] = "duration 9000000000s is too large",
       ["why.message(ann, 1e300)"] = "why.message takes a member and a seqno",
-      ["neap.map()"] = "map is called as",
+      ["neap.map()"] = "map: options must be a table",
       ["error(setmetatable({}, { __index = error, __tostring = error }))"] = "cannot be shown",
       ["run_until(function() coroutine.yield() end)"] = "this function cannot wait",
     } do has(t:ask(line), answer) end

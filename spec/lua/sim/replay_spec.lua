@@ -412,7 +412,7 @@ return neap.layer "kept_third" { doc = "Drops a third.", peer = function() retur
     local sim = neap.sim { seed = 1, latency = "1ms", record = true }
     join(sim, "ann", {}):send "x"
     sim:run "2s"
-    text = sim.world.recorder:all()
+    text = sim.world.recorder:contents()
     sim:close()
     for change, why in pairs {
       [{ 'seed = 1', 'seed = "x"' }] = ":2: seed is a whole number",

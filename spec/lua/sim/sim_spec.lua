@@ -316,7 +316,7 @@ describe("a sim's members", function()
     fails("ann is closed", function() return m.ann.nakack.waiting end)
     assert.same({}, m.ann.stack:layers())
     assert.equal("number", type(sim:now()))
-    fails("this world is closed", sim.run, sim, "1s")
+    fails("the world is closed", sim.run, sim, "1s")
     fails("this world is closed", sim.hash, sim)
   end)
 
@@ -326,7 +326,7 @@ describe("a sim's members", function()
     m.bob:on("message", function() problem = select(2, pcall(sim.close, sim)) end)
     m.ann:send "x"
     sim:run "1s"
-    assert.truthy(problem:find("cannot end from inside", 1, true))
+    assert.truthy(problem:find("the world is still running", 1, true))
     assert.is_true(m.bob:is_open())
   end)
 end)
