@@ -66,6 +66,9 @@ struct neap_reading {
   char text[256]; /* as neap_attr_text says it */
 };
 
+/* Values of neap_reading.unit. */
+enum neap_unit { NEAP_UNIT_NONE, NEAP_UNIT_TIME, NEAP_UNIT_SIZE };
+
 enum { NEAP_BIND_TIMERS = 8, NEAP_BIND_ATTRS = 32 };
 
 /* What a Lua layer is called for. */
@@ -153,6 +156,8 @@ struct neap_bind_layer {
   X(struct neap_peer *, neap_bind_peer_ref, (struct neap_peer * peer))                             \
   X(void, neap_bind_peer_unref, (struct neap_peer * peer))                                         \
   X(void, neap_bind_addr_text, (const struct neap_addr *addr, char *text))                         \
+  X(const char *, neap_bind_field_type_name, (unsigned type))                                      \
+  X(const char *, neap_bind_field_ctype, (unsigned type))                                          \
   X(const char *, neap_bind_code_text, (int code))                                                 \
   X(const char *, neap_bind_event_name, (int kind))                                                \
   X(const char *, neap_bind_live_text, (int live))                                                 \

@@ -6,6 +6,13 @@
 
 #include "bind/bind.h"
 
+#include "debug/breakpoint.h"
+#include "neap.h"
+#include "schema/protocols.h"
+#include "sim/sim.h"
+#include "wire/object.h"
+#include "wire/packet.h"
+
 #include <string.h>
 
 struct shape {
@@ -381,6 +388,26 @@ static const struct {
 #include "bind/constants.def"
 #undef CONSTANT
 };
+
+static const struct {
+  const char *name, *ctype;
+} field_types[] = {
+#define X(name, ctype) {#name, #ctype},
+  NEAP_FIELD_TYPES(X)
+#undef X
+};
+
+/* Returns the name of an enum neap_field_type, as written in header declarations. */
+const char *neap_bind_field_type_name(unsigned type)
+{
+  return field_types[type].name;
+}
+
+/* Returns the C type that stores a field of the given enum neap_field_type. */
+const char *neap_bind_field_ctype(unsigned type)
+{
+  return field_types[type].ctype;
+}
 
 static void pad(luaL_Buffer *b, size_t from, size_t to)
 {

@@ -258,9 +258,11 @@ void neap_bind_attr_value(
   reading->kind = attr->kind;
   reading->type = attr->type;
   reading->live = attr->live;
-  reading->unit = 0;
+  reading->unit = NEAP_UNIT_NONE;
   if (attr->type == NEAP_NUMBER && attr->unit)
-    reading->unit = !strcmp(attr->unit, "ns") ? 1 : !strcmp(attr->unit, "bytes") ? 2 : 0;
+    reading->unit = !strcmp(attr->unit, "ns")      ? NEAP_UNIT_TIME
+                    : !strcmp(attr->unit, "bytes") ? NEAP_UNIT_SIZE
+                                                   : NEAP_UNIT_NONE;
   reading->number = value->number;
   reading->real = value->real;
   neap_attr_text(attr, value, reading->text, sizeof reading->text);

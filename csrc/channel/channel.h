@@ -119,7 +119,7 @@ struct neap_send {
   unsigned flags; /* NEAP_OOB, NEAP_NO_RELIABILITY */
   bool no_loopback;
   bool rsvp;
-  uint8_t ack_on;   /* 0 reception, 1 completion, 2 delivery, 255 as the stack says */
+  uint8_t ack_on;   /* enum neap_ack_on */
   uint64_t timeout; /* ns; UINT64_MAX as the stack says, 0 for ever */
 };
 

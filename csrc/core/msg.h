@@ -65,6 +65,14 @@ enum neap_msg_type {
   NEAP_TYPE_EARLY_BATCH = 7,
 };
 
+/* When a receiver acknowledges a synchronous send. The values are sent in the rsvp header. */
+enum neap_ack_on {
+  NEAP_ACK_ON_RECEPTION,
+  NEAP_ACK_ON_COMPLETION,
+  NEAP_ACK_ON_DELIVERY,
+  NEAP_ACK_ON_DEFAULT = 255, /* In a send request only: use the rsvp layer's setting. */
+};
+
 /* 64 kB: the largest datagram and its descriptor.  Larger bodies get a slab of their own size. */
 enum { NEAP_SLAB_BYTES = 65536 };
 

@@ -82,7 +82,7 @@ void ping_locate(struct ping *p, struct neap_peer *peer);
 void ping_ask_wanted(struct neap_layer *layer, struct neap_timer *timer);
 
 static const struct neap_header ping_headers[] = {
-  NEAP_HEADER_DEF("ping", NEAP_P_PING, 53, neap_ping_hdr, "discovery"),
+  NEAP_HEADER_DEF("ping", NEAP_P_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
   NEAP_HEADER_DEF(
     "ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "more about who answers"),
   {0},

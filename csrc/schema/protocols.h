@@ -68,6 +68,9 @@ enum neap_ext_protocol {
   NEAP_EXT_CHECK_RSVP = 1112,
 };
 
+/* JGroups class ids of the headers that determine how a payload is decoded. */
+enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
+
 /* ---- field lists ---- */
 
 /* Transport: on every message. */

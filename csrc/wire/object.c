@@ -6,26 +6,9 @@
 #include "wire/packet.h"
 #include "wire/payload.h"
 
-/* Type bytes; each but the last four has a twin, one above, that means the same. */
-enum {
-  TYPE_NULL = 0,
-  TYPE_BOOL = 1,
-  TYPE_BYTE = 3,
-  TYPE_CHAR = 5,
-  TYPE_DOUBLE = 7,
-  TYPE_FLOAT = 9,
-  TYPE_INT = 11,
-  TYPE_LONG = 13,
-  TYPE_SHORT = 15,
-  TYPE_STRING = 17,
-  TYPE_BYTES = 18,
-  TYPE_CLASS = 19,
-  TYPE_OBJECT = 50,
-};
-
 static unsigned kind_of(uint8_t type)
 {
-  return type && type < TYPE_STRING ? (type - 1u) | 1u : type;
+  return type && type < NEAP_VALUE_STRING ? (type - 1u) | 1u : type;
 }
 
 /* ---- values ---- */
@@ -51,41 +34,41 @@ static void read_value(
   bool buffer = dialect == NEAP_BUFFER;
   *object = (struct neap_object){.type = neap_read_u8(r)};
   switch (kind_of(object->type)) {
-  case TYPE_NULL:
+  case NEAP_VALUE_NULL:
     break;
-  case TYPE_BOOL:
+  case NEAP_VALUE_BOOL:
     object->number = neap_read_u8(r);
     if (object->number > 1) neap_fault(r, NEAP_FAULT_VALUE);
     break;
-  case TYPE_BYTE:
-  case TYPE_CLASS:
+  case NEAP_VALUE_BYTE:
+  case NEAP_VALUE_CLASS:
     object->number = (int8_t)neap_read_u8(r);
     break;
-  case TYPE_CHAR:
+  case NEAP_VALUE_CHAR:
     object->number = neap_read_u16(r);
     break;
-  case TYPE_SHORT:
+  case NEAP_VALUE_SHORT:
     object->number = (int16_t)neap_read_u16(r);
     break;
-  case TYPE_FLOAT:
+  case NEAP_VALUE_FLOAT:
     object->number = neap_read_u32(r);
     break;
-  case TYPE_DOUBLE:
+  case NEAP_VALUE_DOUBLE:
     object->number = (int64_t)neap_read_u64(r);
     break;
-  case TYPE_INT:
+  case NEAP_VALUE_INT:
     object->number = (int32_t)(buffer ? neap_read_cint(r) : neap_read_u32(r));
     break;
-  case TYPE_LONG:
+  case NEAP_VALUE_LONG:
     object->number = (int64_t)(buffer ? neap_read_clong(r) : neap_read_u64(r));
     break;
-  case TYPE_STRING:
+  case NEAP_VALUE_STRING:
     read_string(r, object);
     break;
-  case TYPE_BYTES:
+  case NEAP_VALUE_BYTES:
     object->bytes = buffer ? neap_read_slice(r, neap_reader_remaining(r)) : read_counted(r);
     break;
-  case TYPE_OBJECT: {
+  case NEAP_VALUE_OBJECT: {
     uint8_t there = neap_read_u8(r);
     if (there != 1) neap_fault(r, NEAP_FAULT_VALUE);
     object->class = neap_read_u16(r);
@@ -111,51 +94,51 @@ void neap_object_write(
   uint64_t number = (uint64_t)object->number;
   neap_write_u8(w, object->type);
   switch (kind_of(object->type)) {
-  case TYPE_NULL:
+  case NEAP_VALUE_NULL:
     break;
-  case TYPE_BOOL:
-  case TYPE_BYTE:
-  case TYPE_CLASS:
+  case NEAP_VALUE_BOOL:
+  case NEAP_VALUE_BYTE:
+  case NEAP_VALUE_CLASS:
     neap_write_u8(w, (uint8_t)number);
     break;
-  case TYPE_CHAR:
-  case TYPE_SHORT:
+  case NEAP_VALUE_CHAR:
+  case NEAP_VALUE_SHORT:
     neap_write_u16(w, (uint16_t)number);
     break;
-  case TYPE_FLOAT:
+  case NEAP_VALUE_FLOAT:
     neap_write_u32(w, (uint32_t)number);
     break;
-  case TYPE_DOUBLE:
+  case NEAP_VALUE_DOUBLE:
     neap_write_u64(w, number);
     break;
-  case TYPE_INT:
+  case NEAP_VALUE_INT:
     if (buffer)
       neap_write_cint(w, (uint32_t)number);
     else
       neap_write_u32(w, (uint32_t)number);
     break;
-  case TYPE_LONG:
+  case NEAP_VALUE_LONG:
     if (buffer)
       neap_write_clong(w, number);
     else
       neap_write_u64(w, number);
     break;
-  case TYPE_STRING:
+  case NEAP_VALUE_STRING:
     neap_write_u8(w, object->ascii);
     neap_write_be(w, object->bytes.len, object->ascii ? 4 : 2);
     neap_write_bytes(w, object->bytes.at, object->bytes.len);
     break;
-  case TYPE_BYTES:
+  case NEAP_VALUE_BYTES:
     if (!buffer) neap_write_u32(w, object->bytes.len);
     neap_write_bytes(w, object->bytes.at, object->bytes.len);
     break;
-  case TYPE_OBJECT:
+  case NEAP_VALUE_OBJECT:
     neap_write_u8(w, 1);
     neap_write_u16(w, object->class);
     neap_write_bytes(w, object->bytes.at, object->bytes.len);
     break;
   default:
-    NEAP_ASSERT(kind_of(object->type) <= TYPE_OBJECT);
+    NEAP_ASSERT(kind_of(object->type) <= NEAP_VALUE_OBJECT);
   }
 }
 
@@ -166,7 +149,7 @@ double neap_object_real(const struct neap_object *object)
   uint32_t half = (uint32_t)object->number;
   memcpy(&wide, &object->number, sizeof wide);
   memcpy(&narrow, &half, sizeof narrow);
-  return kind_of(object->type) == TYPE_FLOAT ? (double)narrow : wide;
+  return kind_of(object->type) == NEAP_VALUE_FLOAT ? (double)narrow : wide;
 }
 
 /* ---- passing over ---- */

@@ -39,6 +39,23 @@ enum neap_object_class {
   NEAP_CLASS_NUMBER = 22,
 };
 
+/* Type codes of serialized values. BOOL to SHORT each have an equivalent code that is 1 higher. */
+enum neap_value_code {
+  NEAP_VALUE_NULL = 0,
+  NEAP_VALUE_BOOL = 1,
+  NEAP_VALUE_BYTE = 3,
+  NEAP_VALUE_CHAR = 5,
+  NEAP_VALUE_DOUBLE = 7,
+  NEAP_VALUE_FLOAT = 9,
+  NEAP_VALUE_INT = 11,
+  NEAP_VALUE_LONG = 13,
+  NEAP_VALUE_SHORT = 15,
+  NEAP_VALUE_STRING = 17,
+  NEAP_VALUE_BYTES = 18,
+  NEAP_VALUE_CLASS = 19,
+  NEAP_VALUE_OBJECT = 50,
+};
+
 enum neap_dialect { NEAP_BUFFER, NEAP_STREAM };
 
 struct neap_object {

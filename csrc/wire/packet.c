@@ -10,13 +10,6 @@
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
-enum {
-  LEAD_DEST = 1,
-  LEAD_SRC = 2,
-  MESSAGE_MIN = 7, /* type 2, leading 1, flags 2, header count 2 */
-  HEADER_MIN = 4,
-};
-
 /* ---- in ---- */
 
 bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registry,
@@ -40,7 +33,7 @@ bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registr
   if (cluster_len < -1) neap_fault(&p->r, NEAP_FAULT_LENGTH);
   if (cluster_len >= 0) p->cluster = neap_read_slice(&p->r, (size_t)cluster_len);
   p->left = (int32_t)neap_read_u32(&p->r);
-  if (p->left < 0 || (uint64_t)p->left > neap_reader_remaining(&p->r) / MESSAGE_MIN)
+  if (p->left < 0 || (uint64_t)p->left > neap_reader_remaining(&p->r) / NEAP_MESSAGE_MIN_SIZE)
     neap_fault(&p->r, NEAP_FAULT_LENGTH);
   return !p->r.fault;
 }
@@ -148,17 +141,17 @@ static bool read_message(
   m->type = (uint8_t)type;
 
   uint8_t lead = neap_read_u8(r);
-  if (lead & ~(LEAD_DEST | LEAD_SRC)) neap_fault(r, NEAP_FAULT_VALUE);
+  if (lead & ~(NEAP_LEAD_DEST | NEAP_LEAD_SRC)) neap_fault(r, NEAP_FAULT_VALUE);
   m->flags = neap_read_u16(r);
-  if (lead & LEAD_DEST) neap_read_addr(r, &arrival->dest);
-  if (lead & LEAD_SRC) neap_read_addr(r, &arrival->src);
-  p->own_source = (lead & LEAD_SRC) != 0;
+  if (lead & NEAP_LEAD_DEST) neap_read_addr(r, &arrival->dest);
+  if (lead & NEAP_LEAD_SRC) neap_read_addr(r, &arrival->src);
+  p->own_source = (lead & NEAP_LEAD_SRC) != 0;
   if (p->patterns && type == NEAP_TYPE_BYTES && !r->fault &&
       neap_fastpath_read_rest(p->patterns, r, m, m->flags, arrival->order, &arrival->order_count))
     return true;
 
   int16_t headers = (int16_t)neap_read_u16(r);
-  if (headers < 0 || (size_t)headers > neap_reader_remaining(r) / HEADER_MIN)
+  if (headers < 0 || (size_t)headers > neap_reader_remaining(r) / NEAP_HEADER_MIN_SIZE)
     neap_fault(r, NEAP_FAULT_LENGTH);
   for (; headers > 0 && !r->fault; headers--) read_header(r, p->registry, m, arrival);
   read_payload(r, m);
@@ -288,7 +281,7 @@ static void write_message(struct neap_writer *w, const struct neap_registry *reg
   const struct neap_msg *m, const struct neap_addr *dest, const struct neap_addr *src,
   const uint8_t *order, unsigned count)
 {
-  neap_write_u8(w, (uint8_t)((dest ? LEAD_DEST : 0) | (src ? LEAD_SRC : 0)));
+  neap_write_u8(w, (uint8_t)((dest ? NEAP_LEAD_DEST : 0) | (src ? NEAP_LEAD_SRC : 0)));
   neap_write_u16(w, m->flags);
   if (dest) neap_write_addr(w, dest);
   if (src) neap_write_addr(w, src);
@@ -320,11 +313,11 @@ void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *r
 
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  uint32_t size = MESSAGE_MIN + 5 + m->len; /* 5: a NIO flag and a length */
+  uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len; /* 5: a NIO flag and a length */
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    size +=
-      HEADER_MIN + 2 + neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
+    size += NEAP_HEADER_MIN_SIZE + 2 +
+            neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
   }
   return size;
 }

@@ -22,6 +22,13 @@ enum {
   NEAP_PACKET_MULTICAST = 2,
 };
 
+enum {
+  NEAP_LEAD_DEST = 1,        /* Bit in a message's leading byte: a destination follows. */
+  NEAP_LEAD_SRC = 2,         /* Bit in a message's leading byte: a source follows. */
+  NEAP_MESSAGE_MIN_SIZE = 7, /* Type (2), leading byte (1), flags (2) and header count (2). */
+  NEAP_HEADER_MIN_SIZE = 4,  /* Protocol id (2) and class id (2). */
+};
+
 /* ---- in ---- */
 
 struct neap_packet {

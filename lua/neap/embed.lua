@@ -1,6 +1,7 @@
 -- embed: the Lua half of libneap (csrc/neap.h).  C calls these functions and is told what happens
 -- by notify(member, what, ...), from inside `step`.
 
+local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
@@ -53,7 +54,7 @@ function embed.join(id, group, stack, name)
   return true
 end
 
-local OOB, UNRELIABLE, NO_LOOPBACK, RSVP = 1, 2, 4, 8
+local NO_LOOPBACK = C.NEAP_SEND_NO_LOOPBACK
 local tickets = 0
 
 local function watch_send(id, handle)
@@ -72,12 +73,12 @@ function embed.send(id, to, body, flags)
   local channel = members[id]
   if not channel then return nil, "closed" end
   local function has(flag) return bit.band(flags, flag) ~= 0 end
-  local options = { to = to, oob = has(OOB), loopback = not has(NO_LOOPBACK),
-    reliable = not has(UNRELIABLE), block = false }
-  if has(RSVP) then options.rsvp, options.wait = true, false end
+  local options = { to = to, oob = has(C.NEAP_SEND_OOB), loopback = not has(NO_LOOPBACK),
+    reliable = not has(C.NEAP_SEND_UNRELIABLE), block = false }
+  if has(C.NEAP_SEND_RSVP) then options.rsvp, options.wait = true, false end
   local result, code, detail = channel:send(body, options)
   if not result then return nil, code, detail end
-  return has(RSVP) and watch_send(id, result) or 0
+  return has(C.NEAP_SEND_RSVP) and watch_send(id, result) or 0
 end
 
 local function place(id, path)

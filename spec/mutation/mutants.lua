@@ -197,7 +197,7 @@ return {
   },
   ["csrc/layers/check/check_rsvp.c"] = {
     { id = 969, specs = { "layers/check/check_spec" },
-      from = "(a->ack_on >= ON_COMPLETION && !s->whole && !s->risen)",
+      from = "(a->ack_on >= NEAP_ACK_ON_COMPLETION && !s->whole && !s->risen)",
       to = "!a" },
     { id = 970, specs = { "layers/check/check_spec" },
       from = [[return s->risen ? "is not done with it" : "has not got it";]],
@@ -206,7 +206,7 @@ return {
       from = "if (!s || (a->ack_on",
       to = "if (s && (a->ack_on" },
     { id = 996, specs = { "layers/check/check_spec" },
-      from = "if (a->ack_on == ON_COMPLETION && !(s && s->risen))",
+      from = "if (a->ack_on == NEAP_ACK_ON_COMPLETION && !(s && s->risen))",
       to = "if (!a)" },
   },
   ["csrc/layers/check/check_view.c"] = {
@@ -684,8 +684,8 @@ return {
       to = "if (find(p, a.id, a.number, true ? LATE : HANDED | LATE)) return;" },
     { id = 452, specs = { "layers/rsvp/receiver_spec" },
       doc = "A message that is buffered behind a gap is acked as complete.",
-      from = "if (a.ack_on == ON_COMPLETION && !event->flag) {",
-      to = "if (a.ack_on == ON_COMPLETION && !event->flag && false) {" },
+      from = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag) {",
+      to = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag && false) {" },
     { id = 454, specs = { "layers/rsvp/receiver_spec" },
       doc = "A message covered by a state transfer is acked before the state is installed.",
       from = "if (r->taking && !peer->self)",

@@ -25,8 +25,6 @@ static const struct neap_header check_rsvp_headers[] = {
 };
 NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
-enum ack_on { ON_RECEPTION, ON_COMPLETION, ON_DELIVERY };
-
 /* A message of somebody's synchronous send, here; forgotten when that send has ended. */
 struct seen {
   struct seen *next;
@@ -112,7 +110,7 @@ static uint8_t usual(const struct neap_layer *layer)
     if (attr && class->provides && !strcmp(class->provides, "rsvp"))
       return (uint8_t)neap_attr_get(stack->layers[i], attr).number;
   }
-  return ON_RECEPTION;
+  return NEAP_ACK_ON_RECEPTION;
 }
 
 static void asks(struct check_rsvp *c, const struct neap_event *event)
@@ -121,7 +119,7 @@ static void asks(struct check_rsvp *c, const struct neap_event *event)
   NEAP_ASSERT(a);
   a->next = c->asked;
   a->ticket = event->ticket;
-  a->ack_on = event->number > ON_DELIVERY ? usual(&c->layer) : (uint8_t)event->number;
+  a->ack_on = event->number > NEAP_ACK_ON_DELIVERY ? usual(&c->layer) : (uint8_t)event->number;
   a->view = neap_view_ref(c->layer.view);
   c->asked = a;
 }
@@ -141,8 +139,9 @@ static bool is_target(const struct asked *a, const struct neap_peer *member)
 /* What `target` lacks when the send ends; NULL: it has come as far as it has to. */
 static const char *lacks(const struct asked *a, const struct seen *s)
 {
-  if (!s || (a->ack_on >= ON_COMPLETION && !s->whole && !s->risen)) return "has not got it";
-  if (a->ack_on < ON_DELIVERY || s->done) return NULL;
+  if (!s || (a->ack_on >= NEAP_ACK_ON_COMPLETION && !s->whole && !s->risen))
+    return "has not got it";
+  if (a->ack_on < NEAP_ACK_ON_DELIVERY || s->done) return NULL;
   return s->risen ? "is not done with it" : "has not got it";
 }
 
@@ -162,10 +161,10 @@ static bool look(struct check_rsvp *c, const struct asked *a, struct neap_peer *
   }
   if (there->layer->stack->paused || ((const struct check_rsvp *)there->layer)->closed)
     return false;
-  if (a->ack_on == ON_COMPLETION && !(s && s->risen))
+  if (a->ack_on == NEAP_ACK_ON_COMPLETION && !(s && s->risen))
     neap_judge_complain(layer, "send %u ended, and %s still has not got what came before it",
       a->ticket, target->name);
-  return a->ack_on != ON_RECEPTION || (s && s->risen);
+  return a->ack_on != NEAP_ACK_ON_RECEPTION || (s && s->risen);
 }
 
 /* Nobody has to remember it any longer. */

@@ -28,7 +28,7 @@
 #include "layers/gms/gms.h"
 
 static const struct neap_header gms_headers[] = {
-  NEAP_HEADER_DEF("gms", NEAP_P_GMS, 55, neap_gms_hdr, "membership"),
+  NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "membership"),
   NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
     "epochs of a digest, numbered acks, a word to the excluded"),
   {0},

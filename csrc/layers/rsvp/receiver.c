@@ -131,9 +131,9 @@ void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event)
       answer_position(r, m->from, &a);
     return;
   }
-  if (!m || !asked(r, m, NEAP_RSVP_REQUEST, &a) || a.ack_on >= ON_DELIVERY) return;
-  if (a.ack_on == ON_RECEPTION && neap_oob(m)) return; /* It rises in this very turn. */
-  if (a.ack_on == ON_COMPLETION && !event->flag) {
+  if (!m || !asked(r, m, NEAP_RSVP_REQUEST, &a) || a.ack_on >= NEAP_ACK_ON_DELIVERY) return;
+  if (a.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return; /* It rises in this very turn. */
+  if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag) {
     if (neap_oob(m) && event->fresh) keep(r, m->from, &a, HERE);
     return;
   }
@@ -161,10 +161,10 @@ void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m)
   struct owed *told = p && p->told ? find(p, a.id, a.number, TOLD) : NULL;
   if (told) {
     drop(r, p, told);
-  } else if (a.ack_on >= ON_DELIVERY) {
+  } else if (a.ack_on >= NEAP_ACK_ON_DELIVERY) {
     neap_done_attach(&r->layer, m, a.own ? a.id | DONE_OWN : a.id, a.number);
     keep(r, m->from, &a, HANDED);
-  } else if (a.ack_on == ON_COMPLETION && neap_oob(m)) {
+  } else if (a.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
     struct owed *here = find(p, a.id, a.number, HERE);
     if (here)
       here->state = RISEN;
@@ -180,7 +180,7 @@ void neap_rsvp_finished(struct rsvp *r, const struct neap_event *event)
   struct asked a = {.id = (uint16_t)event->number,
     .number = event->time,
     .own = event->number & DONE_OWN,
-    .ack_on = ON_DELIVERY};
+    .ack_on = NEAP_ACK_ON_DELIVERY};
   struct peer *p = neap_peer_state_find(&r->layer, event->peer);
   struct owed *o = find(p, a.id, a.number, HANDED);
   if (!o) return; /* The layer closes. */

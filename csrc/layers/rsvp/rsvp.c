@@ -39,8 +39,8 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .doc = "How long a synchronous send waits at most, if it does not say; for sends from now on. "
            "0: for ever."},
-  {NEAP_PARAM, "ack_on", AT(ack_on), "", ON_DELIVERY, .type = NEAP_CHOICE, .live = NEAP_NOW,
-    .choices = "reception completion delivery",
+  {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
+    .live = NEAP_NOW, .choices = "reception completion delivery",
     .doc = "What a target has to have before the send returns, if it does not say; for sends, and "
            "answers to requests that do not say, from now on."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),

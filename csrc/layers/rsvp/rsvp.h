@@ -13,7 +13,6 @@
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
 
-enum ack_on { ON_RECEPTION, ON_COMPLETION, ON_DELIVERY };
 enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
 enum { RSVP_BUCKETS = 256, RSVP_IDS = 1 << 16, RSVP_TOLD = 4096 };
 
@@ -39,7 +38,7 @@ struct request {
   uint64_t sync;            /* 0, or the number of the view that is waited for by who made it */
   uint32_t ticket, count, waiting;
   uint16_t id;       /* on the wire; used again when nobody can answer it any more */
-  uint8_t ack_on;    /* enum ack_on */
+  uint8_t ack_on;    /* enum neap_ack_on */
   bool plain;        /* without the own header: answers match by id alone */
   bool flies;        /* it has left */
   bool over;         /* the send ended; only the id is still taken */

@@ -219,7 +219,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_event *even
   q->ticket = event->ticket;
   q->sent = neap_now(&r->layer);
   q->deadline = timeout ? q->sent + timeout : 0;
-  q->ack_on = (uint8_t)(event->number > ON_DELIVERY ? r->ack_on : event->number);
+  q->ack_on = (uint8_t)(event->number > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->number);
   neap_link_insert_before(&r->requests, &q->link);
   r->pending++;
   return q;
@@ -301,14 +301,14 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_event *event)
 {
   r->begun++;
   struct request *q = request_new(r, event);
-  q->ack_on = ON_COMPLETION;
+  q->ack_on = NEAP_ACK_ON_COMPLETION;
   aim(r, q, r->layer.view, event->peer, true);
   launch_bare(r, q);
 }
 
 void neap_rsvp_sync(struct rsvp *r, const struct neap_event *event)
 {
-  struct neap_event ask = {.time = event->time, .number = ON_COMPLETION};
+  struct neap_event ask = {.time = event->time, .number = NEAP_ACK_ON_COMPLETION};
   struct request *q = request_new(r, &ask);
   q->sync = event->number;
   aim(r, q, event->view, NULL, true);

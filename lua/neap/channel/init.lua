@@ -32,7 +32,6 @@ local NOTE = {
   ROOM = 8, REJOIN = 9, AGREED = 10, STATE = 11, DRAIN = 12, THAW = 13,
   ORDER = 14, DECISION = 15, RESET = 16,
 }
-local CLOSED = 3 -- enum neap_channel_state
 
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
@@ -63,8 +62,9 @@ local function check_options(options)
   if options.stack == nil then
     errors.raise("join: option 'stack' is required, as in join(\"group\", { stack = \"lan\" })")
   end
-  if options.name and #options.name > 63 then
-    errors.raise("join: option 'name' must be at most 63 bytes long, got %d", #options.name)
+  if options.name and #options.name >= C.NEAP_NAME_MAX then
+    errors.raise("join: option 'name' must be at most %d bytes long, got %d",
+      C.NEAP_NAME_MAX - 1, #options.name)
   end
   if options.on == nil then return end
   if options.on.message and options.on.batch then
@@ -81,8 +81,8 @@ end
 -- Opens a channel in this world; it joins as the world is driven.  nil, code, detail when a layer
 -- cannot open.
 function Channel.open(world, cluster, options)
-  if type(cluster) ~= "string" or cluster == "" or #cluster > 63 then
-    errors.raise("a group has a name of 1 to 63 bytes")
+  if type(cluster) ~= "string" or cluster == "" or #cluster >= C.NEAP_NAME_MAX then
+    errors.raise("a group has a name of 1 to %d bytes", C.NEAP_NAME_MAX - 1)
   end
   check_options(options)
   local stacks = require "neap.stack"
@@ -226,13 +226,13 @@ function methods:close()
   if inside.closed then return true end
   if inside.world.tracks_input then inside.world:input { "close", inside.label } end
   core.close(inside.world.handle, inside.id)
-  if inside.pointer.state == CLOSED then Channel.shut(self) end
+  if inside.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.shut(self) end
   return true
 end
 
 function methods:is_open()
   local inside = inside_of(self, "is_open")
-  return not inside.closed and inside.pointer.state ~= CLOSED
+  return not inside.closed and inside.pointer.state ~= C.NEAP_CHANNEL_CLOSED
 end
 
 -- ---- notes --------------------------------------------------------------------------------------

@@ -22,7 +22,6 @@ local suggest = require "neap.base.suggest"
 
 local changes = {}
 
-local PARAM, GAUGE, TEXT = 1, 2, 3
 local OPTIONS = { all = "any", timeout = "any", wait = "any" }
 
 local MODE = "applies per stream as receivers switch"
@@ -43,9 +42,9 @@ local function plan(channel, layer_name, name, given)
     C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), why, 512)
     return nil, ffi.string(why)
   end
-  if attr.kind ~= PARAM then
+  if attr.kind ~= C.NEAP_PARAM then
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
-      attr.kind == GAUGE and "gauge" or "counter")
+      attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
   if attr.live == 0 then
     return nil, ("%s.%s cannot be changed while running"):format(layer_name, name)
@@ -56,7 +55,7 @@ local function plan(channel, layer_name, name, given)
     layer = layer_name, name = name, given = given, pointer = layer, attr = attr, type = value.type,
     number = value.number, real = value.real,
     -- C borrows this string, so the plan must keep it alive.
-    text = value.type == TEXT and tostring(given) or nil,
+    text = value.type == C.NEAP_TEXT and tostring(given) or nil,
   }
 end
 

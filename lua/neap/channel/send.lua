@@ -24,11 +24,10 @@ local suggest = require "neap.base.suggest"
 local Sending = {}
 Sending.__index = Sending
 
-local OOB, NO_RELIABILITY = 1, 16 -- enum neap_flag
-local CLOSED, WOULD_BLOCK = -2, -6 -- enum neap_code
 local QUEUE_MAX = 64 -- Maximum number of messages that callbacks may queue per stream.
-local ACK_ON = { reception = 0, completion = 1, delivery = 2 }
-local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = 255, 18446744073709551615ULL
+local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
+  delivery = C.NEAP_ACK_ON_DELIVERY }
+local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
 local NO_HANDLER_DELAY = 1e9 -- Nanoseconds a send is blocked before a missing handler is reported.
 local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
@@ -114,8 +113,8 @@ function Sending:entry(body, options)
     if not peer then return nil, code, detail end
     entry.to, entry.stream = peer, message.address(peer)
   end
-  if options.oob then entry.flags = entry.flags + OOB end
-  if options.reliable == false then entry.flags = entry.flags + NO_RELIABILITY end
+  if options.oob then entry.flags = entry.flags + C.NEAP_OOB end
+  if options.reliable == false then entry.flags = entry.flags + C.NEAP_NO_RELIABILITY end
   entry.no_loopback = options.loopback == false
   if options.rsvp then
     local rsvp = not self.inside.closed and self.channel.rsvp or nil
@@ -192,7 +191,7 @@ end
 ---@return integer result 0, the request id of a synchronous send, or a negative error code
 function Sending:try(entry)
   local send = self.scratch
-  if self.inside.closed or self.inside.broken then return CLOSED end
+  if self.inside.closed or self.inside.broken then return C.NEAP_CLOSED end
   local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
   if self.world.tracks_input then record_send(self, entry, timeout) end
@@ -227,7 +226,7 @@ function Sending:outcome(entry, code)
     elseif name == "closed" then
       detail = self.inside.broken
     elseif name == "refused" and entry.rsvp then
-      detail = entry.flags >= NO_RELIABILITY and "rsvp needs a reliable message" or
+      detail = entry.flags >= C.NEAP_NO_RELIABILITY and "rsvp needs a reliable message" or
         "the stack has no layer that provides rsvp"
     end
     return nil, name, detail
@@ -325,10 +324,10 @@ local function has_entries(queue) return queue and queue.first <= queue.last end
 
 -- Sends an entry after those already queued. Returns true, a handle, or nil, code, detail.
 function Sending:push(entry, may_block)
-  local code = WOULD_BLOCK
+  local code = C.NEAP_WOULD_BLOCK
   if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
   if code == 0 then return true end
-  if code == WOULD_BLOCK then return self:blocked(entry, may_block) end
+  if code == C.NEAP_WOULD_BLOCK then return self:blocked(entry, may_block) end
   return self:outcome(entry, code)
 end
 
@@ -369,7 +368,7 @@ function Sending:send_queued(queue)
   while has_entries(queue) do
     local entry = queue[queue.first]
     local code = not entry.expired and self:try(entry)
-    if code == WOULD_BLOCK then return end
+    if code == C.NEAP_WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
     if entry.from_callback then queue.from_callbacks = queue.from_callbacks - 1 end

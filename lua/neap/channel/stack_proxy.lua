@@ -24,7 +24,7 @@ local suggest = require "neap.base.suggest"
 
 local Stack = {}
 
-local PARAM, GAUGE = 1, 2
+local GAUGE = C.NEAP_GAUGE
 
 local live_layer, read = attribute.layer, attribute.read
 
@@ -203,7 +203,7 @@ function methods:metrics()
     local layer = live_layer(self[who], name)
     all[name] = {}
     for row, attr in rows(layer.class) do
-      if row.kind ~= PARAM then all[name][attr] = read(layer, row) end
+      if row.kind ~= C.NEAP_PARAM then all[name][attr] = read(layer, row) end
     end
   end
   return all
@@ -247,7 +247,7 @@ function Stack.describe(class)
   for row, name in rows(class) do
     list[#list + 1] = {
       name = name,
-      kind = row.kind == PARAM and "param" or row.kind == GAUGE and "gauge" or "counter",
+      kind = row.kind == C.NEAP_PARAM and "param" or row.kind == GAUGE and "gauge" or "counter",
       unit = row.unit ~= nil and ffi.string(row.unit) or "",
       live = ffi.string(C.neap_bind_live_text(row.live)),
       doc = row.doc ~= nil and ffi.string(row.doc) or "",

@@ -9,6 +9,7 @@
 --     item   frame, time (seconds since the first), from, to, transport, kind ("packet", "message",
 --            "greeting", "close", "broken"), len, bytes, packet or message, fault
 
+local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 local form = require "neap.wire.field"
 local inet = require "neap.wire.inet"
@@ -19,7 +20,8 @@ local decode = {}
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
 local FRAME_MAX = 16 * 1024 * 1024 -- longer ones are no frames of ours
-local UNICAST_BARE = 3 -- the first byte of a message alone; versions begin with more
+-- Largest first byte of a bare message. The version that starts a packet is always larger.
+local UNICAST_BARE = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 
 local function u16(text, at)
   return text:byte(at) * 256 + text:byte(at + 1)

@@ -6,6 +6,7 @@
 --     neap.java, slice, shown, payload                       their text, unchanged
 --     neap.wireshark.scalar, reader, tree                    their text: what C does for decode
 
+local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 
 local dissector = {}
@@ -102,6 +103,16 @@ local function text_of(module)
   return text
 end
 
+-- Wireshark has no FFI. Generates a stand-in for neap.base.cdef with the constants in `source`.
+local function constants_module(source)
+  local lines, seen = {}, {}
+  for name in source:gmatch "C%.(NEAP_[%w_]+)" do
+    if not seen[name] then lines[#lines + 1] = ("  %s = %d,\n"):format(name, C[name]) end
+    seen[name] = true
+  end
+  return ('loaders["neap.base.cdef"] = function() return {\n%s} end\n'):format(table.concat(lines))
+end
+
 -- Everything but the last line, which runs it.
 function dissector.modules()
   local parts = { HEAD, ("loaders[%q] = function() return {\n  headers = {\n%s  },\n"):format(
@@ -110,7 +121,8 @@ function dissector.modules()
   for _, name in ipairs(MODULES) do
     parts[#parts + 1] = ("loaders[%q] = function()\n%send\n"):format(name, text_of(name))
   end
-  return table.concat(parts, "\n")
+  local source = table.concat(parts, "\n")
+  return source .. constants_module(source)
 end
 
 function dissector.text()

@@ -1,6 +1,8 @@
 -- neap new layer NAME: writes a layer in Lua that runs, its spec, and a stack to look at it with,
 -- into the working directory.
 
+local C = require "neap.base.cdef"
+
 local new = {}
 
 local LAYER = [=[
@@ -122,7 +124,7 @@ end
 local function id_of(name)
   local sum = 0
   for index = 1, #name do sum = (sum * 31 + name:byte(index)) % 28000 end
-  return 2048 + sum
+  return C.NEAP_USER_HEADERS + sum
 end
 
 -- A stack file would call these instead of the layer.

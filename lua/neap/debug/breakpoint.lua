@@ -25,8 +25,6 @@ local trace = require "neap.debug.trace"
 
 local stopping = {}
 
-local MOVE, COUNTER, COMPLAINT = 0, 1, 2 -- enum neap_stop_kind
-local CHANGES, ABOVE, BELOW = 0, 1, 2    -- enum neap_stop_test
 local OWN = keys.set { "above", "below", "violation", "counter", "times", "where" }
 local STEP_ROWS = 10000
 local STEPS_MAX = 1000000 -- things to wait for until a member has had its turn
@@ -73,9 +71,9 @@ local function limit_of(value)
 end
 
 local function stop_of(sim, options)
-  local stop = { kind = MOVE, times = options.times }
+  local stop = { kind = C.NEAP_STOP_MOVE, times = options.times }
   if options.violation then
-    stop.kind = COMPLAINT
+    stop.kind = C.NEAP_STOP_COMPLAINT
     return stop, {}
   end
   if not options.counter then
@@ -86,9 +84,9 @@ local function stop_of(sim, options)
   end
   local member, layer, counter = counter_of(options)
   check_counter(sim, member, layer, counter)
-  stop.kind, stop.counter, stop.test = COUNTER, counter, CHANGES
-  if options.above ~= nil then stop.test, stop.limit = ABOVE, limit_of(options.above) end
-  if options.below ~= nil then stop.test, stop.limit = BELOW, limit_of(options.below) end
+  stop.kind, stop.counter, stop.test = C.NEAP_STOP_COUNTER, counter, C.NEAP_CHANGES
+  if options.above ~= nil then stop.test, stop.limit = C.NEAP_ABOVE, limit_of(options.above) end
+  if options.below ~= nil then stop.test, stop.limit = C.NEAP_BELOW, limit_of(options.below) end
   return stop, { "member", member, "layer", layer }
 end
 
@@ -132,7 +130,7 @@ function Sim:stop_when(options)
     errors.raise("stop_when: option 'times' must be at least 1, got %s", options.times)
   end
   local stop, rows = stop_of(self, options)
-  local note = stop.kind == MOVE and trace.place(self.world, options) or nil
+  local note = stop.kind == C.NEAP_STOP_MOVE and trace.place(self.world, options) or nil
   local id, problem = core.stop_add(self.handle, rows, stop,
     options.where and looking(self.world, options.where))
   if not id then errors.raise("stop.when: %s", problem) end

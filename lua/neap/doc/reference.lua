@@ -9,9 +9,9 @@ local ffi = require "ffi"
 
 local reference = {}
 
-local KINDS = { "param", "gauge", "counter" }
-local TYPES = { [0] = "number", "bool", "choice", "text", "real" }
-local BOOL, CHOICE, TEXT, REAL = 1, 2, 3, 4
+local KINDS = { [C.NEAP_PARAM] = "param", [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
+local TYPES = { [C.NEAP_NUMBER] = "number", [C.NEAP_BOOL] = "bool", [C.NEAP_CHOICE] = "choice",
+  [C.NEAP_TEXT] = "text", [C.NEAP_REAL] = "real" }
 local MAX = 18446744073709551615ULL
 
 local text = ffi.new "char[128]"
@@ -37,10 +37,10 @@ local function number_text(row, number)
 end
 
 local function default_of(row)
-  if row.type == TEXT then return str(row.text) or "" end
-  if row.type == BOOL then return row.value ~= 0 and "on" or "off" end
-  if row.type == REAL then return tostring(tonumber(row.value) / 1e6) end
-  if row.type == CHOICE then
+  if row.type == C.NEAP_TEXT then return str(row.text) or "" end
+  if row.type == C.NEAP_BOOL then return row.value ~= 0 and "on" or "off" end
+  if row.type == C.NEAP_REAL then return tostring(tonumber(row.value) / 1e6) end
+  if row.type == C.NEAP_CHOICE then
     local index = 0
     for choice in str(row.choices):gmatch "%S+" do
       if index == tonumber(row.value) then return choice end
@@ -51,10 +51,10 @@ local function default_of(row)
 end
 
 local function range_of(row)
-  if row.type == CHOICE then return (str(row.choices):gsub("%s+", " | ")) end
-  if row.type == BOOL then return "on | off" end
-  if row.type == TEXT then return "text" end
-  if row.type == REAL then
+  if row.type == C.NEAP_CHOICE then return (str(row.choices):gsub("%s+", " | ")) end
+  if row.type == C.NEAP_BOOL then return "on | off" end
+  if row.type == C.NEAP_TEXT then return "text" end
+  if row.type == C.NEAP_REAL then
     return ("%g .. %g"):format(tonumber(row.min) / 1e6, tonumber(row.max) / 1e6)
   end
   local words = {}

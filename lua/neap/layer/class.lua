@@ -10,11 +10,9 @@ local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
-local KINDS = { param = 1, gauge = 2, counter = 3 }
-local LIVE = { no = 0, now = 1, tick = 2, timer = 3 }
-local NUMBER, BOOL, CHOICE, TEXT, REAL = 0, 1, 2, 3, 4
-local ATTRS_MAX = 32 -- NEAP_BIND_ATTRS
-local ABI = 1
+local KINDS = { param = C.NEAP_PARAM, gauge = C.NEAP_GAUGE, counter = C.NEAP_COUNTER }
+local LIVE = { no = C.NEAP_NO, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
+local ATTRS_MAX = C.NEAP_BIND_ATTRS
 
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
@@ -23,7 +21,8 @@ local FIELDS = {
 }
 local WORDS = { doc = true, requires = true, requires_above = true, provides = true,
   breaks = true, bypass = true }
-local BYPASS = { up_mcast = 1, up_ucast = 2, down_mcast = 4, down_ucast = 8 }
+local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
+  down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
 local TABLES = { headers = true, attrs = true, ops = true }
 
 -- ---- attributes ---------------------------------------------------------------------------------
@@ -42,13 +41,13 @@ local function number_of(layer, row, value, what)
 end
 
 local function type_of(row)
-  if row.choices then return CHOICE end
-  if row.real then return REAL end
+  if row.choices then return C.NEAP_CHOICE end
+  if row.real then return C.NEAP_REAL end
   local kind = type(row.default)
-  if kind == "boolean" then return BOOL end
-  if kind == "string" and row.unit ~= "ns" and row.unit ~= "bytes" then return TEXT end
-  if kind == "number" and row.default ~= math.floor(row.default) then return REAL end
-  return NUMBER
+  if kind == "boolean" then return C.NEAP_BOOL end
+  if kind == "string" and row.unit ~= "ns" and row.unit ~= "bytes" then return C.NEAP_TEXT end
+  if kind == "number" and row.default ~= math.floor(row.default) then return C.NEAP_REAL end
+  return C.NEAP_NUMBER
 end
 
 local function choice_of(layer, row)
@@ -79,19 +78,19 @@ local function attr(layer, row, index, c, methods)
       errors.raise("%s.%s: %s is a string, not a %s", layer, row.name, field, type(row[field]))
     end
   end
-  row.type = row.kind == "param" and type_of(row) or NUMBER
-  local scale = row.type == REAL and 1e6 or 1
+  row.type = row.kind == "param" and type_of(row) or C.NEAP_NUMBER
+  local scale = row.type == C.NEAP_REAL and 1e6 or 1
   c.kind, c.name, c.doc, c.unit = KINDS[row.kind], row.name, row.doc, row.unit or ""
   c.type, c.live = row.type, LIVE[row.live or "no"]
   c.at = ffi.offsetof("struct neap_bind_layer", "values") + 8 * index
   if row.choices then c.choices = row.choices end
   if row.words then c.words = row.words end
   c.or_zero = row.or_zero == true
-  if row.type == CHOICE then
+  if row.type == C.NEAP_CHOICE then
     c.value = choice_of(layer, row)
-  elseif row.type == TEXT then
+  elseif row.type == C.NEAP_TEXT then
     c.text = row.default
-  elseif row.type == BOOL then
+  elseif row.type == C.NEAP_BOOL then
     c.value = row.default and 1 or 0
   else
     c.value = number_of(layer, row, row.default, "the default") * scale
@@ -196,7 +195,7 @@ return function(name, definition, methods)
   check_fields(name, definition)
   local c = ffi.new "struct neap_class"
   local class = { name = name, class = c, definition = definition, rows = definition.attrs or {} }
-  c.name, c.doc, c.abi = name, definition.doc, ABI
+  c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
   c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
   c.provides, c.bypass = definition.provides or "", bypass_of(name, definition.bypass)
   c.size, c.peer_size = ffi.sizeof "struct neap_bind_layer", 8

@@ -17,23 +17,15 @@ local suggest = require "neap.base.suggest"
 
 local header = {}
 
-local HEADERS_MAX = 6 -- NEAP_LAYER_HEADERS
 local BYTES_MAX = 30000 -- of a header's slices in all: an ascii has at most 32767, a header 65535
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
 
--- Forms and their C types, in the order of enum neap_field_type.
+-- For each field type: its value in enum neap_field_type and its C type.
 local FORMS, FORM_NAMES = {}, {}
-for index, row in ipairs {
-  { "i8", "int8_t" }, { "u8", "uint8_t" }, { "i16", "int16_t" }, { "u16", "uint16_t" },
-  { "i32", "int32_t" }, { "u32", "uint32_t" }, { "i64", "int64_t" }, { "flag", "bool" },
-  { "cint", "uint32_t" }, { "clong", "uint64_t" }, { "seq2", SEQ2 }, { "addr", ADDR },
-  { "ip", ADDR }, { "ip_opt", ADDR }, { "str", SLICE }, { "utf", SLICE }, { "ascii", SLICE },
-  { "bytes", SLICE }, { "addrs", SLICE }, { "addrs32", SLICE }, { "view_id", SLICE },
-  { "view_id_opt", SLICE }, { "view", SLICE }, { "view_opt", SLICE }, { "merge_view", SLICE },
-  { "subviews", SLICE }, { "delta_view", SLICE }, { "digest", SLICE }, { "digest_opt", SLICE },
-  { "seq2s", SLICE }, { "seqnos", SLICE }, { "frames", SLICE },
-} do
-  FORMS[row[1]], FORM_NAMES[index] = { index - 1, row[2] }, row[1]
+for index = 1, C.NEAP_FIELD_TYPE_COUNT do
+  local name = ffi.string(C.neap_bind_field_type_name(index - 1))
+  FORMS[name] = { index - 1, ffi.string(C.neap_bind_field_ctype(index - 1)) }
+  FORM_NAMES[index] = name
 end
 
 -- ---- fields -------------------------------------------------------------------------------------
@@ -94,7 +86,7 @@ end
 
 -- ---- reading and writing ------------------------------------------------------------------------
 
-local text = ffi.new "char[64]"
+local text = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
 -- A field as Lua's value; numbers of 64 bits are plain where they fit.
 local function shown(form, value)
@@ -196,7 +188,8 @@ local function one(layer, definition, doc, c)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil
   if type(id) ~= "number" or id < 0 or id > 32767 or id ~= math.floor(id) then
-    errors.raise("%s: headers need an id, yours from 2048 on: headers = { id = 2048, ... }", layer)
+    errors.raise("%s: headers need an id, yours from %d on: headers = { id = %d, ... }", layer,
+      C.NEAP_USER_HEADERS, C.NEAP_USER_HEADERS)
   end
   local fields = {}
   for index = name and 2 or 1, #definition do
@@ -209,9 +202,9 @@ local function one(layer, definition, doc, c)
   if known ~= nil and #fields == 0 then
     fields = known_fields(rows[0], count[0])
     ffi.copy(c, known, ffi.sizeof "struct neap_header")
-  elseif id < 1024 then
-    errors.raise("%s: the header id %d is none of the known ones; yours are from 2048 on", layer,
-      id)
+  elseif id < C.NEAP_EXT_HEADERS then
+    errors.raise("%s: the header id %d is none of the known ones; yours are from %d on", layer,
+      id, C.NEAP_USER_HEADERS)
   end
   local struct = struct_of(fields)
   if known == nil or c.name == nil then
@@ -230,9 +223,9 @@ end
 -- { by name; the first at 1 }, and the rows for C.
 function header.of(layer, definition, doc)
   local list = definition.id and { definition } or definition
-  if #list == 0 or #list > HEADERS_MAX then
+  if #list == 0 or #list > C.NEAP_LAYER_HEADERS then
     errors.raise("%s: headers = { id = 2048, ... }, or a list of 1 to %d of them", layer,
-      HEADERS_MAX)
+      C.NEAP_LAYER_HEADERS)
   end
   local headers, all = ffi.new("struct neap_header[?]", #list + 1), {}
   for index, definition_of_one in ipairs(list) do

@@ -30,11 +30,8 @@ local wrap_result = require("neap.runtime.result").wrap
 
 local layer = {}
 
--- enum neap_errand
-local EVENT, TIMER, CHANGED, MAY, GONE, STILL, CHECK, OPEN, CLOSE = 3, 4, 5, 6, 7, 8, 9, 11, 12
-local ASK = 13
-local PASS, STOP, ANSWER = 0, 1, 2 -- enum neap_verdict
-local VERDICTS = { [0] = PASS, pass = PASS, stop = STOP, answer = ANSWER }
+local ANSWER = C.NEAP_ANSWER
+local VERDICTS = { [0] = C.NEAP_PASS, pass = C.NEAP_PASS, stop = C.NEAP_STOP, answer = ANSWER }
 
 local layer_pointer, free = ffi.typeof "struct neap_bind_layer *", C.neap_bind_msg_free
 local new_box = message.box
@@ -128,13 +125,13 @@ end
 
 local errands = {}
 
-errands[OPEN] = function(instance)
+errands[C.NEAP_ERRAND_OPEN] = function(instance)
   local open = instance.class.definition.open
   if open then open(instance.object) end
   settle(instance)
 end
 
-errands[CLOSE] = function(instance)
+errands[C.NEAP_ERRAND_CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, problem = true, nil
   running.remove(instance)
@@ -150,12 +147,12 @@ errands[CLOSE] = function(instance)
   if not ok then error(problem, 0) end
 end
 
-errands[TIMER] = function(instance)
+errands[C.NEAP_ERRAND_TIMER] = function(instance)
   instance.timers[instance.c.number](instance.object)
   settle(instance)
 end
 
-errands[CHANGED] = function(instance)
+errands[C.NEAP_ERRAND_CHANGED] = function(instance)
   local name = instance.class.rows[instance.c.number + 1].name
   layer.read_param(instance, name)
   local changed = instance.class.definition.changed
@@ -163,13 +160,13 @@ errands[CHANGED] = function(instance)
   settle(instance)
 end
 
-errands[MAY] = function(instance)
+errands[C.NEAP_ERRAND_MAY] = function(instance)
   local rows, value = instance.class.rows, instance.c.value
   local given = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
   return instance.class.definition.validate(instance.object, rows[instance.c.number + 1].name, given)
 end
 
-errands[GONE] = function(instance)
+errands[C.NEAP_ERRAND_GONE] = function(instance)
   local slot = instance.c.peer.slot
   local state, gone = instance.states[slot], instance.class.definition.peer_gone
   instance.states[slot], instance.names[slot], instance.peers[slot] = nil, nil, nil
@@ -177,16 +174,16 @@ errands[GONE] = function(instance)
   settle(instance)
 end
 
-errands[STILL] = function(instance)
+errands[C.NEAP_ERRAND_STILL] = function(instance)
   instance.class.definition.end_turn(instance.object)
   settle(instance)
 end
 
-errands[CHECK] = function(instance)
+errands[C.NEAP_ERRAND_CHECK] = function(instance)
   instance.class.definition.check(instance.object)
 end
 
-errands[EVENT] = function(instance)
+errands[C.NEAP_ERRAND_EVENT] = function(instance)
   local c = instance.c.event
   local e, box = event.read(instance, c)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
@@ -200,7 +197,7 @@ errands[EVENT] = function(instance)
       tostring(verdict))
 end
 
-errands[ASK] = function(instance)
+errands[C.NEAP_ERRAND_ASK] = function(instance)
   instance.class.definition.prepare_op(instance.object, instance.class.op_names[instance.c.number + 1])
   settle(instance)
 end

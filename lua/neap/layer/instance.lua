@@ -33,13 +33,19 @@ local running = require "neap.layer.running"
 local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
-local TIMERS, BATCH = 8, 128 -- NEAP_BIND_TIMERS, BATCH_MAX of mailboxes
+local TIMERS = C.NEAP_BIND_TIMERS
+local BATCH = 128 -- Message wrappers to preallocate; covers a typical batch.
 -- Options of a message, enum neap_flag, and whether it says the opposite.
 local FLAGS = {
-  { "oob", 1 }, { "bundle", 2, true }, { "flow", 4, true }, { "reliable", 16, true },
-  { "order", 32, true }, { "relay", 64, true }, { "rsvp", 128 }, { "barrier", 1024, true },
+  { "oob", C.NEAP_OOB },
+  { "bundle", C.NEAP_DONT_BUNDLE, true },
+  { "flow", C.NEAP_NO_FC, true },
+  { "reliable", C.NEAP_NO_RELIABILITY, true },
+  { "order", C.NEAP_NO_TOTAL_ORDER, true },
+  { "relay", C.NEAP_NO_RELAY, true },
+  { "rsvp", C.NEAP_RSVP },
+  { "barrier", C.NEAP_SKIP_BARRIER, true },
 }
-local NO_LOOPBACK, BACKGROUND = 4, 8 -- enum neap_mark
 local IN_HAND = -1 -- place of a box whose message stands in the batch
 
 local IN_EVENT = event.IN_EVENT
@@ -239,10 +245,10 @@ local function flagged(m, options)
     end
   end
   if options.loopback ~= nil then
-    marks = options.loopback and bit.band(marks, bit.bnot(NO_LOOPBACK)) or
-      bit.bor(marks, NO_LOOPBACK)
+    marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK)) or
+      bit.bor(marks, C.NEAP_NO_LOOPBACK)
   end
-  if options.background then marks = bit.bor(marks, BACKGROUND) end
+  if options.background then marks = bit.bor(marks, C.NEAP_BACKGROUND) end
   m.flags, m.marks = flags, marks
   if options.type then m.type = options.type end
   local request_id = aliases.translate(aliases.layer_keys, options).request_id

@@ -64,7 +64,7 @@ return neap.layer "fifo_lua" {
   end,
 
   headers = {
-    id = 1101, -- ours are 1024 to 2047, in the table of core/headers
+    id = require("neap.base.cdef").NEAP_EXT_FIFO_LUA, -- Your own layers use a number >= 2048.
     { "seq", "clong", "place in the sender's sequence" },
   },
 

@@ -16,10 +16,6 @@ attribute.LAYER = {}
 attribute.TAKES_EFFECT = { now = "applies at its next use", tick = "applies from the next round",
   timer = "restarts its timer immediately", no = "set in the stack file only" }
 
-local COUNTER = 3
-local NUMBER, BOOL, REAL = 0, 1, 4
-local TIME, SIZE = 1, 2
-
 local reading, error_text = ffi.new "struct neap_reading", ffi.new "char[512]"
 
 --- Finds a layer of a channel. Raises an error if there is none, or if the channel has no stack.
@@ -41,13 +37,13 @@ end
 -- Converts `reading` to a Lua value. Also returns its text form.
 local function convert_reading()
   local text = ffi.string(reading.text)
-  if reading.type == BOOL then return reading.number ~= 0, text end
-  if reading.type == REAL then return reading.real, text end
-  if reading.type ~= NUMBER then return text, text end
-  if reading.kind == COUNTER then return quantity.exact(reading.number), text end
+  if reading.type == C.NEAP_BOOL then return reading.number ~= 0, text end
+  if reading.type == C.NEAP_REAL then return reading.real, text end
+  if reading.type ~= C.NEAP_NUMBER then return text, text end
+  if reading.kind == C.NEAP_COUNTER then return quantity.exact(reading.number), text end
   if text:match "^%a" then return text, text end -- a keyword such as "auto"
-  if reading.unit == TIME then return quantity.time(reading.number), text end
-  if reading.unit == SIZE then return quantity.size(reading.number), text end
+  if reading.unit == C.NEAP_UNIT_TIME then return quantity.time(reading.number), text end
+  if reading.unit == C.NEAP_UNIT_SIZE then return quantity.size(reading.number), text end
   return quantity.exact(reading.number), text
 end
 

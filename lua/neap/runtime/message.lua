@@ -17,9 +17,7 @@ local suggest = require "neap.base.suggest"
 
 local message = {}
 
-local OOB, NO_RELIABILITY, RSVP = 1, 16, 128 -- enum neap_flag
-local NULL_BODY, NO_LOOPBACK, BACKGROUND, OWN, REPLAYED = 1, 4, 8, 32, 128 -- enum neap_mark
-local text = ffi.new "char[64]"
+local text = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 local exact = quantity.exact
 
 --- Returns the logical address of a peer as text.
@@ -63,22 +61,22 @@ local fields = {}
 function fields.from(m) return name(m.from) end
 function fields.to(m) if m.to ~= nil then return name(m.to) end end
 function fields.from_address(m) return address(m.from) end
-function fields.oob(m) return bit.band(m.flags, OOB) ~= 0 end
-function fields.rsvp(m) return bit.band(m.flags, RSVP) ~= 0 end
+function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
+function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
-function fields.replayed(m) return bit.band(m.marks, REPLAYED) ~= 0 end
-function fields.own(m) return bit.band(m.marks, OWN) ~= 0 end
+function fields.replayed(m) return bit.band(m.marks, C.NEAP_REPLAYED) ~= 0 end
+function fields.own(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.len(m) return m.len end
 function fields.type(m) return m.type end
 function fields.request_id(m) return m.request_id end
 aliases.install(aliases.message_fields, fields)
-function fields.reliable(m) return bit.band(m.flags, NO_RELIABILITY) == 0 end
-function fields.loopback(m) return bit.band(m.marks, NO_LOOPBACK) == 0 end
-function fields.background(m) return bit.band(m.marks, BACKGROUND) ~= 0 end
+function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0 end
+function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK) == 0 end
+function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
 
 function fields.body(m)
-  if bit.band(m.marks, NULL_BODY) ~= 0 or m.type == 2 then return nil end
+  if bit.band(m.marks, C.NEAP_NULL_BODY) ~= 0 or m.type == C.NEAP_TYPE_EMPTY then return nil end
   return ffi.string(m.body, m.len)
 end
 

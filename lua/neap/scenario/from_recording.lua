@@ -7,6 +7,7 @@
 --
 -- A run that still fails like this can be made short (shrink.lua).
 
+local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Record = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
@@ -16,8 +17,8 @@ local schedule = require "neap.sim.schedule"
 
 local loose = {}
 
-local OOB, NO_RELIABILITY = 1, 16 -- enum neap_flag
-local ACK_ON = { [0] = "reception", [1] = "completion", [2] = "delivery" }
+local ACK_ON = { [C.NEAP_ACK_ON_RECEPTION] = "reception", [C.NEAP_ACK_ON_COMPLETION] = "completion",
+  [C.NEAP_ACK_ON_DELIVERY] = "delivery" }
 local GET = 1 -- enum neap_state_word
 
 -- ---- steps --------------------------------------------------------------------------------------
@@ -41,8 +42,8 @@ function steps.send(player, entry)
     options.to = name_of(player, entry[2], entry.to)
     if not options.to then return nil end
   end
-  if bit.band(flags, OOB) ~= 0 then options.oob = true end
-  if bit.band(flags, NO_RELIABILITY) ~= 0 then options.reliable = false end
+  if bit.band(flags, C.NEAP_OOB) ~= 0 then options.oob = true end
+  if bit.band(flags, C.NEAP_NO_RELIABILITY) ~= 0 then options.reliable = false end
   if entry.no_loopback then options.loopback = false end
   if entry.rsvp then
     options.rsvp, options.wait = ACK_ON[entry.ack_on] or true, false

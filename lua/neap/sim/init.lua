@@ -1,6 +1,7 @@
 -- sim: a world in virtual time.  The same channels, the same stacks, the same C code; time passes
 -- only while it is told to run, and the same seed and script give the same run.
 
+local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local Record = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
@@ -17,7 +18,6 @@ require "neap.debug.remote" -- Lets other members inspect the channels of this p
 local Sim = aliases.install(aliases.methods.sim, {})
 Sim.__index = Sim
 
-local DROP, DELAY, DUPLICATE = 0, 1, 2 -- enum neap_rule_act
 local HOUR = 3600e9
 local LOG_MAX = 10000000 -- packets
 local REPORT_LOG = 20000 -- of a run that is reported, unless log says another number
@@ -219,9 +219,9 @@ local function rule(sim, act, what, options)
 end
 
 -- What drop, delay or duplicate gave; and, as all below, a note on names that nobody has.
-function Sim:drop(options) return rule(self, DROP, "drop", options) end
-function Sim:delay(options) return rule(self, DELAY, "delay", options) end
-function Sim:duplicate(options) return rule(self, DUPLICATE, "duplicate", options) end
+function Sim:drop(options) return rule(self, C.NEAP_RULE_DROP, "drop", options) end
+function Sim:delay(options) return rule(self, C.NEAP_RULE_DELAY, "delay", options) end
+function Sim:duplicate(options) return rule(self, C.NEAP_RULE_DUPLICATE, "duplicate", options) end
 
 local function rule_id(id, what)
   if type(id) == "number" then return id end

@@ -15,6 +15,7 @@
 -- where `at` is "file:line".  Nothing is opened before everything was checked, attributes and
 -- promises by C (neap_stack_check), which gets lines that are numbers of places in this file.
 
+local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
@@ -25,7 +26,6 @@ local suggest = require "neap.base.suggest"
 
 local stack = {}
 
-local NAME_MAX = 64 -- NEAP_NAME_MAX
 local PLACES = stack_spec.PLACES
 
 local Description = {}
@@ -55,11 +55,11 @@ local function settings_of(given, at, problems)
   for _, name in ipairs(keys.sorted(given)) do
     local value = given[name]
     if name == "as" and type(value) == "string" and value:match "^[%a_][%w_]*$" and
-      #value < NAME_MAX then
+      #value < C.NEAP_NAME_MAX then
       as = value
     elseif name == "as" then
       told(problems, at, "as = %s: a layer is called by one word of at most %d letters",
-        type(value) == "string" and ("%q"):format(value) or tostring(value), NAME_MAX - 1)
+        type(value) == "string" and ("%q"):format(value) or tostring(value), C.NEAP_NAME_MAX - 1)
     elseif type(name) ~= "string" then
       told(problems, at, "a setting is written name = value, not %s", tostring(value))
     elseif name:find "%z" then

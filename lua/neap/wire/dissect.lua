@@ -11,6 +11,7 @@
 --
 -- What cannot be read has `fault`, the reason, beside everything that came before it.
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local form = require "neap.wire.field"
 local payload = require "neap.wire.payload"
@@ -22,13 +23,13 @@ local head_t = ffi.typeof "struct neap_wire_head"
 local message_t = ffi.typeof "struct neap_wire_message"
 local value_t = ffi.typeof "struct neap_wire_value"
 
-local LIST, MULTICAST = 1, 2
-local NULL_BODY, DIRECT_BODY = 1, 2
-local NESTING_MAX = 8
+local DIRECT_BODY = C.NEAP_DIRECT_BODY
 local WORDS_MAX = 127
 
-local names = { [0] = "bytes", "nio", "empty", "object", "long", "composite", "fragment",
-  "early_batch" }
+local names = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
+  [C.NEAP_TYPE_EMPTY] = "empty", [C.NEAP_TYPE_OBJECT] = "object", [C.NEAP_TYPE_LONG] = "long",
+  [C.NEAP_TYPE_COMPOSITE] = "composite", [C.NEAP_TYPE_FRAGMENT] = "fragment",
+  [C.NEAP_TYPE_EARLY_BATCH] = "early_batch" }
 local numbers = {}
 for number = 0, #names do numbers[names[number]] = number end
 
@@ -64,7 +65,7 @@ local nested -- below: the messages of a composite
 local function message_of(wire, depth)
   local got = message_t()
   lib.neap_wire_read(wire, got)
-  local null = has(got.marks, NULL_BODY) or got.type == numbers.empty
+  local null = has(got.marks, C.NEAP_NULL_BODY) or got.type == numbers.empty
   local message = {
     type = names[got.type],
     flags = got.flags,
@@ -96,7 +97,7 @@ local function bare(bytes, type_name, depth)
 end
 
 function nested(message, depth)
-  if depth > NESTING_MAX then return {}, "length" end
+  if depth > C.NEAP_NESTING_MAX then return {}, "length" end
   local count, at = form.read("i32", message.body)
   if message.type == "early_batch" then
     local from, used = form.read("addr", message.body:sub(at + 1))
@@ -124,8 +125,8 @@ function dissect.packet(bytes, version, wire)
   lib.neap_wire_read(wire, got)
   local packet = {
     version = got.version,
-    list = has(got.bits, LIST),
-    multicast = has(got.bits, MULTICAST),
+    list = has(got.bits, C.NEAP_PACKET_LIST),
+    multicast = has(got.bits, C.NEAP_PACKET_MULTICAST),
     messages = {},
   }
   if fault ~= 0 then
@@ -160,7 +161,7 @@ local function address(addr, keep)
 end
 
 local function fill(wire, message, keep)
-  local marks = (not message.body and NULL_BODY or 0) + (message.direct and DIRECT_BODY or 0)
+  local marks = (not message.body and C.NEAP_NULL_BODY or 0) + (message.direct and DIRECT_BODY or 0)
   local body = message.body or ""
   lib.neap_wire_fill(wire, numbers[message.type], message.flags, marks, body, #body)
   for _, header in ipairs(message.headers) do

@@ -13,6 +13,7 @@
 -- "raw:" with hex for the kinds that only relays make.  Texts are UTF-8; Java's two deviations
 -- (NUL, characters above U+FFFF) are turned.
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local java = require "neap.wire.mutf8"
 local slice = require "neap.wire.slice"
@@ -26,7 +27,7 @@ end
 local form = { lib = lib }
 local from_java, to_java = java.read, java.write
 
-local NONE, UUID, IP = 1, 2, 16
+local IP = C.NEAP_ADDR_IP
 local EXACT = 2 ^ 53
 
 local value_t = ffi.typeof "struct neap_wire_value"
@@ -72,8 +73,8 @@ form.from_java, form.to_java = from_java, to_java
 -- ---- addresses ----
 
 function form.addr(value)
-  if value.kind == NONE then return nil end
-  if value.kind == UUID or value.kind == IP then return ffi.string(value.text) end
+  if value.kind == C.NEAP_ADDR_NONE then return nil end
+  if value.kind == C.NEAP_ADDR_UUID or value.kind == IP then return ffi.string(value.text) end
   return ("raw:%02x%s"):format(value.kind, form.hex(ffi.string(value.at, value.len)))
 end
 
@@ -87,8 +88,8 @@ function form.put_addr(value, addr, keep)
     value.at = ffi.cast(byte_t, bytes) + 1
     value.len = #bytes - 1
   else
-    value.kind = not addr and NONE or addr:find "^%x+%-%x+%-" and UUID or IP
-    ffi.copy(value.text, (addr or ""):sub(1, 63))
+    value.kind = not addr and C.NEAP_ADDR_NONE or addr:find "^%x+%-%x+%-" and C.NEAP_ADDR_UUID or IP
+    ffi.copy(value.text, (addr or ""):sub(1, ffi.sizeof(value.text) - 1))
   end
   return value
 end

@@ -3,11 +3,15 @@
 -- `names` gives members names: { [address] = "ann" }.  Plain Lua of any version: `neap decode` says
 -- what the dissector for Wireshark, which holds this text, says.
 
+local C = require "neap.base.cdef"
+
 local shown = {}
 
-local flag_names = { { 1, "OOB" }, { 2, "DONT_BUNDLE" }, { 4, "NO_FC" }, { 16, "NO_RELIABILITY" },
-  { 32, "NO_TOTAL_ORDER" }, { 64, "NO_RELAY" }, { 128, "RSVP" }, { 256, "RSVP_NB" },
-  { 1024, "SKIP_BARRIER" }, { 2048, "SERIALIZED" } }
+local flag_names = { { C.NEAP_OOB, "OOB" }, { C.NEAP_DONT_BUNDLE, "DONT_BUNDLE" },
+  { C.NEAP_NO_FC, "NO_FC" }, { C.NEAP_NO_RELIABILITY, "NO_RELIABILITY" },
+  { C.NEAP_NO_TOTAL_ORDER, "NO_TOTAL_ORDER" }, { C.NEAP_NO_RELAY, "NO_RELAY" },
+  { C.NEAP_RSVP, "RSVP" }, { C.NEAP_RSVP_NB, "RSVP_NB" }, { C.NEAP_SKIP_BARRIER, "SKIP_BARRIER" },
+  { C.NEAP_SERIALIZED, "SERIALIZED" } }
 
 function shown.flags(flags)
   local names = {}

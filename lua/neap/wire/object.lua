@@ -5,6 +5,7 @@
 -- `code` is the type byte; it says what `kind` says, and if the value was boxed.  An object has
 -- its class id in `class` and its content, in bytes, in `value`; a string says if it is `ascii`.
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local form = require "neap.wire.field"
 
@@ -15,11 +16,15 @@ local byte_t = ffi.typeof "const uint8_t *"
 local object = {}
 
 local dialects = { buffer = 0, stream = 1 }
-local kinds = { [0] = "null", "bool", "byte", "char", "double", "float", "int", "long", "short" }
-local single = { [17] = "string", [18] = "bytes", [19] = "class", [50] = "object" }
+local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
+  [C.NEAP_VALUE_BYTE] = "byte", [C.NEAP_VALUE_CHAR] = "char", [C.NEAP_VALUE_DOUBLE] = "double",
+  [C.NEAP_VALUE_FLOAT] = "float", [C.NEAP_VALUE_INT] = "int", [C.NEAP_VALUE_LONG] = "long",
+  [C.NEAP_VALUE_SHORT] = "short", [C.NEAP_VALUE_STRING] = "string", [C.NEAP_VALUE_BYTES] = "bytes",
+  [C.NEAP_VALUE_CLASS] = "class", [C.NEAP_VALUE_OBJECT] = "object" }
 
 local function kind_of(code)
-  return code < 17 and kinds[math.ceil(code / 2)] or single[code]
+  -- Each primitive type has two consecutive codes.
+  return kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
 end
 
 -- nil and the reason, or the value and how many bytes it took.  Dialect: "buffer" or "stream".

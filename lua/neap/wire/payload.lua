@@ -13,19 +13,20 @@
 --
 -- Each kind is read and written by the same row here.
 
+local C = require "neap.base.cdef"
 local form = require "neap.wire.field"
 local object = require "neap.wire.object"
 
 local payload = {}
 
-local SERIALIZED = 2048
+local SERIALIZED = C.NEAP_SERIALIZED
 
 -- The content of objects by class id: a form or table; what is not here stays bytes.
-local classes = {
-  [1] = "ip", [4] = "view", [5] = "view_id", [6] = "merge_view", [7] = "record",
-  [8] = "join_rsp", [9] = "digest", [10] = "digest", [15] = "seqnos",
-}
-local PRIMITIVE = 21
+local classes = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
+  [C.NEAP_CLASS_VIEW_ID] = "view_id", [C.NEAP_CLASS_MERGE_VIEW] = "merge_view",
+  [C.NEAP_CLASS_RECORD] = "record", [C.NEAP_CLASS_JOIN_RSP] = "join_rsp",
+  [C.NEAP_CLASS_DIGEST] = "digest", [C.NEAP_CLASS_MUTABLE_DIGEST] = "digest",
+  [C.NEAP_CLASS_SEQNOS] = "seqnos" }
 
 local kinds = {}
 
@@ -81,7 +82,7 @@ kinds.value = {
 }
 
 local function content(class, bytes)
-  if class == PRIMITIVE then return object.read(bytes, "stream") end
+  if class == C.NEAP_CLASS_PRIMITIVE then return object.read(bytes, "stream") end
   if classes[class] then return form.read(classes[class], bytes) end
   return bytes, #bytes
 end
@@ -98,7 +99,7 @@ kinds.object = {
   write = function(given)
     if not given.class then return "\0" end
     local bytes = given.value
-    if given.class == PRIMITIVE then
+    if given.class == C.NEAP_CLASS_PRIMITIVE then
       bytes = object.write(given.value, "stream")
     elseif classes[given.class] then
       bytes = form.write(classes[given.class], given.value)
@@ -107,22 +108,21 @@ kinds.object = {
   end,
 }
 
-local gms = {
-  [2] = "join_rsp", [5] = "view_digest", [6] = "addrs", [7] = "view_digest", [8] = "view_digest",
-  [14] = "view_digest", [15] = "view_digest", [16] = "view_id_opt",
-}
-local PING_CLASS, GMS_CLASS, MERGE_CLASS = 53, 55, 75
+local gms = { [C.NEAP_GMS_JOIN_RSP] = "join_rsp", [C.NEAP_GMS_VIEW] = "view_digest",
+  [C.NEAP_GMS_MERGE_REQ] = "addrs", [C.NEAP_GMS_MERGE_RSP] = "view_digest",
+  [C.NEAP_GMS_INSTALL_MERGE] = "view_digest", [C.NEAP_GMS_DIGEST_RSP] = "view_digest",
+  [C.NEAP_GMS_INSTALL_DIGEST] = "view_digest", [C.NEAP_GMS_GET_VIEW] = "view_id_opt" }
 
 -- The kind of payload that this message should have, or nil.
 function payload.kind(message)
   if message.type == "object" or message.type == "long" then return message.type end
   if message.type ~= "bytes" or not message.body then return nil end
   for _, header in ipairs(message.headers) do
-    if header.class == PING_CLASS then return "records" end
-    if header.class == GMS_CLASS then
+    if header.class == C.NEAP_PING_CLASS then return "records" end
+    if header.class == C.NEAP_GMS_CLASS then
       return #message.body > 0 and gms[header.fields.type] or nil
     end
-    if header.class == MERGE_CLASS and #message.body > 0 then return "view_rsp" end
+    if header.class == C.NEAP_MERGE_CLASS and #message.body > 0 then return "view_rsp" end
   end
   if message.flags >= SERIALIZED and message.flags % (2 * SERIALIZED) >= SERIALIZED then
     return "value"

@@ -9,6 +9,7 @@
 -- Decoding is total, as in C: a cursor that runs out of bytes, or meets what cannot be, remembers
 -- the first fault and gives zeros from then on.  Every count is held against what is left.
 
+local C = require "neap.base.cdef"
 local java = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
 local rows = require "neap.rows_of_headers"
@@ -19,12 +20,14 @@ local reader = {}
 
 local fault, left, u8, u16, i16, i32 = scalar.fault, scalar.left, scalar.u8, scalar.u16,
   scalar.i16, scalar.i32
-local NESTING_MAX = 8
-local SHORTEST_MESSAGE, SHORTEST_HEADER = 7, 4
-local OWN = 1024 -- ids from here on are ours, with a length in front
 
-local types = { [0] = "bytes", "nio", "empty", "object", "long", "composite", "fragment",
-  "early_batch" }
+-- Uses arithmetic because the bit operations differ between Wireshark's Lua versions.
+local function has_bit(value, mask) return math.floor(value / mask) % 2 == 1 end
+
+local types = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
+  [C.NEAP_TYPE_EMPTY] = "empty", [C.NEAP_TYPE_OBJECT] = "object", [C.NEAP_TYPE_LONG] = "long",
+  [C.NEAP_TYPE_COMPOSITE] = "composite", [C.NEAP_TYPE_FRAGMENT] = "fragment",
+  [C.NEAP_TYPE_EARLY_BATCH] = "early_batch" }
 
 -- ---- forms ----
 
@@ -162,7 +165,7 @@ local function present(field, fields)
   if type(value) == "boolean" then value = value and 1 or 0 end
   if field.values then return field.values[value] or false end
   for _, bit in ipairs(field.bits) do
-    if math.floor(value / bit) % 2 == 1 then return true end
+    if has_bit(value, bit) then return true end
   end
   return false
 end
@@ -215,7 +218,7 @@ end
 local function read_header(c, message, seen)
   local at, protocol, class = c.at, u16(c), u16(c)
   local row = rows.headers[protocol .. " " .. class]
-  local own = protocol >= OWN and class >= OWN
+  local own = protocol >= C.NEAP_EXT_HEADERS and class >= C.NEAP_EXT_HEADERS
   if c.fault then return end
   if not row then
     if not own then return fault(c, "header") end
@@ -247,17 +250,19 @@ local function read_messages(c, count, depth)
   return all
 end
 
-local contents = { [1] = "ip", [4] = "view", [5] = "view_id", [6] = "merge_view", [7] = "record",
-  [8] = "join_rsp", [9] = "digest", [10] = "digest", [15] = "seqnos" }
-local MESSAGE, PRIMITIVE = 3, 21
+local contents = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
+  [C.NEAP_CLASS_VIEW_ID] = "view_id", [C.NEAP_CLASS_MERGE_VIEW] = "merge_view",
+  [C.NEAP_CLASS_RECORD] = "record", [C.NEAP_CLASS_JOIN_RSP] = "join_rsp",
+  [C.NEAP_CLASS_DIGEST] = "digest", [C.NEAP_CLASS_MUTABLE_DIGEST] = "digest",
+  [C.NEAP_CLASS_SEQNOS] = "seqnos" }
 
 local function skip_content(c, class, depth)
-  if depth > NESTING_MAX then return fault(c, "length") end
+  if depth > C.NEAP_NESTING_MAX then return fault(c, "length") end
   if contents[class] then
     take(c, contents[class])
-  elseif class == MESSAGE then
+  elseif class == C.NEAP_CLASS_MESSAGE then
     read_message(c, 0, {}, depth + 1)
-  elseif class == PRIMITIVE then
+  elseif class == C.NEAP_CLASS_PRIMITIVE then
     scalar.object(c, "stream", skip_content, depth)
   elseif scalar.addr_classes[class] then
     scalar.addr_class(c, class)
@@ -310,7 +315,7 @@ end
 local whole_bodies = { object = true, long = true, composite = true, early_batch = true }
 
 local function read_body(c, message, depth)
-  if depth > NESTING_MAX then return fault(c, "length") end
+  if depth > C.NEAP_NESTING_MAX then return fault(c, "length") end
   local at = c.at
   bodies[message.type](c, message, depth)
   if c.fault then return end
@@ -325,13 +330,13 @@ end
 function read_message(c, number, list, depth)
   local at, lead = c.at, u8(c)
   if not types[number] then return fault(c, "type") end
-  if lead > 3 then return fault(c, "value") end
+  if lead > C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC then return fault(c, "value") end
   local message = { type = types[number], flags = i16(c), dest = list.dest, src = list.src,
-    own_src = lead >= 2, headers = {}, at = at }
-  if lead % 2 == 1 then message.dest = scalar.addr(c) end
-  if lead >= 2 then message.src = scalar.addr(c) end
+    own_src = has_bit(lead, C.NEAP_LEAD_SRC), headers = {}, at = at }
+  if has_bit(lead, C.NEAP_LEAD_DEST) then message.dest = scalar.addr(c) end
+  if has_bit(lead, C.NEAP_LEAD_SRC) then message.src = scalar.addr(c) end
   local count, seen = i16(c), {}
-  if count < 0 or count > left(c) / SHORTEST_HEADER then return fault(c, "length") end
+  if count < 0 or count > left(c) / C.NEAP_HEADER_MIN_SIZE then return fault(c, "length") end
   while count > 0 and not c.fault do
     read_header(c, message, seen)
     count = count - 1
@@ -350,7 +355,7 @@ local function read_list_head(c, packet)
   if len < -1 then fault(c, "length") end
   local cluster = len >= 0 and scalar.bytes(c, len) or nil
   local count = i32(c)
-  if count < 0 or count > left(c) / SHORTEST_MESSAGE then fault(c, "length") end
+  if count < 0 or count > left(c) / C.NEAP_MESSAGE_MIN_SIZE then fault(c, "length") end
   if not c.fault then packet.dest, packet.src, packet.cluster = dest, src, cluster end
   return count
 end
@@ -358,7 +363,8 @@ end
 function reader.packet(bytes)
   local c = scalar.cursor(bytes)
   local version, bits = u16(c), u8(c)
-  local packet = { version = version, list = bits % 2 == 1, multicast = bits % 4 >= 2,
+  local packet = { version = version, list = has_bit(bits, C.NEAP_PACKET_LIST),
+    multicast = has_bit(bits, C.NEAP_PACKET_MULTICAST),
     messages = {} }
   local count = 1
   if packet.list and not c.fault then count = read_list_head(c, packet) end

@@ -4,6 +4,7 @@
 -- A cursor is { bytes, at, last, fault }.  Numbers are exact: those beyond 2^53 are what
 -- `scalar.wide(low, high)` makes of their halves, and `scalar.add` of a sum.
 
+local C = require "neap.base.cdef"
 local java = require "neap.wire.mutf8"
 
 local scalar = {}
@@ -159,7 +160,9 @@ local function site(c)
   end
 end
 
-local UUID, EXTENDED, SITE, SITE_MASTER, FLAGS, NUMBER = 11, 12, 13, 14, 19, 22
+local UUID, EXTENDED = C.NEAP_CLASS_UUID, C.NEAP_CLASS_EXTENDED_UUID
+local SITE, SITE_MASTER = C.NEAP_CLASS_SITE_UUID, C.NEAP_CLASS_SITE_MASTER
+local FLAGS, NUMBER = C.NEAP_CLASS_FLAGS_UUID, C.NEAP_CLASS_NUMBER
 scalar.addr_classes = { [UUID] = function() end, [EXTENDED] = extension, [SITE] = site,
   [SITE_MASTER] = site, [FLAGS] = function(c) scalar.compressed(c, 4) end, [NUMBER] = false }
 
@@ -171,7 +174,7 @@ end
 
 local function raw(c, kind)
   local at, class = c.at, SITE
-  if kind == 0 then
+  if kind == C.NEAP_ADDR_OTHER then
     class = scalar.u16(c)
     if class == UUID or class == SITE or class == SITE_MASTER then fault(c, "address") end
   end
@@ -185,24 +188,27 @@ end
 -- As neap.form shows addresses; nil for none.
 function scalar.addr(c)
   local kind = scalar.u8(c)
-  if kind == 16 then return scalar.ip(c) end
-  if kind == 0 or kind == 4 or kind == 8 then
+  if kind == C.NEAP_ADDR_IP then return scalar.ip(c) end
+  if kind == C.NEAP_ADDR_OTHER or kind == C.NEAP_ADDR_SITE or kind == C.NEAP_ADDR_SITE_MASTER then
     if not c.fault then return raw(c, kind) end
-  elseif kind == 2 then
+  elseif kind == C.NEAP_ADDR_UUID then
     local bytes = scalar.bytes(c, 16)
     if c.fault then return nil end
     local text = hex(bytes:sub(9, 16) .. bytes:sub(1, 8)) -- the low half comes first
     return ("%s-%s-%s-%s-%s"):format(text:sub(1, 8), text:sub(9, 12), text:sub(13, 16),
       text:sub(17, 20), text:sub(21))
-  elseif kind ~= 1 then
+  elseif kind ~= C.NEAP_ADDR_NONE then
     fault(c, "address")
   end
 end
 
 -- ---- values behind a type byte ----
 
-local kinds = { [0] = "null", "bool", "byte", "char", "double", "float", "int", "long", "short" }
-local single = { [17] = "string", [18] = "bytes", [19] = "class", [50] = "object" }
+local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
+  [C.NEAP_VALUE_BYTE] = "byte", [C.NEAP_VALUE_CHAR] = "char", [C.NEAP_VALUE_DOUBLE] = "double",
+  [C.NEAP_VALUE_FLOAT] = "float", [C.NEAP_VALUE_INT] = "int", [C.NEAP_VALUE_LONG] = "long",
+  [C.NEAP_VALUE_SHORT] = "short", [C.NEAP_VALUE_STRING] = "string", [C.NEAP_VALUE_BYTES] = "bytes",
+  [C.NEAP_VALUE_CLASS] = "class", [C.NEAP_VALUE_OBJECT] = "object" }
 
 -- IEEE 754, from the upper 32 bits and those below.
 local function real(top, low, exponent_bits)
@@ -257,7 +263,8 @@ end
 -- `skip(c, class, depth)` passes over the content of an object.
 function scalar.object(c, dialect, skip, depth)
   local code = scalar.u8(c)
-  local kind = code < 17 and kinds[math.ceil(code / 2)] or single[code]
+  -- Each primitive type has two consecutive codes.
+  local kind = kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
   if not kind then return fault(c, "java") end
   local read = { code = code, kind = kind }
   if kind == "object" then

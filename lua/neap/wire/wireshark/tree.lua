@@ -11,6 +11,7 @@
 -- is ours when it begins with a greeting; its frames are packets, or, of a failure detector,
 -- messages alone, which the first byte tells.
 
+local C = require "neap.base.cdef"
 local reader = require "neap.wire.wireshark.reader"
 local rows = require "neap.rows_of_headers"
 local scalar = require "neap.wire.wireshark.scalar"
@@ -18,7 +19,8 @@ local shown = require "neap.wire.format"
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
 local FRAME_MAX = 16 * 1024 * 1024 -- longer ones are no frames of ours
-local ALONE_MOST = 3 -- the first byte of a message alone; versions begin with more
+-- Largest first byte of a bare message. The version that starts a packet is always larger.
+local ALONE_MOST = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 local INFO_MESSAGES = 3
 
 scalar.wide = function(low, high) return Int64.new(low, high) end
@@ -91,7 +93,7 @@ for _, ids in ipairs(rows.headers) do
   by_row[ids] = {}
   for _, field in ipairs(row.fields) do
     by_row[ids][field.name] = { form = field.form, field = field_of(row, tonumber(
-      ids:match "^%d+") >= 1024, field) }
+      ids:match "^%d+") >= C.NEAP_EXT_HEADERS, field) }
   end
 end
 neap.fields, neap.experts = all, { broken }
