@@ -148,7 +148,7 @@ function Calls:call(to, name, args, options)
   if not text then errors.raise("%s", problem) end
   self.world:check_can_wait "call"
   if self.count >= PENDING_MAX then
-    return nil, "%d calls are already pending", ("%d calls wait already"):format(self.count)
+    return nil, "would block", ("%d calls are already pending"):format(self.count)
   end
   local results, by_address, detail = targets(self, to, options.loopback)
   if not results then return nil, by_address, detail end
@@ -163,7 +163,7 @@ function Calls:call(to, name, args, options)
     call.inspects and "@" or "?", serialize.write(call.id), serialize.write(name), text),
     options.loopback)
   self.world:wait(call.waiter, limit > 0 and limit or nil)
-  fail_call(self, call, "timed out after ", "not within " .. tostring(options.timeout or TIMEOUT))
+  fail_call(self, call, "no answer", "timed out after " .. tostring(options.timeout or TIMEOUT))
   return outcome(to, results)
 end
 
@@ -342,7 +342,7 @@ function Calls:on_reset(address)
   self.replied[address] = nil
   self.world:spawn(function()
     for _, id in ipairs(ring) do
-      reply_error(self, address, id, "reset", "its answer is lost")
+      reply_error(self, address, id, "reset", "the reply was lost")
     end
   end)
 end

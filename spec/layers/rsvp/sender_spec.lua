@@ -284,7 +284,7 @@ describe("rsvp, waits that could never end", function()
     end }
     g.ann:send "first"
     g.sim:run "2s"
-    assert.same({ nil, "refused", "would wait for itself; use neap.spawn or wait = false" }, result)
+    assert.same({ nil, "refused", "the message callback would wait for itself; use neap.spawn or wait = false" }, result)
     assert.is_true(late[1])
     assert.equal("refused", bobs[2])
     assert.matches("two members could deadlock", bobs[3])

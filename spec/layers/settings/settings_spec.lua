@@ -487,7 +487,7 @@ describe("undo for all", function()
     local g = settings_group.group {}
     set_all(g, "bob", { stable = { interval = "5s" } })
     set_all(g, "cho", { stable = { interval = "6s" } })
-    assert.same({ nil, "refused", "stable.interval is 6s now, set by cho since" },
+    assert.same({ nil, "refused", "stable.interval has since been set to 6s by cho" },
       { g:call(function() return g.bob.stack:undo() end) })
     assert.is_true(g:call(function() return g.cho.stack:undo() end))
     assert.is_true(g:call(function() return g.bob.stack:undo() end))

@@ -280,7 +280,7 @@ describe("join", function()
       { stak = "lan" })
     fails("join: option 'stack' is required", sim.join, sim, "g", {})
     fails("a group has a name", sim.join, sim, "", { stack = "bare" })
-    fails("a name is a string", sim.join, sim, "g", { stack = "bare", name = 5 })
+    fails("option 'name' must be a string", sim.join, sim, "g", { stack = "bare", name = 5 })
   end)
 
   it("opens nothing when a handler is wrong", function()

@@ -79,7 +79,7 @@ describe("neap.call", function()
     end)
     assert.equal("ann=ann bob=no answer cho=cho", shown(answers))
     assert.equal(300e6, ended - began)
-    assert.equal("not within 300ms", answers.bob.detail)
+    assert.equal("timed out after 300ms", answers.bob.detail)
     sim:resume "bob"
     local value, code = in_sim(sim, function()
       return neap.call(m.ann, "bob", "slow", "2s", { timeout = "1s" })
@@ -115,7 +115,7 @@ describe("neap.call", function()
     assert.truthy(detail:find("rpc_spec.lua:%d+: no tea$"), detail)
     assert.equal("error", (select(2, told("bad", { 1 }))))
     _, code, detail = told "odd"
-    assert.equal("error: its result.at.1: cannot serialize a function", code .. ": " .. detail)
+    assert.equal("error: result.at.1: cannot serialize a function", code .. ": " .. detail)
     _, code, detail = told "nam"
     assert.equal("refused: bob does not serve 'nam' (did you mean 'name'?)", code .. ": " .. detail)
     neap.serve(m.bob, "bad", nil)
@@ -237,7 +237,7 @@ describe("neap.call", function()
     fails("call: expected a channel", neap.call, "ann", "bob", "x")
     fails("serve: expected a function or nil", neap.serve, m.ann, "x", 1)
     fails("name must be a string of 1 to 64 bytes", neap.serve, m.ann, "", print)
-    fails("no option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
+    fails("unknown option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
     fails("args.1: cannot serialize a function", neap.call, m.ann, "bob", "x", { print })
     fails("call", neap.call, m.ann, "bob", "name") -- Outside a coroutine.

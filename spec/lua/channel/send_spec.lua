@@ -254,7 +254,8 @@ describe("a synchronous send", function()
     end)
     m.ann:send "first"
     sim:run "1s"
-    assert.same({ nil, "refused", "would wait for itself; use neap.spawn or wait = false" }, result)
+    assert.same({ nil, "refused",
+      "the message callback would wait for itself; use neap.spawn or wait = false" }, result)
     assert.equal("refused", patient[2])
   end)
 
@@ -331,7 +332,7 @@ describe("flush_sent", function()
   end)
 
   it("is called inside a coroutine, with options it knows", function()
-    fails("flush_sent waits", m.ann.flush_sent, m.ann)
+    fails("flush_sent may yield", m.ann.flush_sent, m.ann)
     fails("flush_sent: options must be a table", m.ann.flush_sent, m.ann, "bob")
     fails("flush_sent: options must be a table", m.ann.flush_sent, m.ann, false)
     local ok, problem = in_sim(sim, function()

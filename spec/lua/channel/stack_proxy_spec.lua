@@ -30,7 +30,7 @@ describe("an attribute", function()
     fails('stable.interval: cannot read "5" as a time such as "50ms": a number needs a unit',
       function() m.ann.stack.stable.interval = 5 end)
     fails("number or boolean, got table", function() m.ann.stack.stable.interval = {} end)
-    fails('"${X}" is not replaced', function() m.ann.stack.stable.interval = "${X}" end)
+    fails('"${X}" is not expanded', function() m.ann.stack.stable.interval = "${X}" end)
     assert.equal("10s", tostring(m.ann.stack.stable.interval))
   end)
 
@@ -257,7 +257,7 @@ describe("stack:undo", function()
     local journal = m.ann.stack:journal()
     assert.is_true(journal[1].undone and journal[2].undo)
     assert.truthy(tostring(journal):match
-      "^[%d.]+m?s ann: stable.interval 20s %-> 5s %(.-%) %[taken back%]\n"
+      "^[%d.]+m?s ann: stable.interval 20s %-> 5s %(.-%) %[undone%]\n"
       .. "[%d.]+m?s ann, undo: stable.interval 5s %-> 20s %(.-%)$", tostring(journal))
     for n = 1, 300 do m.ann.nakack.window_messages = 100 + n end
     journal = m.ann.stack:journal()
