@@ -1,4 +1,4 @@
--- lan: what a group on one network wants.  Stays on this host until `udp.bind` names an interface.
+-- lan: what a group on one network wants.  Stays on this host until `udp.bind_addr` names an interface.
 
 return stack "lan" {
   "Reliable messages in a group on one network, with views and synchronous sends.",

@@ -47,8 +47,6 @@ static const struct {
   {"ack_on_delivery", "ack_on"},
   {"mcast_addr", "group"},
   {"mcast_port", "group"},
-  {"bind_port", "port"},
-  {"ip_ttl", "ttl"},
 };
 
 const char *neap_attr_nearest(const struct neap_class *class, const char *name)

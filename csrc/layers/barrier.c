@@ -9,7 +9,7 @@
  *   OPEN      what was held rises, in order; `max_close_time` opens by itself
  *
  * Held are messages that a reliable layer numbered, so they are not applied and not reported: their
- * senders' windows fill, and beyond `hold_bytes` nothing at all is reported.  It stands above the
+ * senders' windows fill, and beyond `max_buffered_bytes` nothing at all is reported.  It stands above the
  * membership: views, stability and their like pass.  So do unicasts that may overtake, what is
  * flagged to skip barriers, and the unicasts of the one member that the closer names.
  *
@@ -33,12 +33,12 @@ struct place {
 struct barrier {
   struct neap_layer layer;
   /* params */
-  uint64_t max_close_time, drain_timeout, hold_bytes;
+  uint64_t max_close_time, drain_timeout, max_buffered_bytes;
   /* gauges */
   bool closed, drained;
-  uint64_t held, held_count;
+  uint64_t buffered_bytes, buffered;
   /* counters */
-  uint64_t closings, late, opened_itself, waited, passed, again_count, pushed_back;
+  uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
   uint64_t number;         /* of who closed it */
   struct neap_peer *hole;  /* counted: its unicasts pass */
@@ -59,27 +59,38 @@ struct barrier {
 static const struct neap_attr barrier_attrs[] = {
   {NEAP_PARAM, "max_close_time", AT(max_close_time), "ns", NEAP_S(60), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "It opens by itself after that long; a layer that closed it gives up what it closed it "
-           "for, and opens it. 0: never. What is closed keeps its time."},
+    .doc = "Maximum time the barrier stays closed. It is then reopened, and the operation that "
+           "closed it is aborted. 0 means no limit. A change applies the next time it closes."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "How long callbacks may take to return before a closing counts as failed, where who "
-           "closes does not say. 0: as long as it takes."},
-  {NEAP_PARAM, "hold_bytes", AT(hold_bytes), "bytes", 8000000, 1000, (uint64_t)1 << 40,
-    .live = NEAP_NOW, .doc = "Held messages, before their senders are made to wait by silence."},
-  {NEAP_GAUGE, "closed", AT(closed), "", .type = NEAP_BOOL, .doc = "It is closed."},
+    .doc = "Default time to wait for running message callbacks to return when the barrier "
+           "closes; after that the close fails. 0 means no limit."},
+  {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
+    (uint64_t)1 << 40, .live = NEAP_NOW,
+    .doc = "Bytes that the closed barrier buffers before it applies backpressure to the senders."},
+  {NEAP_GAUGE, "closed", AT(closed), "", .type = NEAP_BOOL,
+    .doc = "True while the barrier is closed."},
   {NEAP_GAUGE, "drained", AT(drained), "", .type = NEAP_BOOL,
-    .doc = "It is closed, and the application is done with what rose before."},
-  {NEAP_GAUGE, "held", AT(held), "bytes", .doc = "Wait until it opens."},
-  {NEAP_GAUGE, "held_messages", AT(held_count), "messages", .doc = "Wait until it opens."},
-  {NEAP_COUNTER, "closings", AT(closings), "times", .doc = "It was closed."},
-  {NEAP_COUNTER, "late", AT(late), "times", .doc = "Callbacks had not returned in time."},
-  {NEAP_COUNTER, "opened_itself", AT(opened_itself), "times", .doc = "It was closed for too long."},
-  {NEAP_COUNTER, "waited", AT(waited), "messages", .doc = "Were held."},
-  {NEAP_COUNTER, "passed", AT(passed), "messages", .doc = "Rose while it was closed."},
-  {NEAP_COUNTER, "again", AT(again_count), "messages",
-    .doc = "Came again for a state though they were held; freed."},
-  {NEAP_COUNTER, "pushed_back", AT(pushed_back), "times", .doc = "Used up hold_bytes."},
+    .doc = "True if the barrier is closed and the application has processed all earlier "
+           "messages."},
+  {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
+    .doc = "Size of the messages buffered until the barrier opens."},
+  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+    .doc = "Messages buffered until the barrier opens."},
+  {NEAP_COUNTER, "closes", AT(closes), "times", .doc = "Times the barrier was closed."},
+  {NEAP_COUNTER, "drain_timeouts", AT(drain_timeouts), "times",
+    .doc = "Times message callbacks were still running when the drain timeout expired."},
+  {NEAP_COUNTER, "forced_opens", AT(forced_opens), "times",
+    .doc = "Times the barrier stayed closed for longer than max_close_time."},
+  {NEAP_COUNTER, "delayed", AT(delayed), "messages",
+    .doc = "Messages that had to wait for the barrier to open."},
+  {NEAP_COUNTER, "passed", AT(passed), "messages",
+    .doc = "Messages that were allowed through the closed barrier."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
+    .doc = "Messages replayed for a state transfer and dropped because they were already "
+           "buffered."},
+  {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
+    .doc = "Times the buffer reached max_buffered_bytes."},
   {NEAP_END},
 };
 
@@ -95,7 +106,7 @@ static void push_back(struct barrier *b, bool full)
 {
   if (b->full == full) return;
   b->full = full;
-  b->pushed_back += full;
+  b->backpressure_events += full;
   struct neap_event event = {.kind = full ? NEAP_EVENT_HOLD : NEAP_EVENT_RELEASE, .number = PUSH};
   neap_event_down(&b->layer, &event);
 }
@@ -115,14 +126,14 @@ static void hold(struct barrier *b, struct neap_msg *m)
   bool again = m->marks & NEAP_REPLAYED;
   struct place *p = m->to || neap_oob(m) || again ? NULL : neap_peer_state(&b->layer, m->from);
   if (again && is_held(b, m)) {
-    b->again_count++;
+    b->duplicates++;
     neap_msg_free(m);
     return;
   }
   if (p && !p->seen) *p = (struct place){true, m->seqno};
-  b->held += m->len;
-  b->held_count++;
-  b->waited++;
+  b->buffered_bytes += m->len;
+  b->buffered++;
+  b->delayed++;
   neap_batch_push(again ? &b->again : &b->waiting, m);
 }
 
@@ -143,7 +154,7 @@ static void shut(struct barrier *b, const struct neap_event *close)
   b->frozen = close->flag;
   b->closed = true;
   b->drained = false;
-  b->closings++;
+  b->closes++;
   if (time) neap_timer_start(&b->layer, &b->drain, time);
   if (b->max_close_time) neap_timer_start(&b->layer, &b->limit, b->max_close_time);
   struct neap_event event = {.kind = NEAP_EVENT_DRAIN, .number = b->number, .flag = b->frozen};
@@ -156,7 +167,7 @@ static void unlock(struct barrier *b)
   struct place *p;
   neap_each_peer (&b->layer, p) *p = (struct place){0};
   b->waiting = b->again = (struct neap_batch){0};
-  b->held = b->held_count = 0;
+  b->buffered_bytes = b->buffered = 0;
   b->closed = b->drained = false;
   neap_timer_stop(&b->drain);
   neap_timer_stop(&b->limit);
@@ -179,7 +190,7 @@ static void drain_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)timer;
-  b->late++;
+  b->drain_timeouts++;
   say(b, NEAP_TIMEOUT);
 }
 
@@ -187,7 +198,7 @@ static void limit_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)timer;
-  b->opened_itself++;
+  b->forced_opens++;
   if (b->number & BY_HAND) {
     neap_warn(layer, NULL, "nobody opened it in time: it is open now");
     unlock(b);
@@ -225,7 +236,7 @@ static void barrier_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &out);
-  if (b->held > b->hold_bytes) push_back(b, true);
+  if (b->buffered_bytes > b->max_buffered_bytes) push_back(b, true);
 }
 
 static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -289,8 +300,8 @@ static void barrier_check(const struct neap_layer *layer)
   uint64_t held = 0;
   for (const struct neap_msg *m = b->waiting.first; m; m = m->next) held += m->len;
   for (const struct neap_msg *m = b->again.first; m; m = m->next) held += m->len;
-  NEAP_ASSERT(held == b->held && b->held_count == b->waiting.count + b->again.count);
-  NEAP_ASSERT(b->closed || (!b->held_count && !b->hole && !b->drained && !b->full && !b->frozen));
+  NEAP_ASSERT(held == b->buffered_bytes && b->buffered == b->waiting.count + b->again.count);
+  NEAP_ASSERT(b->closed || (!b->buffered && !b->hole && !b->drained && !b->full && !b->frozen));
   NEAP_ASSERT(b->closed || (!b->stored && !b->ended));
 }
 
@@ -304,7 +315,7 @@ static int op_close(struct neap_layer *layer, const char *argument, struct neap_
     snprintf(result->error, sizeof result->error, "barrier is already closed");
     return NEAP_REFUSED;
   }
-  shut(b, &(struct neap_event){.number = BY_HAND | b->closings});
+  shut(b, &(struct neap_event){.number = BY_HAND | b->closes});
   return 0;
 }
 
@@ -312,7 +323,7 @@ static int op_open(struct neap_layer *layer, const char *argument, struct neap_r
 {
   struct barrier *b = (struct barrier *)layer;
   (void)argument;
-  neap_result_uint(result, NULL, b->held_count);
+  neap_result_uint(result, NULL, b->buffered);
   if (b->closed) unlock(b);
   return 0;
 }

@@ -53,11 +53,12 @@ struct event_line {
 
 struct fd_all {
   struct neap_layer layer;
-  uint64_t timeout, interval;                                             /* params */
-  uint64_t suspects;                                                      /* gauge */
-  uint64_t sent, received, spared, raised, taken_back, pauses, strangers; /* counters */
-  uint64_t due; /* when the tick should come */
-  bool talked;  /* a multicast was sent since the last tick */
+  uint64_t timeout, interval; /* params */
+  uint64_t suspects;          /* gauge */
+  uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed, suspected, unsuspected,
+    local_pauses, non_members_seen; /* counters */
+  uint64_t due;                     /* when the tick should come */
+  bool talked;                      /* a multicast was sent since the last tick */
   uint64_t lines;
   struct event_line history[HISTORY];
   struct neap_timer tick;
@@ -67,23 +68,30 @@ struct fd_all {
 static const struct neap_attr fd_all_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(40), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Silence after which a member is suspected, looked at every interval. Up to 2.5 times "
-           "that while most of the view is silent: it may be this member that is cut off."},
+    .doc = "Time without traffic from a member after which it is suspected. Extended by a factor "
+           "of up to 2.5 while most members are silent, since this member may be the isolated "
+           "one."},
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Between two heartbeats, and two looks at the silent ones; the next is that far from "
-           "the change. More than a quarter of `timeout` counts as a quarter."},
-  {NEAP_GAUGE, "suspects", AT(suspects), "members", .doc = "Suspected now."},
-  {NEAP_COUNTER, "heartbeats_sent", AT(sent), "messages", .doc = "Sent."},
-  {NEAP_COUNTER, "heartbeats_received", AT(received), "messages", .doc = "Received."},
-  {NEAP_COUNTER, "heartbeats_spared", AT(spared), "messages",
-    .doc = "Not sent: another multicast was a sign of life already."},
-  {NEAP_COUNTER, "suspected", AT(raised), "members", .doc = "Suspicions raised."},
-  {NEAP_COUNTER, "unsuspected", AT(taken_back), "members", .doc = "Of these, taken back."},
-  {NEAP_COUNTER, "pauses", AT(pauses), "pauses",
-    .doc = "This member was stopped for an interval or longer; everybody got a full timeout."},
-  {NEAP_COUNTER, "strangers", AT(strangers), "members",
-    .doc = "Multicasts from outside the view, counted once per interval and sender."},
+    .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of "
+           "`timeout`. A change restarts the timer."},
+  {NEAP_GAUGE, "suspects", AT(suspects), "members",
+    .doc = "Members currently suspected of having failed."},
+  {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
+    .doc = "Heartbeats multicast by this member."},
+  {NEAP_COUNTER, "heartbeats_received", AT(heartbeats_received), "messages",
+    .doc = "Heartbeats received."},
+  {NEAP_COUNTER, "heartbeats_suppressed", AT(heartbeats_suppressed), "messages",
+    .doc = "Heartbeats omitted because this member had recently sent another multicast."},
+  {NEAP_COUNTER, "suspected", AT(suspected), "members",
+    .doc = "Times a member was suspected of having failed."},
+  {NEAP_COUNTER, "unsuspected", AT(unsuspected), "members",
+    .doc = "Suspicions that were withdrawn."},
+  {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
+    .doc = "Times this process was paused for at least one interval, which restarts every "
+           "member's timeout."},
+  {NEAP_COUNTER, "non_members_seen", AT(non_members_seen), "times",
+    .doc = "Times a non-member was seen multicasting, counted once per sender and interval."},
   {NEAP_END},
 };
 
@@ -117,7 +125,7 @@ static void suspect(struct fd_all *f, struct life *l)
   l->suspected = true;
   l->told = false;
   f->suspects++;
-  f->raised++;
+  f->suspected++;
   note(f, l->peer, true);
   raise(f, l, NEAP_EVENT_SUSPECT);
 }
@@ -134,18 +142,18 @@ static void take_back(struct fd_all *f, struct life *l)
 {
   l->suspected = false;
   f->suspects--;
-  f->taken_back++;
+  f->unsuspected++;
   note(f, l->peer, false);
 }
 
 static void heartbeat(struct fd_all *f)
 {
   if (f->talked) {
-    f->spared++;
+    f->heartbeats_suppressed++;
   } else {
     struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
     neap_heartbeat_hdr_put(m, &f->layer);
-    f->sent++;
+    f->heartbeats_sent++;
     neap_pass_down_msg(&f->layer, m);
   }
   f->talked = false;
@@ -182,7 +190,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t now = neap_now(layer), limit = patience(f);
   bool paused = now - f->due >= pace(f);
   (void)timer;
-  f->pauses += paused;
+  f->local_pauses += paused;
   heartbeat(f);
   neap_each_peer (layer, l) {
     if (l->suspected) tell_lasting(f, l);
@@ -229,7 +237,7 @@ static void heard(struct fd_all *f, struct neap_msg *m)
   } else {
     if (l->heard && now - l->heard < pace(f)) return;
     l->heard = now;
-    f->strangers++;
+    f->non_members_seen++;
   }
   struct neap_event event = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
   snprintf(event.text, sizeof event.text, "it was heard");
@@ -251,7 +259,7 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
       continue;
     }
-    f->received++;
+    f->heartbeats_received++;
     neap_msg_free(m);
   }
   neap_pass_up(layer, &out);

@@ -28,8 +28,8 @@ struct peer {
 
 struct fifo {
   struct neap_layer layer;
-  uint64_t window, patience;     /* params */
-  uint64_t held, skipped, stale; /* metrics */
+  uint64_t window, gap_timeout;      /* params */
+  uint64_t buffered, skipped, stale; /* metrics */
   uint64_t next_down;
   struct neap_timer gap;
 };
@@ -37,12 +37,17 @@ struct fifo {
 #define AT(member) offsetof(struct fifo, member)
 static const struct neap_attr fifo_attrs[] = {
   {NEAP_PARAM, "window", AT(window), "messages", 64, 1, SLOTS, .live = NEAP_NOW,
-    .doc = "How far a sender may run ahead of a gap; what waits further ahead stays."},
-  {NEAP_PARAM, "patience", AT(patience), "ns", NEAP_MS(50), NEAP_MS(1), NEAP_S(60),
-    .live = NEAP_NOW, .doc = "How long a gap may stay open before it is given up, from the next."},
-  {NEAP_GAUGE, "held", AT(held), "messages", .doc = "Waiting behind a gap right now."},
-  {NEAP_COUNTER, "skipped", AT(skipped), "messages", .doc = "Never came; given up on."},
-  {NEAP_COUNTER, "stale", AT(stale), "messages", .doc = "Twice, or too late."},
+    .doc = "Maximum distance between a missing message and newer ones from the same sender "
+           "before the gap is skipped. Lowering it does not discard buffered messages."},
+  {NEAP_PARAM, "gap_timeout", AT(gap_timeout), "ns", NEAP_MS(50), NEAP_MS(1), NEAP_S(60),
+    .live = NEAP_NOW,
+    .doc = "Time to wait for a missing message before skipping it. A change applies the next "
+           "time the timer starts."},
+  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+    .doc = "Out-of-order messages buffered behind a gap."},
+  {NEAP_COUNTER, "skipped", AT(skipped), "messages", .doc = "Missing messages that were skipped."},
+  {NEAP_COUNTER, "stale", AT(stale), "messages",
+    .doc = "Messages dropped because they were duplicates or had already been skipped."},
   {NEAP_END},
 };
 
@@ -51,7 +56,7 @@ static void release(struct fifo *f, struct peer *p, struct neap_batch *out)
   struct neap_msg *m;
   while ((m = p->slot[p->next % SLOTS])) {
     p->slot[p->next++ % SLOTS] = NULL;
-    f->held--;
+    f->buffered--;
     neap_batch_push(out, m);
   }
 }
@@ -63,7 +68,7 @@ static void store(struct fifo *f, struct peer *p, struct neap_msg *m, uint64_t s
     f->stale++;
     neap_msg_free(m);
   } else {
-    f->held++;
+    f->buffered++;
     *slot = m;
   }
 }
@@ -95,7 +100,7 @@ static void skip_gaps(struct neap_layer *layer, struct neap_timer *timer)
     release(f, p, &out);
   }
   neap_pass_up(layer, &out);
-  if (f->held) neap_timer_start(layer, &f->gap, f->patience);
+  if (f->buffered) neap_timer_start(layer, &f->gap, f->gap_timeout);
 }
 
 static int fifo_open(struct neap_layer *layer, struct neap_error *trail)
@@ -136,7 +141,7 @@ static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &out);
-  if (f->held && !f->gap.armed) neap_timer_start(layer, &f->gap, f->patience);
+  if (f->buffered && !f->gap.armed) neap_timer_start(layer, &f->gap, f->gap_timeout);
 }
 
 static void fifo_close(struct neap_layer *layer)
@@ -153,7 +158,7 @@ static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, voi
   (void)peer;
   for (unsigned s = 0; s < SLOTS; s++) {
     if (!p->slot[s]) continue;
-    f->held--;
+    f->buffered--;
     neap_msg_free(p->slot[s]);
   }
 }
@@ -167,7 +172,7 @@ static void fifo_check(const struct neap_layer *layer)
     NEAP_ASSERT(!p->slot[p->next % SLOTS]);
     for (unsigned s = 0; s < SLOTS; s++) held += p->slot[s] != NULL;
   }
-  NEAP_ASSERT(held == f->held);
+  NEAP_ASSERT(held == f->buffered);
   NEAP_ASSERT(!held || f->gap.armed);
 }
 

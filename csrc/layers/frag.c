@@ -55,9 +55,9 @@ struct peer {
 struct frag {
   struct neap_layer layer;
   uint64_t frag_size, max_message, max_partials, max_partial_bytes, partial_timeout; /* params */
-  uint64_t size, partials, partial_bytes;                                            /* gauges */
-  uint64_t split, pieces_sent, pieces_received, joined, encoded;                     /* counters */
-  uint64_t twice, abandoned, bad;
+  uint64_t effective_frag_size, partials, partial_bytes;                             /* gauges */
+  uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;          /* counters */
+  uint64_t duplicates, abandoned, malformed;
   uint64_t quiet_until;         /* a loss was told of: the next one not before */
   uint64_t next_id, below;      /* below: the largest body that the layers there take */
   struct partial *room;         /* max_partials of them */
@@ -97,32 +97,43 @@ static const struct neap_header frag_headers[] = {
 static const struct neap_attr frag_attrs[] = {
   {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_PIECE_LEAST, 1 << 20,
     .live = NEAP_NOW,
-    .doc = "Bodies longer than this are split; see size for what is possible below. What was split "
-           "already stays as it is."},
+    .doc = "Payloads larger than this are fragmented. Lower layers may impose a smaller size; "
+           "see effective_frag_size. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, 1u << 30, .live = NEAP_NOW,
-    .doc = "Longest body that a send may have; a longer one is refused: too big."},
+    .doc = "Maximum payload size. A larger send fails with a 'too big' error."},
   {NEAP_PARAM, "max_partials", AT(max_partials), "messages", 1024, 1, 65536,
-    .doc = "Incomplete messages that are kept; the oldest goes when there are more."},
+    .doc = "Maximum number of partially reassembled messages. Beyond it, the oldest is "
+           "discarded."},
   {NEAP_PARAM, "max_partial_bytes", AT(max_partial_bytes), "bytes", 256u << 20, 1, UINT32_MAX,
-    .live = NEAP_NOW, .doc = "The same in bytes of their pieces."},
+    .live = NEAP_NOW,
+    .doc = "Maximum total size of partially reassembled messages. Beyond it, the oldest is "
+           "discarded."},
   {NEAP_PARAM, "partial_timeout", AT(partial_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TICK,
-    .doc = "How long an incomplete unicast of a member that left is kept, for "
-           "it may be heard again. 0: it goes with the view."},
-  {NEAP_GAUGE, "size", AT(size), "bytes", .doc = "Longest piece that is sent now."},
-  {NEAP_GAUGE, "partials", AT(partials), "messages", .doc = "Incomplete messages."},
-  {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes", .doc = "What came of them."},
-  {NEAP_COUNTER, "split", AT(split), "messages", .doc = "Sent in pieces."},
-  {NEAP_COUNTER, "pieces_sent", AT(pieces_sent), "messages", .doc = "Their pieces."},
-  {NEAP_COUNTER, "pieces_received", AT(pieces_received), "messages", .doc = "Pieces that came."},
-  {NEAP_COUNTER, "joined", AT(joined), "messages", .doc = "Made whole again."},
-  {NEAP_COUNTER, "encoded", AT(encoded), "messages", .doc = "Split, and more than a plain body."},
-  {NEAP_COUNTER, "twice", AT(twice), "messages", .doc = "Pieces that came again; dropped."},
+    .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
+           "case the rest still arrives. 0 discards it at the view change."},
+  {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
+    .doc = "Fragment size in use: frag_size, limited to what the lower layers accept."},
+  {NEAP_GAUGE, "partials", AT(partials), "messages",
+    .doc = "Messages currently being reassembled."},
+  {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes",
+    .doc = "Size of the fragments waiting for reassembly."},
+  {NEAP_COUNTER, "fragmented", AT(fragmented), "messages",
+    .doc = "Outgoing messages that were fragmented."},
+  {NEAP_COUNTER, "frags_sent", AT(frags_sent), "fragments", .doc = "Fragments sent."},
+  {NEAP_COUNTER, "frags_received", AT(frags_received), "fragments", .doc = "Fragments received."},
+  {NEAP_COUNTER, "reassembled", AT(reassembled), "messages",
+    .doc = "Messages reassembled from fragments."},
+  {NEAP_COUNTER, "serialized", AT(serialized), "messages",
+    .doc = "Messages serialized whole before fragmentation because they were not a plain byte "
+           "payload."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "fragments", .doc = "Duplicate fragments dropped."},
   {NEAP_COUNTER, "abandoned", AT(abandoned), "messages",
-    .doc =
-      "Incomplete messages given up: their sender left or went on, there were too many, or they"
-      " began before this member came."},
-  {NEAP_COUNTER, "bad", AT(bad), "messages", .doc = "Pieces without sense; dropped."},
+    .doc = "Partially reassembled messages discarded because the sender left or started a newer "
+           "message, a limit was reached, or the first fragments were sent before this member "
+           "joined."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "fragments",
+    .doc = "Invalid or inconsistent fragments dropped."},
   {NEAP_END},
 };
 
@@ -132,7 +143,7 @@ static const struct neap_attr frag_attrs[] = {
 static void cut(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
-  uint32_t size = (uint32_t)f->size, charge = m->charge;
+  uint32_t size = (uint32_t)f->effective_frag_size, charge = m->charge;
   uint32_t count = (len + size - 1) / size;
   struct neap_frag_hdr head = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
@@ -153,8 +164,8 @@ static void cut(struct frag *f, struct neap_msg *m, struct neap_slab *slab, cons
     *neap_frag_hdr_put(piece, &f->layer) = head;
     neap_batch_push(out, piece);
   }
-  f->split++;
-  f->pieces_sent += count;
+  f->fragmented++;
+  f->frags_sent += count;
   neap_msg_free(m);
 }
 
@@ -167,7 +178,7 @@ static void encode(struct frag *f, struct neap_msg *m, struct neap_batch *out)
   neap_packet_write_message(&w, registry, m, NULL, NULL, 0);
   NEAP_ASSERT(!w.full); /* neap_packet_size is never below. */
   slab->used = (uint32_t)(w.at - slab->at);
-  f->encoded++;
+  f->serialized++;
   cut(f, m, slab, slab->at, slab->used, true, out);
   neap_slab_free(neap_world_of(&f->layer), slab);
 }
@@ -176,14 +187,14 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct frag *f = (struct frag *)layer;
   struct neap_batch out = {0};
-  struct neap_msg *m = batch->bytes > f->size ? batch->first : NULL;
-  while (m && m->len <= f->size) m = m->next;
+  struct neap_msg *m = batch->bytes > f->effective_frag_size ? batch->first : NULL;
+  while (m && m->len <= f->effective_frag_size) m = m->next;
   if (!m) { /* Nothing in it is longer. */
     neap_pass_down(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    if (m->len <= f->size)
+    if (m->len <= f->effective_frag_size)
       neap_batch_push(&out, m);
     else if (m->type == NEAP_TYPE_BYTES ||
              (m->type == NEAP_TYPE_NIO && !(m->marks & NEAP_DIRECT_BODY)))
@@ -259,9 +270,9 @@ static struct neap_msg *join(struct frag *f, struct partial *t)
     whole->marks |= t->zero->marks & NEAP_REPLAYED;
     whole->origin = t->last; /* Freed with it, receipts and all. */
     t->last = t->zero = NULL;
-    f->joined++;
+    f->reassembled++;
   } else {
-    f->bad++;
+    f->malformed++;
   }
   f->partial_bytes -= t->bytes;
   t->bytes = 0;
@@ -280,14 +291,14 @@ static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
 {
   struct neap_frag_hdr head = *neap_frag_hdr_get(m, &f->layer);
   struct partial *t = frag_partial_of(f, m, &head);
-  f->pieces_received++;
+  f->frags_received++;
   if (t && headless(m, &head)) {
     frag_abandon(f, t);
     neap_msg_free(m);
     return NULL;
   }
   if (!t || !insert(f, t, m, head.index)) {
-    ++*(t ? &f->twice : &f->bad);
+    ++*(t ? &f->duplicates : &f->malformed);
     neap_msg_free(m);
     return NULL;
   }
@@ -376,8 +387,9 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 
 static void size_set(struct frag *f)
 {
-  f->size = f->frag_size < f->below ? f->frag_size : f->below;
-  if (f->size * FRAG_PIECES_MAX < f->max_message) f->size = f->max_message / FRAG_PIECES_MAX + 1;
+  f->effective_frag_size = f->frag_size < f->below ? f->frag_size : f->below;
+  if (f->effective_frag_size * FRAG_PIECES_MAX < f->max_message)
+    f->effective_frag_size = f->max_message / FRAG_PIECES_MAX + 1;
   f->layer.stack->max_body = f->max_message;
 }
 

@@ -46,7 +46,7 @@ struct ping {
   uint64_t runs, linger, wanted_max; /* params */
   bool break_on_coord;
   uint64_t requests_sent, requests_received, responses_sent, responses_received; /* counters */
-  uint64_t searches, early, stopped, late, foreign, malformed;
+  uint64_t discoveries, ended_early, local_pauses, late_responses, dropped_wrong_cluster, malformed;
   struct neap_addr place; /* where I am */
   uint64_t search;        /* number of the one that runs, or ran last */
   uint64_t since, until;  /* when it began, and ends */
@@ -91,29 +91,36 @@ static const struct neap_header ping_headers[] = {
 #define AT(member) offsetof(struct ping, member)
 static const struct neap_attr ping_attrs[] = {
   {NEAP_PARAM, "num_discovery_runs", AT(runs), "requests", 8, 1, 100, .live = NEAP_NOW,
-    .doc = "Requests per search, spread evenly over its time; the reference sends one. A search "
-           "that runs keeps its pauses."},
+    .doc = "Number of requests per discovery round, evenly spaced (JGroups sends one by "
+           "default). A change applies to the next round."},
   {NEAP_PARAM, "break_on_coord_rsp", AT(break_on_coord), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "End a search early once a coordinator has answered."},
+    .doc = "End a discovery round early once a coordinator has responded."},
   {NEAP_PARAM, "linger", AT(linger), "ns", NEAP_MS(20), 0, NEAP_S(10), .live = NEAP_NOW,
-    .doc = "How long an early end waits at most for others to answer as well; less where the first "
-           "answer was quick. 0: not at all."},
+    .doc = "Maximum time to wait for further discovery responses after a coordinator has "
+           "responded; shorter if it responded quickly. 0 ends the round immediately."},
   {NEAP_PARAM, "max_members_in_discovery_request", AT(wanted_max), "members", 500, 1,
     PING_WANTED_MAX, .live = NEAP_NOW,
-    .doc = "Members that one request may look for; the rest is asked for next."},
-  {NEAP_COUNTER, "searches", AT(searches), "searches", .doc = "Begun."},
-  {NEAP_COUNTER, "early", AT(early), "searches", .doc = "Ended early: a coordinator answered."},
-  {NEAP_COUNTER, "stopped", AT(stopped), "searches",
-    .doc = "Begun again: this member was stopped while one ran."},
-  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Questions to everybody."},
+    .doc = "Maximum number of members whose address is looked up in one request. The rest go "
+           "into the next request."},
+  {NEAP_COUNTER, "discoveries", AT(discoveries), "rounds", .doc = "Discovery rounds started."},
+  {NEAP_COUNTER, "ended_early", AT(ended_early), "rounds",
+    .doc = "Discovery rounds cut short because a coordinator responded."},
+  {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
+    .doc = "Times discovery was restarted because this process had been paused."},
+  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Discovery requests sent."},
   {NEAP_COUNTER, "requests_received", AT(requests_received), "messages",
-    .doc = "Questions of others."},
-  {NEAP_COUNTER, "responses_sent", AT(responses_sent), "messages", .doc = "Answers given."},
-  {NEAP_COUNTER, "responses_received", AT(responses_received), "messages", .doc = "Answers got."},
-  {NEAP_COUNTER, "late", AT(late), "messages",
-    .doc = "Of these, after the search was over; names and places are learned all the same."},
-  {NEAP_COUNTER, "foreign", AT(foreign), "messages", .doc = "Questions of another group; dropped."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Unreadable or too long; dropped."},
+    .doc = "Discovery requests received."},
+  {NEAP_COUNTER, "responses_sent", AT(responses_sent), "messages",
+    .doc = "Discovery responses sent."},
+  {NEAP_COUNTER, "responses_received", AT(responses_received), "messages",
+    .doc = "Discovery responses received."},
+  {NEAP_COUNTER, "late_responses", AT(late_responses), "messages",
+    .doc = "Responses received while no discovery round was running. Their names and addresses "
+           "are still cached."},
+  {NEAP_COUNTER, "dropped_wrong_cluster", AT(dropped_wrong_cluster), "messages",
+    .doc = "Discovery requests dropped because they named another cluster."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Invalid or oversized discovery messages dropped."},
   {NEAP_END},
 };
 
@@ -238,7 +245,7 @@ static void request(struct ping *p, struct neap_msg *m, const struct neap_ping_h
   p->requests_received++;
   if (head->cluster.at && (head->cluster.len != strlen(cluster) ||
                             memcmp(head->cluster.at, cluster, head->cluster.len))) {
-    p->foreign++;
+    p->dropped_wrong_cluster++;
     return;
   }
   bool own = neap_addr_equal(&record->member, &m->from->addr);
@@ -255,7 +262,7 @@ static void response(struct ping *p, struct neap_msg *m, const struct neap_ping_
   struct ping_known *k = learn(p, record, own);
   if (!k) return;
   if (!p->searching) {
-    p->late++;
+    p->late_responses++;
     return;
   }
   const struct neap_ping_ext_hdr *more = own ? neap_ping_ext_hdr_get(m, &p->layer) : NULL;
@@ -335,7 +342,7 @@ void ping_search_on(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t now = neap_now(layer);
   (void)timer;
   if (now - p->due >= p->pause) { /* Stopped meanwhile: the answers are still to be read. */
-    p->stopped++;
+    p->local_pauses++;
     p->until = now + p->time;
   }
   if (now >= p->until) {
@@ -351,7 +358,7 @@ void ping_search(struct ping *p)
   struct ping_known *k;
   neap_each_peer (&p->layer, k) /* One that still runs is not answered any more. */
     if (is_found(p, k)) neap_peer_release(&p->layer, k->peer);
-  p->searches++;
+  p->discoveries++;
   p->search++;
   p->searching = true;
   p->since = p->due = neap_now(&p->layer);
@@ -383,7 +390,7 @@ void ping_search_early(struct ping *p)
   if (linger > p->linger) linger = p->linger;
   p->led = true;
   if (p->whole || !p->break_on_coord || p->until <= now + linger) return;
-  p->early++;
+  p->ended_early++;
   p->until = now + linger;
   search_next(p, linger);
 }

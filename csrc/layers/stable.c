@@ -54,10 +54,11 @@ enum want { NOTHING, ROUND, ROOM };
 
 struct stable {
   struct neap_layer layer;
-  uint64_t interval, max_bytes, spacing, hold_max, suspend_max;     /* params */
-  uint64_t bytes, missing, holds, suspensions;                      /* gauges */
-  uint64_t sent, received, dropped, repeated, rounds, heard, asked; /* counters */
-  uint64_t ignored, expired, incomplete;
+  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time; /* params */
+  uint64_t bytes_since_vote, missing_votes, holds, suspensions;               /* gauges */
+  uint64_t votes_sent, votes_received, dropped, duplicate_votes, rounds, stability_received,
+    stability_requests; /* counters */
+  uint64_t dropped_suspended, hold_timeouts, votes_skipped;
 
   struct neap_view *view;         /* the one that the arrays are for; counted */
   struct row *sums, *read, *last; /* by rank: this round, a digest being read, last STABILITY */
@@ -123,7 +124,7 @@ bool neap_stable_suspended(const struct stable *s);
 bool neap_stable_muted(const struct stable *s);
 void neap_stable_hold(struct stable *s, const struct neap_event *event);
 void neap_stable_release(struct stable *s, const struct neap_event *event);
-/* `by` NULL: an operation.  `time` 0: suspend_max. */
+/* `by` NULL: an operation.  `time` 0: max_suspend_time. */
 void neap_stable_suspend(
   struct stable *s, const struct neap_layer *by, uint64_t number, uint64_t time);
 void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number);
@@ -166,41 +167,57 @@ static const struct neap_header stable_headers[] = {
 static const struct neap_attr stable_attrs[] = {
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(20), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
-    .doc = "Mean time between this member's votes; the next one is drawn anew. 0: by bytes only."},
+    .doc = "Average interval between this member's stability votes (desired_avg_gossip in "
+           "JGroups). 0 disables periodic votes. A change restarts the timer."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 2000000, 0, 0, .live = NEAP_NOW,
-    .doc = "Multicast bytes after which this member votes at once; what was counted so far "
-           "counts. 0: by time only."},
-  {NEAP_PARAM, "spacing", AT(spacing), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10), .live = NEAP_NOW,
-    .doc = "Least time between two votes, or 250 us for each member if that is less; and before a "
-           "vote is repeated. From the next on."},
-  {NEAP_PARAM, "hold_max", AT(hold_max), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
+    .doc = "Multicast bytes after which this member sends a stability vote without waiting for "
+           "`interval`. 0 disables this. A change does not reset the byte count."},
+  {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
-    .doc = "A hold that nobody ends is given up after this, with trouble; for holds from now on."},
-  {NEAP_PARAM, "suspend_max", AT(suspend_max), "ns", NEAP_S(200), NEAP_MS(1), NEAP_S(86400),
+    .doc = "Minimum interval between stability votes, capped at 250 us per member. Also the "
+           "initial delay before a vote is repeated. A change applies to the next vote."},
+  {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
-    .doc = "A suspension without a time of its own that nobody ends is over after this, with "
-           "trouble; for those from now on."},
-  {NEAP_GAUGE, "bytes", AT(bytes), "bytes", .doc = "Multicast bytes counted since the last vote."},
-  {NEAP_GAUGE, "missing", AT(missing), "members",
-    .doc = "At the coordinator: others that have not voted in the round that is open."},
-  {NEAP_GAUGE, "holds", AT(holds), "digests", .doc = "Handed out, and votes held back for them."},
+    .doc = "Maximum time that a join or state transfer may hold back stability. The hold is then "
+           "released with a warning. A change applies to new holds."},
+  {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
+    NEAP_S(86400), .live = NEAP_NOW,
+    .doc = "Time after which a suspension of stability rounds with no duration of its own ends "
+           "with a warning. A change applies to new suspensions."},
+  {NEAP_GAUGE, "bytes_since_vote", AT(bytes_since_vote), "bytes",
+    .doc = "Multicast bytes counted towards max_bytes since the last vote."},
+  {NEAP_GAUGE, "missing_votes", AT(missing_votes), "members",
+    .doc = "Other members whose vote this coordinator still needs for the current round."},
+  {NEAP_GAUGE, "holds", AT(holds), "digests",
+    .doc = "Digests handed out for a join or state transfer that currently cap this member's "
+           "votes."},
   {NEAP_GAUGE, "suspensions", AT(suspensions), "suspensions",
-    .doc = "While there is one: no vote, no round, no STABILITY."},
-  {NEAP_COUNTER, "votes_sent", AT(sent), "messages", .doc = "Own votes, also to oneself."},
-  {NEAP_COUNTER, "votes_received", AT(received), "messages", .doc = "Votes that counted."},
+    .doc = "Active requests to suspend stability. While there is one, this member takes no part "
+           "in stability rounds."},
+  {NEAP_COUNTER, "votes_sent", AT(votes_sent), "messages",
+    .doc = "Stability votes cast by this member, including those it counted itself as "
+           "coordinator."},
+  {NEAP_COUNTER, "votes_received", AT(votes_received), "messages",
+    .doc = "Stability votes accepted as coordinator."},
   {NEAP_COUNTER, "dropped", AT(dropped), "messages",
-    .doc = "Of another view, from a stranger, or not to be read."},
-  {NEAP_COUNTER, "ignored", AT(ignored), "messages",
-    .doc = "Votes and STABILITY that came while it was suspended."},
-  {NEAP_COUNTER, "repeated", AT(repeated), "messages",
-    .doc = "Second votes in a round, answered with the last STABILITY."},
-  {NEAP_COUNTER, "rounds", AT(rounds), "rounds", .doc = "Concluded here, as coordinator."},
-  {NEAP_COUNTER, "stabilities", AT(heard), "messages", .doc = "STABILITY that came and counted."},
-  {NEAP_COUNTER, "wanted", AT(asked), "rounds", .doc = "Asked for: room ran out, or by hand."},
-  {NEAP_COUNTER, "expired", AT(expired), "holds",
-    .doc = "Holds and suspensions that nobody ended in time."},
-  {NEAP_COUNTER, "incomplete", AT(incomplete), "digests",
-    .doc = "Lacked a member twice; that vote was left out."},
+    .doc = "Stability messages dropped because they were malformed, for another view or from a "
+           "non-member."},
+  {NEAP_COUNTER, "dropped_suspended", AT(dropped_suspended), "messages",
+    .doc = "Votes and STABILITY messages dropped while stability was suspended."},
+  {NEAP_COUNTER, "duplicate_votes", AT(duplicate_votes), "messages",
+    .doc = "Repeated votes from a member within one round, answered with the last STABILITY "
+           "message."},
+  {NEAP_COUNTER, "rounds", AT(rounds), "rounds",
+    .doc = "Stability rounds completed as coordinator."},
+  {NEAP_COUNTER, "stability_received", AT(stability_received), "messages",
+    .doc = "STABILITY messages accepted."},
+  {NEAP_COUNTER, "stability_requests", AT(stability_requests), "rounds",
+    .doc = "Stability rounds requested manually or because a send window was filling up."},
+  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
+    .doc = "Holds and suspensions ended by hold_timeout or max_suspend_time."},
+  {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
+    .doc = "Votes skipped because the local digest still lacked a member of the view after a "
+           "retry."},
   {NEAP_END},
 };
 
@@ -242,7 +259,7 @@ static const struct neap_op stable_ops[] = {
     neap_stable_held_back_by},
   {"suspend",
     "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
-    "The default duration is suspend_max.",
+    "The default duration is max_suspend_time.",
     suspend},
   {"resume", "Ends a suspension started by `suspend` and runs any overdue round.", resume},
   {0},
@@ -255,7 +272,7 @@ static void take_vote(struct stable *s, const struct neap_msg *m, int rank)
   if (!neap_stable_coordinator(s) || rank < 1 || !neap_stable_read(s, m)) {
     s->dropped++;
   } else if (s->voted[rank]) {
-    s->repeated++;
+    s->duplicate_votes++;
     if (s->concluded) neap_stable_send(s, m->from, NEAP_STABLE_STABILITY, s->last);
   } else {
     neap_stable_count(s, (uint32_t)rank);
@@ -269,7 +286,7 @@ static void take_stability(struct stable *s, const struct neap_msg *m, int rank)
     s->dropped++;
     return;
   }
-  s->heard++;
+  s->stability_received++;
   neap_stable_conclude(s, s->read);
 }
 
@@ -281,7 +298,7 @@ static void take(struct stable *s, const struct neap_msg *m)
   if (!neap_stable_my_view(s, head ? head->view : own->view)) {
     s->dropped++;
   } else if (head && neap_stable_suspended(s)) {
-    s->ignored++;
+    s->dropped_suspended++;
     s->unheard = true;
   } else if (head && head->type == NEAP_STABLE_VOTE) {
     take_vote(s, m, rank);
@@ -456,7 +473,7 @@ void neap_stable_reset(struct stable *s)
 {
   for (uint32_t i = 0; i < neap_stable_members(s); i++) s->voted[i] = 0;
   s->votes = 0;
-  s->missing = 0;
+  s->missing_votes = 0;
   s->collecting = false;
 }
 
@@ -477,7 +494,7 @@ void neap_stable_conclude(struct stable *s, const struct row *rows)
         .peer = s->view->members[i], .delivered = rows[i].low, .received = rows[i].high});
   neap_event_down(&s->layer, &stable);
 
-  s->bytes = 0;
+  s->bytes_since_vote = 0;
   s->repeating = false;
   neap_timer_stop(&s->vote);
   neap_timer_stop(&s->answer);
@@ -509,10 +526,10 @@ void neap_stable_count(struct stable *s, uint32_t rank)
   }
   s->voted[rank] = s->seen[rank] = neap_now(&s->layer) + 1;
   s->votes++;
-  s->received++;
+  s->votes_received++;
   if (s->votes < count) { /* Its own comes last. */
-    s->missing = count - 1 - s->votes;
-    if (!s->missing) neap_stable_ask(s);
+    s->missing_votes = count - 1 - s->votes;
+    if (!s->missing_votes) neap_stable_ask(s);
     return;
   }
 
@@ -550,7 +567,7 @@ static bool last_to_vote(const struct stable *s)
 uint64_t neap_stable_spaced(const struct stable *s, uint64_t delay)
 {
   uint64_t few = neap_stable_members(s) * MEMBER_SPACING;
-  uint64_t ready = s->voted_last + (few < s->spacing ? few : s->spacing);
+  uint64_t ready = s->voted_last + (few < s->min_interval ? few : s->min_interval);
   uint64_t now = neap_now(&s->layer);
   return s->voted_last && ready > now + delay ? ready - now : delay;
 }
@@ -561,7 +578,7 @@ void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer)
   if (rank < 0 || (neap_stable_coordinator(s) && !last_to_vote(s))) return;
   if (timer == &s->vote) {
     s->repeating = true;
-    s->pause = s->spacing;
+    s->pause = s->min_interval;
   }
   neap_timer_reduce(&s->layer, timer, neap_stable_spaced(s, (uint64_t)rank * RANK_DELAY));
 }
@@ -617,17 +634,17 @@ void neap_stable_digest(struct stable *s, const struct neap_event *event)
   s->owed = neap_stable_muted(s);
   if (s->owed) return;
   if (event->none || !own_rows(s, event->digest)) { /* A view is on its way: once more, then not. */
-    s->incomplete += s->retried;
+    s->votes_skipped += s->retried;
     s->retried = !s->retried;
-    if (s->retried) neap_timer_reduce(&s->layer, &s->vote, s->spacing);
+    if (s->retried) neap_timer_reduce(&s->layer, &s->vote, s->min_interval);
     return;
   }
   s->retried = false;
   if (neap_stable_coordinator(s) && !last_to_vote(s)) return;
   s->voted_last = neap_now(&s->layer);
   s->sent_high = s->read[rank].high;
-  s->bytes = 0;
-  s->sent++;
+  s->bytes_since_vote = 0;
+  s->votes_sent++;
   if (neap_stable_coordinator(s))
     neap_stable_count(s, 0);
   else
@@ -642,7 +659,7 @@ static void collect(struct stable *s)
   bool again = s->collecting;
   if (!again) neap_stable_reset(s);
   s->collecting = true;
-  s->missing = neap_stable_members(s) - 1 - s->votes;
+  s->missing_votes = neap_stable_members(s) - 1 - s->votes;
   if (last_to_vote(s)) {
     neap_stable_ask(s);
   } else if (!again && neap_view_all_neap(s->view)) {
@@ -672,8 +689,8 @@ void neap_stable_want_due(struct neap_layer *layer, struct neap_timer *timer)
 void neap_stable_want(struct stable *s, enum want want)
 {
   if (s->want == NOTHING) {
-    s->want_pause = s->spacing;
-    s->asked++;
+    s->want_pause = s->min_interval;
+    s->stability_requests++;
     neap_timer_start(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
   }
   if (want > s->want) s->want = want;
@@ -734,7 +751,7 @@ void neap_stable_speak_up(struct stable *s)
 static void give_up(struct stable *s, const struct hold *h)
 {
   if (h->timed) return;
-  s->expired++;
+  s->hold_timeouts++;
   if (h->suspends)
     neap_warn(&s->layer, NULL, "%s suspended the votes and never resumed them: they go on", h->by);
   else
@@ -806,7 +823,7 @@ void neap_stable_hold(struct stable *s, const struct neap_event *event)
   struct hold *h = hold_of(s, event->origin, event->number, false);
   neap_digest_unref(h->digest);
   h->digest = neap_digest_ref(event->digest);
-  ends_after(s, h, s->hold_max);
+  ends_after(s, h, s->hold_timeout);
   neap_stable_speak_up(s);
 }
 
@@ -823,7 +840,7 @@ void neap_stable_suspend(
 {
   struct hold *h = hold_of(s, by, number, true);
   h->timed = time != 0;
-  ends_after(s, h, time ? time : s->suspend_max);
+  ends_after(s, h, time ? time : s->max_suspend_time);
 }
 
 void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number)
@@ -899,7 +916,7 @@ static unsigned describe_laggards(const struct stable *s, struct neap_result *re
 /* Something was multicast, or was not applied everywhere, when the last round was over. */
 static bool something_waits(const struct stable *s)
 {
-  if (!s->concluded || s->bytes) return true;
+  if (!s->concluded || s->bytes_since_vote) return true;
   for (uint32_t i = 0; i < neap_stable_members(s); i++)
     if (s->last[i].low != s->last[i].high) return true;
   return false;
@@ -975,8 +992,9 @@ static int stable_open(struct neap_layer *layer, struct neap_error *trail)
 
 static void count_bytes(struct stable *s, uint64_t bytes)
 {
-  s->bytes += bytes;
-  if (s->max_bytes && s->bytes >= s->max_bytes && !s->repeating) neap_stable_vote_soon(s, &s->vote);
+  s->bytes_since_vote += bytes;
+  if (s->max_bytes && s->bytes_since_vote >= s->max_bytes && !s->repeating)
+    neap_stable_vote_soon(s, &s->vote);
 }
 
 static void stable_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -1084,7 +1102,7 @@ static void stable_check(const struct neap_layer *layer)
   }
   NEAP_ASSERT(votes == s->votes && holds == s->holds && suspensions == s->suspensions);
   NEAP_ASSERT(!count || votes < count); /* With all votes it is over. */
-  NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing == count - 1 - votes));
+  NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing_votes == count - 1 - votes));
   NEAP_ASSERT(!s->repeating || s->vote.armed);
   NEAP_ASSERT(s->want == NOTHING || !s->view || s->wanted.armed || neap_stable_suspended(s));
   NEAP_ASSERT(!s->first || s->hold.armed);

@@ -37,29 +37,35 @@ struct trial {
 
 struct verify_suspect {
   struct neap_layer layer;
-  uint64_t timeout, num_msgs;                                  /* params */
-  uint64_t trials;                                             /* gauge: on trial now */
-  uint64_t asked, answered, confirmed, cleared, again, vacant; /* counters */
-  uint64_t end;                                                /* when the window is over */
+  uint64_t timeout, num_msgs;     /* params */
+  uint64_t pending_verifications; /* gauge: on trial now */
+  uint64_t requests_sent, responses_sent, confirmed, unsuspected, local_pauses,
+    confirmed_port_closed; /* counters */
+  uint64_t end;            /* when the window is over */
   struct neap_timer window;
 };
 
 #define AT(member) offsetof(struct verify_suspect, member)
 static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
-    .doc = "How long a suspect has to answer. The window that runs keeps its length."},
+    .doc = "Time that a suspected member has to respond before the suspicion is confirmed. A "
+           "change does not affect the running timer."},
   {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 1, 1, 10, .live = NEAP_NOW,
-    .doc = "Questions sent to each suspect at once, for a bad network."},
-  {NEAP_GAUGE, "trials", AT(trials), "members", .doc = "Asked and not judged yet."},
-  {NEAP_COUNTER, "asked", AT(asked), "messages", .doc = "Questions sent to suspects."},
-  {NEAP_COUNTER, "answered", AT(answered), "messages",
-    .doc = "Questions of others, answered: I am not dead."},
-  {NEAP_COUNTER, "confirmed", AT(confirmed), "members", .doc = "Silent: the suspicion went up."},
-  {NEAP_COUNTER, "cleared", AT(cleared), "members", .doc = "Answered, or were heard otherwise."},
-  {NEAP_COUNTER, "vacant", AT(vacant), "members",
-    .doc = "Confirmed at once: their port on this host was nobody's any more."},
-  {NEAP_COUNTER, "again", AT(again), "windows",
-    .doc = "Ended late because this member was stopped: all were asked again."},
+    .doc = "Number of ARE_YOU_DEAD requests sent to each suspect. Increase it on lossy networks."},
+  {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",
+    .doc = "Suspected members currently being verified."},
+  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages",
+    .doc = "ARE_YOU_DEAD requests sent to suspected members."},
+  {NEAP_COUNTER, "responses_sent", AT(responses_sent), "messages",
+    .doc = "I_AM_NOT_DEAD responses sent."},
+  {NEAP_COUNTER, "confirmed", AT(confirmed), "members",
+    .doc = "Suspicions confirmed and passed up the stack."},
+  {NEAP_COUNTER, "unsuspected", AT(unsuspected), "members",
+    .doc = "Suspicions withdrawn because the member responded or sent other traffic."},
+  {NEAP_COUNTER, "confirmed_port_closed", AT(confirmed_port_closed), "members",
+    .doc = "Suspicions confirmed immediately because the member's port on this host was closed."},
+  {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
+    .doc = "Times verification was restarted because this process had been paused."},
   {NEAP_END},
 };
 
@@ -74,7 +80,7 @@ static void send(struct verify_suspect *v, struct neap_peer *to, int16_t type)
 static void question(struct verify_suspect *v, const struct trial *t)
 {
   for (uint64_t i = 0; i < v->num_msgs; i++) send(v, t->peer, ARE_YOU_DEAD);
-  v->asked += v->num_msgs;
+  v->requests_sent += v->num_msgs;
 }
 
 static void ask(struct verify_suspect *v, struct trial *t)
@@ -94,9 +100,9 @@ static bool dismiss(struct verify_suspect *v, struct trial *t)
 {
   if (!t || !t->on) return false;
   t->on = false;
-  v->trials--;
+  v->pending_verifications--;
   neap_peer_release(&v->layer, t->peer);
-  if (!v->trials) neap_timer_stop(&v->window);
+  if (!v->pending_verifications) neap_timer_stop(&v->window);
   return true;
 }
 
@@ -105,7 +111,7 @@ static bool clear(struct verify_suspect *v, const struct neap_peer *peer)
 {
   struct trial *t;
   if (!dismiss(v, neap_peer_state_find(&v->layer, peer))) return false;
-  v->cleared++;
+  v->unsuspected++;
   neap_each_peer (&v->layer, t) {
     if (!t->on || t->repeated) continue;
     t->repeated = true;
@@ -130,7 +136,7 @@ static void judge(struct neap_layer *layer, struct neap_timer *timer)
   struct trial *t;
   bool late = neap_now(layer) - v->end > v->timeout / 2;
   (void)timer;
-  v->again += late;
+  v->local_pauses += late;
   uint64_t now = neap_now(layer);
   neap_each_peer (layer, t) {
     if (!t->on) continue;
@@ -141,7 +147,7 @@ static void judge(struct neap_layer *layer, struct neap_timer *timer)
     if (now - t->since < v->timeout) continue; /* came within this window */
     believe(v, t, "");
   }
-  if (v->trials) window_start(v);
+  if (v->pending_verifications) window_start(v);
 }
 
 /* ---- life ---- */
@@ -181,7 +187,7 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
       continue;
     }
     if (head->type == ARE_YOU_DEAD) {
-      v->answered++;
+      v->responses_sent++;
       send(v, m->from, NOT_DEAD);
     } else if (head->type == NOT_DEAD) {
       unsuspect(v, m->from);
@@ -202,7 +208,7 @@ static void suspect(struct verify_suspect *v, struct neap_event *event)
   t->peer = peer;
   neap_peer_hold(&v->layer, peer);
   snprintf(t->why, sizeof t->why, "%s", event->text);
-  v->trials++;
+  v->pending_verifications++;
   ask(v, t);
   if (!v->window.armed) window_start(v);
   struct neap_event vacant = {.kind = NEAP_EVENT_VACANT, .peer = neap_peer_ref(peer)};
@@ -214,7 +220,7 @@ static void told_vacant(struct verify_suspect *v, const struct neap_event *event
 {
   struct trial *t = neap_peer_state_find(&v->layer, event->peer);
   if (!t || !t->on || !event->flag || event->none) return;
-  v->vacant++;
+  v->confirmed_port_closed++;
   believe(v, t, ", and nobody listens at its port any more");
 }
 
@@ -255,7 +261,7 @@ static void verify_suspect_check(const struct neap_layer *layer)
     trials++;
     NEAP_ASSERT(neap_in_view(layer->view, t->peer) && t->since <= neap_now(layer));
   }
-  NEAP_ASSERT(trials == v->trials);
+  NEAP_ASSERT(trials == v->pending_verifications);
   NEAP_ASSERT(v->window.armed == (trials > 0));
 }
 

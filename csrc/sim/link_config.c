@@ -11,24 +11,27 @@
 /* ORDER: struct net_spec holds what these rows set. */
 const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "latency", AT(latency), "ns", NEAP_MS(1), 0, NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "How long a packet is under way; 0: it arrives in the same instant."},
+    .doc = "One-way delay of a packet. 0 delivers it instantly."},
   {NEAP_PARAM, "jitter", AT(jitter), "ns", 0, 0, NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "Added to it at most, evenly drawn; order is kept.  0: none."},
+    .doc = "Maximum uniformly random delay added to the latency, without reordering packets. 0 "
+           "disables it."},
   {NEAP_PARAM, "loss", AT(loss), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability that a packet is lost.  0: never."},
+    .doc = "Probability, from 0 to 1, that a packet is lost."},
   {NEAP_PARAM, "duplicate", AT(duplicate), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability that a packet arrives twice, the copy later.  0: never."},
+    .doc = "Probability, from 0 to 1, that a second copy of a packet arrives later."},
   {NEAP_PARAM, "reorder", AT(reorder), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability that a packet is held back by up to twice latency and jitter and 1ms, so "
-           "that later ones pass it.  0: never."},
+    .doc = "Probability, from 0 to 1, that a packet gets an extra delay of up to twice the "
+           "latency and jitter plus 1ms, so that later packets can overtake it."},
   {NEAP_PARAM, "capacity", AT(capacity), "bytes", 0, 0, (uint64_t)1 << 40, .live = NEAP_NOW,
-    .doc = "Bytes per second of each link; 0: unlimited."},
+    .doc = "Bandwidth of each link in bytes per second. 0 means unlimited."},
   {NEAP_PARAM, "queue", AT(queue), "bytes", 262144, 1, 1000000000, .live = NEAP_NOW,
-    .doc = "Bytes that may wait at a link with a capacity; what comes then is lost."},
+    .doc = "Queue size of a link with limited `capacity`. Packets that do not fit are dropped."},
   {NEAP_PARAM, "mtu", AT(mtu), "bytes", DATAGRAM_MAX, 64, DATAGRAM_MAX, .live = NEAP_TICK,
-    .doc = "What a datagram can carry in one piece, as ports opened from now on are told."},
+    .doc = "Maximum unfragmented datagram size reported to the transport. A change applies to "
+           "sockets opened later."},
   {NEAP_PARAM, "buffer", AT(buffer), "bytes", 4194304, 4096, 1000000000, .live = NEAP_TICK,
-    .doc = "Socket buffer of ports opened from now on that ask for none; a paused member's fills."},
+    .doc = "Default socket receive buffer size; the buffer fills while a member is paused. A "
+           "change applies to sockets opened later."},
   {NEAP_END},
 };
 

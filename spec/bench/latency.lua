@@ -154,7 +154,7 @@ function gates.table_lost(options)
   g.ann:send("0", { to = "bob" })
   g.sim:settle()
   bob:drop_receiver "ann"
-  local before, got, came = ann.xmits, 0, nil
+  local before, got, came = ann.xmit_rsps_sent, 0, nil
   function g.heard()
     got = got + 1
     if got == 10 then came = g.sim:now() end
@@ -162,8 +162,8 @@ function gates.table_lost(options)
   local sent = g.sim:now()
   for i = 1, 10 do g.ann:send(tostring(i), { to = "bob" }) end
   g.sim:settle()
-  local result = { late = (came - sent) / MS, asked = bob.firsts_sent + bob.syncs_sent,
-    again = ann.xmits - before }
+  local result = { late = (came - sent) / MS, asked = bob.first_seqno_reqs_sent + bob.syncs_sent,
+    again = ann.xmit_rsps_sent - before }
   g.sim:close()
   return result
 end

@@ -54,7 +54,7 @@ static void asked(struct member *m, struct transfer *t, const struct neap_note *
   t->ticket = note->ticket;
   t->on = true;
   t->bytes = 0;
-  t->room = (uint64_t)bench_told(m->channel, "state_transfer", "window");
+  t->room = (uint64_t)bench_told(m->channel, "state_transfer", "window_bytes");
   tell(m, NEAP_STATE_READ, t, 0, 0);
   tell(m, NEAP_STATE_WAS_READ, t, 0, 0);
   give(m, t);

@@ -52,9 +52,9 @@ static double trips(struct bench_crowd *c)
 /* From when it asks the coordinator: half a round trip before that hears it. */
 static double join(struct bench_crowd *c)
 {
-  double asked = told(c, 0, "gms", "requests");
+  double asked = told(c, 0, "gms", "join_requests");
   if (!bench_crowd_join(c)) return 0;
-  while (told(c, 0, "gms", "requests") == asked) bench_crowd_step(c, SLICE);
+  while (told(c, 0, "gms", "join_requests") == asked) bench_crowd_step(c, SLICE);
   return 0.5 + trips(c);
 }
 

@@ -61,12 +61,12 @@ describe("JGRP-1904", function()
           g.sim:run "3s" -- ann has announced the 5th, cho has no room for it: nothing helps.
           assert.equal("0 1 2 3 4 5", g:got "bob")
           assert.equal("0", g:got "cho")
-          assert(cho.nakack.dropped_full >= 1)
+          assert(cho.nakack.dropped_backpressure >= 1)
 
           story.awake = true -- The application takes what waits; ann says nothing new.
           g.sim:run "200ms"
           assert.equal("0 1 2 3 4 5", g:got "cho")
-          assert.equal(0, cho.stable.stabilities)
+          assert.equal(0, cho.stable.stability_received)
           g.sim:close()
         end)
       end)
@@ -80,13 +80,13 @@ describe("JGRP-1904", function()
           local lost = g.sim:drop {
             from = "ann", to = "cho", layer = "nakack", body = "5", times = 1,
           }
-          local rounds = g.cho.stack.stable.stabilities
+          local rounds = g.cho.stack.stable.stability_received
           burst(g)
           -- announce_delay, the way of the announcement, the request and the message, its spread.
           g.sim:run "9ms"
           assert.equal("1 2 3 4 5", g:got "cho")
           assert.equal(1, g.sim:hits(lost))
-          assert.equal(rounds, g.cho.stack.stable.stabilities)
+          assert.equal(rounds, g.cho.stack.stable.stability_received)
           g.sim:run "991ms"
           assert(announcements(g, function() g.sim:run "30s" end) <= 3)
           assert.equal("1 2 3 4 5", g:got "bob")
@@ -103,7 +103,7 @@ describe("JGRP-1904", function()
     local count = announcements(g, function() burst(g); g.sim:run "10s" end)
     assert(g.sim:hits(acks) == 6 and count >= 4 and count <= 8, count)
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
-    assert.equal(0, g.ann.stack.nakack.window_stored)
+    assert.equal(0, g.ann.stack.nakack.retained)
   end))
 
   it("finds it by the second announcement when the first is lost too", group.modes(function(mode)
@@ -138,7 +138,7 @@ describe("JGRP-1904", function()
     burst(g)
     g.sim:run "5s"
     assert.equal("1 2 3 4 5", g:got "cho")
-    assert.equal(0, g.ann.stack.nakack.window_stored) -- They have reported, though it is nak mode.
+    assert.equal(0, g.ann.stack.nakack.retained) -- They have reported, though it is nak mode.
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
   end))
 
@@ -204,7 +204,7 @@ describe("JGRP-1904", function()
     end)
     local g = group.new {
       stack = stack, names = { "ann", "cho" },
-      with = { nakack = { window_bytes = "64MB", pace_bytes = "64MB", xmit_interval = "200ms" } },
+      with = { nakack = { window_bytes = "64MB", max_in_flight_bytes = "64MB", xmit_interval = "200ms" } },
       message = function(g, name, msg)
         while name == "cho" and not awake do neap.sleep "10ms" end
         table.insert(g.bodies[name], #msg.body)
@@ -212,7 +212,7 @@ describe("JGRP-1904", function()
     }
     for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB; 16 MB may wait.
     g.sim:run "2s"
-    local dropped = g.cho.stack.nakack.dropped_full
+    local dropped = g.cho.stack.nakack.dropped_backpressure
     assert(dropped > 0)
     assert.equal(0, #g.bodies.cho)
     awake = true

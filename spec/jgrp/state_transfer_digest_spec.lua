@@ -141,10 +141,10 @@ describe("JGRP-1742", function()
     assert.is_true(g.ann.barrier.closed)
     assert.equal("", g:got "ann")
     assert(g.ann.stable.rounds > rounds, "stability is found out meanwhile")
-    local low = g.bob.nakack.current_low
+    local low = g.bob.nakack.highest_purged
     g.ann.barrier:open()
     g.sim:run "3s"
     assert.equal("held", g:got "ann")
-    assert(g.bob.nakack.current_low > low, "what was held was not reported, now it is")
+    assert(g.bob.nakack.highest_purged > low, "what was held was not reported, now it is")
   end))
 end)

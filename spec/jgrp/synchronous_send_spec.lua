@@ -136,14 +136,14 @@ describe("JGRP-1389", function()
     if lost then
       g.sim:drop { from = "ann", to = "cho", layer = "rsvp", type = "beacon", times = 1 }
     end
-    local before, installs = g.sim:now(), g.ann.stack.gms.installs
+    local before, installs = g.sim:now(), g.ann.stack.gms.views_acked
     g:join "dee"
     local got
     g.cho:on("view", function() got = got or (g.sim:now() - before) / 1e6 end)
     g.sim:run "5s"
     assert.equal(1, g.sim:hits(rule))
     assert.equal(4, #g.cho:view().members)
-    return g, got, g.ann.stack.gms.installs - installs, g.ann.stack.gms.install_time.ns / 1e6
+    return g, got, g.ann.stack.gms.views_acked - installs, g.ann.stack.gms.install_time.ns / 1e6
   end
 
   it("a view that is lost at one member: its installation returns when all have it", function()

@@ -103,12 +103,12 @@ describe("JGRP-1875", function()
       say(g, "ann", "bob", 101, 120)
       g.sim:run "1ms"
       g.sim:clear(lost)
-      local xmits, tails = g.ann.stack.unicast.xmits, g.ann.stack.unicast.tail_xmits
+      local xmits, tails = g.ann.stack.unicast.xmit_rsps_sent, g.ann.stack.unicast.tail_xmits
       -- A while of silence, the highest; question, answer; request, what is missing.
       assert.is_true(await_count(g, "bob", 120) < (mode == "ack" and 30 or 60))
       assert.equal(numbers(1, 120), g:got "bob")
       g.sim:settle()
-      assert.is_true(g.ann.stack.unicast.xmits - xmits <= 20)
+      assert.is_true(g.ann.stack.unicast.xmit_rsps_sent - xmits <= 20)
       assert.is_true(g.ann.stack.unicast.tail_xmits - tails <= 3)
       assert_drained(g)
     end))
@@ -117,14 +117,14 @@ describe("JGRP-1875", function()
       kind, mode), group.seeds(function()
       local g = new(kind, mode)
       g.bob.stack.unicast:drop_receiver "ann"
-      local xmits = g.ann.stack.unicast.xmits
+      local xmits = g.ann.stack.unicast.xmit_rsps_sent
       for i = 101, 1100 do g.ann:send(tostring(i), { to = "bob" }) end
       g.sim:run "3ms" -- There, gap_delay, there: the question has come, its answer has not.
       local unicast = g.bob.stack.unicast
-      assert.equal(1, unicast.firsts_sent + unicast.syncs_sent)
-      assert.is_true(g.ann.stack.unicast.xmits - xmits <= 1)
+      assert.equal(1, unicast.first_seqno_reqs_sent + unicast.syncs_sent)
+      assert.is_true(g.ann.stack.unicast.xmit_rsps_sent - xmits <= 1)
       g.sim:settle()
-      assert.equal(1, unicast.firsts_sent + unicast.syncs_sent)
+      assert.equal(1, unicast.first_seqno_reqs_sent + unicast.syncs_sent)
       assert.equal(numbers(1, 1100), g:got "bob")
       assert_drained(g)
     end))
@@ -138,9 +138,9 @@ describe("JGRP-1875", function()
         say(g, "ann", "bob", 101, 110)
         g.sim:run "30s"
         local ann, bob = g.ann.stack.unicast, g.bob.stack.unicast
-        assert.is_true(bob.firsts_sent + bob.syncs_sent <= 301) -- One each 100 ms.
-        assert.is_true(ann.firsts_answered <= 301)
-        assert.is_true(ann.xmits <= 301)
+        assert.is_true(bob.first_seqno_reqs_sent + bob.syncs_sent <= 301) -- One each 100 ms.
+        assert.is_true(ann.first_seqno_rsps_sent <= 301)
+        assert.is_true(ann.xmit_rsps_sent <= 301)
         assert.is_true(ann.tail_xmits <= 2 * 80, ann.tail_xmits) -- One pair each half second.
         assert.equal(numbers(1, 100), g:got "bob")
       end))

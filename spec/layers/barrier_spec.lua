@@ -27,7 +27,7 @@ describe("barrier", function()
       g.cho:send("to bob", { to = "bob" })
       g.sim:run "2s"
       assert.equal(had, g:got "bob")
-      assert.equal(42 + 20 - select(2, had:gsub("%d+", "")), tonumber(g.bob.barrier.held_messages))
+      assert.equal(42 + 20 - select(2, had:gsub("%d+", "")), tonumber(g.bob.barrier.buffered))
       assert.is_true(g.bob.barrier.drained)
       g.bob.barrier:open()
       g:quiesce()
@@ -35,7 +35,7 @@ describe("barrier", function()
       for _, body in ipairs(g.bodies.bob) do numbers[#numbers + 1] = body:match "^%d+$" end
       assert.equal(group.sequence(60), table.concat(numbers, " "))
       assert.equal(62, #g.bodies.bob)
-      assert.equal(0, tonumber(g.bob.barrier.held_messages))
+      assert.equal(0, tonumber(g.bob.barrier.buffered))
     end)
   end)
 
@@ -62,7 +62,7 @@ describe("barrier", function()
     assert.equal("", g:got "bob")
     g.sim:run "200ms"
     assert.equal("1 2 3", g:got "bob")
-    assert.equal(1, tonumber(g.bob.barrier.opened_itself))
+    assert.equal(1, tonumber(g.bob.barrier.forced_opens))
     assert.matches("nobody opened it", trouble)
   end))
 
@@ -76,7 +76,7 @@ describe("barrier", function()
     g.sim:run "100ms"
     g.bob.barrier:close()
     g.sim:run "500ms"
-    assert.equal(1, tonumber(g.bob.barrier.late))
+    assert.equal(1, tonumber(g.bob.barrier.drain_timeouts))
     assert.is_true(g.bob.barrier.closed)
     assert.is_false(g.bob.barrier.drained)
     g.sim:run "1s"
@@ -100,7 +100,7 @@ describe("barrier", function()
   end)
 
   it("makes senders wait when too much is held, and loses nothing", group.seeds(function()
-    local g = members { with = { barrier = { hold_bytes = "20kB" },
+    local g = members { with = { barrier = { max_buffered_bytes = "20kB" },
       nakack = { window_bytes = "100kB", retransmission = "ack" } } }
     g.bob.barrier:close()
     local sent = 0
@@ -112,7 +112,7 @@ describe("barrier", function()
     end)
     g.sim:run "5s"
     assert(sent < 250, ("%d were sent to a member that takes nothing"):format(sent))
-    assert.equal(1, tonumber(g.bob.barrier.pushed_back))
+    assert.equal(1, tonumber(g.bob.barrier.backpressure_events))
     g.bob.barrier:open()
     g.sim:run "5s"
     assert.equal(400, sent)

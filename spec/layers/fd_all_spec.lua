@@ -7,7 +7,7 @@ local function fd(group, name) return group.channels[name].stack.fd_all end
 
 -- Ticks so far: at each a heartbeat is sent, or spared because of other traffic.
 local function ticks(group, name)
-  return fd(group, name).heartbeats_sent + fd(group, name).heartbeats_spared
+  return fd(group, name).heartbeats_sent + fd(group, name).heartbeats_suppressed
 end
 
 describe("fd_all", function()
@@ -107,7 +107,7 @@ describe("fd_all", function()
     group:run("10ms").sim:pause "bob"
     group:wait({ "ann" }, 10e9)
     group.sim:resume "bob"
-    repeat group:run "1ms" until fd(group, "ann").strangers > 0
+    repeat group:run "1ms" until fd(group, "ann").non_members_seen > 0
     group:run "10s"
     assert.equal(0, fd(group, "ann").suspects)
     group:close()

@@ -8,7 +8,7 @@ local neap = require "neap"
 local function stack_of(layer)
   return build.write(("teaching_%s.lua"):format(layer), ([[return stack "teaching_%s" {
   "Multicasts in order, without repair.",
-  %s { window = 32, patience = "20ms" },
+  %s { window = 32, gap_timeout = "20ms" },
   udp { group = "239.7.7.7:7777" },
 }]]):format(layer, layer))
 end
@@ -60,7 +60,7 @@ for _, layer in ipairs { "fifo", "fifo_lua" } do
     it("leaves nobody waiting once the wire is still", function()
       group.each_seed(50, function(seed)
         local got, counts = story(layer, seed)
-        assert.equal(0, counts.held)
+        assert.equal(0, counts.buffered)
         -- Not "= 50": a loss at the very end leaves no gap to see.
         assert(#got + counts.skipped <= 50)
         assert(#got + counts.skipped > 40)

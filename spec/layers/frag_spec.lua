@@ -52,7 +52,7 @@ describe("frag", function()
     table.sort(g.bodies.bob)
     assert.same(both, g.bodies.bob)
     assert.same(sent, g.bodies.cho)
-    assert.equal(2 * 6, g.bob.stack.frag.joined)
+    assert.equal(2 * 6, g.bob.stack.frag.reassembled)
     assert_drained(g)
   end)
 
@@ -105,11 +105,11 @@ describe("frag", function()
     g.sim:run "250ms"
     assert.is_false(done)
     assert.equal(10, g.ann.stack.unicast.unacked)
-    assert.equal(10000, g.bob.stack.ufc.waiting.bytes)
+    assert.equal(10000, g.bob.stack.ufc.unapplied_bytes.bytes)
     g.sim:run "100ms"
     assert.is_true(done)
     assert.equal(0, g.ann.stack.unicast.unacked)
-    assert.equal(0, g.bob.stack.ufc.waiting.bytes)
+    assert.equal(0, g.bob.stack.ufc.unapplied_bytes.bytes)
   end)
 
   it("hands the charge on, so that the gate gets back what a message took", function()
@@ -239,7 +239,7 @@ describe("frag", function()
     g.sim:duplicate { from = "ann", to = "bob", layer = "frag", index = 3, by = "5ms" }
     g.ann:send(body_of(5000, 1), { to = "bob", reliable = false })
     g.sim:settle()
-    assert.equal(1, g.bob.stack.frag.twice)
+    assert.equal(1, g.bob.stack.frag.duplicates)
     assert.same({ body_of(5000, 1) }, g.bodies.bob)
   end)
 
@@ -269,9 +269,9 @@ describe("frag", function()
     local g = group.new { stack = stack, loss = 0.1, with = { frag = { frag_size = "1KB" } } }
     for i = 1, 5 do g.ann:send(body_of(5000, i)) end
     g.sim:settle()
-    assert.equal(5, g.ann.stack.frag.encoded)
+    assert.equal(5, g.ann.stack.frag.serialized)
     for i = 1, 5 do assert.equal(body_of(5000, i), g.bodies.bob[i]) end
-    assert.equal(0, g.bob.stack.frag.bad)
+    assert.equal(0, g.bob.stack.frag.malformed)
     assert_drained(g)
   end)
 end)

@@ -12,7 +12,7 @@ describe("ping", function()
     group:join "bob"
     group:wait({ "ann", "bob" }, 1e9)
     assert.is_true(group.sim:now() - since < 50e6)
-    assert.equal(1, ping(group, "bob").early)
+    assert.equal(1, ping(group, "bob").ended_early)
     assert.equal(1, ping(group, "bob").requests_sent)
     group:close()
   end)
@@ -24,7 +24,7 @@ describe("ping", function()
       group:form { "ann" }
       local since = group.sim:now()
       group:join "bob"
-      repeat group:run "100us" until group:gms("ann").requests == 1
+      repeat group:run "100us" until group:gms("ann").join_requests == 1
       assert.is_near(3 * latency + linger, (group.sim:now() - since) / 1e6, 0.2)
       group:close()
     end
@@ -55,7 +55,7 @@ describe("ping", function()
     group:join("bob"):run "990ms"
     assert.equal("no view", group:view "bob")
     group:run("30ms"):agree { "ann", "bob" }
-    assert.equal(0, ping(group, "bob").early)
+    assert.equal(0, ping(group, "bob").ended_early)
     group:close()
   end)
 
@@ -140,7 +140,7 @@ describe("ping", function()
     group:run "30s"
     group.sim:resume "bob"
     group:wait({ "ann", "bob" }, 1e9)
-    assert.equal(1, ping(group, "bob").stopped)
+    assert.equal(1, ping(group, "bob").local_pauses)
     group:close()
   end)
 
@@ -150,8 +150,8 @@ describe("ping", function()
     group.sim:delay { layer = "ping", type = 2, from = "bob", by = "90ms" }
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     group:run "100ms"
-    assert.is_true(ping(group, "cho").late > 0)
-    assert.equal(0, group:gms("cho").unnamed) -- the view waited for bob's name
+    assert.is_true(ping(group, "cho").late_responses > 0)
+    assert.equal(0, group:gms("cho").name_timeouts) -- the view waited for bob's name
     assert.matches("^10.0.0.2:", ping(group, "cho"):list_members():get("bob").physical_address)
     group:close()
   end)
@@ -171,7 +171,7 @@ describe("ping", function()
       assert.equal(1, group.sim:hits(rule))
       group:leave "ann"
       group:wait({ "bob", "cho", "dee" }, 4e9)
-      assert.equal(1, group:gms("dee").retries) -- It did ask ann.
+      assert.equal(1, group:gms("dee").join_retries) -- It did ask ann.
       assert.equal("bob|4 {bob cho dee}", group:view "dee") -- And was never alone.
       group:close()
     end)
@@ -202,7 +202,7 @@ describe("ping", function()
       for _, name in ipairs { "bob", "cho", "dee" } do group:join(name) end
       group:run "1s"
       for _, name in ipairs { "bob", "cho", "dee" } do
-        assert.is_true(ping(group, name).early >= 1, name .. " found nobody")
+        assert.is_true(ping(group, name).ended_early >= 1, name .. " found nobody")
       end
       group:close()
     end)

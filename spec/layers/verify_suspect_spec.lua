@@ -10,7 +10,7 @@ local function judged(group, stay)
   local since
   repeat
     group:run "1ms"
-    if verify(group, "ann").trials > 0 then since = since or group.sim:now() end
+    if verify(group, "ann").pending_verifications > 0 then since = since or group.sim:now() end
   until group:agrees(stay)
   return group.sim:now() - since
 end
@@ -38,9 +38,9 @@ describe("verify_suspect", function()
       group.sim:drop { layer = layer, from = "bob", to = "ann" }
     end
     group:run "30s"
-    assert.is_true(verify(group, "ann").cleared >= 3)
+    assert.is_true(verify(group, "ann").unsuspected >= 3)
     assert.equal(0, verify(group, "ann").confirmed)
-    assert.equal(verify(group, "ann").asked, verify(group, "bob").answered)
+    assert.equal(verify(group, "ann").requests_sent, verify(group, "bob").responses_sent)
     assert.equal("ann|2 {ann bob cho}", group:view "ann")
     group:close()
   end)
@@ -71,9 +71,9 @@ describe("verify_suspect", function()
     group:form { "ann", "bob", "cho" }
     verify(group, "bob").timeout = "1min"
     group:kill "cho"
-    repeat group:run "10ms" until verify(group, "bob").trials == 1
+    repeat group:run "10ms" until verify(group, "bob").pending_verifications == 1
     group:wait({ "ann", "bob" }, 5e9)
-    assert.equal(0, verify(group, "bob").trials)
+    assert.equal(0, verify(group, "bob").pending_verifications)
     group:run "2min"
     assert.equal(0, verify(group, "bob").confirmed)
     group:close()
@@ -83,7 +83,7 @@ describe("verify_suspect", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "bob"
-    repeat group:run "1ms" until verify(group, "ann").trials == 1
+    repeat group:run "1ms" until verify(group, "ann").pending_verifications == 1
     group.sim:pause "ann"
     group.sim:resume "bob"
     group:run "20s" -- bob's answer lies in ann's buffer, her time limit is long over
@@ -97,13 +97,13 @@ describe("verify_suspect", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "bob"
-    repeat group:run "1ms" until verify(group, "ann").trials == 1
+    repeat group:run "1ms" until verify(group, "ann").pending_verifications == 1
     group.sim:pause "ann"
     group:run "20s"
     group.sim:resume "ann"
     group.sim:resume "bob"
     group:run("5s"):agree { "ann", "bob" }
-    assert.equal(1, verify(group, "ann").again)
+    assert.equal(1, verify(group, "ann").local_pauses)
     assert.equal(0, verify(group, "ann").confirmed)
     group:close()
   end)
@@ -113,10 +113,10 @@ describe("verify_suspect", function()
     group:form { "ann", "bob", "cho", "dee", "eve", "fay" }
     -- bob opens a window; cho and dee come within it and are judged at the end of the next.
     group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
-    local asked, since = verify(group, "ann").asked, nil
+    local asked, since = verify(group, "ann").requests_sent, nil
     repeat
       group:run "1ms"
-      if verify(group, "ann").asked == asked + 2 then since = since or group.sim:now() end
+      if verify(group, "ann").requests_sent == asked + 2 then since = since or group.sim:now() end
     until group:gms("ann").exclusions == 3
     assert.is_true(group.sim:now() - since >= 1e9)
     assert.equal(8, group:gms("ann").views)
@@ -141,8 +141,8 @@ describe("verify_suspect", function()
     for _ = 1, 3 do group.channels.ann.stack.accuser:accuse "bob" end
     group.channels.ann.stack.accuser:accuse "ann"
     group:run "100ms"
-    assert.equal(1, verify(group, "ann").trials)
-    assert.equal(1, verify(group, "ann").asked)
+    assert.equal(1, verify(group, "ann").pending_verifications)
+    assert.equal(1, verify(group, "ann").requests_sent)
     group:wait({ "ann" }, 3e9)
     group:close()
   end)
@@ -153,7 +153,7 @@ describe("verify_suspect", function()
     verify(group, "ann").num_msgs = 3
     group:kill "bob"
     group:wait({ "ann" }, 10e9)
-    assert.equal(3, verify(group, "ann").asked)
+    assert.equal(3, verify(group, "ann").requests_sent)
     group:close()
   end)
 
@@ -176,7 +176,7 @@ describe("verify_suspect", function()
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
       local deaf = group.sim:drop { to = "bob" }
-      repeat group:run "10ms" until verify(group, "bob").trials == 2
+      repeat group:run "10ms" until verify(group, "bob").pending_verifications == 2
       group:run "900ms"
       group.sim:clear(deaf)
       group.sim:drop { from = "ann", to = "bob", layer = "fd_all", times = 1 }

@@ -8,8 +8,8 @@ describe("a wire broken on purpose #real", function()
       return s.extend("lan", { "Everything goes wrong below nakack.",
         s.before("udp", s.drop { when = "layer=nakack way=up probability=0.1" }),
         s.before("udp", s.dupl { up = 0.2, down = 0.1 }),
-        s.before("udp", s.delay { up = "3ms", drawn = true, ordered = false }),
-        s.before("udp", s.shuffle { down = 3, wait = "1ms" }) })
+        s.before("udp", s.delay { up = "3ms", randomize = true, ordered = false }),
+        s.before("udp", s.shuffle { down = 3, max_time = "1ms" }) })
     end)
     local got, wanted, counts = {}, {}, nil
     neap.run(function()
@@ -27,7 +27,7 @@ describe("a wire broken on purpose #real", function()
         if #got == 100 then break end
         neap.sleep "10ms"
       end
-      counts = { bob.drop.hits, bob.dupl.doubled_up, bob.delay.delayed, ann.shuffle.shuffled }
+      counts = { bob.drop.dropped, bob.dupl.copies_up, bob.delay.delayed, ann.shuffle.shuffled }
       ann:close()
       bob:close()
     end)

@@ -9,7 +9,7 @@ local function talk(layer)
   local stack = neap.stack(function(s)
     return s.stack "fifo" {
       "Order without repair.",
-      s[layer] { patience = "5ms" }, s.discard { up = 0.1 },
+      s[layer] { gap_timeout = "5ms" }, s.discard { up = 0.1 },
       s.udp { group = "239.7.7.10:" .. PORTS[layer] },
     }
   end)

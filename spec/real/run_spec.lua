@@ -85,7 +85,7 @@ describe("neap.run #real", function()
   it("tells why it cannot open, and goes on", function()
     neap.run(function()
       local ok, code, detail = neap.join("run", { stack = "bare", name = "ann", with = {
-        udp = { bind = "192.0.2.1" }, -- an address that is nobody's
+        udp = { bind_addr = "192.0.2.1" }, -- an address that is nobody's
       } })
       assert.is_nil(ok)
       assert.equal("string", type(code))

@@ -88,7 +88,7 @@ describe("members as processes #real", function()
     local told = processes.run(group_of({ "ann", "bob" },
       { multicasts = 2000, unicasts = 200,  }))
     assert_complete(told, { "ann", "bob" }, 2000, 200)
-    assert(told.ann.attr["udp.receive_granted"] > 0)
+    assert(told.ann.attr["udp.effective_receive_buffer"] > 0)
   end)
 
   it("exchange everything, three of them, when each loses a tenth", function()
@@ -103,7 +103,7 @@ describe("members as processes #real", function()
       ["udp.offload"] = "off", ["udp.receive_buffer"] = "104KiB",
       ["udp.max_packet"] = "1472B" }))
     assert_complete(told, { "ann", "bob" }, 20000, 0)
-    assert.equal(212992, told.ann.attr["udp.receive_granted"]) -- The usual default.
+    assert.equal(212992, told.ann.attr["udp.effective_receive_buffer"]) -- The usual default.
   end)
 end)
 
@@ -150,7 +150,7 @@ describe("members in namespaces of their own #real", function()
       local told = processes.run(members { multicasts = 5000, unicasts = 200, size = 200,
         ["udp.offload"] = offload })
       assert_complete(told, names, 5000, 200)
-      assert.equal(1472, told.ann.attr["udp.packet_limit"])
+      assert.equal(1472, told.ann.attr["udp.effective_max_packet"])
       local packets, bytes = told.ann.attr["udp.packets_sent"], told.ann.attr["udp.bytes_sent"]
       assert(bytes / packets > 700 and bytes / packets <= 1472, bytes / packets)
       assert.equal(0, told.ann.attr["udp.oversize"])
@@ -194,7 +194,7 @@ describe("members in namespaces of their own #real", function()
 
   it("say plainly that there is no way to the group", function()
     if reason then pending(reason) return end
-    local told = processes.run { { name = "ann", ns = space "ann", ["udp.bind"] = "0.0.0.0" } }
+    local told = processes.run { { name = "ann", ns = space "ann", ["udp.bind_addr"] = "0.0.0.0" } }
     assert.matches("group 239.7.7.7:7600: no route %(name an interface", told.ann.failed)
     processes.shell(("ip -n %s link set eth0 down"):format(space "ann"))
     told = processes.run { { name = "ann", ns = space "ann", ["udp.interface"] = "eth0" } }
@@ -210,7 +210,7 @@ describe("udp, when the system refuses #real", function()
       assert.equal("system", code)
       assert.equal("udp: cannot open: interface eth77: no such interface", detail)
     end)
-    alone({ udp = { bind = "10.99.98.97" } }, function(_, code, detail)
+    alone({ udp = { bind_addr = "10.99.98.97" } }, function(_, code, detail)
       assert.equal("system", code)
       assert.equal("udp: cannot open: bind 10.99.98.97:0: no interface has this address", detail)
     end)
@@ -218,12 +218,12 @@ describe("udp, when the system refuses #real", function()
 
   it("names a port in use, or takes one near it if it may", function()
     local fd = socket(place(127, 0, 0, 1, PORT))
-    alone({ udp = { port = PORT, port_range = 0 } }, function(_, code, detail)
+    alone({ udp = { bind_port = PORT, port_range = 0 } }, function(_, code, detail)
       assert.equal("system", code)
       assert.equal(("udp: cannot open: bind 127.0.0.1:%d: address in use"):format(PORT), detail)
     end)
-    alone({ udp = { port = PORT, port_range = 5 } }, function(channel)
-      assert.equal(PORT + 1, channel.udp.port_number)
+    alone({ udp = { bind_port = PORT, port_range = 5 } }, function(channel)
+      assert.equal(PORT + 1, channel.udp.local_port)
     end)
     ffi.C.close(fd)
   end)
@@ -243,7 +243,7 @@ describe("udp, what strangers send #real", function()
   local function hears(packets)
     local grown = {}
     alone({ udp = { group = group(43) } }, function(channel)
-      local fd, to = socket(), place(127, 0, 0, 1, channel.udp.port_number)
+      local fd, to = socket(), place(127, 0, 0, 1, channel.udp.local_port)
       local before = channel.stack:metrics().udp
       for _, packet in ipairs(packets) do
         ffi.C.sendto(fd, packet, #packet, 0, to, ffi.sizeof(to))
@@ -327,7 +327,7 @@ describe("opening and closing in a loop #real", function()
     neap.run(function()
       for n = 1, 200 do
         local taken = n % 10 == 0
-        local udp = { group = group(44), port = taken and PORT + 2 or 0, port_range = 0 }
+        local udp = { group = group(44), bind_port = taken and PORT + 2 or 0, port_range = 0 }
         local channel, code =
           neap.join("loop", { stack = "bare", name = "ann", with = { udp = udp } })
         assert.equal(taken, channel == nil)

@@ -22,7 +22,7 @@ describe("of members that left", function()
       g.sim:spawn(function() g.bob:leave() end)
       g.sim:run "20ms"
     end
-    assert.equal(512, g.ann.unicast.receivers)
-    assert.equal(1025, g.ann.udp.places)
+    assert.equal(512, g.ann.unicast.receive_connections)
+    assert.equal(1025, g.ann.udp.cached_addresses)
   end)
 end)

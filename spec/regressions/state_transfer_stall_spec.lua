@@ -23,7 +23,7 @@ describe("a state without a time limit", function()
     g.ann.state_transfer.chunk_size = "2kB"
     local result = state_group.get(g, "bob")
     g.sim:run "4ms"
-    g.ann.state_transfer.window = "1kB"
+    g.ann.state_transfer.window_bytes = "1kB"
     state_group.assert_transferred(g, result)
   end))
 

@@ -33,8 +33,8 @@ describe("a message in two streams", function()
     table.insert(message.headers, at + 1, msg)
     packet.messages = { message }
     g.sim:inject { from = "ann", to = "bob", bytes = (dissect.encode(packet)) }
-    local bad = g.bob.unicast.bad
+    local bad = g.bob.unicast.malformed
     g.sim:run "10ms"
-    assert.equal(bad + 1, g.bob.unicast.bad)
+    assert.equal(bad + 1, g.bob.unicast.malformed)
   end)
 end)

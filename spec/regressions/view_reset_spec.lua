@@ -18,7 +18,7 @@ describe("a connection that is reset while a view is installed", function()
       g.sim:clear(rule)
       g.sim:run "100ms"
       assert.equal(0, g.ann.gms.holds)
-      assert.equal(0, g.ann.gms.voids)
+      assert.equal(0, g.ann.gms.hold_timeouts)
     end))
   end
 end)

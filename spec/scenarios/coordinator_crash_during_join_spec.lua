@@ -30,7 +30,7 @@ for _, mode in ipairs { "nak", "ack" } do
       membership.each_seed(20, function(seed)
         local group = group_of(seed, mode)
         group:join "dee"
-        repeat group:run "100us" until group:gms("ann").requests > 0
+        repeat group:run "100us" until group:gms("ann").join_requests > 0
         survive(group)
       end)
     end)

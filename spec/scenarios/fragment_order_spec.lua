@@ -37,7 +37,7 @@ local function story(seed, mode, options)
   end
   g.sim:settle()
   assert.same(expected, g.bodies.bob)
-  assert.equal(2 * options.rounds, g.bob.stack.frag.joined)
+  assert.equal(2 * options.rounds, g.bob.stack.frag.reassembled)
   g.sim:close()
 end
 

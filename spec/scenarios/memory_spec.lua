@@ -33,7 +33,7 @@ end
 
 -- Bytes of own multicasts that are kept.
 local function used(g)
-  local bytes = g.ann.stack.nakack.window_used
+  local bytes = g.ann.stack.nakack.retained_bytes
   return bytes == 0 and 0 or bytes.bytes
 end
 

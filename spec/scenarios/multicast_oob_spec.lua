@@ -68,11 +68,11 @@ describe("H46", function()
             assert(g.ann:send(tostring(i), { oob = i % 3 == 0 }))
             if i == 60 then g:join("bob", { with = with }) end
             if packets or i % 5 == 0 then g.sim:run(packets and "100us" or "500us") end
-            if i > 60 then early = math.max(early, g.bob.stack.nakack.early) end
+            if i > 60 then early = math.max(early, g.bob.stack.nakack.buffered_early) end
           end
           g.sim:run "5s"
           assert(check_run(g.bodies.bob, 300) < 300)
-          assert.equal(0, g.bob.stack.nakack.waiting)
+          assert.equal(0, g.bob.stack.nakack.buffered)
           g.sim:close()
         end)
         assert(early > 0) -- Some came before there was a window for them.

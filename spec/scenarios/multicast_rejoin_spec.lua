@@ -33,7 +33,7 @@ local function story(seed, mode)
       assert.equal(table.concat(want, " "), g:got(each))
       local nakack = g[each].stack.nakack
       assert(nakack.xmit_not_found <= 2, nakack.xmit_not_found)
-      assert.equal(0, nakack.waiting + nakack.purged_received)
+      assert.equal(0, nakack.buffered + nakack.purge_notices_received)
       assert.equal(3, #nakack:windows()) -- No window of an earlier incarnation remains.
     end
   end

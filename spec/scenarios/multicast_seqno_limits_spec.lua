@@ -28,9 +28,9 @@ local function story(seed, mode, first)
     local nakack = g[to].stack.nakack
     for _, from in ipairs(NAMES) do assert.equal(group.sequence(100) .. " ", got[to .. from]) end
     reqs = reqs + nakack.xmit_reqs_sent
-    assert.equal(0, nakack.malformed + nakack.dropped_far + nakack.window_stored)
+    assert.equal(0, nakack.malformed + nakack.dropped_out_of_window + nakack.retained)
     local last = tostring(nakack.current_seqno):match "%d+"
-    assert.equal(tostring(nakack.current_seqno), tostring(nakack.current_low))
+    assert.equal(tostring(nakack.current_seqno), tostring(nakack.highest_purged))
     assert.equal(#first, #last)
     assert(last > first)
     local own = nakack:windows():get(to)

@@ -56,7 +56,7 @@ local function story(mtu, piece, mode, seed)
   assert.equal(2, #bob:view().members)
   around(sizes, mtu)
   around(sizes, 2 * mtu)
-  around(sizes, ann.stack.udp.packet_limit.bytes)
+  around(sizes, ann.stack.udp.effective_max_packet.bytes)
   if piece < mtu then around(sizes, piece) end
   local list = pairs_of(sizes, seed, require("support.random").new(mtu + seed))
   sim:spawn(function()

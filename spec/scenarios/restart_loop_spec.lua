@@ -33,14 +33,14 @@ neap.run(function()
       if ann > 1 then doubled = doubled + 1 end
     end } }))
   local function join(name, port)
-    return neap.join(group, { stack = "lan", name = name, with = { udp = { port = port,
+    return neap.join(group, { stack = "lan", name = name, with = { udp = { bind_port = port,
       port_range = 0 } } })
   end
   local before
   for round = 1, ROUNDS do
     if round % 10 == 0 then
       local holder = assert(neap.join("other" .. PORT, { stack = "bare", name = "holder",
-        with = { udp = { port = PORT, port_range = 0 } } }))
+        with = { udp = { bind_port = PORT, port_range = 0 } } }))
       local ann, _, why = join("ann", PORT)
       if ann then failures[#failures + 1] = "joined on a port in use" end
       if not tostring(why):find(tostring(PORT)) then failures[#failures + 1] = tostring(why) end

@@ -51,11 +51,11 @@ describe("H08", function()
       assert.same({ code = "timeout", missing = { "cho" }, left = {} }, result)
       g.sim:run "4s"
       g.sim:resume "cho"
-      local before = g.ann.stack.rsvp.ended
+      local before = g.ann.stack.rsvp.completed
       local fine = storm(g, 700, 4) -- The ids go round eleven times.
       g.sim:run "10s"
       assert.equal(700, fine())
-      assert.equal(700, g.ann.stack.rsvp.ended - before)
+      assert.equal(700, g.ann.stack.rsvp.completed - before)
       assert.equal(2, g.ann.stack.rsvp.timeouts)
       assert.equal(702, #g.bodies.cho)
       assert.equal(0, g.ann.stack.rsvp.pending)

@@ -30,7 +30,7 @@ local function story(seed, mode, bytes, window)
 end
 
 local function used(g, name)
-  local bytes = g[name].stack.nakack.window_used
+  local bytes = g[name].stack.nakack.retained_bytes
   return bytes == 0 and 0 or bytes.bytes
 end
 

@@ -38,7 +38,7 @@ local function story(g, kind, mode, report, question)
   pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
   for seqno, rule in ipairs(resent) do assert(g.sim:hits(rule) <= 6, seqno) end
-  assert.is_true(ann.firsts_answered + ann.syncs_received <= 2)
+  assert.is_true(ann.first_seqno_rsps_sent + ann.syncs_received <= 2)
   assert.equal(0, ann.unacked)
   pair.assert_drained(g)
   g.sim:close()
@@ -58,7 +58,7 @@ local function by_view(g, mode, report)
   pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
   assert.equal(group.sequence(15), g:got "bob")
-  assert(g.ann.stack.unicast.xmits + g.ann.stack.unicast.tail_xmits <= 15)
+  assert(g.ann.stack.unicast.xmit_rsps_sent + g.ann.stack.unicast.tail_xmits <= 15)
   pair.assert_drained(g)
   g.sim:close()
 end

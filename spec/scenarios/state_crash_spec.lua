@@ -30,7 +30,7 @@ local function story(seed, word, lost, mode)
   for _, state in pairs(c.states) do state[dead] = nil end -- Its last words reached some of them.
   if by_taker then
     c:check { "ann", "bob", "dee" }
-    assert.is_false(c.members.ann.state_transfer.giving)
+    assert.is_false(c.members.ann.state_transfer.providing)
   else
     assert(result.ok, result.code)
     c:check { "bob", "cho", "dee" }

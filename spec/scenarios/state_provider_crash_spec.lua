@@ -5,7 +5,7 @@ local counters = require "support.counters"
 -- dee asks ann, who dies when so many bytes have come; `back`: and comes again 300 ms later.
 local function story(seed, part, back, from)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 400000,
-    with = { state_transfer = { chunk_size = "1kB", window = "3kB",
+    with = { state_transfer = { chunk_size = "1kB", window_bytes = "3kB",
       mode = seed % 4 < 2 and "applied" or "barrier" },
       nakack = { retransmission = seed <= 10 and "nak" or "ack" },
       stable = { interval = "300ms" }, fd_all = { timeout = "600ms", interval = "100ms" },
@@ -20,7 +20,7 @@ local function story(seed, part, back, from)
   end)
   local result = c:get("dee", { timeout = "60s", from = from })
   for _ = 1, 4000 do
-    if tonumber(dee.state_transfer.bytes_in) >= part * 400000 then break end
+    if tonumber(dee.state_transfer.bytes_received) >= part * 400000 then break end
     c.sim:run "5ms"
   end
   assert(dee.state_transfer.fetching)

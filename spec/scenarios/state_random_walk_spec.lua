@@ -21,8 +21,8 @@ local function options_of(seed, between, yes)
     write_delay = yes(50) and between(1, 20) .. "ms" or nil,
     faults = yes(50) and { loss = 0.1, jitter = "3ms", reorder = 0.1, duplicate = 0.05 } or {},
     with = {
-      state_transfer = { mode = yes(50) and "applied" or "barrier", close_timeout = "1min",
-        chunk_size = yes(30) and "1kB" or "16kB", window = yes(30) and "5kB" or "256kB" },
+      state_transfer = { mode = yes(50) and "applied" or "barrier", drain_timeout = "1min",
+        chunk_size = yes(30) and "1kB" or "16kB", window_bytes = yes(30) and "5kB" or "256kB" },
       nakack = { retransmission = yes(50) and "nak" or "ack" },
       stable = { max_bytes = yes(50) and "2kB" or "2MB", interval = yes(50) and "200ms" or "20s" },
       fd_all = { timeout = "2s", interval = "300ms" }, verify_suspect = { timeout = "300ms" },
@@ -86,7 +86,7 @@ local function walk(seed)
   c:check(names)
   for _, name in ipairs(names) do
     local layer = c.members[name].state_transfer
-    assert(not layer.fetching and not layer.giving and not c.members[name].barrier.closed)
+    assert(not layer.fetching and not layer.providing and not c.members[name].barrier.closed)
     assert.equal(0, tonumber(c.members[name].nakack.holds))
   end
   return result

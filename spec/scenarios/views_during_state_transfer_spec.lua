@@ -9,7 +9,7 @@ local ALL = { "ann", "bob", "dee", "eve" }
 local function story(seed, mode, waits)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
     write_delay = waits,
-    with = { state_transfer = { mode = mode, window = "10kB" }, stable = { interval = "200ms" },
+    with = { state_transfer = { mode = mode, window_bytes = "10kB" }, stable = { interval = "200ms" },
       nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
       fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "100kB" }
@@ -31,14 +31,14 @@ local function story(seed, mode, waits)
   for _, name in ipairs { "ann", "bob", "dee" } do
     c.members[name]:on("view", function(view) seen[name .. " " .. view.id] = c.sim:now() / 1e6 end)
   end
-  local low = tonumber(c.members.bob.nakack.current_low)
+  local low = tonumber(c.members.bob.nakack.highest_purged)
   c:join "eve"
   c.sim:run "300ms"
   c.sim:kill "cho"
   while not result.at and c.sim:now() < 120e9 do
     c.sim:run "100ms"
     if c.members.dee.state_transfer.fetching then
-      purged = tonumber(c.members.bob.nakack.current_low) > low or purged
+      purged = tonumber(c.members.bob.nakack.highest_purged) > low or purged
     end
   end
   return c, result, seen, closed, purged

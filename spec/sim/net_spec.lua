@@ -205,7 +205,7 @@ describe("the simulated network", function()
 
   it("refuses a port that is taken, as a kernel would", function()
     local sim = neap.sim { seed = 1 }
-    local with = { udp = { port = 7800, port_range = 0 } }
+    local with = { udp = { bind_port = 7800, port_range = 0 } }
     assert(sim:join("wire", { stack = "bare", name = "ann", with = with }))
     assert(sim:join("wire", { stack = "bare", name = "bob", with = with })) -- Another host.
     local channel, code, detail = sim:join("wire", { stack = "bare", name = "ann", with = with })

@@ -65,7 +65,7 @@ function credits.cases(layer)
     assert.equal(10, fill(g, to))
     g.sim:run "1s"
     assert.equal(0, fill(g, to)) -- The messages have arrived but are not consumed yet.
-    assert.equal(100000, g.bob.stack[layer].waiting.bytes)
+    assert.equal(100000, g.bob.stack[layer].unapplied_bytes.bytes)
     release(4)
     g.sim:run "100ms"
     assert.equal(0, fill(g, to)) -- Credits are replenished only once half are consumed.
@@ -75,7 +75,7 @@ function credits.cases(layer)
     release()
     g.sim:settle()
     assert.equal(15, #g.bodies.bob)
-    assert.equal(0, g.bob.stack[layer].waiting.bytes)
+    assert.equal(0, g.bob.stack[layer].unapplied_bytes.bytes)
   end)
 
   case("resumes a blocked send when credits arrive", function()
@@ -91,7 +91,7 @@ function credits.cases(layer)
     assert.equal(100, done)
     assert.equal(100, #g.bodies.bob)
     assert.is_true(g.ann.stack[layer].blocked > 0)
-    assert.equal(0, g.ann.stack[layer].requests_sent)
+    assert.equal(0, g.ann.stack[layer].credit_requests_sent)
   end)
 
   case("charges no credits for empty messages or unicasts to oneself", function()
@@ -166,7 +166,7 @@ function credits.cases(layer)
       end)
       g.sim:settle()
       assert.equal(20, #g.bodies.bob)
-      assert.equal(0, g.ann.stack[layer].requests_sent, size)
+      assert.equal(0, g.ann.stack[layer].credit_requests_sent, size)
     end
   end)
 
@@ -186,7 +186,7 @@ function credits.cases(layer)
     assert.is_nil(at)
     g.sim:run "1s"
     assert.is_true(at >= 2 and at < 2.1)
-    assert.is_true(g.ann.stack[layer].requests_sent >= 1)
+    assert.is_true(g.ann.stack[layer].credit_requests_sent >= 1)
     g.sim:settle()
     assert.is_true(fill(g, to) >= 5)
   end)
@@ -196,9 +196,9 @@ function credits.cases(layer)
     hold(g, "bob")
     fill(g, to)
     g.sim:run "10s"
-    assert.is_true(g.bob.stack[layer].requests_received > 0)
+    assert.is_true(g.bob.stack[layer].credit_requests_received > 0)
     assert.equal(0, fill(g, to))
-    assert.equal(100000, g.bob.stack[layer].waiting.bytes)
+    assert.equal(100000, g.bob.stack[layer].unapplied_bytes.bytes)
   end)
 
   case("applies an increase or decrease of max_credits immediately", function()
@@ -249,7 +249,7 @@ function credits.cases(layer)
         g.sim:run "1ms"
         -- mfc also grants credits for messages that are buffered behind a gap.
         local max_bytes = layer == "mfc" and 200000 or 100000
-        assert.is_true(g.bob.stack[layer].waiting.bytes <= 2 * max_bytes)
+        assert.is_true(g.bob.stack[layer].unapplied_bytes.bytes <= 2 * max_bytes)
       end
       g.sim:settle()
       assert.equal(120, #g.bodies.bob)
@@ -262,7 +262,7 @@ function credits.cases(layer)
       local stack = neap.stack(function(s)
         return s.extend("lan",
           { "Drops credit messages.", s.before("gms", s.drop {
-          honest = false, when = "layer=" .. layer .. " way=up probability=0.4" }) })
+          declare_breaks = false, when = "layer=" .. layer .. " way=up probability=0.4" }) })
       end)
       group.each_seed(20, function(seed)
         local g = members(layer, { seed = seed, stack = stack, with = modes(
@@ -272,7 +272,7 @@ function credits.cases(layer)
         end)
         g.sim:run "10s"
         assert.equal(60, #g.bodies.bob)
-        assert.is_true(g.ann.drop.hits + g.bob.drop.hits > 0)
+        assert.is_true(g.ann.drop.dropped + g.bob.drop.dropped > 0)
         g.sim:close()
       end)
     end)

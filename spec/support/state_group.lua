@@ -15,7 +15,7 @@ state_group.STATE = table.concat(lines)
 --- Installs the state handlers on a member and sets its window to a tenth of the state.
 --- The last state received is stored in g.received_state, and callback errors in g.errors.
 function state_group.serve(g, name)
-  g[name].stack:set { state_transfer = { window = "4kB", chunk_size = "1kB" } }
+  g[name].stack:set { state_transfer = { window_bytes = "4kB", chunk_size = "1kB" } }
   g[name]:on("state_request", function() return state_group.STATE end)
   g[name]:on("state", function(text) g.received_state = text end)
   g[name]:on("error", function(text) table.insert(g.errors, text) end)
@@ -45,7 +45,7 @@ function state_group.assert_transferred(g, result)
   assert(result.ok, result.code)
   assert(g.received_state == state_group.STATE, "the received state is corrupt")
   for _, name in ipairs(g.names) do
-    assert(not g[name]:is_open() or not g[name].state_transfer.giving,
+    assert(not g[name]:is_open() or not g[name].state_transfer.providing,
       name .. " is still providing state")
   end
 end

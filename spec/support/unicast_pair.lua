@@ -36,8 +36,8 @@ function pair.assert_drained(g, names)
   for _, name in ipairs(names or g.names) do
     local unicast = g[name].stack.unicast
     assert.equal(0, unicast.unacked)
-    assert.equal(0, unicast.waiting)
-    assert.equal(0, unicast.early)
+    assert.equal(0, unicast.buffered)
+    assert.equal(0, unicast.buffered_early)
   end
 end
 

@@ -5,7 +5,7 @@ local voting = {}
 --- Returns the number of multicasts in each member's send window, in the order of g.names.
 function voting.stored(g)
   local list = {}
-  for _, name in ipairs(g.names) do list[#list + 1] = g[name].stack.nakack.window_stored end
+  for _, name in ipairs(g.names) do list[#list + 1] = g[name].stack.nakack.retained end
   return list
 end
 

@@ -385,14 +385,14 @@ end
 
 -- Gauges that must be zero or false after recovery, by layer.
 local EMPTY = {
-  nakack = { "waiting", "window_stored", "mode_pending", "early", "holds" },
-  unicast = { "unacked", "waiting" },
+  nakack = { "buffered", "retained", "mode_pending", "buffered_early", "holds" },
+  unicast = { "unacked", "buffered" },
   frag = { "partials" },
-  gms = { "joiners", "holds" },
-  rsvp = { "pending", "owed", "lingering" },
-  settings = { "pending", "queued", "missing" },
-  state_transfer = { "fetching", "giving", "queued", "held_messages" },
-  barrier = { "closed", "held_messages" },
+  gms = { "pending_joins", "holds" },
+  rsvp = { "pending", "pending_acks", "lingering" },
+  settings = { "pending", "queued", "missing_responses" },
+  state_transfer = { "fetching", "providing", "queued", "buffered" },
+  barrier = { "closed", "buffered" },
 }
 
 --- Checks that a member's layers hold no messages or pending requests.

@@ -118,7 +118,7 @@ local function summary(member)
   return ("%s (%d members): %d delivered, %d out of order, %d mode switches, %d dropped, "
     .. "%d gaps repaired, %d multicasts and %d unicasts retransmitted, %.0f s"):format(
     me, members, count, #wrong,
-    toggles, member.discard.dropped_up, n.repaired, n.xmit_rsps_sent, u.xmits,
+    toggles, member.discard.dropped_up, n.repaired, n.xmit_rsps_sent, u.xmit_rsps_sent,
     (neap.now() - start_time) / 1e9)
 end
 

@@ -116,15 +116,15 @@ local EXTREME_SETTINGS = {
   { "unicast", "ack_threshold", { 1, 1000 } },
   { "unicast", "max_xmit_req_size", { 1, 10 } },
   { "unicast", "first_seqno", { "4294967290", "9223372036854775800" } },
-  { "unicast", "first_stamp", { 4294967290 } },
+  { "unicast", "first_timestamp", { 4294967290 } },
   { "unicast", "stable_interval", { "10ms", "5s" } },
   { "unicast", "sync_min_interval", { "20ms" } },
-  { "unicast", "early_max", { 0, 3 } },
+  { "unicast", "max_buffered_early", { 0, 3 } },
   { "unicast", "conn_expiry_timeout", { "500ms" } },
-  { "unicast", "first_conn", { 32760 } },
+  { "unicast", "first_conn_id", { 32760 } },
   { "stable", "interval", { "200ms" } },
   { "stable", "max_bytes", { "2KB" } },
-  { "stable", "spacing", { "1ms", "1s" } },
+  { "stable", "min_interval", { "1ms", "1s" } },
   { "gms", "use_delta_views", { false } },
   { "gms", "name_timeout", { "0ms", "2s" } },
   { "gms", "view_ack_collection_timeout", { "100ms" } },
@@ -150,11 +150,12 @@ end
 -- Chooses settings for the layers that only the state transfer stack has.
 local function state_settings(with, rng)
   with.state_transfer = {
-    hold_timeout = rng:pick { "500ms", "30s" }, close_timeout = rng:pick { "200ms", "5s" },
-    hold_bytes = rng:pick { "2kB", "100kB", "8MB" }, window = rng:pick { "1kB", "256kB" },
+    hold_timeout = rng:pick { "500ms", "30s" }, drain_timeout = rng:pick { "200ms", "5s" },
+    max_buffered_bytes = rng:pick { "2kB", "100kB", "8MB" },
+    window_bytes = rng:pick { "1kB", "256kB" },
     chunk_size = rng:pick { "100B", "16kB" },
   }
-  with.barrier = { hold_bytes = rng:pick { "2kB", "8MB" },
+  with.barrier = { max_buffered_bytes = rng:pick { "2kB", "8MB" },
     max_close_time = rng:pick { "1s", "60s" } }
 end
 

@@ -44,15 +44,17 @@ struct peer {
 
 struct check_fifo {
   struct neap_layer layer;
-  uint64_t marked, compared; /* counters */
-  uint64_t sent, sent_oob;   /* to all */
+  uint64_t marked, checked; /* counters */
+  uint64_t sent, sent_oob;  /* to all */
   struct neap_judge judge;
 };
 
 #define AT(member) offsetof(struct check_fifo, member)
 static const struct neap_attr check_fifo_attrs[] = {
-  {NEAP_COUNTER, "marked", AT(marked), "messages", .doc = "Went down with their place."},
-  {NEAP_COUNTER, "compared", AT(compared), "messages", .doc = "Came up with it."},
+  {NEAP_COUNTER, "marked", AT(marked), "messages",
+    .doc = "Outgoing messages tagged with a sequence number for the order check."},
+  {NEAP_COUNTER, "checked", AT(checked), "messages",
+    .doc = "Incoming messages whose order was checked."},
   {NEAP_END},
 };
 
@@ -137,7 +139,7 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
     if (!head) continue;
     struct peer *p = neap_peer_state(layer, m->from);
     struct got *got = &p->got[m->to ? UCAST : MCAST];
-    c->compared++;
+    c->checked++;
     if (neap_oob(m))
       compare_oob(layer, got, m, head);
     else

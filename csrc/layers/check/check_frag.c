@@ -15,14 +15,16 @@ NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 
 struct check_frag {
   struct neap_layer layer;
-  uint64_t marked, compared; /* counters */
+  uint64_t marked, checked; /* counters */
   struct neap_judge judge;
 };
 
 #define AT(member) offsetof(struct check_frag, member)
 static const struct neap_attr check_frag_attrs[] = {
-  {NEAP_COUNTER, "marked", AT(marked), "messages", .doc = "Went down with length and sum."},
-  {NEAP_COUNTER, "compared", AT(compared), "messages", .doc = "Came up with them."},
+  {NEAP_COUNTER, "marked", AT(marked), "messages",
+    .doc = "Outgoing messages tagged with their length and checksum."},
+  {NEAP_COUNTER, "checked", AT(checked), "messages",
+    .doc = "Incoming messages whose length and checksum were verified."},
   {NEAP_END},
 };
 
@@ -66,7 +68,7 @@ static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     const struct neap_check_frag_hdr *head = neap_check_frag_hdr_get(m, layer);
     if (!head) continue;
-    c->compared++;
+    c->checked++;
     neap_peer_text(m->from, who);
     if (head->len != m->len)
       neap_judge_complain(

@@ -48,8 +48,8 @@ struct asked {
 
 struct check_rsvp {
   struct neap_layer layer;
-  uint64_t ended, watched; /* counters */
-  bool closed;             /* a barrier below was asked to close and not to open */
+  uint64_t requests_checked, targets_checked; /* counters */
+  bool closed; /* a barrier below was asked to close and not to open */
   struct neap_judge judge;
   struct asked *asked;
   struct seen *seen;
@@ -61,8 +61,10 @@ struct check_rsvp {
 
 #define AT(member) offsetof(struct check_rsvp, member)
 static const struct neap_attr check_rsvp_attrs[] = {
-  {NEAP_COUNTER, "ended", AT(ended), "requests", .doc = "Sends that ended well."},
-  {NEAP_COUNTER, "watched", AT(watched), "members", .doc = "Targets of these that were looked at."},
+  {NEAP_COUNTER, "requests_checked", AT(requests_checked), "requests",
+    .doc = "Successful synchronous sends that were checked."},
+  {NEAP_COUNTER, "targets_checked", AT(targets_checked), "members",
+    .doc = "Targets of successful synchronous sends that were checked for having the message."},
   {NEAP_END},
 };
 
@@ -154,7 +156,7 @@ static bool look(struct check_rsvp *c, const struct asked *a, struct neap_peer *
   const struct seen *s =
     *seen_at((struct check_rsvp *)there->layer, &neap_self(layer)->addr, a->ticket);
   if (!a->ended) {
-    c->watched++;
+    c->targets_checked++;
     const char *what = lacks(a, s);
     if (what) neap_judge_complain(layer, "send %u ended, and %s %s", a->ticket, target->name, what);
     return what || (s && s->risen);
@@ -193,7 +195,7 @@ static void ends(struct check_rsvp *c, const struct neap_event *event)
   struct asked **at = asked_at(c, event->ticket), *a = *at;
   if (!a) return; /* Not a send: what was sent before is there. */
   if (event->code >= 0) {
-    c->ended++;
+    c->requests_checked++;
     a->excuses = event->found;
     if (a->excuses) a->excuses->refs++;
     if (!look_at_all(c, a)) {

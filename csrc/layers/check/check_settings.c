@@ -18,7 +18,7 @@ struct asked {
 
 struct check_settings {
   struct neap_layer layer;
-  uint64_t tables, ends; /* counters */
+  uint64_t tables_checked, changes_checked; /* counters */
   struct neap_judge judge;
   uint64_t came; /* time of the first view */
   uint64_t epoch;
@@ -30,8 +30,10 @@ struct check_settings {
 
 #define AT(member) offsetof(struct check_settings, member)
 static const struct neap_attr check_settings_attrs[] = {
-  {NEAP_COUNTER, "tables", AT(tables), "tables", .doc = "Looked at: what the group has set."},
-  {NEAP_COUNTER, "ends", AT(ends), "changes", .doc = "Looked at: made, as their askers were told."},
+  {NEAP_COUNTER, "tables_checked", AT(tables_checked), "tables",
+    .doc = "Versions of the group settings that were checked for consistency."},
+  {NEAP_COUNTER, "changes_checked", AT(changes_checked), "changes",
+    .doc = "Group changes that were checked after being reported as committed."},
   {NEAP_END},
 };
 
@@ -43,7 +45,7 @@ static void look_table(struct check_settings *c, const struct neap_event *event)
   int order = event->number < c->epoch   ? -1
               : event->number > c->epoch ? 1
                                          : neap_addr_compare(&event->place, &c->creator);
-  c->tables++;
+  c->tables_checked++;
   if (order <= 0)
     neap_judge_complain(layer, "set what the group had set in epoch %llu, after epoch %llu",
       (unsigned long long)event->number, (unsigned long long)c->epoch);
@@ -68,7 +70,7 @@ static void look_end(struct check_settings *c, const struct neap_event *event)
   uint64_t asked = UINT64_MAX;
   for (unsigned i = 0; i < ASKED; i++)
     if (c->asked[i].ticket == event->ticket) asked = c->asked[i].time;
-  c->ends++;
+  c->changes_checked++;
   for (struct neap_judge *at = NULL;
        asked != UINT64_MAX && (at = neap_judge_next(&c->layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;

@@ -9,7 +9,7 @@
  *
  * A digest that passes with HOLD is a promise until RELEASE: nobody who has its giver in the view
  * may call stable, or free, what lies above it, in either mode.  How far a member has freed its own
- * it shows as the gauge current_low.
+ * it shows as the gauge highest_purged.
  *
  *     bob promised ann from 6 on           ann frees up to 6: wrong
  *
@@ -39,8 +39,8 @@ struct promise {
 
 struct check_stable {
   struct neap_layer layer;
-  uint64_t busy, promises;           /* gauges */
-  uint64_t watched, compared, freed; /* counters */
+  uint64_t unapplied, holds;                           /* gauges */
+  uint64_t delivered, entries_checked, purges_checked; /* counters */
   struct promise *first;
   bool awaits;                     /* a state is on its way to this member */
   const struct neap_layer *keeper; /* who frees, and shows how far */
@@ -51,12 +51,16 @@ struct check_stable {
 
 #define AT(member) offsetof(struct check_stable, member)
 static const struct neap_attr check_stable_attrs[] = {
-  {NEAP_GAUGE, "busy", AT(busy), "messages", .doc = "Multicasts that rose and are not freed yet."},
-  {NEAP_GAUGE, "promises", AT(promises), "digests", .doc = "Handed out by this member, and held."},
-  {NEAP_COUNTER, "watched", AT(watched), "messages", .doc = "Multicasts that rose."},
-  {NEAP_COUNTER, "compared", AT(compared), "members", .doc = "Rows of STABLE held against them."},
-  {NEAP_COUNTER, "freed", AT(freed), "times",
-    .doc = "This member freed some of its own, held against all promises."},
+  {NEAP_GAUGE, "unapplied", AT(unapplied), "messages",
+    .doc = "Delivered multicasts that the application has not finished processing."},
+  {NEAP_GAUGE, "holds", AT(holds), "digests",
+    .doc = "Digests handed out by this member whose later messages must not be purged yet."},
+  {NEAP_COUNTER, "delivered", AT(delivered), "messages",
+    .doc = "Multicasts delivered through this checker."},
+  {NEAP_COUNTER, "entries_checked", AT(entries_checked), "entries",
+    .doc = "Stability digest entries compared with what a member has actually applied."},
+  {NEAP_COUNTER, "purges_checked", AT(purges_checked), "times",
+    .doc = "Purges of this member's send window that were checked against all held digests."},
   {NEAP_END},
 };
 
@@ -66,7 +70,7 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *trail)
   (void)trail;
   for (uint32_t i = layer->position + 1u; i < layer->stack->count && !c->shown; i++) {
     c->keeper = layer->stack->layers[i];
-    c->shown = neap_attr_find(c->keeper->class, "current_low");
+    c->shown = neap_attr_find(c->keeper->class, "highest_purged");
   }
   neap_judge_open(&c->judge, layer);
   return 0;
@@ -82,8 +86,8 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
     NEAP_ASSERT(b);
     *b = (struct busy){p->busy, m->seqno, c->awaits};
     p->busy = b;
-    c->busy++;
-    c->watched++;
+    c->unapplied++;
+    c->delivered++;
     neap_done_attach(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
@@ -97,7 +101,7 @@ static void done(struct check_stable *c, const struct neap_event *event)
     struct busy *b = *at;
     *at = b->next;
     free(b);
-    c->busy--;
+    c->unapplied--;
     return;
   }
 }
@@ -127,7 +131,7 @@ static void check_stable_still(struct neap_layer *layer)
   uint64_t low = c->shown ? neap_attr_get(c->keeper, c->shown).number : 0;
   if (low == c->low) return;
   c->low = low;
-  c->freed++;
+  c->purges_checked++;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct neap_judge *there = neap_judge_of(layer, &layer->view->members[i]->addr);
     if (there) promised(c, there->layer, neap_self(layer), low);
@@ -145,7 +149,7 @@ static void drop_promise(struct check_stable *c, const struct neap_layer *by, ui
     *at = p->next;
     neap_digest_unref(p->digest);
     free(p);
-    c->promises--;
+    c->holds--;
   }
 }
 
@@ -157,7 +161,7 @@ static void take_promise(struct check_stable *c, const struct neap_event *event)
   NEAP_ASSERT(p);
   *p = (struct promise){c->first, event->origin, event->number, neap_digest_ref(event->digest)};
   c->first = p;
-  c->promises++;
+  c->holds++;
   for (uint32_t r = 0; p->digest && r < p->digest->count; r++) {
     const struct neap_judge *there = neap_judge_of(&c->layer, &p->digest->entries[r].peer->addr);
     const struct neap_peer *me =
@@ -177,7 +181,7 @@ static void look(
   const struct neap_peer *sender = neap_peer_find(there->layer->stack, &row->peer->addr);
   const struct peer *p = sender ? neap_peer_state_find(there->layer, sender) : NULL;
   char who[NEAP_ADDR_TEXT], busy[NEAP_ADDR_TEXT];
-  c->compared++;
+  c->entries_checked++;
   promised(c, there->layer, row->peer, row->delivered);
   for (const struct busy *b = p ? p->busy : NULL; b; b = b->next)
     if (!b->stored && b->seqno <= row->delivered)
@@ -233,7 +237,7 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
     struct busy *next = p->busy->next;
     free(p->busy);
     p->busy = next;
-    c->busy--;
+    c->unapplied--;
   }
 }
 

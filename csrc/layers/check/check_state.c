@@ -28,7 +28,7 @@ struct peer {
 
 struct check_state {
   struct neap_layer layer;
-  uint64_t busy, watched, given, taken;
+  uint64_t unapplied, delivered, states_sent, states_received;
   bool fetching;
   struct neap_digest *sure, *perhaps; /* D and E of the last state that was set */
   struct neap_digest *next_sure, *next_perhaps;
@@ -37,10 +37,14 @@ struct check_state {
 
 #define AT(member) offsetof(struct check_state, member)
 static const struct neap_attr check_state_attrs[] = {
-  {NEAP_GAUGE, "busy", AT(busy), "messages", .doc = "Multicasts that rose and are not freed yet."},
-  {NEAP_COUNTER, "watched", AT(watched), "messages", .doc = "Multicasts that rose."},
-  {NEAP_COUNTER, "given", AT(given), "digests", .doc = "Of states given, held against them."},
-  {NEAP_COUNTER, "taken", AT(taken), "digests", .doc = "Of states that were set here."},
+  {NEAP_GAUGE, "unapplied", AT(unapplied), "messages",
+    .doc = "Delivered multicasts that the application has not finished processing."},
+  {NEAP_COUNTER, "delivered", AT(delivered), "messages",
+    .doc = "Multicasts delivered through this checker."},
+  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers",
+    .doc = "Outgoing states whose digest was checked against the applied messages."},
+  {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
+    .doc = "States that were installed at this member."},
   {NEAP_END},
 };
 
@@ -87,7 +91,7 @@ static void told(struct check_state *c, const struct neap_event *event)
 static void given(struct check_state *c, const struct neap_digest *digest, bool sure)
 {
   char who[NEAP_ADDR_TEXT];
-  c->given++;
+  c->states_sent++;
   for (uint32_t i = 0; digest && i < digest->count; i++) {
     const struct neap_digest_entry *row = &digest->entries[i];
     const struct peer *p = neap_peer_state_find(&c->layer, row->peer);
@@ -109,7 +113,7 @@ static void asked(struct check_state *c, const struct neap_event *event)
   if (event->number == NEAP_STATE_WAS_READ) given(c, event->digest, false);
   if (event->number != NEAP_STATE_SET || !c->fetching) return;
   c->fetching = false;
-  c->taken++;
+  c->states_received++;
   replace(&c->sure, c->next_sure);
   replace(&c->perhaps, c->next_perhaps);
 }
@@ -134,8 +138,8 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
     NEAP_ASSERT(b);
     *b = (struct busy){p->busy, m->seqno};
     p->busy = b;
-    c->busy++;
-    c->watched++;
+    c->unapplied++;
+    c->delivered++;
     neap_done_attach(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
@@ -150,7 +154,7 @@ static void done(struct check_state *c, const struct neap_event *event)
     *at = b->next;
     if (b->seqno > p->done) p->done = b->seqno;
     free(b);
-    c->busy--;
+    c->unapplied--;
     return;
   }
 }
@@ -194,7 +198,7 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
     struct busy *next = p->busy->next;
     free(p->busy);
     p->busy = next;
-    c->busy--;
+    c->unapplied--;
   }
 }
 

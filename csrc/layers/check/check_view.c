@@ -15,8 +15,9 @@ struct check_view {
 
 #define AT(member) offsetof(struct check_view, member)
 static const struct neap_attr check_view_attrs[] = {
-  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Looked at."},
-  {NEAP_COUNTER, "messages", AT(messages), "messages", .doc = "Looked at, on their way up."},
+  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Installed views that were checked."},
+  {NEAP_COUNTER, "messages", AT(messages), "messages",
+    .doc = "Incoming messages that were checked against the current view."},
   {NEAP_END},
 };
 

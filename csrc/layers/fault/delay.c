@@ -14,10 +14,10 @@
 struct delay {
   struct neap_layer layer;
   uint64_t up, down; /* params */
-  uint64_t drawn, ordered, queue, honest;
+  uint64_t randomize, ordered, max_queued, declare_breaks;
   char *when;
-  uint64_t held_up, held_down; /* gauges */
-  uint64_t delayed, early;     /* counters */
+  uint64_t buffered_up, buffered_down; /* gauges */
+  uint64_t delayed, released_early;    /* counters */
   struct neap_chosen chosen;
   struct neap_held rising, falling;
 };
@@ -25,29 +25,36 @@ struct delay {
 #define AT(member) offsetof(struct delay, member)
 static const struct neap_attr delay_attrs[] = {
   {NEAP_PARAM, "up", AT(up), "ns", 0, NEAP_US(1), NEAP_S(600), .or_zero = true, .live = NEAP_NOW,
-    .doc = "How long a message coming up waits; 0: not at all. What waits keeps its time."},
+    .doc = "Delay added to incoming messages; 0 disables it. A change does not affect queued "
+           "messages."},
   {NEAP_PARAM, "down", AT(down), "ns", 0, NEAP_US(1), NEAP_S(600), .or_zero = true,
     .live = NEAP_NOW,
-    .doc = "How long a message going down waits; 0: not at all. What waits keeps its time."},
-  {NEAP_PARAM, "drawn", AT(drawn), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Each waits for a time drawn evenly from 0 to that."},
+    .doc = "Delay added to outgoing messages; 0 disables it. A change does not affect queued "
+           "messages."},
+  {NEAP_PARAM, "randomize", AT(randomize), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
+    .doc = "Delay each message by a uniformly random time between 0 and the configured delay."},
   {NEAP_PARAM, "ordered", AT(ordered), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "None overtakes one that waits, not even one that need not wait itself."},
-  {NEAP_PARAM, "queue", AT(queue), "messages", 1024, 1, NEAP_HELD_MAX, .live = NEAP_NOW,
-    .doc = "Most that wait, each way; beyond that the one that is due first leaves early."},
+    .doc = "Preserve message order: no message overtakes a delayed one, even if it is not "
+           "delayed itself."},
+  {NEAP_PARAM, "max_queued", AT(max_queued), "messages", 1024, 1, NEAP_HELD_MAX, .live = NEAP_NOW,
+    .doc = "Maximum number of delayed messages per direction. When the queue is full, the "
+           "message that is due next is released early."},
   NEAP_CHOSEN_WHEN(struct delay),
   NEAP_CHOSEN_HONEST(struct delay),
-  {NEAP_GAUGE, "held_up", AT(held_up), "messages", .doc = "Waiting on their way up."},
-  {NEAP_GAUGE, "held_down", AT(held_down), "messages", .doc = "Waiting on their way down."},
-  {NEAP_COUNTER, "delayed", AT(delayed), "messages", .doc = "Had to wait."},
-  {NEAP_COUNTER, "early", AT(early), "messages", .doc = "Left early: the queue was full."},
+  {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
+    .doc = "Incoming messages currently being delayed."},
+  {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
+    .doc = "Outgoing messages currently being delayed."},
+  {NEAP_COUNTER, "delayed", AT(delayed), "messages", .doc = "Messages selected for a delay."},
+  {NEAP_COUNTER, "released_early", AT(released_early), "messages",
+    .doc = "Messages released before their delay expired because the queue was full."},
   {NEAP_END},
 };
 
 static void count(struct delay *d)
 {
-  d->held_up = d->rising.count;
-  d->held_down = d->falling.count;
+  d->buffered_up = d->rising.count;
+  d->buffered_down = d->falling.count;
 }
 
 /* What is due goes on; the next one calls again. */
@@ -73,8 +80,8 @@ static void quiet_due(struct neap_layer *layer, struct neap_timer *timer)
 
 static void resize(struct delay *d, struct neap_held *held)
 {
-  if (held->count > d->queue) d->early += held->count - d->queue;
-  neap_held_room(held, (uint32_t)d->queue);
+  if (held->count > d->max_queued) d->released_early += held->count - d->max_queued;
+  neap_held_room(held, (uint32_t)d->max_queued);
 }
 
 static int delay_open(struct neap_layer *layer, struct neap_error *trail)
@@ -94,7 +101,7 @@ static void hold(struct delay *d, struct neap_held *held, struct neap_msg *m, ui
   if (d->ordered && held->count && at < held->last) at = held->last;
   if (held->count == held->room) {
     neap_held_out(held, UINT64_MAX, 1, &out);
-    d->early++;
+    d->released_early++;
     neap_held_pass(held, &out);
   }
   neap_held_put(held, m, at, at - now);
@@ -111,7 +118,7 @@ static void pass(struct delay *d, struct neap_held *held, struct neap_batch *bat
   while ((m = neap_batch_pop(batch))) {
     uint64_t length = most && neap_chosen_hit(&d->layer, &d->chosen, m, held->up) ? most : 0;
     d->delayed += length != 0;
-    if (length && d->drawn) length = neap_layer_random(&d->layer, most + 1);
+    if (length && d->randomize) length = neap_layer_random(&d->layer, most + 1);
     if (!length && (!d->ordered || !held->count)) {
       neap_batch_push(&out, m);
       continue;
@@ -147,7 +154,7 @@ static void delay_changed(struct neap_layer *layer, const struct neap_attr *attr
 {
   struct delay *d = (struct delay *)layer;
   if (attr->at == AT(when)) neap_chosen_set(layer, &d->chosen, d->when);
-  if (attr->at != AT(queue)) return;
+  if (attr->at != AT(max_queued)) return;
   resize(d, &d->rising);
   resize(d, &d->falling);
   count(d);
@@ -166,14 +173,15 @@ static void delay_check(const struct neap_layer *layer)
   const struct delay *d = (const struct delay *)layer;
   neap_held_check(&d->rising);
   neap_held_check(&d->falling);
-  NEAP_ASSERT(d->held_up == d->rising.count && d->held_down == d->falling.count);
+  NEAP_ASSERT(d->buffered_up == d->rising.count && d->buffered_down == d->falling.count);
 }
 
 const struct neap_class neap_delay = {
   .name = "delay",
   .doc = "Holds messages up on purpose, for a time that is set or drawn.",
-  .breaks = "mcast_fifo(ordered=false,honest=true) ucast_fifo(ordered=false,honest=true) "
-            "total(ordered=false,honest=true)",
+  .breaks =
+    "mcast_fifo(ordered=false,declare_breaks=true) ucast_fifo(ordered=false,declare_breaks=true) "
+    "total(ordered=false,declare_breaks=true)",
   .size = sizeof(struct delay),
   .attrs = delay_attrs,
   .open = delay_open,

@@ -20,15 +20,18 @@ struct discard {
 #define AT(member) offsetof(struct discard, member)
 static const struct neap_attr discard_attrs[] = {
   {NEAP_PARAM, "up", AT(up), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Chance that a message coming up is lost; 0 loses none, 1 all."},
+    .doc = "Probability, from 0 to 1, of dropping an incoming message."},
   {NEAP_PARAM, "down", AT(down), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Chance that a message going down is lost; 0 loses none, 1 all."},
+    .doc = "Probability, from 0 to 1, of dropping an outgoing message."},
   {NEAP_PARAM, "from", AT(from), "", .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,
-    .doc = "Lose only what this member (name or address) has sent, on its way up; empty: anybody."},
-  {NEAP_COUNTER, "dropped_up", AT(dropped_up), "messages", .doc = "Lost on the way up."},
-  {NEAP_COUNTER, "dropped_down", AT(dropped_down), "messages", .doc = "Lost on the way down."},
-  {NEAP_COUNTER, "passed_up", AT(passed_up), "messages", .doc = "Spared on the way up."},
-  {NEAP_COUNTER, "passed_down", AT(passed_down), "messages", .doc = "Spared on the way down."},
+    .doc = "Drop incoming messages only from this member (name or address). Empty means any "
+           "sender."},
+  {NEAP_COUNTER, "dropped_up", AT(dropped_up), "messages", .doc = "Incoming messages dropped."},
+  {NEAP_COUNTER, "dropped_down", AT(dropped_down), "messages", .doc = "Outgoing messages dropped."},
+  {NEAP_COUNTER, "passed_up", AT(passed_up), "messages",
+    .doc = "Incoming messages that were not dropped."},
+  {NEAP_COUNTER, "passed_down", AT(passed_down), "messages",
+    .doc = "Outgoing messages that were not dropped."},
   {NEAP_END},
 };
 

@@ -30,8 +30,8 @@ struct entry {
 struct drop {
   struct neap_layer layer;
   char *when; /* params */
-  uint64_t honest;
-  uint64_t rules, hits; /* metrics */
+  uint64_t declare_breaks;
+  uint64_t rules, dropped; /* metrics */
   struct entry entries[RULES];
   uint32_t last_id;
 };
@@ -39,11 +39,13 @@ struct drop {
 #define AT(member) offsetof(struct drop, member)
 static const struct neap_attr drop_attrs[] = {
   {NEAP_PARAM, "when", AT(when), "", .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,
-    .doc = "A rule to begin with, such as layer=nakack type=msg seqno=5 way=up times=1; set anew, "
-           "it takes the place of all others. Empty: none."},
+    .doc = "Rule that selects the messages to drop, for example layer=nakack type=msg seqno=5 "
+           "times=1. Setting it replaces all existing rules. Empty means no rule."},
   NEAP_CHOSEN_HONEST(struct drop),
-  {NEAP_GAUGE, "rules", AT(rules), "rules", .doc = "In force, also those whose times are over."},
-  {NEAP_COUNTER, "hits", AT(hits), "messages", .doc = "Lost by any rule."},
+  {NEAP_GAUGE, "rules", AT(rules), "rules",
+    .doc = "Installed drop rules, including those that have reached their `times` limit."},
+  {NEAP_COUNTER, "dropped", AT(dropped), "messages",
+    .doc = "Messages dropped because they matched a rule."},
   {NEAP_END},
 };
 
@@ -134,7 +136,7 @@ static bool lost(struct drop *d, const struct neap_msg *m, bool up)
 {
   for (uint32_t r = 0; r < d->rules; r++) {
     if (!neap_chosen_hit(&d->layer, &d->entries[r].chosen, m, up)) continue;
-    d->hits++;
+    d->dropped++;
     return true;
   }
   return false;
@@ -202,8 +204,10 @@ static void drop_check(const struct neap_layer *layer)
 const struct neap_class neap_drop = {
   .name = "drop",
   .doc = "Loses exactly the messages that rules name, so many times.",
-  .breaks = "mcast_reliable(honest=true) mcast_fifo(honest=true) ucast_reliable(honest=true) "
-            "ucast_fifo(honest=true) rsvp(honest=true) total(honest=true) sync(honest=true)",
+  .breaks = "mcast_reliable(declare_breaks=true) mcast_fifo(declare_breaks=true) "
+            "ucast_reliable(declare_breaks=true) "
+            "ucast_fifo(declare_breaks=true) rsvp(declare_breaks=true) total(declare_breaks=true) "
+            "sync(declare_breaks=true)",
   .size = sizeof(struct drop),
   .attrs = drop_attrs,
   .ops = drop_ops,

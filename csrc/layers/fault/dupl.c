@@ -16,25 +16,26 @@ enum { COPIES_MAX = 16 };
 struct dupl {
   struct neap_layer layer;
   double up, down; /* params */
-  uint64_t copies, honest;
+  uint64_t copies, declare_breaks;
   char *when;
-  uint64_t doubled_up, doubled_down; /* counters */
+  uint64_t copies_up, copies_down; /* counters */
   struct neap_chosen chosen;
 };
 
 #define AT(member) offsetof(struct dupl, member)
 static const struct neap_attr dupl_attrs[] = {
   {NEAP_PARAM, "up", AT(up), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Chance that a message coming up is doubled; 0 doubles none, 1 all."},
+    .doc = "Probability, from 0 to 1, of duplicating an incoming message."},
   {NEAP_PARAM, "down", AT(down), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Chance that a message going down is doubled; 0 doubles none, 1 all."},
+    .doc = "Probability, from 0 to 1, of duplicating an outgoing message."},
   {NEAP_PARAM, "copies", AT(copies), "messages", 1, 1, COPIES_MAX, .live = NEAP_NOW,
-    .doc = "How many more of each one that is doubled."},
+    .doc = "Number of extra copies made of each duplicated message."},
   NEAP_CHOSEN_WHEN(struct dupl),
   NEAP_CHOSEN_HONEST(struct dupl),
-  {NEAP_COUNTER, "doubled_up", AT(doubled_up), "messages", .doc = "Copies made on the way up."},
-  {NEAP_COUNTER, "doubled_down", AT(doubled_down), "messages",
-    .doc = "Copies made on the way down."},
+  {NEAP_COUNTER, "copies_up", AT(copies_up), "messages",
+    .doc = "Extra copies made of incoming messages."},
+  {NEAP_COUNTER, "copies_down", AT(copies_down), "messages",
+    .doc = "Extra copies made of outgoing messages."},
   {NEAP_END},
 };
 
@@ -57,7 +58,7 @@ static void double_all(struct dupl *d, struct neap_batch *batch, bool up, struct
       struct neap_msg *copy = neap_msg_clone(m);
       copy->request_id = 0;
       neap_batch_push(out, copy);
-      ++*(up ? &d->doubled_up : &d->doubled_down);
+      ++*(up ? &d->copies_up : &d->copies_down);
     }
   }
 }
@@ -92,7 +93,8 @@ static void dupl_close(struct neap_layer *layer)
 const struct neap_class neap_dupl = {
   .name = "dupl",
   .doc = "Doubles messages on purpose, each with a given chance.",
-  .breaks = "mcast_fifo(honest=true) ucast_fifo(honest=true) total(honest=true)",
+  .breaks =
+    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true)",
   .size = sizeof(struct dupl),
   .attrs = dupl_attrs,
   .open = dupl_open,

@@ -51,16 +51,15 @@ int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr
   {                                                                                                \
     NEAP_PARAM, "when", offsetof(owner, when), "",                                                 \
       .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,                                             \
-      .doc = "Only messages that fit this rule, such as layer=nakack type=msg seqno=5 way=up; "    \
-             "empty: any. Set anew, its count starts over."                                        \
+      .doc = "Affect only messages that match this rule, for example layer=nakack type=msg "       \
+             "seqno=5. Empty matches all messages. Setting it resets the rule's match count."      \
   }
 #define NEAP_CHOSEN_HONEST(owner)                                                                  \
   {                                                                                                \
-    NEAP_PARAM, "honest", offsetof(owner, honest), "", 1,                                          \
+    NEAP_PARAM, "declare_breaks", offsetof(owner, declare_breaks), "", 1,                          \
       .type = NEAP_BOOL,                                                                           \
-      .doc =                                                                                       \
-        "Says what no longer holds above. Off, a stack is built as if nothing were broken: to "    \
-        "see what layers do that rely on it."                                                      \
+      .doc = "Declare the guarantees that this layer breaks, so that stack validation rejects "    \
+             "layers that require them. Turn it off to test how such layers cope."                 \
   }
 
 /* ---- what is held ---- */

@@ -11,10 +11,10 @@
 
 struct shuffle {
   struct neap_layer layer;
-  uint64_t up, down, wait, honest; /* params */
+  uint64_t up, down, max_time, declare_breaks; /* params */
   char *when;
-  uint64_t held_up, held_down; /* gauges */
-  uint64_t shuffled, rounds;   /* counters */
+  uint64_t buffered_up, buffered_down; /* gauges */
+  uint64_t shuffled, batches;          /* counters */
   struct neap_chosen chosen;
   struct neap_held rising, falling;
 };
@@ -22,32 +22,34 @@ struct shuffle {
 #define AT(member) offsetof(struct shuffle, member)
 static const struct neap_attr shuffle_attrs[] = {
   {NEAP_PARAM, "up", AT(up), "messages", 0, 2, NEAP_HELD_MAX, .or_zero = true, .live = NEAP_NOW,
-    .doc = "So many coming up go on together, in a drawn order; 0: none wait."},
+    .doc = "Number of incoming messages to collect and release in random order; 0 disables it."},
   {NEAP_PARAM, "down", AT(down), "messages", 0, 2, NEAP_HELD_MAX, .or_zero = true, .live = NEAP_NOW,
-    .doc = "So many going down go on together, in a drawn order; 0: none wait."},
-  {NEAP_PARAM, "wait", AT(wait), "ns", NEAP_MS(10), NEAP_US(1), NEAP_S(600), .live = NEAP_NOW,
-    .doc = "The longest that the first of them waits for the others."},
+    .doc = "Number of outgoing messages to collect and release in random order; 0 disables it."},
+  {NEAP_PARAM, "max_time", AT(max_time), "ns", NEAP_MS(10), NEAP_US(1), NEAP_S(600),
+    .live = NEAP_NOW,
+    .doc = "Maximum time to collect messages before an incomplete batch is released."},
   NEAP_CHOSEN_WHEN(struct shuffle),
   NEAP_CHOSEN_HONEST(struct shuffle),
-  {NEAP_GAUGE, "held_up", AT(held_up), "messages", .doc = "Waiting for others on their way up."},
-  {NEAP_GAUGE, "held_down", AT(held_down), "messages",
-    .doc = "Waiting for others on their way down."},
-  {NEAP_COUNTER, "shuffled", AT(shuffled), "messages", .doc = "Went on in a drawn order."},
-  {NEAP_COUNTER, "rounds", AT(rounds), "rounds", .doc = "Times that a collection went on."},
+  {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
+    .doc = "Incoming messages collected for the next shuffled batch."},
+  {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
+    .doc = "Outgoing messages collected for the next shuffled batch."},
+  {NEAP_COUNTER, "shuffled", AT(shuffled), "messages", .doc = "Messages released in random order."},
+  {NEAP_COUNTER, "batches", AT(batches), "batches", .doc = "Shuffled batches released."},
   {NEAP_END},
 };
 
 static void count(struct shuffle *s)
 {
-  s->held_up = s->rising.count;
-  s->held_down = s->falling.count;
+  s->buffered_up = s->rising.count;
+  s->buffered_down = s->falling.count;
 }
 
 /* The keys were drawn as they came. */
 static void go_on(struct shuffle *s, struct neap_held *held)
 {
   s->shuffled += held->count;
-  s->rounds += held->count != 0;
+  s->batches += held->count != 0;
   neap_held_flush(held);
   count(s);
 }
@@ -92,7 +94,7 @@ static void pass(struct shuffle *s, struct neap_held *held, struct neap_batch *b
       neap_batch_push(&out, m);
       continue;
     }
-    neap_held_put(held, m, neap_random_next(&s->layer.stack->random), s->wait);
+    neap_held_put(held, m, neap_random_next(&s->layer.stack->random), s->max_time);
     if (held->count < size) continue;
     neap_held_pass(held, &out);
     go_on(s, held);
@@ -141,14 +143,15 @@ static void shuffle_check(const struct neap_layer *layer)
   const struct shuffle *s = (const struct shuffle *)layer;
   neap_held_check(&s->rising);
   neap_held_check(&s->falling);
-  NEAP_ASSERT(s->held_up == s->rising.count && s->held_down == s->falling.count);
-  NEAP_ASSERT(s->up ? s->held_up < s->up : !s->held_up);
+  NEAP_ASSERT(s->buffered_up == s->rising.count && s->buffered_down == s->falling.count);
+  NEAP_ASSERT(s->up ? s->buffered_up < s->up : !s->buffered_up);
 }
 
 const struct neap_class neap_shuffle = {
   .name = "shuffle",
   .doc = "Lets messages overtake each other on purpose.",
-  .breaks = "mcast_fifo(honest=true) ucast_fifo(honest=true) total(honest=true)",
+  .breaks =
+    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true)",
   .size = sizeof(struct shuffle),
   .attrs = shuffle_attrs,
   .open = shuffle_open,

@@ -80,7 +80,7 @@ static void tell(struct neap_flow *f, struct neap_credit *c, unsigned type, uint
   neap_msg_set_body(m, number, (uint32_t)(w.at - number));
   m->type = NEAP_TYPE_LONG;
   *neap_fc_hdr_put(m, &f->layer) = (struct neap_fc_hdr){.type = (int8_t)type};
-  ++*(type == NEAP_FC_REPLENISH ? &f->replenishes_sent : &f->requests_sent);
+  ++*(type == NEAP_FC_REPLENISH ? &f->credit_responses_sent : &f->credit_requests_sent);
   neap_pass_down_msg(&f->layer, m);
 }
 
@@ -106,7 +106,7 @@ static void replenish(struct neap_flow *f, struct neap_credit *c)
 static void requested(struct neap_flow *f, struct neap_credit *c, uint64_t lacks)
 {
   uint64_t waits = c->tally ? c->arrived - c->tally->bytes : 0;
-  f->requests_received++;
+  f->credit_requests_received++;
   if (lacks < f->credits / 2) c->stuck_at = lacks;
   if (lacks <= waits) return;
   if (c->tally) c->replenished = c->tally->bytes;
@@ -134,7 +134,7 @@ static bool scarce(const struct neap_flow *f, const struct neap_stream *s, uint6
 static void replenished(struct neap_flow *f, struct neap_credit *c, uint64_t bytes)
 {
   struct neap_stream *s = stream_of(f, c);
-  f->replenishes_received++;
+  f->credit_responses_received++;
   if (!c->member) return;
   uint64_t lacks = (uint64_t)((int64_t)f->credits - left_of(s, c->limit));
   c->limit += bytes < lacks ? bytes : lacks;
@@ -309,13 +309,13 @@ static void credits_up(struct neap_flow *f, struct neap_msg *m)
   unsigned type = (unsigned)neap_fc_hdr_get(m, &f->layer)->type;
   uint64_t bytes = neap_read_clong(&r);
   if (m->type != NEAP_TYPE_LONG || r.fault || c->peer->self)
-    f->bad++;
+    f->malformed++;
   else if (type == NEAP_FC_REPLENISH)
     replenished(f, c, bytes);
   else if (type == NEAP_FC_REQUEST)
     requested(f, c, bytes);
   else
-    f->bad++;
+    f->malformed++;
   neap_msg_free(m);
 }
 
@@ -330,7 +330,7 @@ static struct neap_msg *count_up(struct neap_flow *f, struct neap_msg *m)
     if (!c->tally) c->tally = neap_byte_counter_new(layer, c->peer);
     neap_byte_counter_attach(c->tally, m);
     c->arrived += m->len;
-    f->waiting += m->len;
+    f->unapplied_bytes += m->len;
   }
   return m;
 }
@@ -370,7 +370,7 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
       wanted(f, &credit_of(f, event->peer)->stream, credit_of(f, event->peer)->limit);
   } else if (event->kind == NEAP_EVENT_TALLIED) {
     struct neap_credit *c = credit_of(f, event->peer);
-    f->waiting -= c->tally->bytes - c->done;
+    f->unapplied_bytes -= c->tally->bytes - c->done;
     c->done = c->tally->bytes;
     replenish(f, c);
   } else if (event->kind == NEAP_EVENT_BEHIND && f->multicast) {
@@ -406,7 +406,7 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   (void)peer;
   if (!c->peer) return;
   stream_end(&c->stream);
-  f->waiting -= c->arrived - c->done;
+  f->unapplied_bytes -= c->arrived - c->done;
   if (c->tally) neap_byte_counter_close(c->tally);
 }
 
@@ -431,7 +431,7 @@ void neap_flow_check(const struct neap_layer *layer)
     NEAP_ASSERT(!f->multicast || (int64_t)(c->limit - f->limit) >= 0);
     lowest |= c->limit == f->limit;
   }
-  NEAP_ASSERT(waiting == f->waiting);
+  NEAP_ASSERT(waiting == f->unapplied_bytes);
   NEAP_ASSERT(lowest || f->all.horizon == UINT64_MAX); /* The limit is somebody's. */
 }
 
@@ -487,29 +487,34 @@ const struct neap_op neap_flow_ops[] = {
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
-    .doc = "Bytes that may be sent and not be done with at a receiver. All members should have "
-           "the same: who has far fewer waits once for max_block_time. Lowered, what is on its way "
-           "stays on its way."},
+    .doc = "Maximum bytes sent to a receiver and not yet processed by it. Use the same value at "
+           "all members: a sender with a much lower one stalls once for max_block_time. Lowering "
+           "it does not affect messages in flight."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
-    .doc =
-      "A receiver gives credits back when a sender has no more than this share left, or half."},
+    .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
+           "max_credits. Values below 0.5 act as 0.5."},
   {NEAP_PARAM, "min_credits", AT(min_credits), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
-    .words = "auto=0", .doc = "The same in bytes, instead of min_threshold. auto: as that says."},
+    .words = "auto=0",
+    .doc = "Remaining credits, in bytes, at which a receiver replenishes a sender. Overrides "
+           "min_threshold unless it is auto (0)."},
   {NEAP_PARAM, "max_block_time", AT(max_block_time), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .or_zero = true, .live = NEAP_TICK,
-    .doc = "A send that waits so long asks the receivers for credits. 0: never, "
-           "and credits that got lost stay lost."},
-  {NEAP_GAUGE, "waiting", AT(waiting), "bytes",
-    .doc = "Came from peers, and the application is not done with it."},
+    .doc = "Time a send may be blocked before the sender requests credits from the receivers. 0 "
+           "disables requests, so lost credits are never recovered."},
+  {NEAP_GAUGE, "unapplied_bytes", AT(unapplied_bytes), "bytes",
+    .doc = "Received bytes that the application has not finished processing."},
   {NEAP_COUNTER, "blocked", AT(blocked), "sends",
-    .doc = "Times a send was turned away while credits were low."},
-  {NEAP_COUNTER, "replenishes_sent", AT(replenishes_sent), "messages", .doc = "Credits given."},
-  {NEAP_COUNTER, "replenishes_received", AT(replenishes_received), "messages",
-    .doc = "Credits got."},
-  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Requests for credits."},
-  {NEAP_COUNTER, "requests_received", AT(requests_received), "messages",
-    .doc = "Requests of peers."},
-  {NEAP_COUNTER, "bad", AT(bad), "messages", .doc = "Credits without sense; dropped."},
+    .doc = "Sends that were blocked while credits were low."},
+  {NEAP_COUNTER, "credit_responses_sent", AT(credit_responses_sent), "messages",
+    .doc = "Credit replenishments sent."},
+  {NEAP_COUNTER, "credit_responses_received", AT(credit_responses_received), "messages",
+    .doc = "Credit replenishments received."},
+  {NEAP_COUNTER, "credit_requests_sent", AT(credit_requests_sent), "messages",
+    .doc = "Credit requests sent to receivers."},
+  {NEAP_COUNTER, "credit_requests_received", AT(credit_requests_received), "messages",
+    .doc = "Credit requests received from blocked senders."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Invalid flow control messages dropped."},
   {NEAP_END},
 };

@@ -59,8 +59,9 @@ struct neap_flow {
   struct neap_layer layer;
   uint64_t max_credits, min_credits, max_block_time; /* params */
   double min_threshold;
-  uint64_t waiting; /* gauge */
-  uint64_t blocked, replenishes_sent, replenishes_received, requests_sent, requests_received, bad;
+  uint64_t unapplied_bytes; /* gauge */
+  uint64_t blocked, credit_responses_sent, credit_responses_received, credit_requests_sent,
+    credit_requests_received, malformed;
   uint64_t credits; /* max_credits as it is in effect */
   bool multicast;
   struct neap_stream all; /* mfc */

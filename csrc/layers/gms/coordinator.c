@@ -66,7 +66,7 @@ void gms_holds_drop(struct gms *g)
 static void void_digest(struct gms *g, struct gms_peer *p)
 {
   p->voided = true;
-  g->voids++;
+  g->hold_timeouts++;
   gms_decide(g, p->peer, "join_cancelled", "the hold on its digest expired");
 }
 
@@ -127,7 +127,7 @@ void gms_acks_check(struct gms *g)
   }
   if (staying < view->number) return;
   g->collecting = false;
-  g->installs++;
+  g->views_acked++;
   g->install_time = neap_now(&g->layer) - g->sent;
   neap_timer_stop(&g->ack);
   gms_kick(g);
@@ -179,7 +179,7 @@ void gms_view_ack(struct gms *g, struct neap_msg *m)
   struct gms_peer *p = gms_peer_of(g, m->from);
   /* JGroups members do not say which view they mean: the one that they were told last. */
   uint64_t number = own && own->type == NEAP_GMS_INSTALLED ? own->number : gms_view(g)->number;
-  g->acks++;
+  g->acks_received++;
   if (number > gms_view(g)->number) { /* Of another maker, and overtook it. */
     p->ahead = number;
     return;
@@ -196,7 +196,7 @@ void gms_joiner_forget(struct gms *g, struct gms_peer *p)
   if (!p->joining) return;
   neap_link_remove(&p->asks);
   p->joining = false;
-  g->joiners_waiting--;
+  g->pending_joins--;
   neap_peer_release(&g->layer, p->peer);
 }
 
@@ -223,13 +223,13 @@ void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *
     return;
   }
   if (g->state != GMS_MEMBER || !gms_is_acting(g)) return; /* It finds the right one by itself. */
-  g->requests++;
+  g->join_requests++;
   struct gms_peer *p = gms_peer_of(g, m->from);
   if (neap_in_view(gms_view(g), m->from)) {
     p->answer = true;
   } else if (m->from->generation && !p->joining && gms_tell_former(g, m->from)) {
     return; /* It was taken in and never knew; who comes again has another address. */
-  } else if (gms_view(g)->count + g->joiners_waiting >= g->members_max) {
+  } else if (gms_view(g)->count + g->pending_joins >= g->members_max) {
     gms_decide(g, m->from, "refused", "the group is full");
     refuse(g, m->from, "the group is full");
     return;
@@ -238,7 +238,7 @@ void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *
     p->voided = false;
     p->acked = 0;
     neap_link_insert_before(&g->joiners, &p->asks);
-    g->joiners_waiting++;
+    g->pending_joins++;
     neap_peer_hold(&g->layer, m->from);
   }
   gms_kick(g);
@@ -394,7 +394,7 @@ static void multicast_view(struct gms *g, const struct neap_view *before)
     struct neap_view_digest payload = {.bits = NEAP_VD_VIEW | NEAP_VD_DELTA | NEAP_VD_MEMBERS,
       .delta_view = {ids, (uint32_t)(l.at - ids)}};
     neap_view_digest_write(&w, &payload);
-    g->deltas_sent++;
+    g->delta_views_sent++;
   } else {
     neap_write_view_digest(&w, view, NULL);
   }
@@ -612,7 +612,7 @@ void gms_policy_ordered(struct gms *g, const struct neap_event *event)
     gms_peer_of(g, view->members[place])->place = i + 1; /* The channel has looked at it. */
   }
   if (good)
-    g->ordered++;
+    g->policy_successes++;
   else
     g->policy_failures++;
   go_on(g);

@@ -38,107 +38,133 @@ static const struct neap_header gms_headers[] = {
 static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "join_timeout", AT(join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "How long discovery looks for a coordinator, and how long a coordinator has to answer. "
-           "What runs keeps its time."},
+    .doc = "Duration of discovery, and time to wait for the coordinator's join response. A "
+           "change does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
-    .doc = "Attempts before it begins alone; 0: it does only when it hears nobody. Not counted "
-           "while members answer and their coordinator does not: they will have another."},
+    .doc = "Failed join attempts after which this member forms a group of its own; 0 means no "
+           "limit. Attempts do not count while members respond but their coordinator does not, "
+           "since they will replace it."},
   {NEAP_PARAM, "all_clients_retry_timeout", AT(retry_timeout), "ns", NEAP_MS(100), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
-    .doc = "Pause before the next search when nobody that was found can be asked."},
+    .doc = "Delay before repeating discovery when none of the responders can accept a join "
+           "request."},
   {NEAP_PARAM, "leave_timeout", AT(leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "How long a leave waits to be heard; then it is done all the same. Before that it "
-           "waits as long, at most, until everybody has what was sent."},
+    .doc = "Time to wait for the response to a leave request before leaving anyway. Also limits "
+           "the preceding wait for all members to receive this member's messages."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
-    .doc = "How long the next view change waits for acks of this one. Also how long a view is "
-           "waited for after a coordinator was suspected, before the next member is asked for it."},
+    .doc = "Time the coordinator waits for view acks before it allows the next view change. Also "
+           "the time a member waits for a new view after suspecting the coordinator, before it "
+           "turns to the next member."},
   {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "message rsvp",
-    .doc = "message: a view change waits for the members' acks. rsvp: and for a synchronous send "
-           "behind the view, which shows one that was lost to whoever lacks it and is repeated; "
-           "not where members could not answer that. From the next view on."},
+    .doc = "How the coordinator confirms a view. message: it waits for view acks. rsvp: if the "
+           "members support it, it also follows the view with a synchronous send, which exposes "
+           "a lost view message. A change applies to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "How long a join digest protects what it promised while acks are missing. Then the "
-           "joiner is excluded and comes again. Longer than it takes to exclude the dead."},
+    .doc = "Maximum time that messages are retained for a joiner while view acks are missing. "
+           "The joiner is then excluded and rejoins. Set it higher than the failure detection "
+           "time."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "How long a view change waits for the application's membership policy, if there is "
-           "one; then members stand in order of age."},
+    .doc = "Time a view change waits for the application's membership policy callback. On "
+           "timeout, the existing member order is kept."},
   {NEAP_PARAM, "name_timeout", AT(name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "How long a view waits for the names and places of its new members; 0: not at all."},
-  {NEAP_PARAM, "lone_timeout", AT(lone_timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
-    .live = NEAP_NOW,
-    .doc = "A coordinator alone looks for others after join_timeout, and again with pauses that "
-           "double up to this."},
+    .doc = "Time that delivery of a view waits for the names and physical addresses of its new "
+           "members. 0 delivers it immediately."},
+  {NEAP_PARAM, "max_rediscovery_interval", AT(max_rediscovery_interval), "ns", NEAP_S(10),
+    NEAP_MS(10), NEAP_S(3600), .live = NEAP_NOW,
+    .doc = "Maximum interval at which a member that is alone in its view repeats discovery. The "
+           "interval starts at join_timeout and doubles."},
   {NEAP_PARAM, "max_members", AT(members_max), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
     .live = NEAP_NOW,
-    .doc = "Whoever asks this member, as coordinator, to join beyond that is refused."},
+    .doc = "Maximum group size. The coordinator rejects join requests beyond it."},
   {NEAP_PARAM, "use_delta_views", AT(delta_views), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Send only what changed, after a coordinator's first view."},
+    .doc = "Send only membership changes instead of full views. A coordinator's first view is "
+           "always sent in full."},
   {NEAP_PARAM, "num_prev_mbrs", AT(former_max), "members", 50, 0, GMS_FORMERS, .live = NEAP_NOW,
-    .doc = "Former members remembered, to be told that they are excluded when they are heard; 0: "
-           "nobody is told."},
+    .doc = "Number of former members to remember, so that they can be notified of their "
+           "exclusion if they keep sending. 0 disables these notices."},
   {NEAP_PARAM, "num_prev_views", AT(history_max), "views", 10, 0, GMS_VIEWS, .live = NEAP_NOW,
-    .doc = "Views that the operation `history` shows; 0: none."},
+    .doc = "Number of recent views shown by the `history` operation; 0 shows none."},
   {NEAP_GAUGE, "view", AT(view_text), "", .type = NEAP_TEXT,
-    .doc = "The view: its coordinator and its number."},
+    .doc = "Id of the current view: its creator and number."},
   {NEAP_GAUGE, "coordinator", AT(coordinator_text), "", .type = NEAP_TEXT,
-    .doc = "Name of the first member."},
+    .doc = "Name of the coordinator, which is the first member of the view."},
   {NEAP_GAUGE, "is_coordinator", AT(is_coordinator), "", .type = NEAP_BOOL,
-    .doc = "This member is it."},
-  {NEAP_GAUGE, "members", AT(members), "members", .doc = "In the view."},
-  {NEAP_GAUGE, "joiners", AT(joiners_waiting), "members", .doc = "Asked to join, not in yet."},
+    .doc = "True if this member is the coordinator."},
+  {NEAP_GAUGE, "members", AT(members), "members", .doc = "Members in the current view."},
+  {NEAP_GAUGE, "pending_joins", AT(pending_joins), "members",
+    .doc = "Join requests waiting for a view change."},
   {NEAP_GAUGE, "holds", AT(holds_out), "digests",
-    .doc = "Join digests that protect what they promised, until everybody has the view."},
+    .doc = "Join digests for which messages are retained until all members have installed the "
+           "view."},
   {NEAP_GAUGE, "installing", AT(collecting), "", .type = NEAP_BOOL,
-    .doc = "A view of this member is not known to be everywhere; the next one waits for it."},
+    .doc = "True while this coordinator is waiting for the members to ack its latest view."},
   {NEAP_GAUGE, "install_time", AT(install_time), "ns",
-    .doc = "From sending the last view that all members had in time until that was known."},
-  {NEAP_COUNTER, "installs", AT(installs), "views", .doc = "Of this member, that all had in time."},
-  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Installed."},
-  {NEAP_COUNTER, "joins", AT(joins), "members", .doc = "Taken in by this member."},
-  {NEAP_COUNTER, "leaves", AT(leaves), "members", .doc = "Let go by this member."},
-  {NEAP_COUNTER, "exclusions", AT(exclusions), "members", .doc = "Put out by this member."},
-  {NEAP_COUNTER, "takeovers", AT(takeovers), "views",
-    .doc = "Views made by this member in place of the coordinator before."},
-  {NEAP_COUNTER, "ordered", AT(ordered), "views",
-    .doc = "Whose order the membership policy chose."},
+    .doc = "Time from sending a view to receiving its last ack, for the latest view that was "
+           "acked in time."},
+  {NEAP_COUNTER, "views_acked", AT(views_acked), "views",
+    .doc = "Views sent by this member that all members acked in time."},
+  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Views installed at this member."},
+  {NEAP_COUNTER, "joins", AT(joins), "members",
+    .doc = "Members admitted while this member was coordinator."},
+  {NEAP_COUNTER, "leaves", AT(leaves), "members",
+    .doc = "Leave requests granted while this member was coordinator."},
+  {NEAP_COUNTER, "exclusions", AT(exclusions), "members",
+    .doc = "Members removed from the view by this member without having asked to leave."},
+  {NEAP_COUNTER, "takeovers", AT(takeovers), "times",
+    .doc = "Times this member took over from the previous coordinator."},
+  {NEAP_COUNTER, "policy_successes", AT(policy_successes), "views",
+    .doc = "Views whose member order was chosen by the membership policy."},
   {NEAP_COUNTER, "policy_failures", AT(policy_failures), "views",
-    .doc = "For which the membership policy failed, or did not answer in time."},
-  {NEAP_COUNTER, "decided", AT(decided), "decisions",
-    .doc = "About who is in the group; see the operation `decisions`."},
-  {NEAP_COUNTER, "requests", AT(requests), "messages", .doc = "Requests to join, as coordinator."},
-  {NEAP_COUNTER, "retries", AT(retries), "attempts", .doc = "To join, after the first."},
-  {NEAP_COUNTER, "searches_alone", AT(searches_alone), "searches",
-    .doc = "For others, as a coordinator alone."},
-  {NEAP_COUNTER, "views_sent", AT(views_sent), "messages", .doc = "Multicast."},
-  {NEAP_COUNTER, "deltas_sent", AT(deltas_sent), "messages", .doc = "Of these, changes only."},
-  {NEAP_COUNTER, "acks", AT(acks), "messages", .doc = "Received for views of this member."},
+    .doc = "Views for which the membership policy failed or timed out."},
+  {NEAP_COUNTER, "decisions_logged", AT(decisions_logged), "decisions",
+    .doc = "Membership decisions recorded in the log that the `decisions` operation shows."},
+  {NEAP_COUNTER, "join_requests", AT(join_requests), "messages",
+    .doc = "Join requests received as coordinator."},
+  {NEAP_COUNTER, "join_retries", AT(join_retries), "attempts",
+    .doc = "Join attempts made after the first."},
+  {NEAP_COUNTER, "rediscoveries", AT(rediscoveries), "rounds",
+    .doc = "Discovery rounds started because this member was alone in its view."},
+  {NEAP_COUNTER, "views_sent", AT(views_sent), "messages",
+    .doc = "Views multicast by this member."},
+  {NEAP_COUNTER, "delta_views_sent", AT(delta_views_sent), "messages",
+    .doc = "Views multicast as a delta against the previous view."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "View acks received."},
   {NEAP_COUNTER, "acks_missing", AT(acks_missing), "members",
-    .doc = "Had not acknowledged when the next change stopped waiting for it."},
-  {NEAP_COUNTER, "stale", AT(stale), "views", .doc = "Received with a number not above ours."},
-  {NEAP_COUNTER, "foreign", AT(foreign), "messages",
-    .doc = "Views, answers and exclusions of others than our members; ignored."},
-  {NEAP_COUNTER, "unknown_reference", AT(unknown_reference), "views",
-    .doc = "Changes against a view that this member does not have: asked for the whole."},
+    .doc = "View acks that were still missing when the coordinator stopped waiting."},
+  {NEAP_COUNTER, "stale", AT(stale), "views",
+    .doc = "Received views that were outdated by the current view."},
+  {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
+    .doc = "Views, responses and exclusion notices ignored because they originated outside the "
+           "current view."},
+  {NEAP_COUNTER, "delta_view_misses", AT(delta_view_misses), "views",
+    .doc = "Delta views based on a view that this member does not have; the full view was "
+           "requested instead."},
   {NEAP_COUNTER, "conflicts", AT(conflicts), "views",
-    .doc = "Signs of a second coordinator among our members."},
-  {NEAP_COUNTER, "voids", AT(voids), "members",
-    .doc = "Joiners put out because acks were missing for hold_timeout."},
-  {NEAP_COUNTER, "told", AT(told), "messages", .doc = "Words to the excluded."},
-  {NEAP_COUNTER, "unnamed", AT(unnamed), "members", .doc = "Shown by address: no name in time."},
-  {NEAP_COUNTER, "outside", AT(outside), "messages",
-    .doc = "Multicasts of members that left with a view before they could rise; dropped."},
-  {NEAP_COUNTER, "early_dropped", AT(early_dropped), "messages",
-    .doc = "Unreliable ones beyond 1024 that came while a view waited for names."},
+    .doc = "Received views that revealed a competing coordinator."},
+  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
+    .doc = "Joiners excluded because view acks were still missing after hold_timeout."},
+  {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
+    .doc = "Notices sent to former members to inform them of their exclusion."},
+  {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",
+    .doc = "New members reported by address because their name was not resolved within "
+           "name_timeout."},
+  {NEAP_COUNTER, "dropped_sender_left", AT(dropped_sender_left), "messages",
+    .doc = "Multicasts dropped because their sender left the view before they could be "
+           "delivered."},
+  {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
+    .doc = "Unreliable messages dropped because the queue was full (1024 messages) while a view "
+           "was waiting for member names."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
-    .doc = "Came again for a state; without effect."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Unreadable or senseless."},
+    .doc = "Membership messages ignored because they were replayed for a state transfer."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Invalid membership messages dropped."},
   {NEAP_END},
 };
 
@@ -193,7 +219,7 @@ void gms_stop(struct gms *g)
 void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
   struct neap_event event = {.kind = NEAP_EVENT_DECISION, .peer = neap_peer_ref(peer)};
-  struct gms_decision *decision = &g->decisions[g->decided++ % GMS_DECISIONS];
+  struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_DECISIONS];
   char name[NEAP_ADDR_TEXT];
   snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
   snprintf(decision->reason, sizeof decision->reason, "%s", reason);
@@ -305,8 +331,8 @@ static int op_decisions(struct neap_layer *layer, const char *argument, struct n
   const struct gms *g = (const struct gms *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint64_t i = g->decided > GMS_DECISIONS ? g->decided - GMS_DECISIONS : 0; i < g->decided;
-       i++) {
+  for (uint64_t i = g->decisions_logged > GMS_DECISIONS ? g->decisions_logged - GMS_DECISIONS : 0;
+       i < g->decisions_logged; i++) {
     const struct gms_decision *decision = &g->decisions[i % GMS_DECISIONS];
     neap_result_record(result, NULL);
     neap_result_string(result, "member", decision->member);
@@ -447,7 +473,7 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
     const struct neap_gms_hdr *head = neap_gms_hdr_get(m, layer);
     const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, layer);
     if (!head && !own && outside(g, m)) {
-      g->outside++;
+      g->dropped_sender_left++;
       neap_msg_free(m);
       continue;
     }
@@ -546,7 +572,7 @@ static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void
   (void)peer;
   if (!p->joining) return;
   neap_link_remove(&p->asks);
-  g->joiners_waiting--;
+  g->pending_joins--;
 }
 
 /* ---- check ---- */
@@ -566,7 +592,7 @@ static void check_member(const struct gms *g)
     NEAP_ASSERT(p->acked <= view->number || !neap_in_view(view, p->peer));
     NEAP_ASSERT(!p->suspected || !p->peer->self);
   }
-  NEAP_ASSERT(joiners == g->joiners_waiting);
+  NEAP_ASSERT(joiners == g->pending_joins);
   NEAP_ASSERT(!g->collecting || (g->ack.armed && view->number > 0));
   NEAP_ASSERT(g->state != GMS_LEAVING || g->leave.armed);
 }

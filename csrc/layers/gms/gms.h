@@ -88,18 +88,22 @@ struct gms {
   struct neap_layer layer;
   /* params */
   uint64_t join_timeout, max_join_attempts, retry_timeout, leave_timeout, ack_timeout;
-  uint64_t hold_timeout, name_timeout, lone_timeout, members_max, former_max, history_max;
+  uint64_t hold_timeout, name_timeout, max_rediscovery_interval, members_max, former_max,
+    history_max;
   uint64_t view_ack, policy_timeout;
   bool delta_views;
   /* gauges */
   char *view_text, *coordinator_text;
-  uint64_t members, holds_out, joiners_waiting, install_time;
+  uint64_t members, holds_out, pending_joins, install_time;
   bool is_coordinator;
   /* counters */
-  uint64_t views, joins, leaves, exclusions, requests, retries, views_sent, deltas_sent;
-  uint64_t acks, acks_missing, stale, foreign, unknown_reference, conflicts, voids, told;
-  uint64_t malformed, replayed, unnamed, outside, early_dropped, searches_alone, takeovers;
-  uint64_t installs, ordered, policy_failures, decided;
+  uint64_t views, joins, leaves, exclusions, join_requests, join_retries, views_sent,
+    delta_views_sent;
+  uint64_t acks_received, acks_missing, stale, dropped_non_member, delta_view_misses, conflicts,
+    hold_timeouts, exclusion_notices_sent;
+  uint64_t malformed, replayed, name_timeouts, dropped_sender_left, dropped_early, rediscoveries,
+    takeovers;
+  uint64_t views_acked, policy_successes, policy_failures, decisions_logged;
 
   uint8_t state;  /* enum gms_state */
   uint64_t seen;  /* highest view number ever met */

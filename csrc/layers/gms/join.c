@@ -60,7 +60,7 @@ static void again(struct gms *g, uint64_t pause)
     return;
   }
   g->attempts++;
-  g->retries++;
+  g->join_retries++;
   g->state = GMS_PAUSE;
   neap_timer_start(&g->layer, &g->step, pause);
 }
@@ -153,7 +153,7 @@ void gms_lone_step(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
-  g->searches_alone++;
+  g->rediscoveries++;
   g->lone_search = true;
   discover(g, true); /* Not ended by the first coordinator: all of them are to be compared. */
 }
@@ -180,7 +180,8 @@ static void found_alone(struct gms *g, const struct neap_found *found)
     gms_rejoin(g, "alone, and found %s", neap_peer_text(row->peer, name));
     return;
   }
-  g->lone_pause = g->lone_pause * 2 < g->lone_timeout ? g->lone_pause * 2 : g->lone_timeout;
+  g->lone_pause = g->lone_pause * 2 < g->max_rediscovery_interval ? g->lone_pause * 2
+                                                                  : g->max_rediscovery_interval;
   neap_timer_start(&g->layer, &g->lone, g->lone_pause);
 }
 
@@ -234,7 +235,7 @@ static void accepted(
 /* Somebody counts on us who is not of our group: it must not. */
 static void decline(struct gms *g, struct neap_msg *m)
 {
-  g->foreign++;
+  g->dropped_non_member++;
   gms_send(g, gms_message(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
 }
 

@@ -85,7 +85,7 @@ static void over(struct gms *g)
   struct neap_event event = {.kind = NEAP_EVENT_VIEW, .view = g->naming};
   neap_timer_stop(&g->names);
   for (uint32_t i = 0; i < g->naming->joined_count; i++)
-    g->unnamed += !g->naming->joined[i]->name[0];
+    g->name_timeouts += !g->naming->joined[i]->name[0];
   g->naming = NULL;
   g->risen = true;
   gms_attend(g);
@@ -150,7 +150,7 @@ void gms_rise(struct gms *g, struct neap_batch *batch)
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
     if (!m->receipts && g->early.count >= GMS_EARLY) {
-      g->early_dropped++;
+      g->dropped_early++;
       neap_msg_free(m);
     } else {
       neap_batch_push(&g->early, m);

@@ -149,7 +149,7 @@ void gms_tell_excluded(
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
   *neap_gms_ext_hdr_put(m, &g->layer) =
     (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED, .number = number, .creator = *creator};
-  g->told++;
+  g->exclusion_notices_sent++;
   gms_send(g, m);
 }
 
@@ -190,7 +190,7 @@ void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_h
   }
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (!neap_in_view(gms_view(g), m->from)) {
-    g->foreign++;
+    g->dropped_non_member++;
     return;
   }
   if (!has_authority(g, &head->creator, head->number)) {
@@ -244,7 +244,7 @@ static void newer(
     g->renumber = true;
     gms_kick(g);
   } else {
-    g->foreign++;
+    g->dropped_non_member++;
   }
 }
 
@@ -316,7 +316,7 @@ static struct neap_view *read_view(
   if (payload->delta_view.at && neap_delta_view_parts_read(payload->delta_view, &delta)) {
     if (delta.number > gms_view(g)->number &&
         neap_view_compare(gms_view(g), delta.old_number, &delta.old_creator) != 0) {
-      g->unknown_reference++;
+      g->delta_view_misses++;
       gms_ask_view(g, m->from);
       return NULL;
     }
@@ -367,7 +367,7 @@ void gms_view_msg(struct gms *g, struct neap_msg *m)
   struct neap_view_digest payload;
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (!neap_in_view(gms_view(g), m->from) || m->from->self) {
-    g->foreign++;
+    g->dropped_non_member++;
     if (!m->from->self) let_go(g, m);
     return;
   }

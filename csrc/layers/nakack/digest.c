@@ -336,11 +336,11 @@ bool nakack_replayed(
   if (neap_window_get(&r->win, seqno)) return false;
   enum neap_add_result added = neap_window_add(&r->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
-  n->waiting++;
+  n->buffered++;
   if (r->open && !neap_seqno_after(seqno, r->asked)) r->open--;
   if (again) nakack_mended(n, r, seqno);
   while ((m = neap_window_pop(&r->win))) {
-    n->waiting--;
+    n->buffered--;
     if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A toggle is no news. */
       neap_receipt_done(r->run, r->win.hd);
       neap_msg_free(m);

@@ -75,9 +75,9 @@ static uint64_t request(struct nakack *n, struct stream *s, uint64_t from, uint6
   uint32_t count = 0;
   if (neap_seqnos_of(&it, m))
     while (neap_seqnos_next(&it, &seqno)) count++;
-  n->asked += count;
+  n->xmit_seqnos_requested += count;
   s->open += count;
-  n->reqs_sent++;
+  n->xmit_reqs_sent++;
   neap_pass_down_msg(&n->layer, m);
   return last;
 }
@@ -428,7 +428,7 @@ void nakack_twice(struct nakack *n, struct stream *s, uint64_t seqno, bool again
     if (s->eager < PATIENCE_MOST) s->eager++;
   }
   if (again == mended) return; /* Not both ways: two answers, or the wire doubled it. */
-  n->needless++;
+  n->spurious_xmits++;
   s->useful = 0;
   if (s->patience < PATIENCE_MOST) s->patience++;
 }
@@ -446,7 +446,7 @@ void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_
   s->asked = to;
   if (to == s->seen) {
     neap_timer_stop(&s->gap);
-    n->spared++;
+    n->xmit_suppressed++;
   }
   repeat_later(n, s);
   nakack_watch(n, s, false);
@@ -464,7 +464,7 @@ static bool stop(struct stream *s, uint64_t low)
 
 void nakack_gone(struct nakack *n, struct stream *s, uint64_t low)
 {
-  n->purged_received++;
+  n->purge_notices_received++;
   if (s->replay && nakack_lacks(s->replay) && stop(s->replay, low)) /* Not held any more. */
     neap_event_up(
       &n->layer, &(struct neap_event){.kind = NEAP_EVENT_DIGEST_STORED, .code = NEAP_RESET});

@@ -35,130 +35,168 @@ static const struct neap_header nakack_headers[] = {
 static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack",
-    .doc = "Who finds a loss at the end of this member's stream, and what frees its window. A "
-           "set switches the stream where it stands and is settled when all members have "
-           "followed."},
+    .doc = "Reliability mode for this member's multicasts. nak: receivers request missing "
+           "messages, and stability rounds purge the send window. ack: receivers also send acks, "
+           "which purge it. A change applies from the next seqno and completes when all members "
+           "have acked it."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "How long a set of `retransmission` waits for the others; the mode changes all the "
-           "same. 0: as long as it takes."},
+    .doc = "Time that a change of `retransmission` waits for all members to ack it. The mode "
+           "changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .or_zero = true, .live = NEAP_TICK,
-    .doc = "The longest pause between two requests for the same gap, and the pause between two "
-           "announcements. 0: no gap is asked for and nothing is announced, until it is more "
-           "again; by hand both go."},
+    .doc = "Maximum interval between NAKs for the same gap, and interval between announcements "
+           "of the highest sent seqno. 0 disables both, except when triggered manually."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
-    .doc = "How long a gap may be a message that was overtaken before it is asked for; a random "
-           "part is added, larger in larger groups. tick: each xmit_interval what was missing at"
-           " the one before. 0: at once."},
+    .doc = "Time to wait for a reordered message before sending a NAK, plus random jitter that "
+           "grows with the group size. 0 sends it immediately. tick: every xmit_interval, "
+           "request what was already missing one interval earlier."},
   {NEAP_PARAM, "announce_delay", AT(announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "From the last send to the first announcement of its seqno. 0: in the next turn."},
+    .doc = "Idle time after a send before the highest sent seqno is announced. 0 announces it in "
+           "the next turn."},
   {NEAP_PARAM, "resend_last_seqno", AT(resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
-    .doc = "Announce the last seqno after sending. Off: in nak mode a loss at the end is left to "
-           "`stable`; where reports are wanted it is announced all the same."},
+    .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
+           "message. If off, nak mode relies on `stable` for this. Announcements that solicit "
+           "acks are always sent."},
   {NEAP_PARAM, "resend_last_seqno_max_times", AT(max_times), "announcements", 2, 0, 1000,
     .live = NEAP_TICK,
-    .doc = "In nak mode the last seqno is announced so often, then there is silence. 0: until "
-           "all members have reported, as in ack mode."},
+    .doc = "Number of times the highest sent seqno is announced in nak mode. 0 repeats it until "
+           "all members have acked, as in ack mode."},
   {NEAP_PARAM, "force", AT(force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Nak mode also where nobody finds out what all have: it is asked for when the window "
-           "is half full. Off: such a stack, or such a set, is refused."},
+    .doc = "Allow nak mode in a stack without a stability layer, which is otherwise rejected. "
+           "The sender then solicits acks when its window is half full."},
   {NEAP_PARAM, "resend_last_seqno_bytes", AT(announce_bytes), "bytes", 0, 0, 1u << 30,
-    .live = NEAP_NOW, .doc = "Also announce whenever so much was sent. 0: not by bytes."},
+    .live = NEAP_NOW,
+    .doc = "Also announce the highest sent seqno each time this many bytes have been sent. 0 "
+           "disables this."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
-    .doc = "In ack mode what was applied is reported so much later, at most; a share of the "
-           "window is reported at once. 0: in the next turn."},
+    .doc = "Maximum time an ack is delayed in ack mode. It is sent earlier once it covers enough "
+           "of the window. 0 sends it in the next turn."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "So much of this member's multicasts may be kept for those who lack some; a send beyond "
-           "it waits. Lowered, what is kept stays kept. auto: 12MB; where not all are Neap's, "
-           "60 % of the receive buffer that this one was granted, 4MB at most."},
-  {NEAP_PARAM, "pace_bytes", AT(pace_bytes), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
-    .words = "auto=0",
-    .doc = "So much of it may be on its way to somebody; what came out of order has come. auto: "
-           "60 % of the smallest receive buffer that a member was granted, 2MB at most."},
+    .doc = "Maximum size of the sent multicasts retained for retransmission; further sends "
+           "block. Lowering it discards nothing. auto (0): 12MB, or with JGroups members in the "
+           "view 60 % of the local socket receive buffer, up to 4MB."},
+  {NEAP_PARAM, "max_in_flight_bytes", AT(max_in_flight_bytes), "bytes", 0, 0, 1u << 30,
+    .live = NEAP_NOW, .words = "auto=0",
+    .doc = "Maximum multicast bytes sent but not yet received by every member, in any order. "
+           "auto (0): 60 % of the smallest socket receive buffer in the group, up to 2MB."},
   {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 16384, 8, NAKACK_BOUND_MAX,
-    .live = NEAP_NOW, .doc = "The same in messages, fragments counted one by one."},
+    .live = NEAP_NOW,
+    .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
+           "Each fragment counts as one message."},
   {NEAP_PARAM, "max_xmit_req_size", AT(list_max), "seqnos", 1024, 64, NEAP_SEQNOS_MAX,
-    .live = NEAP_NOW, .doc = "The longest stretch that one request covers; more takes several."},
+    .live = NEAP_NOW, .doc = "Maximum seqno range covered by one NAK. A larger gap takes several."},
   {NEAP_PARAM, "use_mcast_xmit", AT(use_mcast_xmit), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Multicast a message again when three or more ask for it; else each gets a copy."},
+    .doc = "Retransmit a message by multicast when three or more members request it, instead of "
+           "by unicast to each."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(use_mcast_xmit_req), "", NAKACK_ASK_AUTO, NAKACK_ASK_ONE,
     NAKACK_ASK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto", .live = NEAP_NOW,
-    .doc = "Ask by multicast, so that others who lack the same need not ask. auto: in views of 32 "
-           "Neap members or more."},
+    .doc = "Multicast NAKs, so that members missing the same messages can suppress theirs. auto "
+           "enables this in views of 32 or more Neap members."},
   {NEAP_PARAM, "xmit_from_random_member", AT(xmit_from_random_member), "", 0, .type = NEAP_BOOL,
     .live = NEAP_NOW,
-    .doc = "Ask any member, not the sender alone. Each member then keeps what it has got until it "
-           "is stable, a window of each sender at most; set to false, that is freed at once. "
-           "After 5 s of asking without news of a sender only that one is asked: it may be dead."},
+    .doc = "Send NAKs to a random member instead of only to the sender. Members then retain up "
+           "to one window of each sender's multicasts until they are stable; turning this off "
+           "frees them. After 5 s without progress, NAKs go to the sender only."},
   {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
-    .doc = "Of each member's first multicast, the same at all members: to see large numbers."},
+    .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
+           "at all members."},
   {NEAP_PARAM, "become_server_queue_size", AT(early_max), "messages", 50, 0, 1024, .live = NEAP_NOW,
-    .doc = "Messages that may wait for the first view; the others come again. 0: none waits."},
+    .doc = "Maximum number of messages queued before the first view is installed. Others are "
+           "dropped and retransmitted later. 0 disables the queue."},
 
-  {NEAP_GAUGE, "current_seqno", AT(current_seqno), "seqno", .doc = "The last one given."},
-  {NEAP_GAUGE, "current_low", AT(current_low), "seqno", .doc = "All have it, and it is freed."},
+  {NEAP_GAUGE, "current_seqno", AT(current_seqno), "seqno",
+    .doc = "Highest seqno assigned to a multicast of this member."},
+  {NEAP_GAUGE, "highest_purged", AT(highest_purged), "seqno",
+    .doc = "Highest seqno purged from the send window."},
   {NEAP_GAUGE, "mode_pending", AT(mode_pending), "members",
-    .doc = "Have not reported the newest toggle yet."},
-  {NEAP_GAUGE, "window_bound", AT(bound_bytes), "bytes", .doc = "What window_bytes comes to."},
-  {NEAP_GAUGE, "pace_bound", AT(pace_bound), "bytes", .doc = "Of it, what may be on its way."},
-  {NEAP_GAUGE, "window_used", AT(window_used), "bytes", .doc = "Of own multicasts that are kept."},
-  {NEAP_GAUGE, "window_stored", AT(window_stored), "messages", .doc = "Own multicasts kept."},
-  {NEAP_GAUGE, "waiting", AT(waiting), "messages", .doc = "Arrived, and wait behind a gap."},
-  {NEAP_GAUGE, "copies", AT(copies), "messages",
-    .doc = "Others' multicasts that are kept for members who ask."},
+    .doc = "Members that have not yet acked the latest change of `retransmission`."},
+  {NEAP_GAUGE, "effective_window_bytes", AT(effective_window_bytes), "bytes",
+    .doc = "Send window limit in use: window_bytes with auto resolved."},
+  {NEAP_GAUGE, "in_flight_limit", AT(in_flight_limit), "bytes",
+    .doc = "Limit on bytes in flight that is in use: max_in_flight_bytes with auto resolved."},
+  {NEAP_GAUGE, "retained_bytes", AT(retained_bytes), "bytes",
+    .doc = "Size of this member's multicasts retained for retransmission."},
+  {NEAP_GAUGE, "retained", AT(retained), "messages",
+    .doc = "Multicasts of this member retained for retransmission."},
+  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+    .doc = "Out-of-order multicasts buffered behind a gap."},
+  {NEAP_GAUGE, "third_party_copies", AT(third_party_copies), "messages",
+    .doc = "Other members' multicasts retained for xmit_from_random_member."},
   {NEAP_GAUGE, "repair_time", AT(repair_time), "ns",
-    .doc = "From noticing that a message is missing until it is here; smoothed."},
-  {NEAP_GAUGE, "early", AT(early_count), "messages", .doc = "Wait for the first view."},
+    .doc = "Smoothed time from detecting a missing message to receiving it."},
+  {NEAP_GAUGE, "buffered_early", AT(buffered_early), "messages",
+    .doc = "Messages queued until the first view is installed."},
   {NEAP_GAUGE, "holds", AT(holds_count), "digests",
-    .doc = "Given out and not installed by all: what they cover is kept."},
+    .doc = "Digests handed out for a join or state transfer that currently limit purging."},
 
-  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Own multicasts that got a number."},
-  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Others' multicasts, each once."},
-  {NEAP_COUNTER, "purged", AT(purged), "messages", .doc = "Own, freed because all have them."},
-  {NEAP_COUNTER, "announcements_sent", AT(announcements), "messages", .doc = "Of the last seqno."},
-  {NEAP_COUNTER, "announcements_received", AT(announced), "messages", .doc = "From members."},
-  {NEAP_COUNTER, "toggles", AT(toggles), "changes", .doc = "Of this member's mode."},
-  {NEAP_COUNTER, "toggles_followed", AT(modes), "changes", .doc = "Of others' modes."},
-  {NEAP_COUNTER, "toggles_settled", AT(settled), "changes",
-    .doc = "Sets of the mode that ended, in time or not."},
-  {NEAP_COUNTER, "xmit_reqs_sent", AT(reqs_sent), "messages", .doc = "Requests for gaps."},
-  {NEAP_COUNTER, "xmit_reqs_received", AT(reqs_received), "messages", .doc = "Of our stream."},
-  {NEAP_COUNTER, "xmit_asked", AT(asked), "seqnos", .doc = "In requests sent."},
-  {NEAP_COUNTER, "xmit_rsps_sent", AT(rsps_sent), "messages", .doc = "Sent again when asked."},
-  {NEAP_COUNTER, "xmit_rsps_multicast", AT(rsps_mcast), "messages", .doc = "Of these, to all."},
-  {NEAP_COUNTER, "xmit_rsps_received", AT(rsps_received), "messages",
-    .doc = "Sent again to this member alone."},
-  {NEAP_COUNTER, "xmit_rsps_others", AT(rsps_others), "messages",
-    .doc = "Others' multicasts, sent again from here."},
-  {NEAP_COUNTER, "xmit_spared", AT(spared), "seqnos",
-    .doc = "Requests and answers left out because one was on its way."},
-  {NEAP_COUNTER, "xmit_not_found", AT(not_found), "messages",
-    .doc = "Requests for what was never sent."},
-  {NEAP_COUNTER, "repaired", AT(repaired), "messages", .doc = "Were missing and came when asked."},
-  {NEAP_COUNTER, "needless", AT(needless), "messages", .doc = "Came again though they were here."},
-  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages", .doc = "Dropped: here already."},
-  {NEAP_COUNTER, "purged_sent", AT(purged_sent), "messages",
-    .doc = "Told a member that what it asks for is gone."},
-  {NEAP_COUNTER, "purged_received", AT(purged_received), "messages", .doc = "Was told so."},
-  {NEAP_COUNTER, "dropped_full", AT(dropped_full), "messages",
-    .doc = "The application is behind; asked for again when it has caught up."},
-  {NEAP_COUNTER, "dropped_far", AT(dropped_far), "messages",
-    .doc = "More than twice the window ahead; asked for again."},
+  {NEAP_COUNTER, "sent", AT(sent), "messages",
+    .doc = "Multicasts sent, excluding retransmissions."},
+  {NEAP_COUNTER, "received", AT(received), "messages",
+    .doc = "Multicasts received from other members, excluding duplicates."},
+  {NEAP_COUNTER, "purged", AT(purged), "messages",
+    .doc = "Multicasts removed from the send window because all members have them."},
+  {NEAP_COUNTER, "announcements_sent", AT(announcements_sent), "messages",
+    .doc = "Announcements of this member's highest seqno sent."},
+  {NEAP_COUNTER, "announcements_received", AT(announcements_received), "messages",
+    .doc = "Highest-seqno announcements received from other members."},
+  {NEAP_COUNTER, "mode_changes", AT(mode_changes), "changes",
+    .doc = "Changes of this member's retransmission mode."},
+  {NEAP_COUNTER, "peer_mode_changes", AT(peer_mode_changes), "changes",
+    .doc = "Retransmission mode changes received from other members."},
+  {NEAP_COUNTER, "mode_changes_completed", AT(mode_changes_completed), "changes",
+    .doc = "Changes of `retransmission` that were acked by all members or timed out."},
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(xmit_reqs_sent), "messages",
+    .doc = "Retransmission requests (NAKs) sent."},
+  {NEAP_COUNTER, "xmit_reqs_received", AT(xmit_reqs_received), "messages",
+    .doc = "Retransmission requests (NAKs) received."},
+  {NEAP_COUNTER, "xmit_seqnos_requested", AT(xmit_seqnos_requested), "seqnos",
+    .doc = "Seqnos listed in the NAKs sent."},
+  {NEAP_COUNTER, "xmit_rsps_sent", AT(xmit_rsps_sent), "messages",
+    .doc = "Messages retransmitted in response to a NAK."},
+  {NEAP_COUNTER, "xmit_rsps_multicast", AT(xmit_rsps_multicast), "messages",
+    .doc = "Retransmissions sent by multicast."},
+  {NEAP_COUNTER, "xmit_rsps_received", AT(xmit_rsps_received), "messages",
+    .doc = "Retransmissions received by unicast."},
+  {NEAP_COUNTER, "xmit_rsps_third_party", AT(xmit_rsps_third_party), "messages",
+    .doc = "Other members' multicasts retransmitted by this member."},
+  {NEAP_COUNTER, "xmit_suppressed", AT(xmit_suppressed), "messages",
+    .doc = "NAKs and retransmissions omitted because an equivalent one was already in flight."},
+  {NEAP_COUNTER, "xmit_not_found", AT(xmit_not_found), "messages",
+    .doc = "NAKs received for seqnos that were never sent."},
+  {NEAP_COUNTER, "repaired", AT(repaired), "messages",
+    .doc = "Missing messages that arrived after a NAK."},
+  {NEAP_COUNTER, "spurious_xmits", AT(spurious_xmits), "messages",
+    .doc = "Retransmissions that proved unnecessary because the original also arrived."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages", .doc = "Duplicate multicasts dropped."},
+  {NEAP_COUNTER, "purge_notices_sent", AT(purge_notices_sent), "messages",
+    .doc = "NAKs answered with a notice that the requested messages were already purged."},
+  {NEAP_COUNTER, "purge_notices_received", AT(purge_notices_received), "messages",
+    .doc = "Notices received that requested messages were already purged."},
+  {NEAP_COUNTER, "dropped_backpressure", AT(dropped_backpressure), "messages",
+    .doc = "Multicasts dropped because the application was not keeping up. They are requested "
+           "again later."},
+  {NEAP_COUNTER, "dropped_out_of_window", AT(dropped_out_of_window), "messages",
+    .doc = "Multicasts dropped for being more than two windows ahead. They are requested again "
+           "later."},
   {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
-    .doc = "No room to wait for the first view; asked for again."},
-  {NEAP_COUNTER, "strangers", AT(strangers), "messages", .doc = "From outside the view, dropped."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Made no sense, dropped."},
-  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages", .doc = "Reports on others' streams."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "Reports on ours."},
-  {NEAP_COUNTER, "acks_foreign", AT(acks_foreign), "messages",
-    .doc = "Of these, from outside the view: without effect."},
-  {NEAP_COUNTER, "stable_wanted", AT(stable_wanted), "rounds",
-    .doc = "Asked of `stable` because the window was half full in nak mode."},
+    .doc = "Messages dropped before the first view because become_server_queue_size was reached."},
+  {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
+    .doc = "Messages dropped because their sender is not in the view."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Messages dropped because of an invalid header or NAK."},
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
+    .doc = "Acks sent for other members' multicasts."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+    .doc = "Acks received for this member's multicasts."},
+  {NEAP_COUNTER, "acks_non_member", AT(acks_non_member), "messages",
+    .doc = "Acks ignored because their sender is not in the view."},
+  {NEAP_COUNTER, "stability_requests", AT(stability_requests), "rounds",
+    .doc = "Stability rounds requested because the send window was half full in nak mode."},
   {NEAP_END},
 };
 
@@ -168,11 +206,11 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
-  uint64_t before = n->asked;
+  uint64_t before = n->xmit_seqnos_requested;
   (void)argument;
   neap_each_peer (layer, s)
     if (s->known && s != n->own) nakack_ask_now(n, s);
-  neap_result_uint(result, NULL, n->asked - before);
+  neap_result_uint(result, NULL, n->xmit_seqnos_requested - before);
   return 0;
 }
 
@@ -233,7 +271,7 @@ void nakack_forget(struct nakack *n, struct stream *s)
 {
   if (!s->known) return;
   nakack_replay_over(n, s, true);
-  n->waiting -= s->win.waiting;
+  n->buffered -= s->win.waiting;
   if (s != n->own) nakack_drop_copies(n, s, s->win.hd);
   neap_timer_stop(&s->gap);
   neap_timer_stop(&s->again);
@@ -318,7 +356,7 @@ static void settle(struct nakack *n, int code)
     .kind = NEAP_EVENT_SETTLED, .code = code, .ticket = n->epoch, .found = missing(n)};
   snprintf(event.text, sizeof event.text, "%.64s.retransmission", n->layer.name);
   n->waited = false;
-  n->settled++;
+  n->mode_changes_completed++;
   neap_timer_stop(&n->mode_timer);
   neap_event_up(&n->layer, &event);
 }
@@ -365,7 +403,7 @@ void nakack_toggle(struct nakack *n)
   if (n->retransmission != n->mode) {
     n->mode = (uint8_t)n->retransmission;
     n->epoch++;
-    n->toggles++;
+    n->mode_changes++;
     n->mode_due = true;
     nakack_mode_due(n);
     neap_event_up(&n->layer,
@@ -383,7 +421,7 @@ void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint
   } else if ((int32_t)(own->epoch - s->epoch) > 0) {
     s->epoch = own->epoch;
     s->mode = own->mode;
-    n->modes++;
+    n->peer_mode_changes++;
   }
   s->report_at = neap_max(s->report_at, seqno);
   neap_receipt_done(s->run, seqno);
@@ -492,9 +530,9 @@ static void check_foreign(const struct nakack *n, const struct stream *s)
 static void check_own(const struct nakack *n)
 {
   const struct neap_window *w = &n->own->win;
-  NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->window_stored);
+  NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->retained);
   NEAP_ASSERT(!neap_seqno_after(w->low, n->own->run->applied) || n->own->run->completion.closed);
-  NEAP_ASSERT(n->current_seqno == w->high && n->current_low == w->low);
+  NEAP_ASSERT(n->current_seqno == w->high && n->highest_purged == w->low);
   NEAP_ASSERT(!n->turn || neap_seqno_after(n->turn, n->others));
   NEAP_ASSERT(!n->waited || n->mode_timer.armed || !n->mode_timeout);
   /* Where the sender finds a loss at the tail it looks for it. */
@@ -531,8 +569,8 @@ void nakack_check(const struct neap_layer *layer)
     copies += s->win.hd - s->win.low;
   }
   check_own(n);
-  NEAP_ASSERT(waiting == n->waiting && copies == n->copies);
-  NEAP_ASSERT(n->early_count == n->early.count && (!layer->view || !n->early.count));
+  NEAP_ASSERT(waiting == n->buffered && copies == n->third_party_copies);
+  NEAP_ASSERT(n->buffered_early == n->early.count && (!layer->view || !n->early.count));
 }
 
 /* ---- life ---- */
@@ -542,7 +580,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *trail)
   struct nakack *n = (struct nakack *)layer;
   (void)trail;
   n->own = nakack_start(n, neap_self(layer), 0);
-  n->current_seqno = n->current_low = n->own->win.high;
+  n->current_seqno = n->highest_purged = n->own->win.high;
   n->others = UINT64_MAX;
   n->mode = (uint8_t)n->retransmission;
   n->epoch = n->mode_due = n->mode != NAKACK_NAK; /* A stream begins in nak mode. */
@@ -646,7 +684,7 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   struct nakack *n = (struct nakack *)layer;
   if (attr->at == AT(retransmission)) {
     nakack_toggle(n);
-  } else if (attr->at == AT(window_bytes) || attr->at == AT(pace_bytes) ||
+  } else if (attr->at == AT(window_bytes) || attr->at == AT(max_in_flight_bytes) ||
              attr->at == AT(window_messages)) {
     nakack_size(n);
   } else if (attr->at == AT(xmit_interval)) {

@@ -129,30 +129,32 @@ struct nakack {
   struct neap_layer layer;
   /* params */
   uint64_t retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay, ack_delay;
-  uint64_t window_bytes, pace_bytes, window_messages;
+  uint64_t window_bytes, max_in_flight_bytes, window_messages;
   uint64_t max_times, announce_bytes, list_max, early_max;
   uint64_t use_mcast_xmit_req, first_seqno;
   bool use_mcast_xmit, xmit_from_random_member, resend_last_seqno, force;
   /* gauges */
-  uint64_t current_seqno, current_low, mode_pending, window_used, window_stored, waiting,
+  uint64_t current_seqno, highest_purged, mode_pending, retained_bytes, retained, buffered,
     repair_time;
-  uint64_t early_count, holds_count, copies;
+  uint64_t buffered_early, holds_count, third_party_copies;
   /* counters */
-  uint64_t sent, received, purged, announced, announcements, toggles, modes, settled;
-  uint64_t reqs_sent, reqs_received, asked, rsps_sent, rsps_received, rsps_mcast, rsps_others,
-    spared, not_found;
-  uint64_t repaired, duplicates, needless, purged_sent, purged_received;
-  uint64_t dropped_full, dropped_far, dropped_early, strangers, malformed;
-  uint64_t acks_sent, acks_received, acks_foreign, stable_wanted;
+  uint64_t sent, received, purged, announcements_received, announcements_sent, mode_changes,
+    peer_mode_changes, mode_changes_completed;
+  uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested, xmit_rsps_sent,
+    xmit_rsps_received, xmit_rsps_multicast, xmit_rsps_third_party, xmit_suppressed, xmit_not_found;
+  uint64_t repaired, duplicates, spurious_xmits, purge_notices_sent, purge_notices_received;
+  uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member,
+    malformed;
+  uint64_t acks_sent, acks_received, acks_non_member, stability_requests;
 
   struct stream *own;
-  uint64_t bound_bytes; /* window_bytes, or what `auto` means: a gauge, too */
-  uint64_t pace_most;   /* pace_bytes, or what `auto` means, heads included */
-  uint64_t pace_bound;  /* so much of it may be on its way: a gauge, too */
-  uint64_t buffer;      /* what this member can take of one stream */
-  uint64_t votes_at;    /* when it looked whether its stack votes in rounds of `stable` */
-  uint8_t votes;        /* as in the header WINDOW */
-  uint8_t mode;         /* of the own stream */
+  uint64_t effective_window_bytes; /* window_bytes, or what `auto` means: a gauge, too */
+  uint64_t pace_most;              /* max_in_flight_bytes, or what `auto` means, heads included */
+  uint64_t in_flight_limit;        /* so much of it may be on its way: a gauge, too */
+  uint64_t buffer;                 /* what this member can take of one stream */
+  uint64_t votes_at; /* when it looked whether its stack votes in rounds of `stable` */
+  uint8_t votes;     /* as in the header WINDOW */
+  uint8_t mode;      /* of the own stream */
   uint32_t epoch;
   bool mode_due; /* the others have not been told: there was nobody to follow */
 

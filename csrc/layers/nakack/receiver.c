@@ -46,7 +46,7 @@ static bool room_for(struct nakack *n, uint64_t waiting)
 
 static void no_room(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  n->dropped_full++;
+  n->dropped_backpressure++;
   s->full = true;
   nakack_notice(n, s, seqno, false);
   if (!n->room.armed) neap_timer_start(&n->layer, &n->room, n->xmit_interval + NEAP_MS(1));
@@ -113,7 +113,7 @@ static struct neap_msg *copied(struct nakack *n, struct stream *s, struct neap_m
   uint8_t form = neap_nak_hdr_variant(m, &n->layer);
   neap_nak_hdr_put_variant(m, &n->layer, form)->type = NEAP_NAK_MSG; /* It may have risen before. */
   s->kept += m->len;
-  n->copies++;
+  n->third_party_copies++;
   return up;
 }
 
@@ -122,7 +122,7 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
   struct neap_window *w = &s->win;
   uint64_t low = w->low, bytes = w->bytes;
   neap_window_purge(w, neap_min(to, w->hd), false);
-  n->copies -= w->low - low;
+  n->third_party_copies -= w->low - low;
   s->kept -= bytes - w->bytes;
 }
 
@@ -130,7 +130,7 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
 static void trim(struct nakack *n, struct stream *s)
 {
   const struct neap_window *w = &s->win;
-  while (s->kept > n->bound_bytes || w->hd - w->low > n->window_messages)
+  while (s->kept > n->effective_window_bytes || w->hd - w->low > n->window_messages)
     nakack_drop_copies(n, s, w->low + 1);
 }
 
@@ -142,7 +142,7 @@ static void run_on(struct nakack *n, struct stream *s, struct neap_batch *out)
   bool keep = n->xmit_from_random_member;
   uint64_t before = w->hd;
   while ((m = keep ? neap_window_next(w, true) : neap_window_pop(w))) {
-    n->waiting--;
+    n->buffered--;
     if (keep) m = copied(n, s, m);
     stored(n, m, true, w->hd == before + 1);
     deliver(n, s, m, out);
@@ -157,7 +157,7 @@ static void keep(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_
 {
   enum neap_add_result added = neap_window_add(&s->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED); /* The caller has looked. */
-  n->waiting++;
+  n->buffered++;
 }
 
 /* Out of band: rises at once, and a copy keeps its place in the order. */
@@ -197,7 +197,8 @@ static bool too_far(const struct nakack *n, const struct stream *s, uint64_t seq
 {
   if (!neap_receipts_can_track(s->run, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
-  return seqno - s->win.hd > 2 * n->window_messages || waits(s) + len > 2 * n->bound_bytes;
+  return seqno - s->win.hd > 2 * n->window_messages ||
+         waits(s) + len > 2 * n->effective_window_bytes;
 }
 
 /* A numbered message of a known stream; `again`: sent to this member because it asked. */
@@ -212,7 +213,7 @@ static void data(
     nakack_twice(n, s, seqno, again);
     neap_msg_free(m);
   } else if (too_far(n, s, seqno, m->len)) {
-    n->dropped_far++;
+    n->dropped_out_of_window++;
     nakack_notice(n, s, seqno, false);
     neap_msg_free(m);
   } else if (!room_for(n, seqno == w->hd + 1 ? 0 : waits(s))) {
@@ -243,14 +244,14 @@ static void data(
 static void unknown(struct nakack *n, struct neap_msg *m)
 {
   if (n->layer.view) {
-    n->strangers++;
+    n->dropped_non_member++;
     neap_msg_free(m);
   } else if (n->early.count >= n->early_max) {
     n->dropped_early++;
     neap_msg_free(m);
   } else {
     neap_batch_push(&n->early, m);
-    n->early_count = n->early.count;
+    n->buffered_early = n->early.count;
   }
 }
 
@@ -270,7 +271,7 @@ static void reported(struct nakack *n, struct stream *s, const struct neap_msg *
   const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
   n->acks_received++;
   if (!s || !s->member) {
-    n->acks_foreign++;
+    n->acks_non_member++;
     return;
   }
   if (own && own->type == NEAP_NAK_WINDOW) {
@@ -321,7 +322,7 @@ static void sort(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
       neap_msg_set_to(m, NULL);
       neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
         NEAP_NAK_MSG;
-      n->rsps_received++;
+      n->xmit_rsps_received++;
     }
     data(n, s, m, again, out);
   }
@@ -384,7 +385,7 @@ static bool behind_gap(
   while (batch->first && goes_on(n, kind, batch->first, seqno))
     neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
-  n->waiting += seqno - first;
+  n->buffered += seqno - first;
   n->received += seqno - first;
   nakack_notice(n, s, seqno - 1, false);
   if (s->hole_at) nakack_filled(n, s);
@@ -408,7 +409,7 @@ static bool take_run(
     return !w->stored && room_for(n, batch->bytes) && in_order(n, s, kind, batch, out);
   if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->asked)) return false;
   uint64_t most = seqno + batch->count - 1, bytes = waits(s) + batch->bytes;
-  if (most - w->hd > 2 * n->window_messages || bytes > 2 * n->bound_bytes) return false;
+  if (most - w->hd > 2 * n->window_messages || bytes > 2 * n->effective_window_bytes) return false;
   return room_for(n, bytes) && behind_gap(n, s, kind, batch, seqno);
 }
 
@@ -435,7 +436,7 @@ void nakack_early(struct nakack *n)
   struct neap_batch early = n->early, out = {0};
   struct neap_msg *m;
   n->early = (struct neap_batch){0};
-  n->early_count = 0;
+  n->buffered_early = 0;
   while ((m = neap_batch_pop(&early))) sort(n, m, &out);
   neap_pass_up(&n->layer, &out);
   if (n->awaits) nakack_risen(n);
@@ -529,7 +530,7 @@ void nakack_applied(struct nakack *n, struct stream *s)
     s->redone = NULL;
   }
   uint64_t position = nakack_position(n, s);
-  bool part = s->fresh >= n->pace_bound / 4; /* The sender may be waiting for it. */
+  bool part = s->fresh >= n->in_flight_limit / 4; /* The sender may be waiting for it. */
   nakack_caught_up(n);
   if (s == n->own) {
     s->have_at = neap_now(&n->layer);

@@ -7,7 +7,7 @@
  * at once, for this member is a receiver like the others. What needs no repair passes, and its
  * charge is given back on the spot.
  *
- * Invariant: window_used is the sum of the charges of what is kept. */
+ * Invariant: retained_bytes is the sum of the charges of what is kept. */
 
 #include "layers/nakack/nakack.h"
 
@@ -18,7 +18,8 @@ enum { WINDOW_LEAST = 64000, PACE_MOST = 2000000, KEPT_AUTO = 12000000 };
 void nakack_publish(struct nakack *n)
 {
   struct neap_gate_position pace = nakack_pace_horizon(n);
-  neap_gate_set_limit(&n->layer, NULL, neap_min(n->freed.bytes + n->bound_bytes, pace.bytes),
+  neap_gate_set_limit(&n->layer, NULL,
+    neap_min(n->freed.bytes + n->effective_window_bytes, pace.bytes),
     neap_min(n->freed.messages + n->window_messages, pace.messages));
 }
 
@@ -35,17 +36,17 @@ void nakack_size(struct nakack *n)
     least = neap_min(least, s->window ? neap_max(s->window, WINDOW_LEAST) : n->buffer);
   }
   if (least == UINT64_MAX) least = n->buffer;
-  n->bound_bytes = n->window_bytes ? n->window_bytes : n->all_ours ? KEPT_AUTO : least;
+  n->effective_window_bytes = n->window_bytes ? n->window_bytes : n->all_ours ? KEPT_AUTO : least;
   least = neap_min(least, PACE_MOST);
-  n->pace_most = n->pace_bytes ? n->pace_bytes : least;
-  n->pace_bound = neap_min(n->bound_bytes, n->pace_most);
+  n->pace_most = n->max_in_flight_bytes ? n->max_in_flight_bytes : least;
+  n->in_flight_limit = neap_min(n->effective_window_bytes, n->pace_most);
   nakack_publish(n);
 }
 
 /* Half of the bound is in use: time to learn what may go. */
 bool nakack_full(const struct nakack *n)
 {
-  return n->window_used > n->bound_bytes / 2 || n->window_stored > n->window_messages / 2;
+  return n->retained_bytes > n->effective_window_bytes / 2 || n->retained > n->window_messages / 2;
 }
 
 bool nakack_pressed(const struct nakack *n)
@@ -88,8 +89,8 @@ static inline __attribute__((always_inline)) void number(
 
   neap_window_append(w, m); /* The gate bounds what comes; layers' own are few. */
   m->refs++;
-  n->window_used += m->charge;
-  n->window_stored++;
+  n->retained_bytes += m->charge;
+  n->retained++;
   n->sent++;
   if (m->flags & NEAP_RSVP)
     nakack_tell(n, m, (struct neap_event){.kind = NEAP_EVENT_SENT, .number = seqno});
@@ -118,10 +119,10 @@ static void press(struct nakack *n)
     n->pressed_at = 0;
     return;
   }
-  uint64_t sent = high - n->pressed_at, bytes = n->freed.bytes + n->window_used;
+  uint64_t sent = high - n->pressed_at, bytes = n->freed.bytes + n->retained_bytes;
   uint64_t share = bytes - n->pressed_bytes;
   if (n->pressed_at && sent < neap_min(n->window_messages / 2, n->pace_room.messages) / 4 &&
-      share < neap_min(n->pace_bound, n->pace_room.bytes) / 4)
+      share < neap_min(n->in_flight_limit, n->pace_room.bytes) / 4)
     return;
   n->pressed_at = high;
   n->pressed_bytes = bytes;
@@ -167,12 +168,12 @@ void nakack_purge(struct nakack *n)
 
   uint64_t bytes = 0, messages = 0;
   n->purged += to - w->low;
-  n->window_stored -= to - w->low;
+  n->retained -= to - w->low;
   neap_window_release(w, to, &bytes, &messages);
-  n->window_used -= bytes;
+  n->retained_bytes -= bytes;
   n->freed.bytes += bytes;
   n->freed.messages += messages;
-  n->current_low = w->low;
+  n->highest_purged = w->low;
   if (nakack_pressed(n)) n->rounds = 0; /* It moves: who waits for room asks soon again. */
   if (messages) nakack_publish(n);
 }
@@ -200,7 +201,7 @@ enum { HEADS = 80, FEW = 256 };
 
 static uint64_t now_at(const struct nakack *n)
 {
-  return n->freed.bytes + n->window_used;
+  return n->freed.bytes + n->retained_bytes;
 }
 
 static bool paces(const struct nakack *n)
@@ -210,12 +211,12 @@ static bool paces(const struct nakack *n)
 
 uint64_t nakack_flight(const struct nakack *n)
 {
-  return paces(n) ? neap_min(now_at(n) - n->paced, n->window_used) : 0;
+  return paces(n) ? neap_min(now_at(n) - n->paced, n->retained_bytes) : 0;
 }
 
 static uint64_t messages_in_flight(const struct nakack *n)
 {
-  return paces(n) ? neap_min(n->sent - n->paced_sent, n->window_stored) : 0;
+  return paces(n) ? neap_min(n->sent - n->paced_sent, n->retained) : 0;
 }
 
 /* 0: not known.  What is there already says nothing about what comes next: a large message behind
@@ -223,7 +224,7 @@ static uint64_t messages_in_flight(const struct nakack *n)
 static uint64_t mean_len(const struct nakack *n)
 {
   if (!nakack_flight(n) && !messages_in_flight(n)) return 0;
-  return n->window_stored ? n->window_used / n->window_stored : n->mean_len;
+  return n->retained ? n->retained_bytes / n->retained : n->mean_len;
 }
 
 /* The gate counts bodies; a buffer is filled by heads as well, which outweigh small ones.  As long
@@ -241,8 +242,7 @@ struct neap_gate_position nakack_pace_horizon(struct nakack *n)
     n->pace_room.bytes = neap_max(room / (mean + HEADS) * mean, mean);
   free.bytes = now_at(n) - nakack_flight(n) + n->pace_room.bytes;
   if (!mean)
-    free.messages =
-      n->freed.messages + n->window_stored - messages_in_flight(n) + n->pace_room.messages;
+    free.messages = n->freed.messages + n->retained - messages_in_flight(n) + n->pace_room.messages;
   return free;
 }
 
@@ -254,7 +254,7 @@ bool nakack_pace_moved(const struct nakack *n)
 
 bool nakack_pace_pressed(const struct nakack *n)
 {
-  return nakack_flight(n) > neap_min(n->pace_bound, n->pace_room.bytes) / 4 ||
+  return nakack_flight(n) > neap_min(n->in_flight_limit, n->pace_room.bytes) / 4 ||
          messages_in_flight(n) > n->pace_room.messages / 4;
 }
 
@@ -366,10 +366,10 @@ void nakack_announce(struct nakack *n)
   *neap_nak_hdr_put_variant(m, &n->layer, form) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
   nakack_mark(n);
-  n->announcements++;
+  n->announcements_sent++;
   neap_pass_down_msg(&n->layer, m);
   if (n->mode == NAKACK_ACK || !nakack_full(n)) return;
-  n->stable_wanted++;
+  n->stability_requests++;
   neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_STABLE_WANTED});
 }
 
@@ -441,7 +441,7 @@ void nakack_tail_check(struct nakack *n)
 void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool wants)
 {
   int rank = neap_rank(n->layer.view, neap_self(&n->layer));
-  n->announced++;
+  n->announcements_received++;
   nakack_caught_up(n);
   nakack_notice(n, s, seqno, true);
   if (!wants) return;
@@ -513,7 +513,7 @@ static void send_to(struct nakack *n, struct neap_msg *m, struct neap_peer *aske
   neap_nak_hdr_put_variant(copy, &n->layer, form)->type = NEAP_NAK_XMIT_RSP;
   neap_msg_set_to(copy, asker);
   copy->marks |= NEAP_SENT;
-  n->rsps_sent++;
+  n->xmit_rsps_sent++;
   neap_pass_down_msg(&n->layer, copy);
 }
 
@@ -525,8 +525,8 @@ static void send_to_all(struct nakack *n, struct neap_msg *m)
     neap_nak_hdr_put_variant(again, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
       NEAP_NAK_MSG;
   again->marks |= NEAP_SENT;
-  n->rsps_sent++;
-  n->rsps_mcast++;
+  n->xmit_rsps_sent++;
+  n->xmit_rsps_multicast++;
   neap_pass_down_msg(&n->layer, again);
 }
 
@@ -536,7 +536,7 @@ static void purged(struct nakack *n, struct neap_peer *asker)
   struct neap_msg *m = neap_msg_new_internal(&n->layer, asker, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_PURGED, .sender = neap_self(&n->layer)->addr, .low = n->own->win.low};
-  n->purged_sent++;
+  n->purge_notices_sent++;
   neap_pass_down_msg(&n->layer, m);
 }
 
@@ -546,7 +546,7 @@ static uint64_t resend(struct nakack *n, struct stream *of, uint64_t seqno, stru
   struct neap_msg *m = neap_window_get(&of->win, seqno);
   switch (judge(n, of, seqno, asker)) {
   case NOBODY:
-    n->spared++;
+    n->xmit_suppressed++;
     return 0;
   case ASKER:
     send_to(n, m, asker.peer);
@@ -555,7 +555,7 @@ static uint64_t resend(struct nakack *n, struct stream *of, uint64_t seqno, stru
     send_to_all(n, m);
     break;
   }
-  if (of != n->own) n->rsps_others++;
+  if (of != n->own) n->xmit_rsps_third_party++;
   return m->len + 1u;
 }
 
@@ -571,7 +571,7 @@ static bool has(const struct stream *of, uint64_t seqno)
  * gone. */
 static void answer(struct nakack *n, struct stream *of, struct neap_seqnos *it, struct asker asker)
 {
-  uint64_t budget = n->pace_bound / 8, spent = 0, seqno;
+  uint64_t budget = n->in_flight_limit / 8, spent = 0, seqno;
   bool own = of == n->own, gone = false, unknown = false;
   while (spent <= budget && neap_seqnos_next(it, &seqno)) {
     if (has(of, seqno))
@@ -582,7 +582,7 @@ static void answer(struct nakack *n, struct stream *of, struct neap_seqnos *it, 
       unknown = true;
   }
   if (gone) purged(n, asker.peer);
-  n->not_found += unknown;
+  n->xmit_not_found += unknown;
 }
 
 void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *head)
@@ -595,7 +595,7 @@ void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_na
   if (!neap_seqnos_of(&it, m) || !it.bits) {
     n->malformed++;
   } else if (of == n->own || (!asker.heard && n->xmit_from_random_member)) {
-    n->reqs_received++;
+    n->xmit_reqs_received++;
     answer(n, of, &it, asker);
   } else if (asker.heard) {
     nakack_overheard(n, of, it.first, it.first + it.bits - 1);

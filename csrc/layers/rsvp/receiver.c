@@ -40,7 +40,7 @@ static void drop(struct rsvp *r, struct peer *p, struct owed *o)
   neap_link_remove(&o->link);
   p->told -= o->state == TOLD;
   free(o);
-  r->owed--;
+  r->pending_acks--;
   if (neap_list_empty(&p->owed)) neap_peer_release(&r->layer, p->who);
 }
 
@@ -89,7 +89,7 @@ static void keep(struct rsvp *r, struct neap_peer *peer, const struct asked *a, 
   *o = (struct owed){.number = a->number, .id = a->id, .own = a->own, .state = (uint8_t)state};
   neap_link_init(&o->link);
   neap_link_insert_before(&p->owed, &o->link);
-  r->owed++;
+  r->pending_acks++;
   /* Some may never rise: their connection was given up.  An answer too many does no harm. */
   if (state == TOLD && ++p->told > RSVP_TOLD) drop_all(r, p, TOLD, 1);
 }
@@ -108,7 +108,7 @@ static void answer(struct rsvp *r, struct neap_peer *peer, const struct asked *a
   if (a->own)
     *neap_rsvp_ext_hdr_put(m, &r->layer) =
       (struct neap_rsvp_ext_hdr){.ack_on = a->ack_on, .number = a->number};
-  r->answered++;
+  r->acks_sent++;
   neap_pass_down_msg(&r->layer, m);
 }
 
@@ -196,7 +196,7 @@ void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m)
   if (find(p, a.id, a.number, HANDED | LATE)) return;
   struct owed *o = find(p, a.id, a.number, TOLD | RISEN);
   if (o) drop(r, p, o);
-  r->reanswered++;
+  r->beacons_acked++;
   answer_position(r, m->from, &a);
 }
 

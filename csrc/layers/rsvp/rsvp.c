@@ -37,47 +37,61 @@ static const struct neap_header rsvp_headers[] = {
 #define AT(member) offsetof(struct rsvp, member)
 static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
-    .doc = "How long a synchronous send waits at most, if it does not say; for sends from now on. "
-           "0: for ever."},
+    .doc = "Default time that a synchronous send waits for acks. 0 means no limit. A change "
+           "applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery",
-    .doc = "What a target has to have before the send returns, if it does not say; for sends, and "
-           "answers to requests that do not say, from now on."},
+    .doc = "When a receiver acks a synchronous send that does not specify it. reception: the "
+           "message has arrived. completion: all earlier messages from its sender have arrived "
+           "too. delivery: the application has processed it."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
-    .doc = "Pause between two beacons of a request, also of those that wait now. 0: no beacons."},
+    .doc = "Interval between beacons, the empty messages that follow an unacked synchronous send "
+           "so that receivers detect its loss. 0 disables them. A change also applies to pending "
+           "sends."},
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
-    .doc = "auto: beacons where receivers find losses at the tail, rarely where the sender does; "
-           "beacon: always; payload: the message again, for sends from now on; off: nothing. Those "
-           "that wait now follow, with beacons in place of payloads."},
+    .doc = "What to send while acks are missing. beacon: an empty message every resend_interval. "
+           "auto: the same, but less often if the reliability layer is in ack mode. payload: the "
+           "message itself (sends pending at the change use beacons). off: nothing."},
   {NEAP_PARAM, "release_on_suspect", AT(release_on_suspect), "", false, .type = NEAP_BOOL,
     .live = NEAP_NOW,
-    .doc = "A suspicion that comes this far is enough not to wait; from the next one on."},
+    .doc = "Stop waiting for a member's ack as soon as it is suspected, instead of when it "
+           "leaves the view. A change applies to subsequent suspicions."},
   {NEAP_PARAM, "max_pending", AT(max_pending), "requests", 4096, 1, RSVP_IDS, .live = NEAP_NOW,
-    .doc =
-      "So many may wait at a time, also of those that nobody waits for; a send beyond it would "
-      "block. Lowered, those that wait go on."},
-  {NEAP_PARAM, "ids", AT(ids), "ids", RSVP_IDS, 2, RSVP_IDS,
-    .doc = "How many there are before one is used again: for tests of that."},
-  {NEAP_GAUGE, "pending", AT(pending), "requests", .doc = "Sends that wait right now."},
+    .doc = "Maximum number of outstanding RSVP requests, including non-blocking ones; further "
+           "sends block. Lowering it does not cancel any."},
+  {NEAP_PARAM, "num_ids", AT(num_ids), "ids", RSVP_IDS, 2, RSVP_IDS,
+    .doc = "Number of distinct request ids, for testing id reuse."},
+  {NEAP_GAUGE, "pending", AT(pending), "requests", .doc = "Synchronous sends waiting for acks."},
   {NEAP_GAUGE, "lingering", AT(lingering), "requests",
-    .doc = "Ended; their ids are not free while a member that knows only ids could answer."},
-  {NEAP_GAUGE, "owed", AT(owed), "requests", .doc = "Of others: stored here and not done with."},
-  {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Synchronous sends begun."},
-  {NEAP_COUNTER, "ended", AT(done), "requests", .doc = "Synchronous sends ended, however."},
-  {NEAP_COUNTER, "timeouts", AT(timeouts), "requests", .doc = "Ended because time was up."},
-  {NEAP_COUNTER, "resets", AT(resets), "requests", .doc = "Ended because a connection was reset."},
-  {NEAP_COUNTER, "refused", AT(refused), "requests", .doc = "Ended at once: nobody could answer."},
-  {NEAP_COUNTER, "beacons_sent", AT(beacons), "messages", .doc = "Sent behind requests."},
-  {NEAP_COUNTER, "payloads_sent", AT(payloads), "messages", .doc = "The same, with the payload."},
-  {NEAP_COUNTER, "payloads_skipped", AT(skipped), "messages", .doc = "There was no room for it."},
-  {NEAP_COUNTER, "answers_sent", AT(answered), "messages", .doc = "To others, beacons included."},
-  {NEAP_COUNTER, "beacons_answered", AT(reanswered), "messages", .doc = "Requests done before."},
-  {NEAP_COUNTER, "answers_received", AT(responses), "messages", .doc = "From others."},
-  {NEAP_COUNTER, "asked_again", AT(again), "messages",
-    .doc = "A member said that its answers may have been lost with a connection."},
-  {NEAP_COUNTER, "stale", AT(stale), "messages", .doc = "Answers that nobody waited for."},
+    .doc = "Finished requests whose id cannot be reused yet because a JGroups member might still "
+           "ack it."},
+  {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
+    .doc = "Received synchronous sends that this member is still tracking in order to ack them."},
+  {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Synchronous sends started."},
+  {NEAP_COUNTER, "completed", AT(completed), "requests",
+    .doc = "Synchronous sends that finished, successfully or not."},
+  {NEAP_COUNTER, "timeouts", AT(timeouts), "requests", .doc = "Synchronous sends that timed out."},
+  {NEAP_COUNTER, "resets", AT(resets), "requests",
+    .doc = "Synchronous sends that failed because the unicast connection was reset."},
+  {NEAP_COUNTER, "refused", AT(refused), "requests",
+    .doc = "Synchronous sends that failed immediately because the targets could not ack them."},
+  {NEAP_COUNTER, "beacons_sent", AT(beacons_sent), "messages",
+    .doc = "Empty follow-up messages (beacons) sent for unacked synchronous sends."},
+  {NEAP_COUNTER, "payloads_sent", AT(payloads_sent), "messages",
+    .doc = "Unacked messages sent again in full because `resend` is payload."},
+  {NEAP_COUNTER, "payloads_skipped", AT(payloads_skipped), "messages",
+    .doc = "Payload resends skipped for lack of send capacity."},
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
+    .doc = "RSVP acks sent, including those for beacons."},
+  {NEAP_COUNTER, "beacons_acked", AT(beacons_acked), "messages",
+    .doc = "Follow-up messages (beacons) acked because their request had already been processed."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "RSVP acks received."},
+  {NEAP_COUNTER, "ack_loss_notices", AT(ack_loss_notices), "messages",
+    .doc = "Notices received that a member's acks may have been lost in a connection reset."},
+  {NEAP_COUNTER, "stale", AT(stale), "messages",
+    .doc = "Acks ignored because they were duplicates or their request had finished."},
   {NEAP_END},
 };
 
@@ -111,7 +125,7 @@ static bool word(struct rsvp *r, struct neap_msg *m)
   } else if (head && head->type == NEAP_RSVP_BEACON) {
     neap_rsvp_beacon(r, m);
   } else if (head && head->type == NEAP_RSVP_RESPONSE) {
-    r->responses++;
+    r->acks_received++;
     neap_rsvp_credit(r, m->from, (uint16_t)head->id, own != NULL, own ? own->number : 0);
   } else {
     return false;
@@ -253,7 +267,7 @@ static void rsvp_check(const struct neap_layer *layer)
     }
     NEAP_ASSERT(told == p->told && told <= RSVP_TOLD);
   }
-  NEAP_ASSERT(pending == r->pending && lingering == r->lingering && owed == r->owed);
+  NEAP_ASSERT(pending == r->pending && lingering == r->lingering && owed == r->pending_acks);
 }
 
 static const struct neap_op rsvp_ops[] = {

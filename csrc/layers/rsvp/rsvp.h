@@ -72,11 +72,12 @@ struct peer {
 
 struct rsvp {
   struct neap_layer layer;
-  uint64_t timeout, resend_interval, ack_on, resend, max_pending, ids; /* params */
+  uint64_t timeout, resend_interval, ack_on, resend, max_pending, num_ids; /* params */
   bool release_on_suspect;
-  uint64_t pending, lingering, owed;                         /* gauges */
-  uint64_t sent, done, timeouts, resets, beacons, responses; /* counters */
-  uint64_t answered, reanswered, stale, refused, payloads, skipped, again;
+  uint64_t pending, lingering, pending_acks;                               /* gauges */
+  uint64_t sent, completed, timeouts, resets, beacons_sent, acks_received; /* counters */
+  uint64_t acks_sent, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
+    ack_loss_notices;
   uint64_t begun; /* as the gate counts them */
   uint64_t next_number;
   uint16_t next_id;

@@ -47,7 +47,7 @@ static uint64_t ahead(uint64_t limit, uint64_t at)
 void neap_rsvp_publish(struct rsvp *r)
 {
   uint64_t room = ahead(r->max_pending, r->pending);
-  uint64_t free_ids = ahead(r->ids, r->pending + r->lingering);
+  uint64_t free_ids = ahead(r->num_ids, r->pending + r->lingering);
   neap_gate_set_rsvp_limit(&r->layer, r->begun + (room < free_ids ? room : free_ids));
 }
 
@@ -114,7 +114,7 @@ void neap_rsvp_finish(struct rsvp *r, struct request *q, int code)
     event.ticket = q->ticket;
     neap_event_up(&r->layer, &event);
   }
-  r->done++;
+  r->completed++;
   r->pending--;
   r->lingering++;
   q->over = true;
@@ -199,9 +199,9 @@ void neap_rsvp_reset(struct rsvp *r, struct neap_peer *peer)
 /* The next id that nobody can still answer; false when there is none. */
 static bool take_id(struct rsvp *r, struct request *q)
 {
-  for (uint32_t tried = 0; tried < r->ids; tried++) {
+  for (uint32_t tried = 0; tried < r->num_ids; tried++) {
     q->id = r->next_id;
-    r->next_id = (uint16_t)((r->next_id + 1u) % r->ids);
+    r->next_id = (uint16_t)((r->next_id + 1u) % r->num_ids);
     if (by_id(r, q->id)) continue;
     q->same = r->buckets[q->id % RSVP_BUCKETS];
     r->buckets[q->id % RSVP_BUCKETS] = q;
@@ -454,7 +454,7 @@ static struct neap_msg *payload(struct rsvp *r, const struct request *q)
   m->request_id = 0;
   m->flags = (uint16_t)((m->flags & ~NEAP_OOB) | NEAP_RSVP);
   m->marks |= NEAP_NO_LOOPBACK;
-  r->payloads++;
+  r->payloads_sent++;
   return m;
 }
 
@@ -476,10 +476,10 @@ void neap_rsvp_beacon_now(struct rsvp *r, struct request *q)
   if (quiet(r, q)) q->pause = q->pause * 2 < QUIET_PAUSE_MAX ? q->pause * 2 : QUIET_PAUSE_MAX;
   q->beacon = q->pause ? neap_now(&r->layer) + q->pause : 0;
   if (!m) {
-    r->skipped++;
+    r->payloads_skipped++;
     return;
   }
-  r->beacons += !whole;
+  r->beacons_sent += !whole;
   neap_rsvp_hdr(r, m, q, NEAP_RSVP_BEACON);
   neap_pass_down_msg(&r->layer, m);
 }
@@ -551,7 +551,7 @@ void neap_rsvp_mode(struct rsvp *r, const struct neap_peer *peer)
 
 void neap_rsvp_again(struct rsvp *r, const struct neap_peer *peer)
 {
-  r->again++;
+  r->ack_loss_notices++;
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
     if (neap_rsvp_target(neap_rsvp_request(at), peer))
       neap_rsvp_beacon_soon(r, neap_rsvp_request(at));

@@ -55,7 +55,7 @@ static void forget(struct settings *s, struct request *r)
 
 static void end(struct settings *s, struct request *r, int code, const char *text)
 {
-  if (code == NEAP_TIMEOUT) s->late++;
+  if (code == NEAP_TIMEOUT) s->timeouts++;
   if (code == NEAP_REFUSED) s->refused++;
   if (code == NEAP_RESET) s->aborted++;
   result(s, r, code, 0, text);
@@ -87,10 +87,10 @@ struct request *settings_request(struct settings *s, struct neap_peer *asker,
 
 void settings_ask(struct settings *s, struct request *r)
 {
-  s->asked++;
+  s->requests_received++;
   if (!s->leads)
     end(s, r, NEAP_RESET, VIEW_CHANGED);
-  else if (s->queued > s->queue_max)
+  else if (s->queued > s->max_queued)
     end(s, r, NEAP_WOULD_BLOCK, "as many changes as may be wait at the coordinator");
   else if (strlen(r->text) >= SETTINGS_TEXT || !settings_valid(r->text))
     end(s, r, NEAP_REFUSED, "the request cannot be read");
@@ -101,7 +101,7 @@ void settings_ask(struct settings *s, struct request *r)
 
 static void owed_by_all(struct settings *s)
 {
-  s->missing = s->layer.view->count - 1;
+  s->missing_responses = s->layer.view->count - 1;
   for (uint32_t i = 0; i < s->layer.view->count; i++)
     member(s, i)->owes = !s->layer.view->members[i]->self;
 }
@@ -130,7 +130,7 @@ static void close_round(struct settings *s)
 {
   s->open = s->committed = false;
   s->repeat_at = 0;
-  s->missing = 0;
+  s->missing_responses = 0;
   for (uint32_t i = 0; i < s->layer.view->count; i++) member(s, i)->owes = false;
   settings_unpromise(s);
 }
@@ -149,7 +149,7 @@ static void conclude(struct settings *s, const char *late)
 {
   struct request *r = first(s);
   close_round(s);
-  if (*late) s->late++;
+  if (*late) s->timeouts++;
   result(s, r, *late ? NEAP_TIMEOUT : 0, s->epoch, late);
   forget(s, r);
 }
@@ -177,7 +177,7 @@ void settings_repeat(struct settings *s)
   s->repeat_at = 0;
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
     if (!member(s, i)->owes) continue;
-    s->repeated++;
+    s->xmits++;
     settings_send(
       s, settings_message(s, s->layer.view->members[i], &head, settings_body(&s->next)));
   }
@@ -186,7 +186,7 @@ void settings_repeat(struct settings *s)
 static void commit(struct settings *s)
 {
   s->committed = true;
-  s->made++;
+  s->commits++;
   s->round_due = neap_now(&s->layer) + first(s)->timeout;
   owed_by_all(s);
   say_to_all(s);
@@ -196,12 +196,12 @@ static void commit(struct settings *s)
 /* Has everybody answered? */
 static void count(struct settings *s)
 {
-  if (s->missing) return;
+  if (s->missing_responses) return;
   if (s->refusal)
     give_up(s, NEAP_REFUSED, s->why_text);
   else if (!s->committed)
     commit(s);
-  if (s->committed && !s->missing) conclude(s, "");
+  if (s->committed && !s->missing_responses) conclude(s, "");
 }
 
 static void refuse(struct settings *s, const struct neap_peer *peer, struct neap_slice reason)
@@ -293,7 +293,7 @@ static bool owed(struct settings *s, struct neap_peer *from, uint64_t round, boo
     return false;
   }
   p->owes = false;
-  s->missing--;
+  s->missing_responses--;
   return true;
 }
 
@@ -354,7 +354,7 @@ void settings_here(struct settings *s, struct neap_peer *from,
   p->here = p->told = true;
   p->waits = head->bits & NEAP_SETTINGS_WAITS;
   s->untold--;
-  s->told++;
+  s->statuses_received++;
   int order = settings_compare(table, &s->now);
   if (order > 0) {
     settings_adopt(s, table);
@@ -375,12 +375,12 @@ static void view_in_round(struct settings *s)
     give_up(s, NEAP_RESET, VIEW_CHANGED);
     return;
   }
-  s->missing = 0;
-  for (uint32_t i = 0; i < s->layer.view->count; i++) s->missing += member(s, i)->owes;
+  s->missing_responses = 0;
+  for (uint32_t i = 0; i < s->layer.view->count; i++) s->missing_responses += member(s, i)->owes;
   char text[SETTINGS_REASON];
   struct neap_text late = neap_text_of(text, sizeof text);
   names(s, owes, &late);
-  if (!s->missing || !s->leads) conclude(s, text);
+  if (!s->missing_responses || !s->leads) conclude(s, text);
 }
 
 void settings_lead_view(struct settings *s)

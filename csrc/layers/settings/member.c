@@ -132,7 +132,7 @@ void settings_mine_due(struct settings *s, uint64_t now)
   for (unsigned i = 0; i < SETTINGS_MINE; i++) {
     uint32_t ticket = s->mine[i].ticket;
     if (!ticket || s->mine[i].due > now) continue;
-    s->late++;
+    s->timeouts++;
     withdraw(s, ticket);
     const char *who = s->layer.view ? neap_peer_text(s->layer.view->members[0], name) : "";
     settings_agreed(s, &(struct ended){.ticket = ticket,
@@ -154,7 +154,7 @@ int settings_check_table(struct settings *s, const struct table *table, struct n
 {
   char text[SETTINGS_REASON] = "";
   settings_unpromise(s);
-  s->checked++;
+  s->validated++;
   settings_plan(s, table->text, &s->promised);
   if (s->promised.problems.len) {
     neap_text_add(why, "%s", s->promised.problems_text);

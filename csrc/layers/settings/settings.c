@@ -39,38 +39,53 @@ static const struct neap_header settings_headers[] = {
 #define AT(member) offsetof(struct settings, member)
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "How long members may take to agree, and then to follow, if the set does not say; for "
-           "changes asked for from now on. Who has never said that it has this layer is taken to "
-           "have none when a view is that old."},
+    .doc = "Default time to wait for all members in each phase (prepare and commit) of a "
+           "group-wide change. A member that has not announced this layer within this time after "
+           "a view change is assumed to lack it."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT - 1, .live = NEAP_NOW,
-    .doc = "All that the group has set may be so long as text, and fit into a packet; of the "
-           "coordinator, from the next change on."},
-  {NEAP_PARAM, "queue_max", AT(queue_max), "changes", 16, 1, SETTINGS_QUEUE, .live = NEAP_NOW,
-    .doc = "So many changes may wait at the coordinator; those that wait already stay."},
+    .doc = "Maximum size of all group settings as text; they must also fit in one packet. The "
+           "coordinator's value applies, from the next change on."},
+  {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_QUEUE, .live = NEAP_NOW,
+    .doc = "Maximum number of changes queued at the coordinator. Lowering it does not discard "
+           "any."},
 
-  {NEAP_GAUGE, "epoch", AT(epoch), "changes", .doc = "Counts what the group has set; 0: nothing."},
-  {NEAP_GAUGE, "count", AT(count), "attributes", .doc = "Set by the group."},
-  {NEAP_GAUGE, "pending", AT(pending), "changes", .doc = "Asked for by this member, under way."},
+  {NEAP_GAUGE, "epoch", AT(epoch), "changes",
+    .doc = "Version of the group settings, incremented by each change. 0 means that nothing has "
+           "been set."},
+  {NEAP_GAUGE, "entries", AT(entries), "attributes",
+    .doc = "Parameters that have a group-wide value."},
+  {NEAP_GAUGE, "pending", AT(pending), "changes",
+    .doc = "Group changes requested by this member that have not finished."},
   {NEAP_GAUGE, "queued", AT(queued), "changes",
-    .doc = "At the coordinator: under way, or waiting for their turn."},
-  {NEAP_GAUGE, "missing", AT(missing), "members",
-    .doc = "At the coordinator: have not answered in the round that is open."},
+    .doc = "Group changes in progress or waiting at this coordinator."},
+  {NEAP_GAUGE, "missing_responses", AT(missing_responses), "members",
+    .doc = "Members whose response to the current phase this coordinator is waiting for."},
 
-  {NEAP_COUNTER, "asked", AT(asked), "changes", .doc = "Asked of this coordinator."},
-  {NEAP_COUNTER, "made", AT(made), "changes", .doc = "Agreed on by all, as coordinator."},
+  {NEAP_COUNTER, "requests_received", AT(requests_received), "changes",
+    .doc = "Group changes requested from this member as coordinator."},
+  {NEAP_COUNTER, "commits", AT(commits), "changes",
+    .doc = "Group changes committed by this member as coordinator."},
   {NEAP_COUNTER, "refused", AT(refused), "changes",
-    .doc = "That somebody refused, as coordinator."},
-  {NEAP_COUNTER, "late", AT(late), "changes", .doc = "Somebody did not answer in time."},
-  {NEAP_COUNTER, "aborted", AT(aborted), "changes", .doc = "The view changed before all agreed."},
-  {NEAP_COUNTER, "repeated", AT(repeated), "messages",
-    .doc = "Own copies for members that did not answer, as coordinator."},
-  {NEAP_COUNTER, "checked", AT(checked), "changes", .doc = "Looked at, whether they could be set."},
-  {NEAP_COUNTER, "adopted", AT(adopted), "tables", .doc = "Newer ones, set here."},
-  {NEAP_COUNTER, "told", AT(told), "members", .doc = "Said what they know, as coordinator."},
-  {NEAP_COUNTER, "unable", AT(unable), "tables",
-    .doc = "Held what cannot be set here: told as trouble."},
-  {NEAP_COUNTER, "stale", AT(stale), "messages", .doc = "Of another view, round or epoch."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Could not be read."},
+    .doc = "Group changes coordinated by this member that were refused."},
+  {NEAP_COUNTER, "timeouts", AT(timeouts), "changes",
+    .doc = "Group changes that timed out waiting for a response."},
+  {NEAP_COUNTER, "aborted", AT(aborted), "changes",
+    .doc = "Group changes aborted because the view changed before all members had agreed."},
+  {NEAP_COUNTER, "xmits", AT(xmits), "messages",
+    .doc = "Requests that this coordinator sent again to members that had not responded."},
+  {NEAP_COUNTER, "validated", AT(validated), "changes",
+    .doc = "Proposed group changes validated against this member's stack."},
+  {NEAP_COUNTER, "adopted", AT(adopted), "versions",
+    .doc = "Newer versions of the group settings adopted by this member."},
+  {NEAP_COUNTER, "statuses_received", AT(statuses_received), "messages",
+    .doc = "Reports of a member's current settings version received as coordinator."},
+  {NEAP_COUNTER, "apply_failures", AT(apply_failures), "times",
+    .doc = "Times that group settings could not be applied at this member. Each raises a "
+           "warning."},
+  {NEAP_COUNTER, "stale", AT(stale), "messages",
+    .doc = "Messages ignored because they belong to another view, round or epoch."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Invalid settings messages dropped."},
   {NEAP_END},
 };
 
@@ -350,8 +365,8 @@ static void settings_check(const struct neap_layer *layer)
     untold += !p || !p->told;
   }
   NEAP_ASSERT(s->now.len == strlen(s->now.text) && settings_valid(s->now.text));
-  NEAP_ASSERT(s->epoch == s->now.epoch && s->count == settings_count(s->now.text));
-  NEAP_ASSERT(mine == s->pending && queued == s->queued && missing == s->missing);
+  NEAP_ASSERT(s->epoch == s->now.epoch && s->entries == settings_count(s->now.text));
+  NEAP_ASSERT(mine == s->pending && queued == s->queued && missing == s->missing_responses);
   NEAP_ASSERT(!s->leads || untold == s->untold);
   NEAP_ASSERT(s->leads || (!queued && !s->open));
   NEAP_ASSERT(!s->open || (queued && missing && !s->untold) || s->committed);

@@ -14,7 +14,7 @@
 enum {
   SETTINGS_TEXT = 4096,   /* bytes of a table; the channel takes no longer request either */
   SETTINGS_ROWS = 128,    /* changes that one table can bring about */
-  SETTINGS_QUEUE = 256,   /* most that `queue_max` may be */
+  SETTINGS_QUEUE = 256,   /* most that `max_queued` may be */
   SETTINGS_MINE = 16,     /* own changes under way */
   SETTINGS_REASON = 1024, /* bytes of what is said about a refusal */
 };
@@ -70,12 +70,12 @@ struct peer {
 struct settings {
   struct neap_layer layer;
   /* params */
-  uint64_t timeout, max_bytes, queue_max;
+  uint64_t timeout, max_bytes, max_queued;
   /* gauges */
-  uint64_t epoch, count, queued, pending, missing;
+  uint64_t epoch, entries, queued, pending, missing_responses;
   /* counters */
-  uint64_t asked, made, refused, late, aborted, repeated, checked, adopted, told, unable, stale,
-    malformed;
+  uint64_t requests_received, commits, refused, timeouts, aborted, xmits, validated, adopted,
+    statuses_received, apply_failures, stale, malformed;
 
   struct table now;
   char own[SETTINGS_TEXT]; /* what each row was here before the group set it */

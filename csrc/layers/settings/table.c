@@ -230,7 +230,7 @@ static void keep_own(struct settings *s, const char *text)
 
 static void unable(struct settings *s, const char *why)
 {
-  s->unable++;
+  s->apply_failures++;
   neap_warn(&s->layer, NULL, "what the group has set cannot be set here: %s", why);
 }
 
@@ -264,7 +264,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   if (plan.count) apply(s, &plan, table);
   s->now = *table;
   s->epoch = table->epoch;
-  s->count = settings_count(table->text);
+  s->entries = settings_count(table->text);
   s->adopted++;
   struct neap_event event = {.kind = NEAP_EVENT_SETTINGS,
     .number = table->epoch,

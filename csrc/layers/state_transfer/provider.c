@@ -90,7 +90,7 @@ void state_patience_fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
-  s->voids++;
+  s->hold_timeouts++;
   give_up(s, NEAP_RESET, "it took too long: the digest is void");
 }
 
@@ -135,7 +135,7 @@ static void start(struct state_transfer *s)
     struct neap_event event = {.kind = NEAP_EVENT_BARRIER_CLOSE,
       .number = s->give_ticket,
       .peer = neap_peer_ref(s->now.peer),
-      .time = s->close_timeout,
+      .time = s->drain_timeout,
       .flag = true};
     neap_query_down(&s->layer, &event);
   } else {
@@ -199,7 +199,7 @@ void state_request(
   /* Whoever is not known yet may be a stranger: half of the queue is for members alone. */
   uint64_t most = neap_in_view(s->layer.view, peer) ? STATE_QUEUE : STATE_QUEUE / 2;
   if (!may_ask(s, peer, head->view) || !note(s, peer, head->number)) {
-    s->unfit++;
+    s->stale++;
     return;
   }
   unqueue(s, peer); /* It asks anew: what it asked before is over. */
@@ -266,7 +266,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
   s->given_digest = neap_digest_ref(digest);
   s->give = GIVE_READING;
   barrier_open(s);
-  s->allowed = s->ahead = s->window;
+  s->allowed = s->ahead = s->window_bytes;
   state_tell(s,
     (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
 }
@@ -298,7 +298,7 @@ static void write_part(struct state_transfer *s, struct neap_event *event)
   *neap_state_ext_hdr_put(m, &s->layer) = (struct neap_state_ext_hdr){
     .type = NEAP_STATE_PART, .number = s->now.number, .total = event->time};
   s->sent += m->len;
-  s->bytes_out += m->len;
+  s->bytes_sent += m->len;
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -308,7 +308,7 @@ static void end(struct state_transfer *s)
     s, s->now.peer, (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->now.number});
   state_write_digest(m, s->given_digest);
   neap_pass_down_msg(&s->layer, m);
-  s->given++;
+  s->states_sent++;
   s->give = GIVE_ENDED;
   if (!s->hold) over(s);
 }
@@ -340,7 +340,7 @@ void state_give_msg(
     for (uint64_t i = 0; i < s->queued; i++)
       if (s->queue[i].peer == m->from && s->queue[i].number == head->number) unqueue(s, m->from);
   } else if (!mine) {
-    s->unfit++;
+    s->stale++;
   } else if (head->type == NEAP_STATE_OVER) {
     state_give_stop(s);
   } else if (head->type == NEAP_STATE_STORED && s->give >= GIVE_READING) {

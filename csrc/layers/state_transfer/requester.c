@@ -132,7 +132,7 @@ static void ask(struct state_transfer *s)
   struct place *p = neap_peer_state(&s->layer, s->provider);
   s->step = FETCH_ASKED;
   p->ours = ++s->number;
-  s->asked++;
+  s->requests_sent++;
   neap_timer_start(&s->layer, &s->silence, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_message(s, s->provider,
                                   (struct neap_state_ext_hdr){.type = NEAP_STATE_ASK,
@@ -207,7 +207,7 @@ static void go_on(struct state_transfer *s)
     struct neap_event event = {.kind = NEAP_EVENT_BARRIER_CLOSE,
       .number = STATE_TAKER | s->number,
       .peer = neap_peer_ref(s->provider),
-      .time = s->close_timeout};
+      .time = s->drain_timeout};
     neap_query_down(&s->layer, &event);
   } else {
     rewind_streams(s);
@@ -248,7 +248,7 @@ void state_fetch_closed(struct state_transfer *s, int code)
 static void piece(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr *head = neap_state_ext_hdr_get(m, &s->layer);
-  s->bytes_in += m->len;
+  s->bytes_received += m->len;
   state_tell(s, (struct neap_event){
                   .number = NEAP_STATE_PIECE, .ticket = s->ticket, .time = head->total, .msg = m});
 }
@@ -316,7 +316,7 @@ void state_took(struct state_transfer *s, const struct neap_event *event)
 void state_set(struct state_transfer *s, uint32_t ticket)
 {
   if (s->step != FETCH_SETTING || ticket != s->ticket) return;
-  s->got++;
+  s->states_received++;
   state_commit(s);
   barrier_open(s);
   struct neap_event event = {
@@ -363,7 +363,7 @@ void state_fetch_msg(
   } else if (mine && s->step < FETCH_SETTING && head->type == NEAP_STATE_NO) {
     refused(s, m, head);
   } else {
-    s->unfit++; /* Of a transfer that is over. */
+    s->stale++; /* Of a transfer that is over. */
   }
   neap_msg_free(m);
 }
@@ -422,7 +422,7 @@ void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer)
  * new (nakack/replay.c): it is held apart, and rises first.
  *
  * What is held is not applied, so nobody is told that it is; `nakack` reports it as stored.  Beyond
- * `hold_bytes` nothing is reported any more: the windows of the senders fill, and they wait.
+ * `max_buffered_bytes` nothing is reported any more: the windows of the senders fill, and they wait.
  *
  * Invariant: `held` counts the bytes of what is held; nothing is held unless a state is on its
  * way. */
@@ -488,7 +488,7 @@ static void push_back(struct state_transfer *s, bool full)
 {
   if (s->full == full) return;
   s->full = full;
-  s->pushed_back += full;
+  s->backpressure_events += full;
   struct neap_event event = {
     .kind = full ? NEAP_EVENT_HOLD : NEAP_EVENT_RELEASE, .number = STATE_PUSH};
   neap_event_down(&s->layer, &event);
@@ -507,22 +507,22 @@ void state_rise(struct state_transfer *s, struct neap_batch *batch)
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
     if (numbered(m) && s->fetch_mode == STATE_APPLIED) {
-      s->held += m->len;
-      s->held_count++;
+      s->buffered_bytes += m->len;
+      s->buffered++;
       neap_batch_push(m->marks & NEAP_REPLAYED ? &s->again : &s->waiting, m);
     } else {
       neap_batch_push(&out, m);
     }
   }
   neap_pass_up(&s->layer, &out);
-  if (s->held > s->hold_bytes) push_back(s, true);
+  if (s->buffered_bytes > s->max_buffered_bytes) push_back(s, true);
 }
 
 static void let_go(struct state_transfer *s)
 {
   struct neap_batch waiting = s->waiting, again = s->again;
   s->waiting = s->again = (struct neap_batch){0};
-  s->held = s->held_count = 0;
+  s->buffered_bytes = s->buffered = 0;
   s->rewound = false;
   sift(s, &again);
   sift(s, &waiting);

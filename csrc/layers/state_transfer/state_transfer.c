@@ -38,49 +38,70 @@ static const struct neap_header state_transfer_headers[] = {
 static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_BARRIER,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier",
-    .doc = "How this member asks for a state: applied: nobody stops; barrier: both sides hold what "
-           "rises for a moment (needs the layer `barrier` at both). What runs keeps its mode."},
+    .doc = "How a state requested by this member is made consistent. applied: the provider keeps "
+           "delivering and reports which messages it has applied. barrier: both sides pause "
+           "delivery briefly, which requires the `barrier` layer. A change applies to the next "
+           "transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "How long a digest that was given protects what it promised while the taker has not "
-           "stored it. Then it is void, and the taker starts over."},
-  {NEAP_PARAM, "close_timeout", AT(close_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
+    .doc = "Maximum time that the provider keeps the messages following a state from being "
+           "purged. If the requester has not received them by then, it must restart the "
+           "transfer."},
+  {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Mode barrier: how long callbacks may take to return before the transfer fails."},
+    .doc = "In barrier mode, time to wait for running message callbacks to return before the "
+           "transfer fails."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
-    .doc = "A taker that takes no part for so long while others wait is turned away. One that has "
-           "no answer for so long raises trouble, and waits on."},
-  {NEAP_PARAM, "hold_bytes", AT(hold_bytes), "bytes", 8000000, 1000, (uint64_t)1 << 40,
-    .live = NEAP_NOW,
-    .doc = "Multicasts that are held while a state is on its way, before their senders are made to "
-           "wait by silence: their windows fill."},
-  {NEAP_PARAM, "window", AT(window), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
-    .doc = "Bytes of a state that are sent ahead of what the taker's application has taken. What "
-           "runs keeps its window."},
+    .doc = "Time without progress after which a provider aborts a transfer if other requesters "
+           "are waiting. A requester that gets no response for this long raises a warning and "
+           "keeps waiting."},
+  {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
+    (uint64_t)1 << 40, .live = NEAP_NOW,
+    .doc = "Multicast bytes that the requester buffers during a transfer before it applies "
+           "backpressure to the senders."},
+  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
+    .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
+           "change applies to the next transfer."},
   {NEAP_PARAM, "chunk_size", AT(chunk_size), "bytes", 16000, 100, 1000000, .live = NEAP_NOW,
-    .doc = "Bytes of one part of a state."},
-  {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL, .doc = "A state is on its way."},
-  {NEAP_GAUGE, "giving", AT(giving), "", .type = NEAP_BOOL, .doc = "A state is being given."},
-  {NEAP_GAUGE, "queued", AT(queued), "members", .doc = "Asked for the state and wait."},
-  {NEAP_GAUGE, "held", AT(held), "bytes", .doc = "Of multicasts that wait for the state."},
-  {NEAP_GAUGE, "held_messages", AT(held_count), "messages", .doc = "That wait for the state."},
-  {NEAP_COUNTER, "asked", AT(asked), "transfers", .doc = "Asked for by this member."},
-  {NEAP_COUNTER, "got", AT(got), "transfers", .doc = "Ended with a state."},
-  {NEAP_COUNTER, "given", AT(given), "transfers", .doc = "States sent to the end."},
-  {NEAP_COUNTER, "bytes_in", AT(bytes_in), "bytes", .doc = "Of states, received."},
-  {NEAP_COUNTER, "bytes_out", AT(bytes_out), "bytes", .doc = "Of states, sent."},
+    .doc = "Maximum bytes of state sent in one message."},
+  {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL,
+    .doc = "True while this member is fetching the state."},
+  {NEAP_GAUGE, "providing", AT(providing), "", .type = NEAP_BOOL,
+    .doc = "True while this member is providing its state to another."},
+  {NEAP_GAUGE, "queued", AT(queued), "members",
+    .doc = "Members waiting for their turn to fetch the state from this member."},
+  {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
+    .doc = "Size of the multicasts buffered until the state is installed."},
+  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+    .doc = "Multicasts buffered until the state is installed."},
+  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "requests",
+    .doc = "State requests sent by this member."},
+  {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
+    .doc = "States received and installed."},
+  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers", .doc = "States sent completely."},
+  {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes", .doc = "Bytes of state received."},
+  {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Bytes of state sent."},
   {NEAP_COUNTER, "restarts", AT(restarts), "transfers",
-    .doc = "Started over: the giver left or said no, or its digest was of no use."},
+    .doc = "Transfers restarted because the provider left or refused, or its digest was "
+           "unusable."},
   {NEAP_COUNTER, "aborts", AT(aborts), "transfers",
-    .doc = "Given up after the application was told of a beginning."},
-  {NEAP_COUNTER, "refused", AT(refused), "requests", .doc = "Of others, with the reason."},
-  {NEAP_COUNTER, "voids", AT(voids), "digests", .doc = "Given, and not stored in time."},
-  {NEAP_COUNTER, "skipped", AT(skipped), "messages", .doc = "Held and found in the state."},
-  {NEAP_COUNTER, "replayed", AT(replayed), "messages", .doc = "May be in the state; marked."},
-  {NEAP_COUNTER, "pushed_back", AT(pushed_back), "times", .doc = "Used up hold_bytes."},
-  {NEAP_COUNTER, "unfit", AT(unfit), "messages", .doc = "Of transfers that are over; dropped."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages", .doc = "Made no sense, dropped."},
+    .doc = "Incoming transfers aborted after the application had started to receive the state."},
+  {NEAP_COUNTER, "refused", AT(refused), "requests",
+    .doc = "State requests that this member refused."},
+  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
+    .doc = "Outgoing transfers invalidated because hold_timeout expired."},
+  {NEAP_COUNTER, "skipped", AT(skipped), "messages",
+    .doc = "Multicasts not delivered because the received state already includes them."},
+  {NEAP_COUNTER, "replayed", AT(replayed), "messages",
+    .doc = "Multicasts delivered with the replayed flag because the received state may already "
+           "include them."},
+  {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
+    .doc = "Times the buffer reached max_buffered_bytes."},
+  {NEAP_COUNTER, "stale", AT(stale), "messages",
+    .doc = "Messages dropped because they do not belong to a current transfer."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Invalid state transfer messages dropped."},
   {NEAP_END},
 };
 
@@ -104,7 +125,7 @@ struct neap_msg *state_message(
 static void update(struct state_transfer *s)
 {
   s->fetching = state_taking(s);
-  s->giving = s->give != GIVE_NOT;
+  s->providing = s->give != GIVE_NOT;
   state_watch_taker(s);
 }
 
@@ -307,9 +328,9 @@ static void state_transfer_check(const struct neap_layer *layer)
   neap_each_peer (layer, p) places += p->known;
   for (const struct neap_msg *m = s->waiting.first; m; m = m->next) held += m->len;
   for (const struct neap_msg *m = s->again.first; m; m = m->next) held += m->len;
-  NEAP_ASSERT(places == s->places && held == s->held);
-  NEAP_ASSERT(s->held_count == s->waiting.count + s->again.count);
-  NEAP_ASSERT((s->rewound || !s->held_count) && (s->replays || !s->aborted));
+  NEAP_ASSERT(places == s->places && held == s->buffered_bytes);
+  NEAP_ASSERT(s->buffered == s->waiting.count + s->again.count);
+  NEAP_ASSERT((s->rewound || !s->buffered) && (s->replays || !s->aborted));
   NEAP_ASSERT(s->rewound == (s->step >= FETCH_READING));
   NEAP_ASSERT(!s->provider == !state_taking(s));
   NEAP_ASSERT(!s->sure == (s->step <= FETCH_ASKED));

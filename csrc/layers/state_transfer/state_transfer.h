@@ -58,13 +58,15 @@ struct place {
 struct state_transfer {
   struct neap_layer layer;
   /* params */
-  uint64_t mode, hold_timeout, close_timeout, stall_timeout, hold_bytes, window, chunk_size;
+  uint64_t mode, hold_timeout, drain_timeout, stall_timeout, max_buffered_bytes, window_bytes,
+    chunk_size;
   /* gauges */
-  uint64_t queued, held, held_count;
-  bool fetching, giving;
+  uint64_t queued, buffered_bytes, buffered;
+  bool fetching, providing;
   /* counters */
-  uint64_t asked, got, given, bytes_in, bytes_out, restarts, aborts, refused, voids;
-  uint64_t skipped, replayed, unfit, malformed, pushed_back;
+  uint64_t requests_sent, states_received, states_sent, bytes_received, bytes_sent, restarts,
+    aborts, refused, hold_timeouts;
+  uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* taking: fetch.c */
   uint8_t step; /* enum fetch_step */

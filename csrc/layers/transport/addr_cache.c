@@ -21,7 +21,7 @@
 static void learn(struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *at)
 {
   struct neap_place *p = neap_peer_state(&t->layer, peer);
-  if (!p->known) t->places++;
+  if (!p->known) t->cached_addresses++;
   p->peer = peer;
   p->at = *at;
   p->known = true;
@@ -34,7 +34,7 @@ static void forget(struct neap_transport *t, struct neap_place *p)
 {
   NEAP_ASSERT(p->known);
   p->known = false;
-  t->places--;
+  t->cached_addresses--;
   neap_peer_release(&t->layer, p->peer);
 }
 
@@ -49,7 +49,7 @@ struct neap_place *neap_transport_place(struct neap_transport *t, struct neap_pe
   if (!p->asked || now - p->asked >= t->ask_pause) {
     struct neap_event event = {.kind = NEAP_EVENT_LOCATE, .peer = neap_peer_ref(to)};
     p->asked = now;
-    t->asked++;
+    t->address_lookups++;
     neap_event_up(&t->layer, &event);
   }
   return NULL;
@@ -96,7 +96,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_PLACE) {
     if (!event->peer->self) learn(t, event->peer, &event->place);
-    while (t->places > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
+    while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       forget_oldest(t);
     return NEAP_STOP;
   }
@@ -113,7 +113,7 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   struct neap_place *p = state;
   (void)peer;
   neap_transport_forsake(t, p);
-  if (p->known) t->places--;
+  if (p->known) t->cached_addresses--;
 }
 
 /* Implements the `list_addresses` operation. */

@@ -64,7 +64,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
     b->slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
   }
   uint32_t room = b->slab->size - b->slab->used;
-  if (room > t->packet_limit) room = (uint32_t)t->packet_limit;
+  if (room > t->effective_max_packet) room = (uint32_t)t->effective_max_packet;
   b->begin = b->slab->at + b->slab->used;
   b->w = (struct neap_writer){b->begin, b->begin + room, false};
   open_list(t, b);
@@ -96,7 +96,7 @@ static uint8_t *make_single(struct neap_transport *t, struct neap_bundle *b)
   memcpy(begin + 3, type, sizeof type);
   begin[5] = b->to ? DESTINATION | SOURCE : SOURCE;
   memcpy(begin + 6, flags, sizeof flags);
-  t->single++;
+  t->single_message_packets++;
   return begin;
 }
 
@@ -156,7 +156,7 @@ static inline void count(struct neap_transport *t, struct neap_bundle *b, const 
 {
   b->count++;
   b->background &= (m->marks & NEAP_BACKGROUND) != 0;
-  t->sent++;
+  t->messages_sent++;
 }
 
 /* Into the open packet as the one before was: its seqno and its body are all that is new. */
@@ -194,7 +194,7 @@ static void send_alone(struct neap_transport *t, struct neap_bundle *b, struct n
   if (encode(t, b, m))
     t->oversize++;
   else
-    t->too_big++;
+    t->dropped_too_big++;
   packet_leave(t, b);
 }
 
@@ -202,7 +202,7 @@ static void send(struct neap_transport *t, struct neap_msg *m)
 {
   struct neap_bundle *b = bundle_for(t, m);
   if (!b) {
-    t->homeless++;
+    t->dropped_no_address++;
     return;
   }
   if (!b->slab) packet_open(t, b, false);
@@ -219,7 +219,7 @@ static void send(struct neap_transport *t, struct neap_msg *m)
  * the wire.  Whoever holds the descriptor keeps it as it is. */
 static void loop(struct neap_transport *t, struct neap_msg *m, struct neap_batch *up)
 {
-  t->looped++;
+  t->looped_back++;
   neap_batch_push(up, neap_msg_clone(m));
 }
 
@@ -231,7 +231,7 @@ static void send_run(struct neap_transport *t, struct neap_batch *batch)
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loops) return;
   uint32_t count = neap_fastpath_write_batch(&t->writing, &b->w, first, &b->background);
   b->count += count;
-  t->sent += count;
+  t->messages_sent += count;
   neap_batch_free_first(batch, count);
 }
 

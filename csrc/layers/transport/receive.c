@@ -62,10 +62,10 @@ static inline void take(struct neap_transport *t, struct neap_batch *batch, stru
   const struct neap_tp_hdr *head = neap_tp_hdr_get(m, &t->layer);
   if (head && head->flag) {
     neap_fastpath_reset(&t->reading);
-    drop(m, &t->probes);
+    drop(m, &t->probes_ignored);
     return;
   }
-  t->received++;
+  t->messages_received++;
   neap_batch_push(batch, m);
 }
 
@@ -84,9 +84,9 @@ static bool read_next(
   struct neap_peer *from = sender_of(t, &arrival.src);
   if (!from) {
     bool nobody = neap_addr_none(&arrival.src);
-    drop(m, nobody ? &t->bad[NEAP_FAULT_ADDRESS] : &t->crowded);
+    drop(m, nobody ? &t->bad[NEAP_FAULT_ADDRESS] : &t->dropped_peer_limit);
   } else if (from->self) {
-    drop(m, &t->own); /* Somebody else sent it again. */
+    drop(m, &t->dropped_own); /* Somebody else sent it again. */
   } else {
     neap_msg_set_from(m, from);
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
@@ -113,7 +113,7 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
   while (p->left > 0) {
     uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
-    t->received += run;
+    t->messages_received += run;
     if (batch.count >= BATCH) rise(t, &batch, slab);
     if (run == BATCH || p->left <= 0) continue; /* Nearly all of a stream. */
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
@@ -146,7 +146,7 @@ void neap_transport_arrived(struct neap_transport *t, struct neap_slab *slab, co
   struct neap_packet p;
 
   if (neap_addr_equal(from, &t->place)) {
-    t->own++;
+    t->dropped_own++;
     return;
   }
   if (!readable(t, &p, at, len)) return;
@@ -186,7 +186,7 @@ void neap_transport_limit(struct neap_transport *t)
   if (limit > NEAP_PACKET_LOCAL && !t->max_packet) limit = NEAP_PACKET_LOCAL;
   if (limit > t->datagram_most) limit = t->datagram_most;
   if (limit < NEAP_PACKET_LEAST) limit = NEAP_PACKET_LEAST;
-  t->packet_limit = limit;
+  t->effective_max_packet = limit;
 }
 
 void neap_transport_begin(struct neap_transport *t)
@@ -217,6 +217,6 @@ void neap_transport_check(const struct neap_transport *t)
     places += p->known;
     NEAP_ASSERT(!p->bundle || t->bundles[p->bundle].to);
   }
-  NEAP_ASSERT(places == t->places);
+  NEAP_ASSERT(places == t->cached_addresses);
   neap_transport_bundles_check(t);
 }

@@ -62,8 +62,10 @@ struct neap_transport {
   /* params */
   uint64_t max_packet, places_max, places_expiry, ask_pause;
   /* gauges and counters */
-  uint64_t packet_limit, places;
-  uint64_t sent, received, looped, single, oversize, too_big, homeless, asked, own, crowded, probes;
+  uint64_t effective_max_packet, cached_addresses;
+  uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
+    dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
+    probes_ignored;
   uint64_t bad[NEAP_FAULTS];
 
   struct neap_addr place; /* of this member */
@@ -92,61 +94,63 @@ extern const struct neap_header neap_transport_headers[];
 #define NEAP_TRANSPORT_BAD(word, fault, why)                                                       \
   {                                                                                                \
     NEAP_COUNTER, "bad_" word, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
-      .doc = "Packets dropped, from the bad message on: " why "."                                  \
+      .doc = "Packets dropped, entirely or in part, because " why "."                              \
   }
 #define NEAP_TRANSPORT_ATTRS                                                                       \
   {NEAP_PARAM, "max_packet", NEAP_TRANSPORT_AT(max_packet), "bytes", 0, 0, NEAP_PACKET_MOST,       \
     .live = NEAP_NOW, .words = "auto=0",                                                           \
-    .doc = "Messages are packed into packets of this size; auto (0): what leaves the interface "   \
-           "in one piece, 61440 at most; never below 512. Holds from the next packet on. A "       \
-           "larger message is sent alone, and cut up by the network."},                            \
+    .doc = "Maximum size of a packet of bundled messages, at least 512 bytes. A larger "           \
+           "message is sent alone and may be fragmented by IP. auto (0): the largest size "        \
+           "that fits the interface MTU, up to 61440. A change applies to the next packet."},      \
     {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(places_max), "members", 2000, 1, \
       4096, .live = NEAP_TICK,                                                                     \
-      .doc = "Places remembered of members outside the view; beyond it the longest unused go at "  \
-             "the next minute, and beyond 1024 at once."},                                         \
+      .doc = "Maximum number of cached physical addresses of non-members. The least recently "     \
+             "used are evicted once a minute, or immediately beyond 1024."},                       \
     {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(places_expiry), "ns",          \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
-      .doc = "The place of a member outside the view is forgotten when unused for so long."},      \
+      .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
+             "cache."},                                                                            \
     {NEAP_PARAM, "who_has_cache_timeout", NEAP_TRANSPORT_AT(ask_pause), "ns", NEAP_S(2),           \
       NEAP_MS(1), NEAP_S(60), .live = NEAP_NOW,                                                    \
-      .doc = "A member whose place is unknown is looked for at most this often."},                 \
-    {NEAP_GAUGE, "packet_limit", NEAP_TRANSPORT_AT(packet_limit), "bytes",                         \
-      .doc = "What max_packet comes to here."},                                                    \
-    {NEAP_GAUGE, "places", NEAP_TRANSPORT_AT(places), "members",                                   \
-      .doc = "Members whose place is known."},                                                     \
-    {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(sent), "messages",                           \
-      .doc = "Written into packets."},                                                             \
-    {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(received), "messages",                   \
-      .doc = "Read from packets and passed up."},                                                  \
-    {NEAP_COUNTER, "looped", NEAP_TRANSPORT_AT(looped), "messages",                                \
-      .doc = "To this very member: turned round inside."},                                         \
-    {NEAP_COUNTER, "single", NEAP_TRANSPORT_AT(single), "packets",                                 \
-      .doc = "Packets that carried one message only."},                                            \
+      .doc = "Minimum interval between lookups of the same unknown physical address."},            \
+    {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(effective_max_packet), "bytes",         \
+      .doc = "Packet size limit in use: max_packet with auto resolved."},                          \
+    {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(cached_addresses), "addresses",             \
+      .doc = "Physical addresses in the address cache."},                                          \
+    {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(messages_sent), "messages",                  \
+      .doc = "Messages written into outgoing packets."},                                           \
+    {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(messages_received), "messages",          \
+      .doc = "Messages decoded from packets and passed up the stack."},                            \
+    {NEAP_COUNTER, "looped_back", NEAP_TRANSPORT_AT(looped_back), "messages",                      \
+      .doc = "Messages delivered to this member itself without using the network."},               \
+    {NEAP_COUNTER, "single_message_packets", NEAP_TRANSPORT_AT(single_message_packets), "packets", \
+      .doc = "Packets sent with only one message."},                                               \
     {NEAP_COUNTER, "oversize", NEAP_TRANSPORT_AT(oversize), "messages",                            \
-      .doc = "Larger than max_packet: sent alone."},                                               \
-    {NEAP_COUNTER, "too_big", NEAP_TRANSPORT_AT(too_big), "messages",                              \
-      .doc = "Larger than any packet, by what layers put on it: dropped."},                        \
-    {NEAP_COUNTER, "homeless", NEAP_TRANSPORT_AT(homeless), "messages",                            \
-      .doc = "Dropped because nobody has said where the member is."},                              \
-    {NEAP_COUNTER, "asked", NEAP_TRANSPORT_AT(asked), "members",                                   \
-      .doc = "Times a member was looked for."},                                                    \
-    {NEAP_COUNTER, "own", NEAP_TRANSPORT_AT(own), "packets",                                       \
-      .doc = "This member's own, heard back from the network and dropped."},                       \
-    {NEAP_COUNTER, "crowded", NEAP_TRANSPORT_AT(crowded), "packets",                               \
-      .doc = "Dropped because too many strangers have spoken already."},                           \
-    {NEAP_COUNTER, "probes", NEAP_TRANSPORT_AT(probes), "messages",                                \
-      .doc = "Round-trip probes of other programs: not answered."},                                \
-    NEAP_TRANSPORT_BAD("short", NEAP_FAULT_SHORT, "it ends inside a field"),                       \
-    NEAP_TRANSPORT_BAD("length", NEAP_FAULT_LENGTH, "a length or count that cannot be"),           \
-    NEAP_TRANSPORT_BAD("value", NEAP_FAULT_VALUE, "a value outside its range"),                    \
-    NEAP_TRANSPORT_BAD("version", NEAP_FAULT_VERSION, "another version"),                          \
-    NEAP_TRANSPORT_BAD("cluster", NEAP_FAULT_CLUSTER, "another group on the same port"),           \
-    NEAP_TRANSPORT_BAD("header", NEAP_FAULT_HEADER, "a header nobody knows"),                      \
-    NEAP_TRANSPORT_BAD("type", NEAP_FAULT_TYPE, "a message type nobody knows"),                    \
-    NEAP_TRANSPORT_BAD("address", NEAP_FAULT_ADDRESS, "a kind of address that does not exist"),    \
-    NEAP_TRANSPORT_BAD("trailing", NEAP_FAULT_TRAILING, "bytes behind the end"),                   \
-    NEAP_TRANSPORT_BAD("target", NEAP_FAULT_TARGET, "addressed to somebody else"),                 \
-    NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "a payload only its own runtime can read")
+      .doc = "Messages larger than max_packet, each sent in a packet of its own."},                \
+    {NEAP_COUNTER, "dropped_too_big", NEAP_TRANSPORT_AT(dropped_too_big), "messages",              \
+      .doc = "Messages dropped because, with their headers, they exceed the maximum datagram "     \
+             "size."},                                                                             \
+    {NEAP_COUNTER, "dropped_no_address", NEAP_TRANSPORT_AT(dropped_no_address), "messages",        \
+      .doc = "Unicasts dropped because the destination's physical address is unknown."},           \
+    {NEAP_COUNTER, "address_lookups", NEAP_TRANSPORT_AT(address_lookups), "lookups",               \
+      .doc = "Lookups started for an unknown physical address."},                                  \
+    {NEAP_COUNTER, "dropped_own", NEAP_TRANSPORT_AT(dropped_own), "packets",                       \
+      .doc = "This member's own packets, received back from the network and dropped."},            \
+    {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(dropped_peer_limit), "packets",         \
+      .doc = "Packets dropped because the limit on tracked non-members was reached."},             \
+    {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(probes_ignored), "messages",                \
+      .doc = "Round-trip time probes received from other programs. Neap does not answer them."},   \
+    NEAP_TRANSPORT_BAD("short", NEAP_FAULT_SHORT, "they were truncated"),                          \
+    NEAP_TRANSPORT_BAD("length", NEAP_FAULT_LENGTH, "a length or count was invalid"),              \
+    NEAP_TRANSPORT_BAD("value", NEAP_FAULT_VALUE, "a field was out of range"),                     \
+    NEAP_TRANSPORT_BAD("version", NEAP_FAULT_VERSION, "of a version mismatch"),                    \
+    NEAP_TRANSPORT_BAD("cluster", NEAP_FAULT_CLUSTER, "they belong to another cluster"),           \
+    NEAP_TRANSPORT_BAD("header", NEAP_FAULT_HEADER, "a header id was unknown"),                    \
+    NEAP_TRANSPORT_BAD("type", NEAP_FAULT_TYPE, "a message type was unknown"),                     \
+    NEAP_TRANSPORT_BAD("address", NEAP_FAULT_ADDRESS, "an address type was unknown"),              \
+    NEAP_TRANSPORT_BAD("trailing", NEAP_FAULT_TRAILING, "they had trailing bytes"),                \
+    NEAP_TRANSPORT_BAD("target", NEAP_FAULT_TARGET, "they were addressed to another member"),      \
+    NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "decoding the payload requires Java")
 
 /* ---- life: receive.c ---- */
 

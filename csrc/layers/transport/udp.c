@@ -22,10 +22,10 @@ enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
 
 struct udp {
   struct neap_transport t;
-  char *group, *bind, *interface, *version; /* params */
-  uint64_t bind_port, port_range, ttl, receive_buffer, send_buffer;
+  char *group, *bind_addr, *interface, *version; /* params */
+  uint64_t bind_port, port_range, ip_ttl, receive_buffer, send_buffer;
   bool offload;
-  uint64_t port_number, receive_granted, send_granted; /* gauges */
+  uint64_t local_port, effective_receive_buffer, effective_send_buffer; /* gauges */
   struct neap_port_counts counts, told; /* counters; as they were when their loss was last told */
   struct neap_port *port;
   struct neap_timer telling;
@@ -78,52 +78,62 @@ static const char *refuse_version(const char *text)
 static const struct neap_attr udp_attrs[] = {
   {NEAP_PARAM, "group", AT(group), "", .type = NEAP_TEXT, .text = "239.7.7.7:7600",
     .validate_text = refuse_group,
-    .doc = "Address and port that everybody listens to: a multicast address."},
-  {NEAP_PARAM, "bind", AT(bind), "", .type = NEAP_TEXT, .text = "auto",
+    .doc = "IP multicast address and port shared by all members (mcast_addr and mcast_port in "
+           "JGroups)."},
+  {NEAP_PARAM, "bind_addr", AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",
     .validate_text = refuse_bind,
-    .doc = "Address of this member's own socket; auto: the interface's, or 127.0.0.1 when no "
-           "interface is named."},
+    .doc = "Local IP address of the unicast socket. auto: the address of `interface`, or "
+           "127.0.0.1 if that is not set."},
   {NEAP_PARAM, "interface", AT(interface), "", .type = NEAP_TEXT, .text = "",
     .validate_text = refuse_interface,
-    .doc = "Name of the interface for the group, such as eth0; empty: the one with the address in "
-           "`bind`."},
-  {NEAP_PARAM, "port", AT(bind_port), "port", 0, 0, 65535,
-    .doc = "Of its own socket; 0: any free one."},
+    .doc = "Network interface for multicast, for example eth0. Empty selects the interface that "
+           "has bind_addr."},
+  {NEAP_PARAM, "bind_port", AT(bind_port), "port", 0, 0, 65535,
+    .doc = "Local port of the unicast socket. 0 selects any free port."},
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 10, 0, 1000,
-    .doc = "When `port` is taken, so many after it are tried. Without effect while port is 0."},
-  {NEAP_PARAM, "ttl", AT(ttl), "hops", 8, 0, 255,
-    .doc = "How many routers a multicast may pass; 0: it stays on this host."},
+    .doc = "Number of following ports to try if bind_port is in use. Ignored if bind_port is 0."},
+  {NEAP_PARAM, "ip_ttl", AT(ip_ttl), "hops", 8, 0, 255,
+    .doc = "Time to live of multicast packets. 0 keeps them on this host."},
   {NEAP_PARAM, "receive_buffer", AT(receive_buffer), "bytes", 8u << 20, 0, 1u << 30,
-    .doc = "Asked of the kernel for each socket; see receive_granted. 0: the kernel's default."},
+    .doc = "Receive buffer size (SO_RCVBUF) requested for each socket. 0 uses the kernel's "
+           "default."},
   {NEAP_PARAM, "send_buffer", AT(send_buffer), "bytes", 2u << 20, 0, 1u << 30,
-    .doc = "Asked of the kernel; see send_granted. 0: the kernel's default."},
+    .doc = "Send buffer size (SO_SNDBUF) to request. 0 uses the kernel's default."},
   {NEAP_PARAM, "offload", AT(offload), "", 1, .type = NEAP_BOOL,
-    .doc = "Let the kernel cut and join runs of equal packets, where it can."},
+    .doc = "Use UDP segmentation and receive offload (GSO and GRO) if the kernel supports them."},
   {NEAP_PARAM, "version", AT(version), "", .type = NEAP_TEXT, .text = "5.5.6",
     .validate_text = refuse_version,
-    .doc = "Version in each packet; one with another major or minor number is dropped."},
+    .doc = "JGroups version written into each packet. Packets with a different major or minor "
+           "version are dropped."},
   NEAP_TRANSPORT_ATTRS,
-  {NEAP_GAUGE, "port_number", AT(port_number), "port", .doc = "Port of this member's own socket."},
-  {NEAP_GAUGE, "receive_granted", AT(receive_granted), "bytes",
-    .doc = "What the kernel gave, by its own count; windows are sized from it."},
-  {NEAP_GAUGE, "send_granted", AT(send_granted), "bytes", .doc = "The same for sending."},
-  {NEAP_COUNTER, "packets_sent", AT(counts.packets_sent), "packets", .doc = "Left."},
-  {NEAP_COUNTER, "packets_received", AT(counts.packets_received), "packets", .doc = "Came."},
-  {NEAP_COUNTER, "bytes_sent", AT(counts.bytes_sent), "bytes", .doc = "In packets that left."},
-  {NEAP_COUNTER, "bytes_received", AT(counts.bytes_received), "bytes", .doc = "In packets."},
+  {NEAP_GAUGE, "local_port", AT(local_port), "port",
+    .doc = "Port to which the unicast socket is bound."},
+  {NEAP_GAUGE, "effective_receive_buffer", AT(effective_receive_buffer), "bytes",
+    .doc = "Socket receive buffer size reported by the kernel. Automatic window sizes are "
+           "derived from it."},
+  {NEAP_GAUGE, "effective_send_buffer", AT(effective_send_buffer), "bytes",
+    .doc = "Socket send buffer size reported by the kernel."},
+  {NEAP_COUNTER, "packets_sent", AT(counts.packets_sent), "packets", .doc = "UDP datagrams sent."},
+  {NEAP_COUNTER, "packets_received", AT(counts.packets_received), "packets",
+    .doc = "UDP datagrams received."},
+  {NEAP_COUNTER, "bytes_sent", AT(counts.bytes_sent), "bytes",
+    .doc = "Total size of the datagrams sent."},
+  {NEAP_COUNTER, "bytes_received", AT(counts.bytes_received), "bytes",
+    .doc = "Total size of the datagrams received."},
   {NEAP_COUNTER, "send_blocked", AT(counts.send_blocked), "times",
-    .doc = "The kernel had no room: what was to leave waits."},
+    .doc = "Times the socket send buffer was full, so that packets had to be queued."},
   {NEAP_COUNTER, "send_dropped", AT(counts.send_dropped), "packets",
-    .doc = "There was no room to wait either: as good as lost on the way."},
+    .doc = "Packets dropped because both the socket send buffer and the send queue were full."},
   {NEAP_COUNTER, "send_refused", AT(counts.send_refused), "packets",
-    .doc = "The kernel's rules forbade it (a firewall): as good as lost on the way."},
+    .doc = "Packets that the kernel refused to send, for example because of a firewall rule."},
   {NEAP_COUNTER, "send_errors", AT(counts.send_errors), "packets",
-    .doc = "Failed to leave for any other reason."},
-  {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "packets",
-    .doc = "Reading failed, mostly an answer that nobody listens at some place."},
+    .doc = "Packets that could not be sent for a reason other than full buffers or a firewall "
+           "rule."},
+  {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "errors",
+    .doc = "Socket read errors, usually caused by an ICMP port-unreachable message."},
   {NEAP_COUNTER, "receive_overflow", AT(counts.receive_overflow), "packets",
-    .doc =
-      "Dropped by the kernel because the receive buffer was full; what offload joined is one."},
+    .doc = "Packets dropped by the kernel because the receive buffer was full. Packets coalesced "
+           "by receive offload count as one."},
   {NEAP_END},
 };
 
@@ -179,7 +189,7 @@ static void read_spec(struct udp *u, struct neap_port_spec *spec)
 {
   *spec = (struct neap_port_spec){
     .bind.kind = NEAP_ADDR_NONE,
-    .ttl = (uint8_t)u->ttl,
+    .ttl = (uint8_t)u->ip_ttl,
     .loop = true,
     .receive_buffer = (uint32_t)u->receive_buffer,
     .send_buffer = (uint32_t)u->send_buffer,
@@ -187,8 +197,8 @@ static void read_spec(struct udp *u, struct neap_port_spec *spec)
   };
   bool good = neap_addr_parse(u->group, &spec->group);
   good &= neap_transport_version(u->version, &u->t.version);
-  if (strcmp(u->bind, "auto"))
-    good &= read_address(u->bind, &spec->bind);
+  if (strcmp(u->bind_addr, "auto"))
+    good &= read_address(u->bind_addr, &spec->bind);
   else if (!*u->interface)
     good &= read_address("127.0.0.1", &spec->bind);
   NEAP_ASSERT(good);
@@ -217,9 +227,9 @@ static int udp_open(struct neap_layer *layer, struct neap_error *trail)
   }
   if (code) return code;
 
-  u->port_number = u->port->local.port;
-  u->receive_granted = layer->stack->rx_buffer = u->port->receive_granted;
-  u->send_granted = u->port->send_granted;
+  u->local_port = u->port->local.port;
+  u->effective_receive_buffer = layer->stack->rx_buffer = u->port->receive_granted;
+  u->effective_send_buffer = u->port->send_granted;
   u->t.leave = leave;
   u->t.place = u->port->local;
   u->t.auto_packet = u->port->mtu;

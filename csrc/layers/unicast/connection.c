@@ -71,7 +71,7 @@ static void hold(struct unicast *u, struct peer *p)
 void neap_unicast_open_out(struct unicast *u, struct peer *p)
 {
   struct out *o = &p->out;
-  o->conn = (uint16_t)(o->numbered ? (o->conn + 1u) % NEAP_UNI_CONNS : u->first_conn);
+  o->conn = (uint16_t)(o->numbered ? (o->conn + 1u) % NEAP_UNI_CONNS : u->first_conn_id);
   o->base = o->conn;
   o->numbered = o->open = true;
   o->heard = o->first = o->syncing = false;
@@ -81,7 +81,7 @@ void neap_unicast_open_out(struct unicast *u, struct peer *p)
   o->nonce = o->turns = 0;
   o->used = neap_now(&u->layer);
   neap_window_init(&o->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
-  u->senders++;
+  u->send_connections++;
   if (!p->peer->self) hold(u, p);
 }
 
@@ -96,7 +96,7 @@ static bool stop_out(struct unicast *u, struct peer *p)
   neap_timer_stop(&o->tail);
   o->open = o->syncing = false;
   o->turn = o->turns = 0;
-  u->senders--;
+  u->send_connections--;
   return lost;
 }
 
@@ -105,7 +105,7 @@ void neap_unicast_close_out(struct unicast *u, struct peer *p, bool tell)
   struct out *o = &p->out;
   if (!o->open) return;
   bool lost = stop_out(u, p);
-  u->closed++;
+  u->send_connections_closed++;
   if (tell && p->member) { /* It may forget as well. */
     struct neap_uni_hdr head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
@@ -125,12 +125,12 @@ static void stop_in(struct unicast *u, struct peer *p)
 {
   struct in *in = &p->in;
   if (!in->open) return;
-  u->waiting -= in->window.waiting;
+  u->buffered -= in->window.waiting;
   neap_window_deinit(&in->window);
   neap_receipts_close(in->run);
   in->run = NULL;
   in->open = in->closing = in->ended = false;
-  u->receivers--;
+  u->receive_connections--;
   neap_timer_stop(&in->gap);
   neap_timer_stop(&in->repeat);
   neap_timer_stop(&in->report);
@@ -158,7 +158,7 @@ static void open_in(struct unicast *u, struct peer *p, const struct start *start
   in->used = neap_now(&u->layer);
   neap_window_init(&in->window, at, NEAP_UNI_SEQNOS);
   in->run = neap_receipts_new(&u->layer, p->peer, at);
-  u->receivers++;
+  u->receive_connections++;
   hold(u, p);
 }
 
@@ -166,10 +166,10 @@ static void open_in(struct unicast *u, struct peer *p, const struct start *start
 static void move_in(struct unicast *u, struct peer *p, uint64_t at)
 {
   struct in *in = &p->in;
-  u->moved++;
-  u->waiting -= in->window.waiting;
+  u->window_skips++;
+  u->buffered -= in->window.waiting;
   neap_window_purge(&in->window, at, true);
-  u->waiting += in->window.waiting;
+  u->buffered += in->window.waiting;
   neap_receipts_close(in->run); /* What is still with the application was reported before. */
   in->run = neap_receipts_new(&u->layer, p->peer, at);
   in->reported = at;
@@ -189,7 +189,7 @@ void neap_unicast_begin(
   struct in *in = &p->in;
   struct start start = *said;
   if ((unsigned)(start.conn - start.base) % NEAP_UNI_CONNS >= NEAP_UNI_CONNS / 2) {
-    u->bad++;
+    u->malformed++;
     start.base = start.conn;
   }
   bool same = in->open && in->conn == start.conn, fresh = false;
@@ -231,14 +231,14 @@ void neap_unicast_forget(struct unicast *u, struct peer *p)
   in->old_epoch = in->epoch;
   in->old_applied = in->run->applied;
   in->old_until = u->conn_close_timeout ? neap_now(&u->layer) + u->conn_close_timeout : UINT64_MAX;
-  u->forgotten++;
+  u->receive_connections_closed++;
   stop_in(u, p);
   neap_unicast_plan(u, p);
 }
 
 void neap_unicast_drop_early(struct unicast *u, struct peer *p)
 {
-  u->early -= p->in.early.count;
+  u->buffered_early -= p->in.early.count;
   neap_batch_free(&p->in.early);
   p->in.tries = p->in.nonce = 0;
   p->in.syncing = false;
@@ -452,12 +452,13 @@ static void plan(struct unicast *u, struct peer *p, uint64_t wait)
 void neap_unicast_early(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct in *in = &p->in;
-  if (in->early.count >= u->early_max || u->early >= EARLY_PEERS * u->early_max) {
-    u->early_dropped++;
+  if (in->early.count >= u->max_buffered_early ||
+      u->buffered_early >= EARLY_PEERS * u->max_buffered_early) {
+    u->dropped_early++;
     in->syncing = true; /* It is not kept, and asked for all the same. */
     neap_msg_free(m);
   } else {
-    u->early++;
+    u->buffered_early++;
     neap_batch_push(&in->early, m);
   }
   plan(u, p, u->gap_delay);
@@ -499,7 +500,7 @@ static void ask(struct unicast *u, struct peer *p)
     ask_by_handshake(u, p);
   } else {
     struct neap_uni_hdr head = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
-    u->firsts_sent++;
+    u->first_seqno_reqs_sent++;
     neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC));
   }
   neap_timer_start(&u->layer, &in->ask, u->sync_min_interval);
@@ -512,7 +513,7 @@ void neap_unicast_ask_due(struct neap_layer *layer, struct neap_timer *timer)
   struct in *in = &p->in;
   if (!in->early.first && !in->syncing) return;
   if (in->tries >= TRIES && (!p->peer->generation || !p->member)) {
-    u->early_dropped += in->early.count;
+    u->dropped_early += in->early.count;
     neap_unicast_drop_early(u, p);
     return;
   }
@@ -533,14 +534,14 @@ void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up
   struct neap_batch early = p->in.early;
   struct neap_msg *m;
   p->in.early = (struct neap_batch){0};
-  u->early -= early.count;
+  u->buffered_early -= early.count;
   neap_unicast_drop_early(u, p);
   while ((m = neap_batch_pop(&early))) {
     const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
     if (neap_conn_within(p->in.base, p->in.conn, (uint16_t)head->conn)) {
       neap_unicast_store(u, p, m, head->seqno, up);
     } else {
-      u->early_dropped++;
+      u->dropped_early++;
       neap_msg_free(m);
     }
   }
@@ -574,7 +575,7 @@ void neap_unicast_none(struct unicast *u, struct peer *p, uint32_t stamp)
     u->stale++;
     return;
   }
-  u->early_dropped += in->early.count;
+  u->dropped_early += in->early.count;
   neap_unicast_drop_early(u, p);
   in->ended = in->open; /* What it knew of is no more at its sender. */
   neap_unicast_forget(u, p);
@@ -596,7 +597,7 @@ void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct nea
   struct out *o = &p->out;
   u->syncs_received++;
   if (!own->nonce) {
-    u->bad++;
+    u->malformed++;
     return;
   }
   if (!neap_unicast_newer(u, o, own->stamp)) return;
@@ -630,7 +631,7 @@ void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_
 /* The other way to ask. */
 void neap_unicast_first_asked(struct unicast *u, struct peer *p, uint32_t stamp)
 {
-  u->firsts_received++;
+  u->first_seqno_reqs_received++;
   if (neap_unicast_newer(u, &p->out, stamp)) neap_unicast_answer(u, p, stamp);
 }
 
@@ -664,7 +665,7 @@ void neap_unicast_sync_ok(
     return;
   }
   if (far > NEAP_UNI_SEQNOS) {
-    u->bad++;
+    u->malformed++;
     return;
   }
   in->synced = in->nonce;

@@ -40,7 +40,7 @@ void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, str
   struct neap_msg *m;
   while ((m = neap_window_next(&in->window, false))) {
     uint64_t at = in->window.hd;
-    u->waiting--;
+    u->buffered--;
     if (neap_unicast_is_mode(u, m)) { /* It ends here. */
       neap_unicast_consume(u, p, m, at);
       continue;
@@ -62,7 +62,7 @@ static bool too_far(struct unicast *u, struct in *in, const struct neap_msg *m, 
   bool fits = seqno == in->window.hd + 1 ||
               (!neap_seqno_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes);
   if (fits && neap_receipts_can_track(in->run, seqno)) return false;
-  u->far++;
+  u->dropped_out_of_window++;
   if (neap_seqno_after(seqno, most)) seqno = most;
   if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   return true;
@@ -83,7 +83,7 @@ static bool no_room(struct unicast *u, struct in *in, const struct neap_msg *m, 
 {
   if (room(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
   if (m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len)) return false;
-  u->full++;
+  u->dropped_backpressure++;
   if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   return true;
 }
@@ -96,7 +96,7 @@ void neap_unicast_store(
   /* Neither out of band nor answered by somebody above, whatever it says. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
-    u->twice++;
+    u->duplicates++;
     /* The last report may be lost. */
     if (!neap_seqno_after(seqno, in->window.hd)) neap_arm(&u->layer, &in->report, u->ack_delay);
     neap_msg_free(m);
@@ -112,7 +112,7 @@ void neap_unicast_store(
   }
   NEAP_ASSERT(neap_window_add(&in->window, seqno, kept) == NEAP_ADDED);
   u->received++;
-  u->waiting++;
+  u->buffered++;
   if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
   if (seqno == in->probe) {
     neap_unicast_rtt(p, neap_now(&u->layer) - in->probe_at);
@@ -221,7 +221,7 @@ static uint64_t ask(struct unicast *u, struct peer *p, uint64_t from, uint64_t t
   if (!first) return to;
   struct neap_msg *m = neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC);
   to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->max_xmit_req_size);
-  u->requests_sent++;
+  u->xmit_reqs_sent++;
   if (!in->probe) {
     in->probe = first;
     in->probe_at = neap_now(&u->layer);

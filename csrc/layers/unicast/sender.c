@@ -98,7 +98,7 @@ void neap_unicast_loop(struct unicast *u, struct peer *p, struct neap_msg *m, st
 {
   uint64_t seqno = keep(u, p, m);
   if (!p->in.run) p->in.run = neap_receipts_new(&u->layer, p->peer, seqno - 1);
-  u->looped++;
+  u->looped_back++;
   if (m->marks & NEAP_NO_LOOPBACK) {
     neap_receipt_done(p->in.run, seqno);
     return;
@@ -313,10 +313,10 @@ void neap_unicast_answer(struct unicast *u, struct peer *p, uint32_t stamp)
 {
   struct out *o = &p->out;
   struct neap_batch batch = {0};
-  u->firsts_answered++;
+  u->first_seqno_rsps_sent++;
   if (neap_unicast_unreported(o)) {
     resend(u, p, o->window.low + 1, true, &batch);
-    u->xmits++;
+    u->xmit_rsps_sent++;
     neap_pass_down(&u->layer, &batch);
   } else if (p->peer->generation) {
     neap_unicast_say(u, p, o->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
@@ -344,9 +344,9 @@ void neap_unicast_asked(struct unicast *u, struct peer *p, const struct neap_msg
 {
   struct out *o = &p->out;
   struct neap_seqnos it;
-  u->requests_received++;
+  u->xmit_reqs_received++;
   if (!neap_seqnos_of(&it, m) || !it.bits) {
-    u->bad++;
+    u->malformed++;
     return;
   }
   if (!o->open) { /* The connection it knows is no more. */
@@ -366,7 +366,7 @@ void neap_unicast_asked(struct unicast *u, struct peer *p, const struct neap_msg
     else if (batch.bytes < u->bound_bytes / 8) /* A burst would be lost as well: it asks again. */
       resend(u, p, seqno, false, &batch);
   }
-  u->xmits += batch.count;
+  u->xmit_rsps_sent += batch.count;
   neap_pass_down(&u->layer, &batch);
   if (outside) neap_unicast_answer(u, p, 0);
 }

@@ -50,121 +50,146 @@ static const struct neap_header unicast_headers[] = {
 static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
     NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
-    .doc =
-      "Who finds a loss at the end of what this member sends: ack, the sender, soon; nak, the "
-      "receiver by rare reports. A set switches each connection where it stands and is "
-      "settled when all receivers have followed; to members that are not Neap's it stays ack."},
+    .doc = "Reliability mode for unicasts sent by this member. ack: receivers ack promptly, so a "
+           "lost last message is soon retransmitted. nak: they ack only every stable_interval. A "
+           "change completes when all receivers have acked it. Connections to JGroups members "
+           "always use ack."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "How long a set of `retransmission` waits for the others; the mode changes all the "
-           "same. 0: as long as it takes."},
+    .doc = "Time that a change of `retransmission` waits for all receivers to ack it. The mode "
+           "changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "sync", AT(sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
-    .doc = "How a receiver that lost its table asks where a connection begins, from the next "
-           "question on: by a timestamp, or by a handshake that gives it a new id. Both are "
-           "answered; members that are not Neap's are always asked by timestamp."},
+    .doc = "How a receiver that has lost its connection state resynchronizes. timestamp: it "
+           "requests the first seqno. handshake: it negotiates a new connection id. Senders "
+           "support both; timestamp is always used with JGroups members."},
   {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, 65536, .live = NEAP_NOW,
-    .doc = "Messages to one peer that may be unreported; a send beyond it would block. Lowered, "
-           "what is on its way stays on its way."},
+    .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
+           "not affect messages in flight."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "The same in bytes of bodies; an eighth of it (nak: a quarter) is reported at once. "
-           "auto: 60 % of the receive buffer that the system granted, 4MB at most."},
+    .doc = "Maximum unacked payload bytes per peer. Receivers ack immediately after an eighth of "
+           "this (a quarter in nak mode). auto (0): 60 % of the socket receive buffer, up to "
+           "4MB."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Longest pause between two attempts, of requests for a gap and of the highest message."},
+    .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
+           "last unacked message."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
-    .doc = "How long a gap may be mere reordering before it is asked for. 0: ask at once."},
+    .doc = "Time to wait for a reordered message before sending a NAK. 0 sends it immediately."},
   {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
-    .doc = "Least time without a report after which the highest message is sent "
-           "again; more where the round trip is longer."},
+    .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
+           "timeout grows with the round-trip time."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
-    .doc = "How long a report may wait for company. 0: each turn reports."},
+    .doc = "Maximum time an ack is delayed so that it can cover more messages. 0 sends acks in "
+           "every turn."},
   {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "In nak mode what is applied is reported so much later, and the highest is sent again "
-           "when nothing was for longer: a loss at the end lasts so long."},
+    .doc = "Ack delay in nak mode. The sender waits longer than this before it retransmits its "
+           "last message, so it determines how quickly the loss of that message is repaired."},
   {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
-    .doc = "So many applied messages are reported at once. 1: each."},
-  {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "messages", NEAP_SEQNOS_MAX, 1,
+    .doc = "Number of processed messages after which an ack is sent immediately. 1 acks every "
+           "message."},
+  {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
-    .doc = "Width of the range that one request covers; the rest is asked for a round trip later."},
+    .doc = "Maximum seqno range covered by one NAK. The rest is requested one round trip later."},
   {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Pause between two requests for a peer's first seqno; they are repeated that often."},
-  {NEAP_PARAM, "early_max", AT(early_max), "messages", 64, 0, 65536, .live = NEAP_NOW,
-    .doc = "Messages kept per peer that came before their connection was known. 0: none, they are "
-           "asked for again."},
+    .doc = "Interval between repeated requests for the first seqno of a peer's connection."},
+  {NEAP_PARAM, "max_buffered_early", AT(max_buffered_early), "messages", 64, 0, 65536,
+    .live = NEAP_NOW,
+    .doc = "Maximum number of messages buffered per peer before its connection is established. "
+           "Others are dropped and retransmitted later. 0 disables this buffer."},
   {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3, .live = NEAP_TICK,
-    .doc = "Number of the first message of a connection: for tests of large numbers."},
-  {NEAP_PARAM, "first_conn", AT(first_conn), "id", 0, 0, NEAP_UNI_CONNS - 1, .live = NEAP_TICK,
-    .doc = "Id of the first connection to a peer: for tests of their wrapping."},
-  {NEAP_PARAM, "first_stamp", AT(first_stamp), "stamp", 1, 0, UINT32_MAX, .live = NEAP_NO,
-    .doc = "The first timestamp of reports and questions: for tests of their wrapping."},
+    .doc = "Seqno of the first message of a connection, for testing large seqnos."},
+  {NEAP_PARAM, "first_conn_id", AT(first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
+    .live = NEAP_TICK, .doc = "Id of the first connection to a peer, for testing id wraparound."},
+  {NEAP_PARAM, "first_timestamp", AT(first_timestamp), "timestamp", 1, 0, UINT32_MAX,
+    .live = NEAP_NO,
+    .doc = "Initial logical timestamp of acks and sync requests, for testing wraparound."},
   {NEAP_PARAM, "conn_expiry_timeout", AT(conn_expiry_timeout), "ns", NEAP_S(120), 0, NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "A connection that is idle for so long, with everything reported, is "
-           "closed conn_close_timeout later. 0: never."},
+    .doc = "Idle time after which a connection without unacked messages expires. It is closed "
+           "conn_close_timeout later. 0 disables expiry."},
   {NEAP_PARAM, "conn_close_timeout", AT(conn_close_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc =
-      "How long the connections of a peer that left the view, and what is remembered of closed "
-      "ones, are kept. A peer that comes back later may deliver a message twice. 0: for ever. "
-      "Of 512 peers at most, those that left last."},
+    .doc = "Time to keep the state of closed connections and of peers that left the view (the "
+           "latest 512). A peer that returns later may cause a duplicate delivery. 0 means no "
+           "time limit."},
   {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
     .live = NEAP_TICK,
-    .doc = "How long messages to a peer that is in no view are sent again. 0: they are sent once."},
+    .doc = "Time for which messages to a non-member are retransmitted. 0 sends them only once."},
 
-  {NEAP_GAUGE, "unacked", AT(unacked), "messages", .doc = "Sent and not reported, to all peers."},
-  {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes", .doc = "Their bodies."},
-  {NEAP_GAUGE, "waiting", AT(waiting), "messages", .doc = "Came, and wait behind a gap."},
-  {NEAP_GAUGE, "early", AT(early), "messages", .doc = "Came before their connection was known."},
-  {NEAP_GAUGE, "senders", AT(senders), "connections", .doc = "Open towards a peer."},
-  {NEAP_GAUGE, "receivers", AT(receivers), "connections", .doc = "Open from a peer."},
+  {NEAP_GAUGE, "unacked", AT(unacked), "messages",
+    .doc = "Messages sent and not yet acked, over all connections."},
+  {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes",
+    .doc = "Payload bytes sent and not yet acked, over all connections."},
+  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+    .doc = "Out-of-order messages buffered behind a gap."},
+  {NEAP_GAUGE, "buffered_early", AT(buffered_early), "messages",
+    .doc = "Messages buffered until their connection is established."},
+  {NEAP_GAUGE, "send_connections", AT(send_connections), "connections",
+    .doc = "Open outgoing connections."},
+  {NEAP_GAUGE, "receive_connections", AT(receive_connections), "connections",
+    .doc = "Open incoming connections."},
   {NEAP_GAUGE, "mode_pending", AT(mode_pending), "connections",
-    .doc = "Have not reported the newest toggle yet."},
-  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Sent for the first time."},
-  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Came for the first time."},
-  {NEAP_COUNTER, "looped", AT(looped), "messages", .doc = "Sent to this member itself."},
-  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages", .doc = "Reports of what is applied."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "Reports of peers."},
-  {NEAP_COUNTER, "xmits", AT(xmits), "messages", .doc = "Sent again because a peer asked."},
+    .doc = "Connections whose receiver has not yet acked the latest change of `retransmission`."},
+  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Unicasts sent, excluding retransmissions."},
+  {NEAP_COUNTER, "received", AT(received), "messages",
+    .doc = "Unicasts received, excluding duplicates."},
+  {NEAP_COUNTER, "looped_back", AT(looped_back), "messages",
+    .doc = "Unicasts that this member sent to itself."},
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
+    .doc = "Acks sent for processed unicasts."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+    .doc = "Acks received from peers."},
+  {NEAP_COUNTER, "xmit_rsps_sent", AT(xmit_rsps_sent), "messages",
+    .doc = "Messages retransmitted at a peer's request."},
   {NEAP_COUNTER, "tail_xmits", AT(tail_xmits), "messages",
-    .doc = "Sent again because nothing was reported for a while."},
-  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Requests for gaps."},
-  {NEAP_COUNTER, "requests_received", AT(requests_received), "messages",
-    .doc = "Requests of peers for theirs."},
-  {NEAP_COUNTER, "firsts_sent", AT(firsts_sent), "messages",
-    .doc = "Requests for the first seqno of a peer's connection."},
-  {NEAP_COUNTER, "firsts_received", AT(firsts_received), "messages",
-    .doc = "Requests of peers for ours."},
-  {NEAP_COUNTER, "firsts_answered", AT(firsts_answered), "messages",
-    .doc = "Times a peer was told where the window begins."},
-  {NEAP_COUNTER, "syncs_sent", AT(syncs_sent), "messages", .doc = "Handshakes asked for."},
-  {NEAP_COUNTER, "syncs_received", AT(syncs_received), "messages", .doc = "Peers asked for one."},
-  {NEAP_COUNTER, "toggles", AT(toggles), "changes", .doc = "Of the mode towards one peer."},
-  {NEAP_COUNTER, "toggles_followed", AT(toggles_followed), "changes", .doc = "Of peers' modes."},
-  {NEAP_COUNTER, "toggles_settled", AT(toggles_settled), "changes",
-    .doc = "Sets of the mode that ended, in time or not."},
-  {NEAP_COUNTER, "twice", AT(twice), "messages", .doc = "Came again; dropped."},
+    .doc = "Messages retransmitted because no ack arrived in time."},
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(xmit_reqs_sent), "messages",
+    .doc = "Retransmission requests (NAKs) sent."},
+  {NEAP_COUNTER, "xmit_reqs_received", AT(xmit_reqs_received), "messages",
+    .doc = "Retransmission requests (NAKs) received."},
+  {NEAP_COUNTER, "first_seqno_reqs_sent", AT(first_seqno_reqs_sent), "messages",
+    .doc = "Requests sent for the first seqno of a peer's connection."},
+  {NEAP_COUNTER, "first_seqno_reqs_received", AT(first_seqno_reqs_received), "messages",
+    .doc = "Requests received for the first seqno of a connection."},
+  {NEAP_COUNTER, "first_seqno_rsps_sent", AT(first_seqno_rsps_sent), "messages",
+    .doc = "Responses sent to inform a peer of the first seqno in the send window."},
+  {NEAP_COUNTER, "syncs_sent", AT(syncs_sent), "messages",
+    .doc = "Resynchronization handshake requests sent."},
+  {NEAP_COUNTER, "syncs_received", AT(syncs_received), "messages",
+    .doc = "Resynchronization handshake requests received."},
+  {NEAP_COUNTER, "mode_changes", AT(mode_changes), "changes",
+    .doc = "Changes of this member's retransmission mode, counted once per peer."},
+  {NEAP_COUNTER, "peer_mode_changes", AT(peer_mode_changes), "changes",
+    .doc = "Retransmission mode changes received from peers."},
+  {NEAP_COUNTER, "mode_changes_completed", AT(mode_changes_completed), "changes",
+    .doc = "Changes of `retransmission` that were acked by all receivers or timed out."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages", .doc = "Duplicate unicasts dropped."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Of a connection that is over, or a report older than one seen; ignored."},
-  {NEAP_COUNTER, "full", AT(full), "messages",
-    .doc = "Dropped because the application takes no more now; asked for again later."},
-  {NEAP_COUNTER, "far", AT(far), "messages",
-    .doc = "Dropped: twice as far ahead as a "
-           "sender may be; asked for again later."},
-  {NEAP_COUNTER, "early_dropped", AT(early_dropped), "messages",
-    .doc = "Early ones that were too many, of another connection, or never claimed."},
+    .doc = "Outdated acks and messages of earlier connections that were ignored."},
+  {NEAP_COUNTER, "dropped_backpressure", AT(dropped_backpressure), "messages",
+    .doc = "Unicasts dropped because the application was not keeping up. They are requested "
+           "again later."},
+  {NEAP_COUNTER, "dropped_out_of_window", AT(dropped_out_of_window), "messages",
+    .doc = "Unicasts dropped for being more than two windows ahead. They are requested again "
+           "later."},
+  {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
+    .doc = "Messages that arrived before their connection was established and were dropped, "
+           "because the buffer was full or that connection never opened."},
   {NEAP_COUNTER, "resets", AT(resets), "connections",
-    .doc = "Ended with messages that were not reported."},
-  {NEAP_COUNTER, "closed", AT(closed), "connections", .doc = "Ended by age or by hand."},
-  {NEAP_COUNTER, "forgotten", AT(forgotten), "connections",
-    .doc = "Receiving halves that ended and are remembered for a while."},
-  {NEAP_COUNTER, "moved", AT(moved), "connections",
-    .doc = "Windows that went on further up: what was skipped had been reported before."},
-  {NEAP_COUNTER, "bad", AT(bad), "messages", .doc = "Headers or requests without sense."},
+    .doc = "Connections closed with unacked messages."},
+  {NEAP_COUNTER, "send_connections_closed", AT(send_connections_closed), "connections",
+    .doc = "Outgoing connections closed by a timeout or manually."},
+  {NEAP_COUNTER, "receive_connections_closed", AT(receive_connections_closed), "connections",
+    .doc = "Incoming connections closed. Their last seqno is remembered for conn_close_timeout."},
+  {NEAP_COUNTER, "window_skips", AT(window_skips), "times",
+    .doc = "Times a receive window skipped ahead over messages that had been acked earlier."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Messages with an invalid header or NAK."},
   {NEAP_END},
 };
 
@@ -222,7 +247,7 @@ static void settle(struct unicast *u, int code)
   struct neap_event event = {.kind = NEAP_EVENT_SETTLED, .code = code, .found = missing(u)};
   snprintf(event.text, sizeof event.text, "%.64s.retransmission", u->layer.name);
   u->waited = false;
-  u->toggles_settled++;
+  u->mode_changes_completed++;
   neap_timer_stop(&u->mode_timer);
   neap_event_up(&u->layer, &event);
 }
@@ -266,7 +291,7 @@ void neap_unicast_toggle(struct unicast *u, struct peer *p, enum neap_uni_mode m
   enum neap_uni_mode before = neap_unicast_mode(p);
   p->mode = (uint8_t)mode;
   if (neap_unicast_mode(p) == before) return;
-  u->toggles++;
+  u->mode_changes++;
   if (o->open) {
     o->mode = p->mode;
     o->epoch++;
@@ -308,11 +333,11 @@ void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8
 {
   struct in *in = &p->in;
   if (mode > NEAP_UNI_NAK_MODE) {
-    u->bad++;
+    u->malformed++;
   } else if ((int32_t)(epoch - in->epoch) > 0) {
     in->epoch = epoch;
     in->mode = mode;
-    u->toggles_followed++;
+    u->peer_mode_changes++;
     neap_timer_stop(&in->report); /* It is due at the other mode's pace. */
     neap_unicast_applied(u, p);
   }
@@ -600,7 +625,7 @@ void neap_unicast_check(const struct neap_layer *layer)
     early += p->in.early.count;
     pending += p->member && p->out.open && p->out.turn;
   }
-  NEAP_ASSERT(unacked == u->unacked && waiting == u->waiting && early == u->early);
+  NEAP_ASSERT(unacked == u->unacked && waiting == u->buffered && early == u->buffered_early);
   NEAP_ASSERT(pending == u->mode_pending && (pending || !u->waited));
 }
 
@@ -608,7 +633,7 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct unicast *u = (struct unicast *)layer;
   (void)trail;
-  u->stamp = (uint32_t)u->first_stamp - 1;
+  u->stamp = (uint32_t)u->first_timestamp - 1;
   size_window(u);
   neap_timer_init(layer, &u->mode_timer, neap_unicast_mode_due);
   u->delivered = neap_msg_new_internal(layer, NULL, NEAP_OOB);
@@ -677,7 +702,7 @@ static void own_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct
     neap_unicast_sync_ack(u, p, own);
     break;
   default:
-    u->bad++;
+    u->malformed++;
   }
   neap_msg_free(m);
 }
@@ -715,7 +740,7 @@ static void head_up(struct unicast *u, struct peer *p, struct neap_msg *m, struc
     close_asked(u, p, (uint16_t)head->conn);
     break;
   default:
-    u->bad++;
+    u->malformed++;
   }
   neap_msg_free(m);
 }
@@ -750,7 +775,7 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     } else if (p->peer->self || m->receipts || !has_valid_start(layer, m)) {
       /* What this member sends to itself never leaves, and a message has one place in one stream:
        * it is forged. */
-      u->bad++;
+      u->malformed++;
       neap_msg_free(m);
     } else if (head) {
       head_up(u, p, m, &up);

@@ -139,16 +139,19 @@ struct unicast {
   /* params */
   uint64_t retransmission, mode_timeout, sync;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
-  uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, early_max;
-  uint64_t first_seqno, first_conn, first_stamp;
+  uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
+  uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
   /* gauges */
-  uint64_t unacked, unacked_bytes, waiting, early, senders, receivers, mode_pending;
+  uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections,
+    mode_pending;
   /* counters */
-  uint64_t sent, received, looped, acks_sent, acks_received, xmits, tail_xmits;
-  uint64_t requests_sent, requests_received, firsts_sent, firsts_received, firsts_answered;
-  uint64_t syncs_sent, syncs_received, toggles, toggles_followed, toggles_settled;
-  uint64_t twice, stale, full, far, early_dropped, resets, closed, forgotten, moved, bad;
+  uint64_t sent, received, looped_back, acks_sent, acks_received, xmit_rsps_sent, tail_xmits;
+  uint64_t xmit_reqs_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
+    first_seqno_rsps_sent;
+  uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes, mode_changes_completed;
+  uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
+    send_connections_closed, receive_connections_closed, window_skips, malformed;
 
   uint64_t bound_bytes; /* window_bytes, or what auto means */
   bool waited;          /* somebody waits for SETTLED */

@@ -17,7 +17,135 @@ aliases.modules = {
 
 -- Parameters and metrics, by layer name.
 aliases.attributes = {
+  barrier = {
+    again = "duplicates", closings = "closes", held = "buffered_bytes", held_messages = "buffered",
+    hold_bytes = "max_buffered_bytes", late = "drain_timeouts", opened_itself = "forced_opens",
+    pushed_back = "backpressure_events", waited = "delayed",
+  },
+  check_fifo = {
+    compared = "checked",
+  },
+  check_frag = {
+    compared = "checked",
+  },
+  check_rsvp = {
+    ended = "requests_checked", watched = "targets_checked",
+  },
+  check_settings = {
+    ends = "changes_checked", tables = "tables_checked",
+  },
+  check_stable = {
+    busy = "unapplied", compared = "entries_checked", freed = "purges_checked", promises = "holds",
+    watched = "delivered",
+  },
+  check_state = {
+    busy = "unapplied", given = "states_sent", taken = "states_received", watched = "delivered",
+  },
+  delay = {
+    drawn = "randomize", early = "released_early", held_down = "buffered_down",
+    held_up = "buffered_up", honest = "declare_breaks", queue = "max_queued",
+  },
+  drop = {
+    hits = "dropped", honest = "declare_breaks",
+  },
+  dupl = {
+    doubled_down = "copies_down", doubled_up = "copies_up", honest = "declare_breaks",
+  },
+  fd_all = {
+    heartbeats_spared = "heartbeats_suppressed", pauses = "local_pauses",
+    strangers = "non_members_seen",
+  },
+  fifo = {
+    held = "buffered", patience = "gap_timeout",
+  },
+  frag = {
+    bad = "malformed", encoded = "serialized", joined = "reassembled",
+    pieces_received = "frags_received", pieces_sent = "frags_sent", size = "effective_frag_size",
+    split = "fragmented", twice = "duplicates",
+  },
+  gms = {
+    acks = "acks_received", decided = "decisions_logged", deltas_sent = "delta_views_sent",
+    early_dropped = "dropped_early", foreign = "dropped_non_member", installs = "views_acked",
+    joiners = "pending_joins", lone_timeout = "max_rediscovery_interval",
+    ordered = "policy_successes", outside = "dropped_sender_left", requests = "join_requests",
+    retries = "join_retries", searches_alone = "rediscoveries", told = "exclusion_notices_sent",
+    unknown_reference = "delta_view_misses", unnamed = "name_timeouts", voids = "hold_timeouts",
+  },
+  mfc = {
+    bad = "malformed", replenishes_received = "credit_responses_received",
+    replenishes_sent = "credit_responses_sent", requests_received = "credit_requests_received",
+    requests_sent = "credit_requests_sent", waiting = "unapplied_bytes",
+  },
+  nakack = {
+    acks_foreign = "acks_non_member", copies = "third_party_copies", current_low = "highest_purged",
+    dropped_far = "dropped_out_of_window", dropped_full = "dropped_backpressure",
+    early = "buffered_early", needless = "spurious_xmits", pace_bound = "in_flight_limit",
+    pace_bytes = "max_in_flight_bytes", purged_received = "purge_notices_received",
+    purged_sent = "purge_notices_sent", stable_wanted = "stability_requests",
+    strangers = "dropped_non_member", toggles = "mode_changes",
+    toggles_followed = "peer_mode_changes", toggles_settled = "mode_changes_completed",
+    waiting = "buffered", window_bound = "effective_window_bytes", window_stored = "retained",
+    window_used = "retained_bytes", xmit_asked = "xmit_seqnos_requested",
+    xmit_rsps_others = "xmit_rsps_third_party", xmit_spared = "xmit_suppressed",
+  },
+  ping = {
+    early = "ended_early", foreign = "dropped_wrong_cluster", late = "late_responses",
+    searches = "discoveries", stopped = "local_pauses",
+  },
+  rsvp = {
+    answers_received = "acks_received", answers_sent = "acks_sent",
+    asked_again = "ack_loss_notices", beacons_answered = "beacons_acked", ended = "completed",
+    ids = "num_ids", owed = "pending_acks",
+  },
+  settings = {
+    asked = "requests_received", checked = "validated", count = "entries", late = "timeouts",
+    made = "commits", missing = "missing_responses", queue_max = "max_queued", repeated = "xmits",
+    told = "statuses_received", unable = "apply_failures",
+  },
+  shuffle = {
+    held_down = "buffered_down", held_up = "buffered_up", honest = "declare_breaks",
+    rounds = "batches", wait = "max_time",
+  },
+  stable = {
+    bytes = "bytes_since_vote", expired = "hold_timeouts", hold_max = "hold_timeout",
+    ignored = "dropped_suspended", incomplete = "votes_skipped", missing = "missing_votes",
+    repeated = "duplicate_votes", spacing = "min_interval", stabilities = "stability_received",
+    suspend_max = "max_suspend_time", wanted = "stability_requests",
+  },
+  state_transfer = {
+    asked = "requests_sent", bytes_in = "bytes_received", bytes_out = "bytes_sent",
+    close_timeout = "drain_timeout", given = "states_sent", giving = "providing",
+    got = "states_received", held = "buffered_bytes", held_messages = "buffered",
+    hold_bytes = "max_buffered_bytes", pushed_back = "backpressure_events", unfit = "stale",
+    voids = "hold_timeouts", window = "window_bytes",
+  },
+  udp = {
+    asked = "address_lookups", bind = "bind_addr", crowded = "dropped_peer_limit",
+    homeless = "dropped_no_address", looped = "looped_back", own = "dropped_own",
+    packet_limit = "effective_max_packet", places = "cached_addresses", port = "bind_port",
+    port_number = "local_port", probes = "probes_ignored",
+    receive_granted = "effective_receive_buffer", send_granted = "effective_send_buffer",
+    single = "single_message_packets", too_big = "dropped_too_big", ttl = "ip_ttl",
+  },
+  unicast = {
+    bad = "malformed", closed = "send_connections_closed", early = "buffered_early",
+    early_dropped = "dropped_early", early_max = "max_buffered_early",
+    far = "dropped_out_of_window", first_conn = "first_conn_id", first_stamp = "first_timestamp",
+    firsts_answered = "first_seqno_rsps_sent", firsts_received = "first_seqno_reqs_received",
+    firsts_sent = "first_seqno_reqs_sent", forgotten = "receive_connections_closed",
+    full = "dropped_backpressure", looped = "looped_back", moved = "window_skips",
+    receivers = "receive_connections", requests_received = "xmit_reqs_received",
+    requests_sent = "xmit_reqs_sent", senders = "send_connections", toggles = "mode_changes",
+    toggles_followed = "peer_mode_changes", toggles_settled = "mode_changes_completed",
+    twice = "duplicates", waiting = "buffered", xmits = "xmit_rsps_sent",
+  },
+  verify_suspect = {
+    again = "local_pauses", answered = "responses_sent", asked = "requests_sent",
+    cleared = "unsuspected", trials = "pending_verifications", vacant = "confirmed_port_closed",
+  },
 }
+aliases.attributes.fifo_lua = aliases.attributes.fifo
+aliases.attributes.ufc = aliases.attributes.mfc
 
 -- Layer operations, by layer name.
 aliases.operations = {

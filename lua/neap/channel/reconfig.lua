@@ -37,11 +37,12 @@ local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) en
 -- Validates one new value. Returns its plan, or nil and an error message.
 local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
-  local attr = type(name) == "string" and C.neap_bind_attr_find(layer.class, name) or nil
+  local attr = attribute.find(layer, name)
   if attr == nil then
     C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), why, 512)
     return nil, ffi.string(why)
   end
+  name = ffi.string(attr.name)
   if attr.kind ~= C.NEAP_PARAM then
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")

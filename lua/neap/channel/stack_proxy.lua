@@ -89,7 +89,7 @@ end
 
 function Layer.__index(self, name)
   local layer = live_layer(self[who], self[label])
-  local attr = C.neap_bind_attr_find(layer.class, tostring(name))
+  local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
   local instance = require("neap.layer").instance(layer)
   name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
@@ -201,7 +201,7 @@ function methods:metrics()
   local all = {}
   for _, name in ipairs(self:layers()) do
     local layer = live_layer(self[who], name)
-    all[name] = {}
+    all[name] = aliases.install(aliases.attributes[ffi.string(layer.class.name)] or {}, {})
     for row, attr in rows(layer.class) do
       if row.kind ~= C.NEAP_PARAM then all[name][attr] = read(layer, row) end
     end

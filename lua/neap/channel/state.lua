@@ -132,7 +132,7 @@ local function asked(self, note)
     self:tell(REFUSE, note.ticket, "it has no handler for \"state_request\"")
     return
   end
-  local window = self.channel.state_transfer.window.bytes
+  local window = self.channel.state_transfer.window_bytes.bytes
   local session = { ticket = note.ticket, written = 0, taken = 0, total = 0,
     room = tonumber(window) }
   self.session = session

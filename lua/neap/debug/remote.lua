@@ -141,6 +141,7 @@ local fields = {} -- private key of a layer: name, values, ops, text
 
 function Layer.__index(self, key)
   local known = self[fields]
+  key = aliases.resolve(aliases.attributes[known.class], key)
   if known.values[key] ~= nil then return known.values[key] end
   for _, op in ipairs(known.ops) do
     if op == aliases.resolve(aliases.operations[known.class], key) then

@@ -2,6 +2,7 @@
 -- promise, a stack, a call or a command; all that a word is the name of.
 
 local LIVE = require("neap.runtime.attribute").TAKES_EFFECT
+local aliases = require "neap.base.aliases"
 local calls = require "neap.doc.api"
 local reference = require "neap.doc.reference"
 local suggest = require "neap.base.suggest"
@@ -127,7 +128,9 @@ local function everywhere(word)
   for _, name in ipairs(reference.layer_names()) do
     local layer = reference.layer(name)
     for _, attr in ipairs(layer.attrs) do
-      if attr.name == word then found[#found + 1] = help.attribute(layer, attr) end
+      if attr.name == aliases.resolve(aliases.attributes[name], word) then
+        found[#found + 1] = help.attribute(layer, attr)
+      end
     end
     for _, op in ipairs(layer.ops) do
       if op.name == word then found[#found + 1] = ("%s.%s() - %s"):format(name, word, op.doc) end
@@ -148,6 +151,7 @@ end
 
 -- One attribute or operation of a layer; nil and what to say when it has none of that name.
 local function member_text(layer, wanted)
+  wanted = aliases.resolve(aliases.attributes[layer.name], wanted)
   local names = {}
   for _, attr in ipairs(layer.attrs) do
     if attr.name == wanted then return help.attribute(layer, attr) end

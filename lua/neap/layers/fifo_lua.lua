@@ -11,7 +11,7 @@ local function release(self, p)
     self:pass_up(p.slot[p.next])
     p.slot[p.next] = nil
     p.next = p.next + 1
-    p.held, self.held = p.held - 1, self.held - 1
+    p.held, self.buffered = p.held - 1, self.buffered - 1
   end
 end
 
@@ -19,7 +19,7 @@ local function store(self, p, m, seq)
   if p.slot[seq] then
     self.stale = self.stale + 1
   else
-    p.held, self.held = p.held + 1, self.held + 1
+    p.held, self.buffered = p.held + 1, self.buffered + 1
     p.slot[seq] = self:hold(m)
   end
 end
@@ -46,7 +46,7 @@ local function skip_gaps(self)
       release(self, p)
     end
   end
-  if self.held > 0 then self:after(self.patience, skip_gaps) end
+  if self.buffered > 0 then self:after(self.gap_timeout, skip_gaps) end
 end
 
 return neap.layer "fifo_lua" {
@@ -60,7 +60,7 @@ return neap.layer "fifo_lua" {
     for seq = p.next, p.next + SLOTS do
       if p.slot[seq] then self:free(p.slot[seq]) end
     end
-    self.held = self.held - p.held
+    self.buffered = self.buffered - p.held
   end,
 
   headers = {
@@ -70,12 +70,17 @@ return neap.layer "fifo_lua" {
 
   attrs = {
     param { "window", unit = "messages", default = 64, min = 1, max = SLOTS, live = "now",
-      doc = "How far a sender may run ahead of a gap; what waits further ahead stays." },
-    param { "patience", unit = "ns", default = "50ms", min = "1ms", max = "60s", live = "now",
-      doc = "How long a gap may stay open before it is given up, from the next." },
-    gauge { "held", unit = "messages", doc = "Waiting behind a gap right now." },
-    counter { "skipped", unit = "messages", doc = "Never came; given up on." },
-    counter { "stale", unit = "messages", doc = "Twice, or too late." },
+      doc = "Maximum distance between a missing message and newer ones from the same sender "
+        .. "before the gap is skipped. Lowering it does not discard buffered messages." },
+    param { "gap_timeout", unit = "ns", default = "50ms", min = "1ms", max = "60s", live = "now",
+      doc = "Time to wait for a missing message before skipping it. A change applies the next "
+        .. "time the timer starts." },
+    gauge { "buffered", unit = "messages",
+      doc = "Out-of-order messages buffered behind a gap." },
+    counter { "skipped", unit = "messages",
+      doc = "Missing messages that were skipped." },
+    counter { "stale", unit = "messages",
+      doc = "Messages dropped because they were duplicates or had already been skipped." },
   },
 
   open = function(self) self.next_down = 0 end,
@@ -106,8 +111,8 @@ return neap.layer "fifo_lua" {
         release(self, p)
       end
     end
-    if self.held > 0 and not self:waiting(skip_gaps) then
-      self:after(self.patience, skip_gaps)
+    if self.buffered > 0 and not self:waiting(skip_gaps) then
+      self:after(self.gap_timeout, skip_gaps)
     end
   end,
 
@@ -115,6 +120,6 @@ return neap.layer "fifo_lua" {
     for p in self:peers() do
       assert(not p.slot[p.next], "a message that could rise is waiting")
     end
-    assert(self.held == 0 or self:waiting(skip_gaps), "messages wait behind a gap nobody watches")
+    assert(self.buffered == 0 or self:waiting(skip_gaps), "messages wait behind a gap nobody watches")
   end,
 }

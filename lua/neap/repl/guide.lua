@@ -1,5 +1,6 @@
 -- guide: help as it stands at a prompt: 80 columns wide.
 
+local aliases = require "neap.base.aliases"
 local attrs = require "neap.channel.stack_proxy"
 local format = require "neap.base.format"
 local help = require "neap.doc.help"
@@ -40,6 +41,7 @@ local function typed(word)
   local layer, name = word:match "^([%w_]+)[.:]([%w_]+)$"
   local row = layer and reference.layer(layer)
   if not row then return nil end
+  name = aliases.resolve(aliases.attributes[layer], name)
   for _, attr in ipairs(row.attrs) do
     if attr.name == name then return guide.example(row, attr) end
   end

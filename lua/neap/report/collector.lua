@@ -42,12 +42,12 @@ Witness.METRICS = {
   { name = "delivered", own = true, counter = true },
   { name = "delivered_bytes", own = true, counter = true },
   { name = "again", counter = true,
-    of = { "nakack.xmit_rsps_sent", "unicast.xmits", "unicast.tail_xmits" } },
-  { name = "asked", counter = true, of = { "nakack.xmit_reqs_sent", "unicast.requests_sent" } },
-  { name = "window", of = { "nakack.window_used" } },
-  { name = "bound", of = { "nakack.window_bound" } },
+    of = { "nakack.xmit_rsps_sent", "unicast.xmit_rsps_sent", "unicast.tail_xmits" } },
+  { name = "asked", counter = true, of = { "nakack.xmit_reqs_sent", "unicast.xmit_reqs_sent" } },
+  { name = "window", of = { "nakack.retained_bytes" } },
+  { name = "bound", of = { "nakack.effective_window_bytes" } },
   { name = "unacked", of = { "unicast.unacked" } },
-  { name = "waiting", of = { "nakack.waiting", "unicast.waiting" } },
+  { name = "waiting", of = { "nakack.buffered", "unicast.buffered" } },
 }
 
 -- Calls of a sim (Sim.WATCHED) that are about one member.
@@ -171,7 +171,7 @@ local function read(channel, places)
   local sum = 0
   for _, place in ipairs(places) do
     local layer = C.neap_bind_layer_of(own_of(channel).pointer, place.layer)
-    local attr = layer ~= nil and C.neap_bind_attr_find(layer.class, place.attr) or nil
+    local attr = layer ~= nil and attribute.find(layer, place.attr) or nil
     if attr ~= nil then
       local value = attribute.read(layer, attr)
       sum = sum + (type(value) == "cdata" and tonumber(value.number) or tonumber(value) or 0)

@@ -2,6 +2,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local aliases = require "neap.base.aliases"
 local ffi = require "ffi"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -45,6 +46,17 @@ local function convert_reading()
   if reading.unit == C.NEAP_UNIT_TIME then return quantity.time(reading.number), text end
   if reading.unit == C.NEAP_UNIT_SIZE then return quantity.size(reading.number), text end
   return quantity.exact(reading.number), text
+end
+
+--- Looks up an attribute of a layer by its current or deprecated name.
+---@param layer ffi.cdata* a struct neap_layer
+---@param name any
+---@return ffi.cdata*|nil attr its struct neap_attr, or nil if there is no such attribute
+function attribute.find(layer, name)
+  if type(name) ~= "string" then return nil end
+  name = aliases.resolve(aliases.attributes[ffi.string(layer.class.name)], name)
+  local attr = C.neap_bind_attr_find(layer.class, name)
+  return attr ~= nil and attr or nil
 end
 
 --- Reads an attribute.

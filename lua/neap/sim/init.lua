@@ -78,7 +78,7 @@ local function check_report(report)
   if report == nil or type(report) == "boolean" then return end
   for _, name in ipairs(type(report) == "table" and report or { report }) do
     if type(report) ~= "table" or type(name) ~= "string" or not name:match "^[%w_]+%.[%w_]+$" then
-      errors.raise("report is true or false, or names attributes: { \"nakack.waiting\" }, not %s",
+      errors.raise("report is true or false, or names attributes: { \"nakack.buffered\" }, not %s",
         tostring(name))
     end
   end

@@ -16,6 +16,7 @@
 -- promises by C (neap_stack_check), which gets lines that are numbers of places in this file.
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
@@ -50,7 +51,8 @@ end
 -- ---- what a file is made of ---------------------------------------------------------------------
 
 -- Settings of a layer as rows, in the order of the alphabet.
-local function settings_of(given, at, problems)
+local function settings_of(class, given, at, problems)
+  given = aliases.translate(aliases.attributes[class.name], given)
   local rows, as = {}, nil
   for _, name in ipairs(keys.sorted(given)) do
     local value = given[name]
@@ -76,7 +78,7 @@ local function layer_of(class, given, at, problems)
     told(problems, at, "%s is followed by its settings: %s {}", class.name, class.name)
     given = {}
   end
-  local settings, as = settings_of(given, at, problems)
+  local settings, as = settings_of(class, given, at, problems)
   return { name = as or class.name, as = as, class = class, at = at, settings = settings }
 end
 
@@ -426,7 +428,7 @@ local function with(description, changes, problems)
     if index and type(given) ~= "table" then
       told(problems, at, "%s is followed by its settings: { %s = { name = value } }", name, name)
     elseif index then
-      merge(layer, (settings_of(given, at, problems)))
+      merge(layer, (settings_of(layer.class, given, at, problems)))
     end
   end
   return new

@@ -59,7 +59,7 @@ local function of_group(scene, channel)
   local answer = Answer.new(("%s has asked the group for %d change%s; %s asks everybody")
     :format(channel.name, pending, pending == 1 and "" or "s", chief or "?"))
   local coordinator = chief and scene:member(chief, channel.cluster)
-  local missing = coordinator and scene:number(coordinator, "settings", "missing") or 0
+  local missing = coordinator and scene:number(coordinator, "settings", "missing_responses") or 0
   if missing > 0 then answer:add("%d members have not answered it", missing) end
   for _, name in ipairs(view and view.members or {}) do
     local findings = coordinator and member.findings(scene, coordinator, name) or {}

@@ -99,8 +99,8 @@ end
 
 -- What only its fill says: the window is half full, or a hold lasts.
 local function kept_long(scene, channel)
-  local used, room = scene:number(channel, "nakack", "window_used"),
-    scene:number(channel, "nakack", "window_bound")
+  local used, room = scene:number(channel, "nakack", "retained_bytes"),
+    scene:number(channel, "nakack", "effective_window_bytes")
   if room == 0 or used < room * KEPT_LONG then return end
   return purge.explain(scene, channel)
 end

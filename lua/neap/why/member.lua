@@ -171,7 +171,7 @@ local function barrier(scene, list, channel)
   if not scene:read(channel, "barrier", "closed") then return end
   add(list, ("%s.%s:open()"):format(channel.name, scene:layer(channel, "barrier")),
     "the barrier of %s is closed: %d messages wait", channel.name,
-    scene:number(channel, "barrier", "held_messages"))
+    scene:number(channel, "barrier", "buffered"))
 end
 
 -- How far `channel` is with the multicasts of `sender`, which has sent up to `last`.

@@ -22,7 +22,7 @@ local function by_votes(scene, channel, answer)
     scene:read(channel, "stable", "max_bytes")
   answer:add("%s.%s asks everybody: each %s or so (interval), and after %s (max_bytes); %s so far",
     channel.name, name, set_to(interval), set_to(bytes),
-    set_to(scene:read(channel, "stable", "bytes")))
+    set_to(scene:read(channel, "stable", "bytes_since_vote")))
   local view = channel:view()
   local coordinator = view and scene:member(view.coordinator, channel.cluster)
   for _, one in ipairs(coordinator and coordinator ~= channel and { channel, coordinator }

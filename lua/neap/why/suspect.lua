@@ -37,7 +37,7 @@ local function ages(scene, watchers, name, answer)
   local suspected = {}
   for _, channel in ipairs(watchers) do
     local age, is = scene:heard(channel, name)
-    local trial = scene:number(channel, "verify_suspect", "trials")
+    local trial = scene:number(channel, "verify_suspect", "pending_verifications")
     if age and in_view(channel, name) then
       answer:add("%s: %s%s", channel.name, member.heard(scene, channel, name), is and trial > 0
         and "; verify_suspect waits for its answer" or "")

@@ -104,13 +104,13 @@ describe("the checkers", function()
       for _, name in ipairs(g.names) do
         for _, layer in ipairs { "check_fifo", "check_frag" } do
           assert(g[name].stack[layer].marked > 0)
-          assert(g[name].stack[layer].compared > 0)
+          assert(g[name].stack[layer].checked > 0)
         end
-        assert(g[name].stack.check_stable.compared > 0)
-        assert.equal(0, g[name].stack.check_stable.busy)
+        assert(g[name].stack.check_stable.entries_checked > 0)
+        assert.equal(0, g[name].stack.check_stable.unapplied)
         assert(g[name].stack.check_view.views > 0)
       end
-      assert(g.ann.stack.check_rsvp.watched > 0)
+      assert(g.ann.stack.check_rsvp.targets_checked > 0)
     end)
   end)
 
@@ -212,12 +212,12 @@ describe("the checkers", function()
     g.sim:drop { to = first, layer = "gms", type = "view_ack" }
     g:join("dee", { stack = stack, with = with })
     g.sim:run "500ms"
-    assert.equal(1, g[first].stack.check_stable.promises)
+    assert.equal(1, g[first].stack.check_stable.holds)
     for i = 1, 10 do
       for _, name in ipairs(g.names) do g[name]:send(tostring(i)) end
     end
     g.sim:run "2s"
-    assert(g.ann.stack.check_stable.freed > 0)
+    assert(g.ann.stack.check_stable.purges_checked > 0)
     return table.concat(g.sim:violations(), "\n")
   end
 

@@ -63,7 +63,7 @@ describe("delay", function()
     for _, ordered in ipairs { true, false } do
       local passed = 0
       seeds.all(20, function(seed)
-        local sim, m = world(seed, { up = "100ms", drawn = true, ordered = ordered })
+        local sim, m = world(seed, { up = "100ms", randomize = true, ordered = ordered })
         pour(sim, m, 20)
         assert.equal(20, #m.bob.got)
         for _, time in ipairs(m.bob.times) do assert(time >= 0 and time <= 100, time) end
@@ -87,20 +87,20 @@ describe("delay", function()
   end)
 
   it("loses nothing when its queue is full: who is due first leaves early", function()
-    local sim, m = world(4, { up = "100ms", queue = 10 })
+    local sim, m = world(4, { up = "100ms", max_queued = 10 })
     m.since = sim:now()
     sim:spawn(function()
       for n = 1, 25 do assert(m.ann:send(tostring(n))) end
     end)
     sim:run "50ms"
-    assert.equal(10, m.bob.delay.held_up)
-    assert.equal(15, m.bob.delay.early)
+    assert.equal(10, m.bob.delay.buffered_up)
+    assert.equal(15, m.bob.delay.released_early)
     assert.equal(15, #m.bob.got)
-    m.bob.stack.delay.queue = 4
-    assert.equal(4, m.bob.delay.held_up)
+    m.bob.stack.delay.max_queued = 4
+    assert.equal(4, m.bob.delay.buffered_up)
     sim:run "100ms"
     assert.equal(group.sequence(25), table.concat(m.bob.got, " "))
-    assert.equal(0, m.bob.delay.held_up)
+    assert.equal(0, m.bob.delay.buffered_up)
   end)
 
   it("keeps what waits when it is turned off, and loses it with the member", function()
@@ -126,7 +126,7 @@ describe("delay", function()
     it("is mended below layers that put things in order, whatever it draws: " .. mode, function()
       local slow = neap.stack(function(s)
         return s.extend("lan", { "Takes its time.", s.before("udp",
-          s.delay { up = "20ms", down = "5ms", drawn = true, ordered = false }) })
+          s.delay { up = "20ms", down = "5ms", randomize = true, ordered = false }) })
       end)
       group.each_seed(20, function(seed)
         local g = group.new { stack = slow, seed = seed, loss = 0.05,

@@ -23,7 +23,7 @@ describe("drop", function()
     g.sim:settle()
     assert.equal(group.sequence(20), g:got "bob")
     assert.same({}, g.bob.stack.drop:list())
-    assert.equal(0, g.bob.drop.hits)
+    assert.equal(0, g.bob.drop.dropped)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
@@ -42,8 +42,8 @@ describe("drop", function()
         end)
         g.sim:run "10s"
         assert.equal(group.sequence(5), g:got "bob")
-        assert.equal(1, g.bob.drop.hits)
-        assert.equal(0, g.cho.drop.hits)
+        assert.equal(1, g.bob.drop.dropped)
+        assert.equal(0, g.cho.drop.dropped)
         g.sim:close()
       end)
     end)
@@ -69,7 +69,7 @@ describe("drop", function()
         match = ('from="%s" layer="unicast" times=2 to="bob" type="data"'):format(g.ann.address) },
       { id = 3, hits = 1, match = 'body="x y\\x00\\"" from="cho"' },
     }, drop:list())
-    assert.equal(3, g.bob.drop.hits)
+    assert.equal(3, g.bob.drop.dropped)
     assert.equal(3, g.bob.drop.rules)
   end)
 
@@ -108,7 +108,7 @@ describe("drop", function()
     g.ann:send "found"
     g.sim:run "50ms"
     assert.equal("", g:got "bob") -- The second waits for the first, which is sent again in vain.
-    assert.is_true(g.ann.drop.hits >= 1)
+    assert.is_true(g.ann.drop.dropped >= 1)
     g.ann.stack.drop.when = ""
     g.sim:run "10s"
     assert.equal("lost found", g:got "bob")
@@ -124,8 +124,8 @@ describe("drop", function()
     assert.equal("one three", g:got "bob")
   end)
 
-  it("stands between layers that rely on each other when it is not honest", function()
-    local g = group.new { stack = stack("stable", { honest = false }) }
+  it("stands between layers that rely on each other when it is not declare_breaks", function()
+    local g = group.new { stack = stack("stable", { declare_breaks = false }) }
     g.bob.stack.drop:rule { body = "two", way = "up" }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()

@@ -42,11 +42,11 @@ describe("shuffle", function()
       m.bob.stack.shuffle.up = 8
       pour(sim, m.ann, 20)
       assert.equal(16, #m.bob.got)
-      assert.equal(4, m.bob.shuffle.held_up)
+      assert.equal(4, m.bob.shuffle.buffered_up)
       assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.got, 1, 8) }) -- in each collection
       sim:run "20ms"
       assert.equal(group.sequence(20), sorted(m.bob.got))
-      assert.equal(3, m.bob.shuffle.rounds)
+      assert.equal(3, m.bob.shuffle.batches)
       assert.equal(20, m.bob.shuffle.shuffled)
       assert.not_equal(group.sequence(20), table.concat(m.bob.got, " "))
       sim:close()
@@ -78,11 +78,11 @@ describe("shuffle", function()
   end)
 
   it("lets go what waits when it is turned off or made smaller", function()
-    local sim, m = world(9, { up = 100, wait = "1s" })
+    local sim, m = world(9, { up = 100, max_time = "1s" })
     pour(sim, m.ann, 5)
-    assert.equal(5, m.bob.shuffle.held_up)
+    assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 6
-    assert.equal(5, m.bob.shuffle.held_up)
+    assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 4
     sim:run "1ms"
     assert.equal(5, #m.bob.got)
@@ -121,7 +121,7 @@ describe("shuffle", function()
 
   it("lets a view pass only behind what came before it", function()
     local mixed = neap.stack(function(s)
-      return s.extend("lan", { "Mixes.", s.before("rsvp", s.shuffle { up = 9, wait = "10s" }) })
+      return s.extend("lan", { "Mixes.", s.before("rsvp", s.shuffle { up = 9, max_time = "10s" }) })
     end)
     local g = group.new { stack = mixed }
     local seen = {}

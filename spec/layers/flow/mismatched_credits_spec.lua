@@ -17,10 +17,10 @@ describe("a sender with fewer credits than its receivers think", function()
     it("is not given them in crumbs once it has more again: " .. layer, function()
       local g = group.new {}
       local function replenishes_with(credits)
-        local before, to = g.bob[layer].replenishes_sent, layer == "ufc" and "bob" or nil
+        local before, to = g.bob[layer].credit_responses_sent, layer == "ufc" and "bob" or nil
         g.ann[layer].max_credits = credits
         for _ = 1, 10 do g:call(function() g.ann:send(("x"):rep(500), { to = to }) end) end
-        return g.bob[layer].replenishes_sent - before
+        return g.bob[layer].credit_responses_sent - before
       end
       assert.is_true(replenishes_with "1kB" > 0)
       assert.equal(0, replenishes_with "4MB")

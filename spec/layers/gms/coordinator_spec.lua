@@ -96,9 +96,9 @@ describe("gms, a hold", function()
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     local address = group.channels.cho.address
     group:run "2800ms"
-    assert.equal(0, group:gms("ann").voids)
+    assert.equal(0, group:gms("ann").hold_timeouts)
     group:run "300ms"
-    assert.equal(1, group:gms("ann").voids)
+    assert.equal(1, group:gms("ann").hold_timeouts)
     group.sim:clear(rule)
     group:wait({ "ann", "bob", "cho" }, 5e9)
     assert.not_equal(address, group.channels.cho.address)

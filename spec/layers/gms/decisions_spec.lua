@@ -80,7 +80,7 @@ describe("decisions", function()
     assert.same({ { member = "ann", action = "founded", reason = "nobody was heard" },
       { member = "bob", action = "admitted", reason = "join requested" } },
       group:gms("ann"):decisions())
-    assert.equal(2, group:gms("ann").decided)
+    assert.equal(2, group:gms("ann").decisions_logged)
     for _ = 1, 40 do group:leave "bob":run "1s":form { "bob" } end
     assert.equal(32, #group:gms("ann"):decisions())
     group:close()

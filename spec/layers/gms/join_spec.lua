@@ -135,7 +135,7 @@ describe("gms, joining", function()
     group:run "100ms"
     assert.equal(0, got)
     group:run "200ms"
-    assert.equal(476, group:gms("bob").early_dropped)
+    assert.equal(476, group:gms("bob").dropped_early)
     assert.equal(1024, got)
     group:close()
   end)
@@ -156,7 +156,7 @@ describe("gms, joining", function()
       group:wait({ "ann", "bob", "cho", "dee" }, 30e9)
       local unnamed = 0
       for _, name in ipairs { "ann", "bob", "cho", "dee" } do
-        unnamed = unnamed + group:gms(name).unnamed
+        unnamed = unnamed + group:gms(name).name_timeouts
       end
       assert.is_true(unnamed <= 1, "names missing in a view: " .. unnamed)
       group:close()
@@ -194,7 +194,7 @@ describe("gms, joining", function()
     group:kill "bob"
     group.sim:drop { layer = "ping", from = "cho", to = "dee" }
     group:join "dee":wait({ "ann", "cho", "dee" }, 10e9)
-    assert.equal(0, group:gms("dee").unnamed)
+    assert.equal(0, group:gms("dee").name_timeouts)
     assert.equal("ann bob cho dee", group:gms("dee"):history()[1].names)
     group:close()
   end)
@@ -223,7 +223,7 @@ describe("gms, joining", function()
       assert.equal(2, #got)
       assert.truthy(got[1]:find("early in ann|2", 1, true))
       assert.truthy(got[2]:find("later in ann|2", 1, true))
-      assert.equal(1, group:gms("bob").unnamed)
+      assert.equal(1, group:gms("bob").name_timeouts)
       group:leave("ann"):run "5ms" -- nobody waits for it a second time
       assert.truthy(group:view("bob"):find "^bob|3")
       group:close()
@@ -282,9 +282,9 @@ describe("gms, alone", function()
   it("searches less and less", function()
     local group = membership.group()
     group:join "ann":run "61s"
-    local early = group:gms("ann").searches_alone
+    local early = group:gms("ann").rediscoveries
     group:run "60s"
-    local late = group:gms("ann").searches_alone - early
+    local late = group:gms("ann").rediscoveries - early
     assert.is_true(early > late and late >= 4 and late <= 6, ("%d, then %d"):format(early, late))
     group:close()
   end)
@@ -338,7 +338,7 @@ describe("gms, choosing a coordinator", function()
     assert.equal("bob", group.channels.cho:view().coordinator)
     group.sim:heal()
     group:run "1500ms"
-    assert.is_true(group:gms("cho").foreign > 0)
+    assert.is_true(group:gms("cho").dropped_non_member > 0)
     assert.same({ "ann" }, group.channels.ann:view().members)
     assert.equal(1, group:gms("ann").leaves)
     group:close()

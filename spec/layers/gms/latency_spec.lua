@@ -43,7 +43,7 @@ describe("a change in a group of eight", function()
     local group = group_of(8)
     group:join "new"
     local all = { "new", unpack(names) }
-    local time = takes(group, all, function() return group:gms "m1".requests == 8 end)
+    local time = takes(group, all, function() return group:gms "m1".join_requests == 8 end)
     within_two_round_trips(time + ROUND_TRIP / 2) -- The request was on its way before.
     group:close()
   end)

@@ -45,7 +45,7 @@ describe("a membership policy", function()
       group:run "3s"
       for _, name in ipairs { "ann", "bob" } do
         assert.equal(0, group:gms(name).holds)
-        assert.equal(0, group:gms(name).voids)
+        assert.equal(0, group:gms(name).hold_timeouts)
         assert.equal(0, group:gms(name).policy_failures)
       end
       group:close()
@@ -70,7 +70,7 @@ describe("a membership policy", function()
   it("that keeps the order goes on with changes only, another sends whole views", function()
     local group = group_with(function(change) return change.members end)
     group:form { "ann", "bob", "cho", "dee" }
-    assert.equal(2, group:gms("ann").deltas_sent)
+    assert.equal(2, group:gms("ann").delta_views_sent)
     group:close()
     -- The newest right behind the coordinator, which stays.
     local other = group_with(function(change)
@@ -80,7 +80,7 @@ describe("a membership policy", function()
     other:form { "ann", "bob", "cho", "dee" }
     other:agree { "ann", "bob", "cho", "dee" }
     assert.equal("ann dee cho bob", members(other, "bob"))
-    assert.equal(0, other:gms("ann").deltas_sent)
+    assert.equal(0, other:gms("ann").delta_views_sent)
     other:close()
   end)
 

@@ -13,16 +13,16 @@ describe("gms, view_ack = rsvp", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = RSVP }
       local gms = g.ann.stack.gms
-      local before = gms.installs
+      local before = gms.views_acked
       g:join("dee", { with = RSVP })
       g.sim:run "2s"
-      assert.equal(1, gms.installs - before)
+      assert.equal(1, gms.views_acked - before)
       -- To the joiner the view goes with its answer, and then its names: it may take longer.
       assert(gms.install_time >= "2ms" and gms.install_time < "50ms", tostring(gms.install_time))
       assert.equal(0, gms.holds)
       g.dee:leave { wait = false }
       g.sim:run "2s"
-      assert.equal(2, gms.installs - before)
+      assert.equal(2, gms.views_acked - before)
       assert.equal(3, #g.cho:view().members)
       assert.is_false(gms.installing)
       g.sim:close()
@@ -53,26 +53,26 @@ describe("gms, view_ack = rsvp", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
     local silent = g.sim:drop { from = "cho", to = "ann", layer = "rsvp", type = "response" }
-    local acks, before = gms.acks, gms.installs
+    local acks, before = gms.acks_received, gms.views_acked
     g:join("dee", { with = RSVP })
     g.sim:run "500ms"
-    assert.equal(3, gms.acks - acks)
+    assert.equal(3, gms.acks_received - acks)
     assert.is_true(gms.installing)
     g.sim:clear(silent)
     g.sim:run "800ms"
     assert.is_false(gms.installing)
-    assert.equal(1, gms.installs - before)
+    assert.equal(1, gms.views_acked - before)
   end)
 
   it("counts on acks where a member could not answer", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
     g.ann[PRIVATE].by_address[g.cho.address].generation = 0 -- as if it were not Neap's
-    local before, refused = gms.installs, g.ann.stack.rsvp.refused
+    local before, refused = gms.views_acked, g.ann.stack.rsvp.refused
     g:join "dee"
     g.sim:run "3s"
     assert.equal(refused + 1, g.ann.stack.rsvp.refused)
-    assert.equal(1, gms.installs - before)
+    assert.equal(1, gms.views_acked - before)
     assert.equal(4, #g.cho:view().members)
   end)
 

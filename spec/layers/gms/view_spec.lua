@@ -7,11 +7,11 @@ describe("gms, views", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
     assert.equal(3, group:gms("ann").views_sent)
-    assert.equal(2, group:gms("ann").deltas_sent)
+    assert.equal(2, group:gms("ann").delta_views_sent)
     group:leave("ann"):wait({ "bob", "cho", "dee" }, 1e9)
     group:leave("dee"):wait({ "bob", "cho" }, 1e9)
     assert.equal(2, group:gms("bob").views_sent)
-    assert.equal(1, group:gms("bob").deltas_sent)
+    assert.equal(1, group:gms("bob").delta_views_sent)
     group:close()
   end)
 
@@ -20,7 +20,7 @@ describe("gms, views", function()
     group:form { "ann", "bob", "cho" }
     group:gms("ann").use_delta_views = false
     group:join "dee":wait({ "ann", "bob", "cho", "dee" }, 1e9)
-    assert.equal(1, group:gms("ann").deltas_sent)
+    assert.equal(1, group:gms("ann").delta_views_sent)
     group:close()
   end)
 
@@ -33,7 +33,7 @@ describe("gms, views", function()
     group:join "eve"
     repeat group:run "1ms" until group:view "ann":find "eve"
     group:wait({ "ann", "bob", "cho", "dee", "eve" }, 50e6) -- no time limit helped
-    assert.is_true(group:gms("cho").unknown_reference > 0)
+    assert.is_true(group:gms("cho").delta_view_misses > 0)
     group:close()
   end)
 
@@ -61,7 +61,7 @@ describe("gms, a member that is out", function()
       if not names:find(msg.from, 1, true) then late = late + 1 end
     end }):wait({ "ann", "bob", "cho" }, 1e9)
     group.sim:cut { from = "bob", to = "ann" }
-    repeat group:run "10ms" until group.channels.ann.stack.verify_suspect.trials == 1
+    repeat group:run "10ms" until group.channels.ann.stack.verify_suspect.pending_verifications == 1
     group.sim:pause "cho" -- What comes meanwhile is read in one go.
     repeat group:run "100us" until group:view("ann"):match "{ann cho}" -- Bob is not told yet.
     for i = 1, 10 do group.channels.bob:send(tostring(i)) end
@@ -69,7 +69,7 @@ describe("gms, a member that is out", function()
     group.sim:resume "cho"
     group:run "10ms"
     assert.equal("ann|3 {ann cho}", group:view "cho")
-    assert.equal(10, group:gms("cho").outside)
+    assert.equal(10, group:gms("cho").dropped_sender_left)
     assert.equal(0, late)
     group:close()
   end)
@@ -154,7 +154,7 @@ describe("gms, a member that was stopped", function()
     group.sim:heal()
     assert.equal("ann|2 {ann bob cho}", group:view "bob")
     group:wait({ "ann", "bob", "cho" }, 5e9)
-    assert.is_true(group.sim:hits(rule) > 0 and group:gms("ann").told > 1)
+    assert.is_true(group.sim:hits(rule) > 0 and group:gms("ann").exclusion_notices_sent > 1)
     group:close()
   end)
 

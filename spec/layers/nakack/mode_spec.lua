@@ -88,7 +88,7 @@ describe("a toggle", function()
     end)
     g.sim:settle()
     assert.equal(40, #g.bodies.cho)
-    assert.equal(0, nakack(g, "ann").window_stored)
+    assert.equal(0, nakack(g, "ann").retained)
   end)
 
   it("to what is set already returns at once", function()
@@ -96,7 +96,7 @@ describe("a toggle", function()
     local took, ok = toggle(g, "ann", "nak")
     assert.is_true(ok)
     assert.equal(0, took)
-    assert.equal(0, nakack(g, "ann").toggles)
+    assert.equal(0, nakack(g, "ann").mode_changes)
   end)
 
   it("loses, repeats and reorders nothing under load, in either direction", function()
@@ -128,8 +128,8 @@ describe("a toggle", function()
       assert.equal(12, sets)
       assert.equal(0, failed)
       for _, name in ipairs(g.names) do assert.equal(group.sequence(600), g:got(name)) end
-      assert.equal(12, nakack(g, "ann").toggles)
-      assert.equal(12, nakack(g, "bob").toggles_followed)
+      assert.equal(12, nakack(g, "ann").mode_changes)
+      assert.equal(12, nakack(g, "bob").peer_mode_changes)
       g.sim:close()
     end)
   end)
@@ -175,7 +175,7 @@ describe("a toggle", function()
     end
     g.sim:run "10ms"
     assert.same({ true, true, true, true }, done)
-    assert.equal(4, nakack(g, "ann").toggles)
+    assert.equal(4, nakack(g, "ann").mode_changes)
     local window = nakack(g, "bob"):windows():get "ann"
     assert.same({ "nak", 4 }, { window.mode, window.epoch })
   end)
@@ -217,13 +217,13 @@ describe("a toggle", function()
       end
     end
     assert.equal(0, acks(load))
-    assert(nakack(g, "ann").window_stored >= 100)
+    assert(nakack(g, "ann").retained >= 100)
     nakack(g, "ann").retransmission = "ack"
     g.sim:settle()
-    assert.equal(0, nakack(g, "ann").window_stored)
+    assert.equal(0, nakack(g, "ann").retained)
     assert(acks(load) >= 20)
     g.sim:settle()
-    assert.equal(0, nakack(g, "ann").window_stored)
+    assert.equal(0, nakack(g, "ann").retained)
     nakack(g, "ann").retransmission = "nak"
     g.sim:settle()
     assert.equal(0, acks(load))
@@ -245,7 +245,7 @@ describe("toggles that a digest has told already", function()
       g:join("dee", { with = { nakack = { retransmission = first } } })
       g.sim:run "2s"
       assert.equal("held", g:got "dee")
-      assert.equal(0, nakack(g, "dee").toggles_followed)
+      assert.equal(0, nakack(g, "dee").peer_mode_changes)
       assert.equal(first, nakack(g, "dee"):windows():get("ann").mode)
       slow = false
       g.sim:run "1s"
@@ -261,7 +261,7 @@ describe("a member that begins in ack mode", function()
       local window = nakack(g, pair[1]):windows():get(pair[2])
       assert.same({ "ack", 1 }, { window.mode, window.epoch })
     end
-    assert.equal(0, nakack(g, "ann").toggles)
+    assert.equal(0, nakack(g, "ann").mode_changes)
   end)
 
   it("is silent once all have reported", group.seeds(function()

@@ -97,7 +97,7 @@ describe("gaps", function()
       end
     end
     local function round()
-      return grows(g, "bob", "xmit_asked", function()
+      return grows(g, "bob", "xmit_seqnos_requested", function()
         nakack(g, "bob"):trigger_xmit()
         g.sim:run "5ms"
       end)
@@ -138,7 +138,7 @@ describe("gaps", function()
       send(g, "ann", 801, 801)
       g.sim:settle()
       assert.equal(group.sequence(801), g:got "bob")
-      local asked = nakack(g, "bob").xmit_asked
+      local asked = nakack(g, "bob").xmit_seqnos_requested
       assert(asked > 300 and asked < 600, asked)
       local requests = nakack(g, "bob").xmit_reqs_sent
       assert(requests >= 12 and requests <= 16, requests)
@@ -181,7 +181,7 @@ describe("gaps", function()
     g.sim:delay { from = "ann", to = "bob", layer = "nakack", type = "msg", probability = 0.2,
       by = "6ms" }
     local function needless(first, last)
-      return grows(g, "bob", "needless", function()
+      return grows(g, "bob", "spurious_xmits", function()
         for i = first, last do
           send(g, "ann", i, i)
           g.sim:run "1ms"
@@ -194,7 +194,7 @@ describe("gaps", function()
     assert.equal(0, needless(201, 300))
     g.sim:settle()
     assert.equal(group.sequence(300), g:got "bob")
-    assert.equal(0, nakack(g, "cho").needless)
+    assert.equal(0, nakack(g, "cho").spurious_xmits)
   end)
 
   it("are no messages that others have, and that are still under way", function()
@@ -206,7 +206,7 @@ describe("gaps", function()
     end
     g:quiesce()
     assert.equal(200, #g.bodies.cho)
-    assert(g.cho.stack.stable.stabilities + g.ann.stack.stable.rounds > 2)
+    assert(g.cho.stack.stable.stability_received + g.ann.stack.stable.rounds > 2)
     assert.equal(0, nakack(g, "cho").xmit_reqs_sent)
   end)
 
@@ -219,7 +219,7 @@ describe("gaps", function()
     send(g, "ann", 1, 200)
     g.sim:run "1s"
     g.sim:clear(lost)
-    assert(nakack(g, "bob").xmit_asked > 4000)
+    assert(nakack(g, "bob").xmit_seqnos_requested > 4000)
     g.sim:clear(answers)
     g.sim:run "100ms"
     assert.equal(group.sequence(200), g:got "bob")

@@ -52,7 +52,7 @@ describe("nakack", function()
             for _, from in ipairs(g.names) do
               assert.equal(numbers(1, 120), table.concat(g.bodies[to][from], " "))
             end
-            assert.equal(0, nakack(g, to).waiting)
+            assert.equal(0, nakack(g, to).buffered)
             assert.equal(0, nakack(g, to).malformed)
           end
           g.sim:close()
@@ -103,7 +103,7 @@ describe("nakack", function()
       g.sim:settle()
       assert.equal(100, #g.bodies.ann)
       assert.equal(200, #g.bodies.bob)
-      if mode == "ack" then assert.equal(0, nakack(g, "ann").window_stored) end
+      if mode == "ack" then assert.equal(0, nakack(g, "ann").retained) end
     end
   end)
 
@@ -136,7 +136,7 @@ describe("nakack", function()
     send(g, "ann", 4, 4)
     g.sim:run "20ms"
     assert.equal("4", g:got "bob")
-    assert.equal(3, nakack(g, "bob").strangers)
+    assert.equal(3, nakack(g, "bob").dropped_non_member)
   end)
 
   it("gives a joiner a run of each stream, without gap, while everybody sends", function()
@@ -182,15 +182,15 @@ describe("nakack", function()
       for i = 1, 200 do
         send(g, "ann", i, i)
         g.sim:run "500us"
-        kept = math.max(kept, nakack(g, "bob").early)
-        assert(nakack(g, "bob").early <= with.nakack.become_server_queue_size)
+        kept = math.max(kept, nakack(g, "bob").buffered_early)
+        assert(nakack(g, "bob").buffered_early <= with.nakack.become_server_queue_size)
       end
       g.sim:run "3s"
       local list = g.bodies.bob
       for k = 2, #list do assert.equal(tonumber(list[k - 1]) + 1, tonumber(list[k])) end
       assert.equal("200", list[#list])
       dropped = dropped + nakack(g, "bob").dropped_early
-      assert.equal(0, nakack(g, "bob").early)
+      assert.equal(0, nakack(g, "bob").buffered_early)
       g.sim:close()
     end)
     assert(kept > 2 and dropped > 0)
@@ -218,7 +218,7 @@ describe("nakack", function()
       local list = g.bodies.dee
       assert.equal("51", list[#list])
       for k = 2, #list do assert.equal(tonumber(list[k - 1]) + 1, tonumber(list[k])) end
-      assert.equal(0, nakack(g, "dee").waiting)
+      assert.equal(0, nakack(g, "dee").buffered)
     end
   end)
 
@@ -238,7 +238,7 @@ describe("nakack", function()
     assert.equal("1", g:got "bob")
     assert.equal(1, #troubles)
     assert(tostring(troubles[1].text or troubles[1]):find "ann no longer has")
-    assert.equal(1, nakack(g, "bob").purged_received)
+    assert.equal(1, nakack(g, "bob").purge_notices_received)
     assert.is_true(nakack(g, "bob"):windows():get("ann").unrecoverable)
     local asked = nakack(g, "bob").xmit_reqs_sent
     g.sim:run "1s" -- Then it hears that it is out, and comes again.

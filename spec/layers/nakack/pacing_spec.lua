@@ -31,7 +31,7 @@ end
 describe("the pace", function()
   for _, mode in ipairs { "nak", "ack" } do
     local function with()
-      return { nakack = { retransmission = mode, pace_bytes = "20KB", window_bytes = "200KB" } }
+      return { nakack = { retransmission = mode, max_in_flight_bytes = "20KB", window_bytes = "200KB" } }
     end
 
     it(("lets no more be on its way than was asked for, in %s mode"):format(mode), function()
@@ -53,11 +53,11 @@ describe("the pace", function()
       g.sim:run "400ms"
       assert(#g.bodies.cho < 5, #g.bodies.cho)
       assert.equal(150, g.poured) -- Seven times what may be on its way.
-      assert(nakack(g, "ann").window_used.bytes > 140000)
+      assert(nakack(g, "ann").retained_bytes.bytes > 140000)
       g.sim:clear(lost)
       g:quiesce()
       for _, name in ipairs(g.names) do in_order(g.bodies[name], 150) end
-      assert.equal(0, nakack(g, "ann").window_used.bytes)
+      assert.equal(0, nakack(g, "ann").retained_bytes.bytes)
     end)
 
     it(("goes on though reports and questions are lost, in %s mode"):format(mode), function()
@@ -74,13 +74,13 @@ describe("the pace", function()
 
   it("is the smallest receive buffer's, and follows the attribute at once", function()
     local g = new { with = { nakack = { window_bytes = "1MB" } } }
-    assert(nakack(g, "ann").pace_bound.bytes <= 1000000)
-    nakack(g, "ann").pace_bytes = "30KB"
-    assert.equal(30000, nakack(g, "ann").pace_bound.bytes)
+    assert(nakack(g, "ann").in_flight_limit.bytes <= 1000000)
+    nakack(g, "ann").max_in_flight_bytes = "30KB"
+    assert.equal(30000, nakack(g, "ann").in_flight_limit.bytes)
   end)
 
   it("does not count what was sent before a member came", function()
-    local g = new { names = { "ann" }, with = { nakack = { pace_bytes = "20KB" } } }
+    local g = new { names = { "ann" }, with = { nakack = { max_in_flight_bytes = "20KB" } } }
     pour(g, 300)
     g.sim:run "1s"
     assert.equal(300, g.poured)
@@ -159,7 +159,7 @@ describe("a sender that waits for the pace", function()
 
   it("goes on with a pace smaller than a head", function()
     for _, mode in ipairs { "nak", "ack" } do
-      takes({ nakack = { pace_bytes = "1B", retransmission = mode } }, { "", "x", ("x"):rep(5000) })
+      takes({ nakack = { max_in_flight_bytes = "1B", retransmission = mode } }, { "", "x", ("x"):rep(5000) })
     end
   end)
 end)

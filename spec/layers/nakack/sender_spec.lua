@@ -99,10 +99,10 @@ describe("the window", function()
     }
     for i = 1, 10 do g.ann:send(tostring(i)) end
     g.sim:run "2s"
-    assert.equal(10, nakack(g, "ann").window_stored)
+    assert.equal(10, nakack(g, "ann").retained)
     slow = false
     g.sim:settle()
-    assert.equal(0, nakack(g, "ann").window_stored)
+    assert.equal(0, nakack(g, "ann").retained)
     assert.equal(group.sequence(10), g:got "bob")
   end)
 
@@ -113,8 +113,8 @@ describe("the window", function()
     pour(g, 200, 500)
     g.sim:settle()
     assert.equal(200, g.poured)
-    assert(nakack(g, "ann").stable_wanted > 0)
-    assert(nakack(g, "ann").window_used.bytes <= 20000)
+    assert(nakack(g, "ann").stability_requests > 0)
+    assert(nakack(g, "ann").retained_bytes.bytes <= 20000)
   end)
 
   it("is not held by a report from outside the view (JGRP-2904)", function()
@@ -124,11 +124,11 @@ describe("the window", function()
     g.sim:run "20ms"
     g.sim:inject_view("ann", { "ann", "bob" })
     g.sim:run "500ms"
-    assert(nakack(g, "ann").acks_foreign >= 1)
+    assert(nakack(g, "ann").acks_non_member >= 1)
     pour(g, 100, 10)
     g.sim:settle()
     assert.equal(100, g.poured)
-    assert.equal(0, nakack(g, "ann").window_stored)
+    assert.equal(0, nakack(g, "ann").retained)
   end)
 
   it("follows its limits while it is in use", function()

@@ -45,7 +45,7 @@ describe("copies", function()
         g.sim:cut { from = "ann", to = "bob" }
         g.sim:run "2s"
         assert.equal("1 2 3", g:got "bob")
-        assert(sum(g, "xmit_rsps_others") >= 1)
+        assert(sum(g, "xmit_rsps_third_party") >= 1)
         g.sim:close()
       end)
     end)
@@ -68,7 +68,7 @@ describe("copies", function()
             assert.equal(group.sequence(60) .. " ", g.bodies[to][from])
           end
         end
-        assert(sum(g, "xmit_rsps_others") > 0)
+        assert(sum(g, "xmit_rsps_third_party") > 0)
         g.sim:close()
       end)
     end)
@@ -77,9 +77,9 @@ describe("copies", function()
       local g = new({ stable = { interval = "2s" } }, { retransmission = mode })
       send(g, "ann", 1, 20)
       g.sim:run "50ms"
-      assert(nakack(g, "bob").copies >= 20)
+      assert(nakack(g, "bob").third_party_copies >= 20)
       g.sim:run "20s"
-      for _, name in ipairs(FIVE) do assert.equal(0, nakack(g, name).copies) end
+      for _, name in ipairs(FIVE) do assert.equal(0, nakack(g, name).third_party_copies) end
     end)
   end
 
@@ -113,14 +113,14 @@ describe("copies", function()
     local g = new { stable = { interval = "1h", max_bytes = 0 } }
     send(g, "ann", 1, 20)
     g.sim:run "50ms"
-    assert(nakack(g, "bob").copies >= 20)
+    assert(nakack(g, "bob").third_party_copies >= 20)
     nakack(g, "bob").xmit_from_random_member = false
     g.sim:run "1ms"
-    assert.equal(0, nakack(g, "bob").copies)
+    assert.equal(0, nakack(g, "bob").third_party_copies)
     nakack(g, "bob").xmit_from_random_member = true
     send(g, "ann", 21, 25)
     g.sim:run "50ms"
-    assert.equal(5, nakack(g, "bob").copies)
+    assert.equal(5, nakack(g, "bob").third_party_copies)
     assert.equal(group.sequence(25), g:got "bob")
   end)
 

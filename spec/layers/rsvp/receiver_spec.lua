@@ -139,7 +139,7 @@ describe("rsvp, answers", function()
       g.sim:set { loss = 0, reorder = 0 }
       g.sim:run "20s"
       assert.equal(24, #g.bodies.cho)
-      for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.owed) end
+      for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
       assert.equal(0, g.ann.stack.rsvp.pending)
       g.sim:close()
     end)
@@ -176,7 +176,7 @@ describe("rsvp, answers", function()
       assert.same({ "cho" }, handle.missing)
       assert(g.ann.stack.rsvp.beacons_sent > 10)
       g.sim:run "2s"
-      assert.equal(0, g.cho.stack.rsvp.owed)
+      assert.equal(0, g.cho.stack.rsvp.pending_acks)
       g.sim:close()
     end
   end)
@@ -208,7 +208,7 @@ describe("rsvp, answers", function()
     for _, handle in ipairs(handles) do assert.same({ "cho" }, handle.missing) end
     ends(g)
     for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
-    assert.equal(0, g.cho.stack.rsvp.owed)
+    assert.equal(0, g.cho.stack.rsvp.pending_acks)
     g.sim:close()
   end
 
@@ -246,11 +246,11 @@ describe("rsvp, answers", function()
           wait = false, oob = n > 6 })
       end
       g.sim:run "20ms"
-      assert(tonumber(g.cho.stack.rsvp.owed) > 0)
+      assert(tonumber(g.cho.stack.rsvp.pending_acks) > 0)
       g.sim:kill "ann"
       g.sim:run "20s"
       assert.equal(2, #g.cho:view().members)
-      assert.equal(0, g.cho.stack.rsvp.owed)
+      assert.equal(0, g.cho.stack.rsvp.pending_acks)
       g.sim:close()
     end)
   end)
@@ -266,7 +266,7 @@ describe("rsvp, answers", function()
         end
       end)
       g.sim:settle()
-      for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.owed) end
+      for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
       assert.equal(0, g.ann.stack.rsvp.pending)
       g.sim:close()
     end)

@@ -26,10 +26,10 @@ describe("rsvp", function()
       assert.same({}, detail.left)
     end
     assert.equal("reception completion delivery", g:got "cho")
-    assert.equal(3, g.ann.stack.rsvp.ended)
+    assert.equal(3, g.ann.stack.rsvp.completed)
     assert.equal(0, g.ann.stack.rsvp.beacons_sent)
     assert.equal(0, g.ann.stack.rsvp.pending)
-    for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.owed) end
+    for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
   end)
 
   it("says who answered and when, and who is missing, while it waits", function()
@@ -141,7 +141,7 @@ describe("rsvp", function()
     g.sim:resume "cho"
     g.sim:run "5s"
     assert.equal(1, g.ann.stack.rsvp.timeouts)
-    assert.equal(1, g.ann.stack.rsvp.ended)
+    assert.equal(1, g.ann.stack.rsvp.completed)
     -- A late answer is nobody else's.
     assert.is_true((select(2, timed_send(g, "y", { rsvp = true }))))
     assert.equal("x y", g:got "cho")
@@ -311,7 +311,7 @@ describe("rsvp", function()
       g.sim:run "60s"
       assert.equal(60, returned)
       for _, name in ipairs(g.names) do
-        assert.equal(0, g[name].stack.rsvp.owed)
+        assert.equal(0, g[name].stack.rsvp.pending_acks)
         assert.equal(0, g[name].stack.rsvp.pending)
       end
     end)
@@ -326,7 +326,7 @@ describe("rsvp", function()
     for i = 1, 200 do assert.is_true((select(2, timed_send(g, tostring(i), { rsvp = true })))) end
     g.sim:run "60s"
     assert(g.ann.stack.rsvp.stale > 0)
-    assert.equal(201, g.ann.stack.rsvp.ended)
+    assert.equal(201, g.ann.stack.rsvp.completed)
     assert.equal(0, g.ann.stack.rsvp.pending)
   end)
 

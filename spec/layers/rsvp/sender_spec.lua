@@ -197,7 +197,7 @@ describe("rsvp, requests", function()
 
   -- JGroups members cannot be told, and their answers name an id only.
   it("say who answered by a setting of its own, and wait with an id until all have", function()
-    local g = group.new { with = { fd_all = PATIENT, rsvp = { ids = 4, timeout = "1s" } },
+    local g = group.new { with = { fd_all = PATIENT, rsvp = { num_ids = 4, timeout = "1s" } },
       message = function(g, name, msg)
         if msg.body == "slow" and name == "cho" then neap.sleep "1s" end
         table.insert(g.bodies[name], msg.body)
@@ -232,7 +232,7 @@ describe("rsvp, requests", function()
   end)
 
   it("free the ids of those that left", function()
-    local g = group.new { with = { rsvp = { ids = 2, timeout = "1s" },
+    local g = group.new { with = { rsvp = { num_ids = 2, timeout = "1s" },
       fd_all = { timeout = "4s", interval = "500ms" } } }
     foreign(g, "ann", "cho")
     g.sim:kill "cho"
@@ -247,7 +247,7 @@ describe("rsvp, requests", function()
   it("never end by an answer to an older one of the same id", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = { fd_all = PATIENT,
-        rsvp = { ids = 8, timeout = "200ms", resend_interval = 0 },
+        rsvp = { num_ids = 8, timeout = "200ms", resend_interval = 0 },
         nakack = { retransmission = seed % 2 == 0 and "ack" or "nak" } } }
       g.sim:delay { from = "cho", to = "ann", layer = "rsvp", type = "response", by = "3s" }
       for _ = 1, 3 do

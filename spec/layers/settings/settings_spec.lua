@@ -111,7 +111,7 @@ describe("settings", function()
       assert.same({ nil, "timeout", { "ann" }, false }, { ok, code, detail.missing, detail.made })
       g.sim:resume "ann"
       g.sim:run "5s"
-      assert.equal(1, g.ann.settings.asked)
+      assert.equal(1, g.ann.settings.requests_received)
       assert.is_nil(settings_group.assert_consistent(g))
       assert.equal(0, g.ann.settings.queued)
       assert.is_true(set_all(g, "bob", ACK))
@@ -380,7 +380,7 @@ describe("settings refuses", function()
   end)
 
   it("more than max_bytes, and more than may wait", function()
-    local g = settings_group.group { with = { settings = { max_bytes = "64B", queue_max = 1 } } }
+    local g = settings_group.group { with = { settings = { max_bytes = "64B", max_queued = 1 } } }
     local ok, code = set_all(g, "bob", { nakack = { retransmission = "ack", ack_delay = "3ms" },
       stable = { interval = "1s" } })
     assert.same({ nil, "too big" }, { ok, code })
@@ -418,7 +418,7 @@ describe("a joiner", function()
     assert.same({
       "settings: what the group has set cannot be set here: the stack has no layer called 'mfc'",
     }, troubles)
-    assert.equal(1, g.dee.settings.unable)
+    assert.equal(1, g.dee.settings.apply_failures)
     assert.equal("5s", tostring(g.dee.stable.interval))
     assert.is_true(set_all(g, "bob", { stable = { interval = "6s" } }))
     assert.equal(1, #troubles)
@@ -449,7 +449,7 @@ describe("a set of one member", function()
     end)
     for _ = 1, 200 do -- Bob has said yes to nak mode, and not heard that it is made.
       g.sim:run "500us"
-      if g.bob.settings.checked == 2 and g.bob.settings.epoch == 1 then break end
+      if g.bob.settings.validated == 2 and g.bob.settings.epoch == 1 then break end
     end
     assert.equal("ack", g.bob.nakack.retransmission)
     ok, why = pcall(function() g.bob.stable.interval = 0 end)

@@ -39,13 +39,13 @@ describe("stable", function()
     g.sim:run "100ms"
     g[sender].stack.stable:gossip_now()
     g.sim:run "200ms"
-    assert.equal(10, g[sender].stack.nakack.window_stored) -- Sent after the digest for dee.
+    assert.equal(10, g[sender].stack.nakack.retained) -- Sent after the digest for dee.
     g.sim:clear(acks)
     g.sim:run "2s"
     assert.equal(0, g[first].stack.stable.holds)
     g[sender].stack.stable:gossip_now()
     g.sim:run "200ms"
-    assert.equal(0, g[sender].stack.nakack.window_stored)
+    assert.equal(0, g[sender].stack.nakack.retained)
   end)
 
   it("frees everything again after a joiner died on the way", function()
@@ -99,7 +99,7 @@ describe("stable", function()
       g.sim:run "50ms"
       second.stack.stable.max_bytes = "1B" -- A vote that it was not asked for.
       g.sim:run "1s"
-      assert(first.stack.stable.ignored > 0)
+      assert(first.stack.stable.dropped_suspended > 0)
       assert.equal(received, first.stack.stable.votes_received)
       assert.is_false(nothing(g))
       second.stack.stable.max_bytes = "1GB"
@@ -107,7 +107,7 @@ describe("stable", function()
       g.sim:run "100ms"
       assert.is_true(nothing(g)) -- Long before somebody would have voted again.
 
-      local ignored = second.stack.stable.ignored
+      local ignored = second.stack.stable.dropped_suspended
       second:send "x"
       g.sim:run "100ms"
       local stability = g.sim:delay { to = second.name, layer = "stable", type = "stability",
@@ -117,7 +117,7 @@ describe("stable", function()
       assert.equal(1, g.sim:hits(stability))
       second.stack.stable:suspend()
       g.sim:run "1s"
-      assert.equal(ignored + 1, second.stack.stable.ignored)
+      assert.equal(ignored + 1, second.stack.stable.dropped_suspended)
       assert.is_false(nothing(g))
       g.sim:close()
     end)
@@ -126,7 +126,7 @@ describe("stable", function()
   it("ends a suspension that nobody ends", group.modes(function()
     for mode, given in pairs { timed = "3s", untimed = "" } do
       local troubles = {}
-      local g = group.new { stack = SUSPENDING, with = quiet({ suspend_max = "5s" }) }
+      local g = group.new { stack = SUSPENDING, with = quiet({ max_suspend_time = "5s" }) }
       for _, name in ipairs(g.names) do
         g[name]:on("warning", function(t) troubles[#troubles + 1] = t.text end)
         g[name].stack.suspender:begin(given)
@@ -138,7 +138,7 @@ describe("stable", function()
       g.sim:run "200ms"
       assert.equal(0, g.ann.stack.stable.suspensions)
       assert.is_true(nothing(g), mode)
-      assert.equal(mode == "timed" and 0 or 3, total(g, "expired"))
+      assert.equal(mode == "timed" and 0 or 3, total(g, "hold_timeouts"))
       if mode == "untimed" then
         assert.matches("suspender suspended the votes and never resumed them", troubles[1])
       end
@@ -175,11 +175,11 @@ describe("stable", function()
     g:join("dee", { with = quiet { interval = "100ms" } })
     g.sim:run "1s"
     local first = coordinator(g)
-    local votes, ignored = first.stack.stable.votes_received, first.stack.stable.ignored
+    local votes, ignored = first.stack.stable.votes_received, first.stack.stable.dropped_suspended
     for i = 1, 10 do g.bob:send(tostring(i)) end
     g.sim:run "3s"
     assert.equal(1, first.stack.stable.holds)
-    assert(first.stack.stable.ignored > ignored + 10)
+    assert(first.stack.stable.dropped_suspended > ignored + 10)
     assert.equal(votes, first.stack.stable.votes_received)
     assert.is_false(nothing(g))
     g.sim:run "60s"

@@ -24,10 +24,10 @@ describe("stable", function()
     local g = group.new { with = quiet { max_bytes = "100KB" } }
     for _ = 1, 9 do g.ann:send(("x"):rep(10000)) end
     g.sim:run "1s"
-    assert.equal(0, g.ann.stack.stable.stabilities + g.ann.stack.stable.rounds)
+    assert.equal(0, g.ann.stack.stable.stability_received + g.ann.stack.stable.rounds)
     g.ann:send(("x"):rep(10000))
     g.sim:run "1s"
-    assert.equal(1, g.ann.stack.stable.stabilities + g.ann.stack.stable.rounds)
+    assert.equal(1, g.ann.stack.stable.stability_received + g.ann.stack.stable.rounds)
     assert.is_true(kept(g)[1] < 2)
   end)
 
@@ -176,7 +176,7 @@ describe("stable", function()
   end)
 
   it("votes by rank, spaced, under a flood", function()
-    local g = group.new { with = quiet { max_bytes = "1KB", spacing = "1ms" } }
+    local g = group.new { with = quiet { max_bytes = "1KB", min_interval = "1ms" } }
     local votes = total(g, "votes_sent")
     for i = 1, 1000 do
       g.sim:spawn(function()
@@ -267,7 +267,7 @@ describe("stable", function()
       assert.equal(3, #first:view().members)
       local received, dropped = first.stack.stable.votes_received, first.stack.stable.dropped
       g.sim:run "950ms" -- They come now; nobody votes anew.
-      assert.equal(0, first.stack.stable.missing, "a round was begun by them")
+      assert.equal(0, first.stack.stable.missing_votes, "a round was begun by them")
       assert.equal(received, first.stack.stable.votes_received)
       assert(first.stack.stable.dropped >= dropped + 2)
       g.sim:close()
@@ -291,7 +291,7 @@ describe("stable", function()
         assert.equal(group.sequence(8), g:got "bob") -- Nobody told it of the ninth.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
-        assert.equal(6, g.ann.stack.nakack.window_stored) -- Cho is still busy with the fourth,
+        assert.equal(6, g.ann.stack.nakack.retained) -- Cho is still busy with the fourth,
         assert.equal(group.sequence(9), g:got "bob")       -- and has received the ninth.
         g.sim:close()
       end)
@@ -325,7 +325,7 @@ describe("stable", function()
       g.sim:run "1s"
       assert.equal(1, total(g, "rounds"))
       for _, name in ipairs(g.names) do
-        local bytes = g[name].stack.stable.bytes
+        local bytes = g[name].stack.stable.bytes_since_vote
         assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes)) -- It was 54 kB.
       end
       g.sim:close()
@@ -351,7 +351,7 @@ describe("stable", function()
       g.sim:run "20s"
       for _, name in ipairs(g.names) do
         assert.equal(group.sequence(100), g:got(name), name)
-        assert.equal(0, g[name].stack.nakack.purged_received)
+        assert.equal(0, g[name].stack.nakack.purge_notices_received)
       end
       g.sim:set { loss = 0 }
       g.sim:run "5s"

@@ -29,7 +29,7 @@ describe("a giver", function()
         c:quiesce "2s"
         assert(result.ok, result.code)
         assert.equal(0, tonumber(c.members.cho.state_transfer.restarts))
-        assert.equal(0, tonumber(c.members.bob.nakack.purged_sent))
+        assert.equal(0, tonumber(c.members.bob.nakack.purge_notices_sent))
         c:check(ALL)
       end)
     end)
@@ -52,7 +52,7 @@ describe("a giver", function()
     sim:spawn(function()
       ok = members.bob:get_state { progress = function(done, total)
         assert(done == got and total == 256e6)
-        local ahead = tonumber(members.ann.state_transfer.bytes_out) - done
+        local ahead = tonumber(members.ann.state_transfer.bytes_sent) - done
         steps, most = steps + 1, math.max(most, ahead)
       end }
     end)

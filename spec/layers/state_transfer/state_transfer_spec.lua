@@ -51,7 +51,7 @@ describe("state_transfer", function()
         c:quiesce()
         assert(result.ok, result.code)
         c:check(ALL)
-        again = again + tonumber(c.members.cho.barrier.again) +
+        again = again + tonumber(c.members.cho.barrier.duplicates) +
           tonumber(c.members.cho.nakack.repaired)
       end)
       assert(again > 0)
@@ -90,22 +90,22 @@ describe("state_transfer", function()
     local result = c:get("cho", { timeout = "5s" })
     c.sim:run "1s"
     assert(result.ok)
-    assert.equal(1, tonumber(c.members.ann.barrier.closings))
-    assert.equal(1, tonumber(c.members.cho.barrier.closings))
+    assert.equal(1, tonumber(c.members.ann.barrier.closes))
+    assert.equal(1, tonumber(c.members.cho.barrier.closes))
     c.members.cho.state_transfer.mode = "applied"
     assert(c:get("cho", { timeout = "5s" }))
     c.sim:run "1s"
-    assert.equal(1, tonumber(c.members.ann.barrier.closings))
+    assert.equal(1, tonumber(c.members.ann.barrier.closes))
   end)
 
   it("closes a giver for as long as the callbacks at work, whatever waits behind them", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "40ms" },
-        with = { state_transfer = { mode = "barrier", close_timeout = "500ms" } } }
+        with = { state_transfer = { mode = "barrier", drain_timeout = "500ms" } } }
       c:start_sender("bob", 100, "1ms")
       c:start_sender("cho", 100, "1ms")
       c.sim:run "215ms"
-      local backlog = tonumber(c.members.ann.check_state.busy)
+      local backlog = tonumber(c.members.ann.check_state.unapplied)
       assert(backlog > 100, backlog)
       local result = c:get("cho", { from = "ann", timeout = "10s" })
       local closed, since = 0, nil
@@ -124,7 +124,7 @@ describe("state_transfer", function()
   it("goes on as before at a giver whose callbacks have not returned in time", function()
     for _, delivery_delay in ipairs { "300ms", "3s" } do -- Then the taker's word that it gave up is earlier.
       local c = counters.new { names = ALL, delivery_delay = { ann = delivery_delay }, with = {
-        state_transfer = { mode = "barrier", close_timeout = "1s" } } }
+        state_transfer = { mode = "barrier", drain_timeout = "1s" } } }
       c:start_sender("bob", 5, "1ms")
       c:start_sender("cho", 5, "1ms")
       c.sim:run "100ms"
@@ -133,7 +133,7 @@ describe("state_transfer", function()
       c:quiesce "1min"
       assert.equal(delivery_delay == "300ms", result.ok == true)
       assert.is_false(c.members.ann.barrier.closed)
-      assert.equal(0, tonumber(c.members.ann.check_state.busy))
+      assert.equal(0, tonumber(c.members.ann.check_state.unapplied))
       c:check(ALL)
     end
   end)
@@ -170,7 +170,7 @@ describe("state_transfer", function()
     end)
     while not c.finished do
       c.sim:run "10ms"
-      local ahead = tonumber(c.members.ann.state_transfer.bytes_out) - last
+      local ahead = tonumber(c.members.ann.state_transfer.bytes_sent) - last
       most = math.max(most, ahead)
     end
     assert(steps > 180 and last > 3000000)
@@ -187,7 +187,7 @@ describe("state_transfer", function()
     end })
     local result = c:get("cho", { timeout = "1min" })
     c.sim:run "200ms"
-    assert(tonumber(c.members.ann.state_transfer.bytes_out) <= 256000 + chunks * 16000)
+    assert(tonumber(c.members.ann.state_transfer.bytes_sent) <= 256000 + chunks * 16000)
     c.sim:run "10s"
     assert(result.ok)
     assert.equal(32, chunks)
@@ -198,19 +198,19 @@ describe("what waits for a state", function()
   it("makes senders wait when it is too much, and all of it comes", function()
     counters.each_seed(6, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 400000, write_delay = "100ms",
-        with = { state_transfer = { hold_bytes = "2kB" },
+        with = { state_transfer = { max_buffered_bytes = "2kB" },
           nakack = { window_bytes = "10kB", retransmission = seed % 2 == 0 and "ack" or "nak" },
           stable = { interval = "200ms", max_bytes = "2kB" } } }
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "50ms"
       c:start_sender("bob", 3000, "0ms")
       c.sim:run "500ms"
-      local held = c.members.cho.state_transfer.held.bytes
+      local held = c.members.cho.state_transfer.buffered_bytes.bytes
       assert(held > 2000ULL and held < 20000ULL, tostring(held))
       assert(c.sent.bob < 2500, "bob was not held back")
       c:quiesce "3s"
       assert(result.ok)
-      assert.equal(1, tonumber(c.members.cho.state_transfer.pushed_back))
+      assert.equal(1, tonumber(c.members.cho.state_transfer.backpressure_events))
       assert.equal(3000, c.sent.bob)
       c:check(ALL)
     end)
@@ -292,7 +292,7 @@ describe("a state that does not come", function()
         c.members.cho:on("state_request", nil)
         result = after(c, "dee", { timeout = "10s" })
         assert.equal("refused", result.code)
-        assert.equal(6, tonumber(c.members.dee.state_transfer.asked))
+        assert.equal(6, tonumber(c.members.dee.state_transfer.requests_sent))
         c:check { "ann", "bob", "cho", "dee" }
       end)
     end
@@ -332,7 +332,7 @@ describe("a state that does not come", function()
         assert.equal("timeout", result.code)
         assert.is_nil(c.got.cho)
         c:check(ALL)
-        assert.is_false(c.members.ann.state_transfer.giving)
+        assert.is_false(c.members.ann.state_transfer.providing)
         assert.is_false(c.members.cho.state_transfer.fetching)
         assert.equal(0, tonumber(c.members.ann.nakack.holds))
       end)

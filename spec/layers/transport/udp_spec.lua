@@ -35,14 +35,14 @@ describe("udp, going down", function()
     pour(sim, m.ann, many(100))
     assert.equal(1, m.ann.udp.packets_sent - before)
     assert.same(many(100), m.bob.got)
-    assert.equal(0, m.ann.udp.single)
+    assert.equal(0, m.ann.udp.single_message_packets)
   end)
 
   it("sends one message alone without the wrapping of a list", function()
     local sim, m = members.new({ "ann", "bob" }, { seed = 1, log = 100 })
     sim:run "1ms"
     pour(sim, m.ann, { "hello" })
-    assert.equal(1, m.ann.udp.single)
+    assert.equal(1, m.ann.udp.single_message_packets)
     assert.same({ "hello" }, m.bob.got)
     local packet = dissect.packet(sim:log()[1].bytes)
     assert.is_false(packet.list)
@@ -58,7 +58,7 @@ describe("udp, going down", function()
     assert(#lengths >= 10 and #lengths <= 14, #lengths)
     for _, length in ipairs(lengths) do assert(length <= 2000, length) end
     m.ann.stack.udp.max_packet = "1000B"
-    assert.equal(1000, m.ann.udp.packet_limit.bytes)
+    assert.equal(1000, m.ann.udp.effective_max_packet.bytes)
     pour(sim, m.ann, many(200, 100))
     local after = packets_of(sim, "ann")
     assert(#after - #lengths > 20)
@@ -86,7 +86,7 @@ describe("udp, going down", function()
     assert.is_nil((m.ann:send(("y"):rep(most + 1))))
     sim:run "20ms"
     assert.equal(most, #m.bob.got[1])
-    assert.same({ 1, 0 }, { #m.bob.got, m.ann.udp.too_big })
+    assert.same({ 1, 0 }, { #m.bob.got, m.ann.udp.dropped_too_big })
   end)
 
   it("drops what layers made too large for any packet", function()
@@ -106,7 +106,7 @@ describe("udp, going down", function()
     local large = ("z"):rep(40000)
     pour(sim, m.ann, { large, "b" })
     assert.same({ large, "bb", "b" }, m.bob.got)
-    assert.equal(1, m.ann.udp.too_big)
+    assert.equal(1, m.ann.udp.dropped_too_big)
   end)
 
   it("hands a member its own multicasts once when nobody above does", function()
@@ -115,7 +115,7 @@ describe("udp, going down", function()
     pour(sim, m.ann, many(10))
     pour(sim, m.ann, { "not for me" }, { loopback = false })
     assert.same(many(10), m.ann.got)
-    assert.equal(10, m.ann.udp.looped)
+    assert.equal(10, m.ann.udp.looped_back)
     assert.equal(11, #m.bob.got)
   end)
 
@@ -124,7 +124,7 @@ describe("udp, going down", function()
     sim:run "1ms"
     pour(sim, m.ann, many(10), { to = m.ann.address })
     assert.same(many(10), m.ann.got)
-    assert.equal(10, m.ann.udp.looped)
+    assert.equal(10, m.ann.udp.looped_back)
     assert.equal(0, m.ann.udp.packets_sent)
     assert.same({}, m.bob.got)
   end)
@@ -165,29 +165,29 @@ describe("udp, places", function()
     sim:run "6s"
     local asking = m[other]
     assert.equal(3, #asking:view().members)
-    assert.equal(1, asking.udp.places)
-    local before = asking.udp.asked
+    assert.equal(1, asking.udp.cached_addresses)
+    local before = asking.udp.address_lookups
     pour(sim, asking, many(5), { to = m.cho.address }) -- Its name is unknown, too.
     sim:run "1500ms"
     assert.same({}, m.cho.got)
-    assert(asking.udp.homeless >= 5)
-    assert.equal(1, asking.udp.asked - before)
+    assert(asking.udp.dropped_no_address >= 5)
+    assert.equal(1, asking.udp.address_lookups - before)
     sim:clear(rule)
     sim:run "10s"
     assert.same(many(5), m.cho.got)
-    assert.equal(2, asking.udp.places)
+    assert.equal(2, asking.udp.cached_addresses)
   end)
 
   it("forgets a member that left when nobody has needed it for a while", function()
     local sim, m = members.group({ "ann", "bob" }, { seed = 1 },
       { udp = { logical_addr_cache_expiration = "30s" } })
-    assert.equal(1, m.ann.udp.places)
+    assert.equal(1, m.ann.udp.cached_addresses)
     sim:spawn(function() m.bob:leave() end)
     sim:run "20s"
     assert.equal(1, #m.ann:view().members)
-    assert.equal(1, m.ann.udp.places)
+    assert.equal(1, m.ann.udp.cached_addresses)
     sim:run "3min"
-    assert.equal(0, m.ann.udp.places)
+    assert.equal(0, m.ann.udp.cached_addresses)
   end)
 
   it("names the places it knows", function()
@@ -262,7 +262,7 @@ describe("udp, told something it cannot do", function()
   end)
 
   it("names an address to bind to that is none, and a version that is none", function()
-    assert.matches("udp.bind.*an address such as \"127.0.0.1\"", try { bind = "localhost" })
+    assert.matches("udp.bind_addr.*an address such as \"127.0.0.1\"", try { bind_addr = "localhost" })
     assert.matches("udp.version.*a version such as \"5.5.6\"", try { version = "five" })
   end)
 end)

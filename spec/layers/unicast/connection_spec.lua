@@ -28,7 +28,7 @@ describe("a connection of unicast", function()
   end)
 
   it("goes on after ids have wrapped", group.modes(function()
-    local g = pair { with = { unicast = { first_conn = 32766 } } }
+    local g = pair { with = { unicast = { first_conn_id = 32766 } } }
     for i = 1, 5 do
       g.ann.stack.unicast:close "bob"
       say(g, "ann", "bob", 2 * i - 1, 2 * i)
@@ -94,7 +94,7 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 11, 15)
     g.sim:settle()
     assert.equal(group.sequence(15), g:got "bob")
-    assert.equal(1, g.ann.stack.unicast.firsts_answered)
+    assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
     assert_drained(g)
   end)
 
@@ -109,10 +109,10 @@ describe("a connection of unicast", function()
       if i % 100 == 0 then g.sim:run "190ms" end
     end
     g.sim:run "50ms"
-    assert.equal(4, g.bob.stack.unicast.firsts_sent) -- at 0, 0.5, 1 and 1.5 s
-    assert.equal(64, g.bob.stack.unicast.early)
-    assert.is_true(g.bob.stack.unicast.early_dropped > 0)
-    assert.equal(0, g.ann.stack.unicast.firsts_answered)
+    assert.equal(4, g.bob.stack.unicast.first_seqno_reqs_sent) -- at 0, 0.5, 1 and 1.5 s
+    assert.equal(64, g.bob.stack.unicast.buffered_early)
+    assert.is_true(g.bob.stack.unicast.dropped_early > 0)
+    assert.equal(0, g.ann.stack.unicast.first_seqno_rsps_sent)
   end))
 
   it("is in step again one round trip after the request, with one message resent",
@@ -126,8 +126,8 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 1, 10)
     assert.is_true(await_count(g, "bob", 10) <= 4.5)
     assert.equal(COUNTED, g:got "bob")
-    assert.equal(1, g.bob.stack.unicast.firsts_sent)
-    assert.equal(1, g.ann.stack.unicast.xmits)
+    assert.equal(1, g.bob.stack.unicast.first_seqno_reqs_sent)
+    assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
     g.sim:settle()
     assert_drained(g)
   end))
@@ -144,8 +144,8 @@ describe("a connection of unicast", function()
     assert.equal(0, g.ann.stack.unicast.unacked)
     g.bob.stack.unicast:drop_receiver "ann"
     g.sim:run "300ms"
-    assert.equal(1, g.ann.stack.unicast.firsts_answered)
-    assert.equal(1, g.bob.stack.unicast.receivers)
+    assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
+    assert.equal(1, g.bob.stack.unicast.receive_connections)
     say(g, "ann", "bob", 4, 10)
     assert.is_true(await_count(g, "bob", 10) <= 1.25) -- no further question
     assert.equal(COUNTED, g:got "bob")
@@ -170,8 +170,8 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 4, 6)
     g.sim:settle()
     assert.equal("1 2 3 1 4 5 6", g:got "bob")
-    assert.equal(1, g.bob.stack.unicast.moved)
-    assert.is_true(g.bob.stack.unicast.requests_sent <= 2)
+    assert.equal(1, g.bob.stack.unicast.window_skips)
+    assert.is_true(g.bob.stack.unicast.xmit_reqs_sent <= 2)
     assert_drained(g)
   end))
 
@@ -189,9 +189,9 @@ describe("a connection of unicast", function()
     g.sim:run "500us"
     g.ann.stack.unicast:close "bob"
     g.sim:run "1500us"
-    assert.equal(1, g.bob.stack.unicast.waiting) -- 3, behind 2, which nobody has any more
+    assert.equal(1, g.bob.stack.unicast.buffered) -- 3, behind 2, which nobody has any more
     g.sim:settle()
-    assert.equal(0, g.bob.stack.unicast.receivers)
+    assert.equal(0, g.bob.stack.unicast.receive_connections)
     say(g, "ann", "bob", 4, 5)
     g.sim:settle()
     assert.equal("1 4 5", g:got "bob")
@@ -211,9 +211,9 @@ describe("a connection of unicast", function()
     g.sim:run "50ms"
     g.bob.stack.unicast:drop_receiver "ann"
     g.sim:run "2s"
-    assert.equal(1, g.bob.stack.unicast.firsts_sent)
-    assert.equal(1, g.ann.stack.unicast.firsts_answered)
-    assert.equal(1, g.bob.stack.unicast.early_dropped)
+    assert.equal(1, g.bob.stack.unicast.first_seqno_reqs_sent)
+    assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
+    assert.equal(1, g.bob.stack.unicast.dropped_early)
     assert.equal("1 2 3 4 5", g:got "bob")
     assert_drained(g)
   end)
@@ -229,11 +229,11 @@ describe("a connection of unicast", function()
     g.sim:run "20ms"
     g.bob.stack.unicast:close "ann"
     g.sim:run "2s" -- ann resends its tail all the while
-    assert.equal(0, g.bob.stack.unicast.forgotten)
+    assert.equal(0, g.bob.stack.unicast.receive_connections_closed)
     go = true
     g.sim:run "2s"
     g.sim:settle()
-    assert.equal(1, g.bob.stack.unicast.forgotten)
+    assert.equal(1, g.bob.stack.unicast.receive_connections_closed)
     assert.equal("1 2 3", g:got "bob")
     assert_drained(g)
   end)
@@ -244,7 +244,7 @@ describe("a connection of unicast", function()
     say(g, "ann", "bob", 1, 5)
     g.sim:run "30ms"
     g.bob.stack.unicast:close "ann"
-    assert.equal(1, g.bob.stack.unicast.forgotten)
+    assert.equal(1, g.bob.stack.unicast.receive_connections_closed)
     g.sim:run "3s"
     say(g, "ann", "bob", 6, 10)
     g.sim:run "100ms"
@@ -278,8 +278,8 @@ describe("a connection of unicast", function()
     }
     say(g, "ann", "bob", 1, 3)
     g.sim:run "10s"
-    assert.equal(0, g.ann.stack.unicast.senders)
-    assert.equal(0, g.bob.stack.unicast.receivers)
+    assert.equal(0, g.ann.stack.unicast.send_connections)
+    assert.equal(0, g.bob.stack.unicast.receive_connections)
     say(g, "ann", "bob", 4, 10)
     g.sim:settle()
     assert.equal(COUNTED, g:got "bob")

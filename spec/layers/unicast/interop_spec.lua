@@ -28,18 +28,18 @@ describe("unicast towards a member that is not Neap's", function()
     local unicast = g.bob.stack.unicast
     middle(fay, g.bob.address, 5)
     g.sim:run "100ms"
-    assert.equal(1, unicast.early)
+    assert.equal(1, unicast.buffered_early)
     g.sim:run "5s"
     assert.equal(5, fay.header_counts["unicast send_first"])
-    assert.equal(5, unicast.firsts_sent)
+    assert.equal(5, unicast.first_seqno_reqs_sent)
     assert.equal(0, unicast.syncs_sent)
-    assert.equal(0, unicast.early)
-    assert.equal(1, unicast.early_dropped)
+    assert.equal(0, unicast.buffered_early)
+    assert.equal(1, unicast.dropped_early)
     assert.equal(0, #g.bodies.bob)
     -- The next message begins anew.
     middle(fay, g.bob.address, 6)
     g.sim:run "100ms"
-    assert.equal(6, unicast.firsts_sent)
+    assert.equal(6, unicast.first_seqno_reqs_sent)
     assert.same({}, fay.unknown)
     fay:stop()
   end)

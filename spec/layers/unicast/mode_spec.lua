@@ -135,10 +135,10 @@ describe("a toggle of unicast", function()
     assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
     assert.is_true(select(2, toggle(g, "ann", "ack")))
     assert.equal("ack", select(2, mode_of(g, "bob", "ann")))
-    local followed = g.bob.stack.unicast.toggles_followed
+    local followed = g.bob.stack.unicast.peer_mode_changes
     g.sim:run "2s"
     assert.equal("ack", select(2, mode_of(g, "bob", "ann")))
-    assert.equal(followed, g.bob.stack.unicast.toggles_followed)
+    assert.equal(followed, g.bob.stack.unicast.peer_mode_changes)
     assert.equal("1 2 3", g:got "bob")
   end)
 

@@ -48,8 +48,8 @@ describe("unicast", function()
         say(g, "ann", "bob", 1, 2000)
         g.sim:settle()
         assert.equal(group.sequence(2000), g:got "bob")
-        assert.is_true(unicast(g, "bob").requests_sent < 200)
-        assert.equal(0, g.bob.stack.udp.too_big + g.bob.stack.udp.oversize)
+        assert.is_true(unicast(g, "bob").xmit_reqs_sent < 200)
+        assert.equal(0, g.bob.stack.udp.dropped_too_big + g.bob.stack.udp.oversize)
         assert_drained(g)
         g.sim:close()
       end)
@@ -68,7 +68,7 @@ describe("unicast", function()
       g.sim:settle()
       for _, name in ipairs(g.names) do
         assert.equal(600, #g.bodies[name])
-        assert.equal(0, unicast(g, name).xmits + unicast(g, name).requests_sent)
+        assert.equal(0, unicast(g, name).xmit_rsps_sent + unicast(g, name).xmit_reqs_sent)
         assert.equal(0, unicast(g, name).tail_xmits)
       end
     end)
@@ -108,13 +108,13 @@ describe("unicast", function()
       for _, row in ipairs(g.sim:log()) do
         if row.from == "ann" and row.text:find "unicast data" then copy = row.bytes end
       end
-      local acks, twice = unicast(g, "bob").acks_sent, unicast(g, "bob").twice
+      local acks, twice = unicast(g, "bob").acks_sent, unicast(g, "bob").duplicates
       for _ = 1, 20 do
         g.sim:inject { from = "ann", to = "bob", bytes = copy }
         g.sim:run "100us"
       end
       g.sim:settle()
-      assert.is_true(unicast(g, "bob").twice >= twice + 20)
+      assert.is_true(unicast(g, "bob").duplicates >= twice + 20)
       assert.equal(acks + 1, unicast(g, "bob").acks_sent)
       assert.equal("1 2 3", g:got "bob")
     end
@@ -160,7 +160,7 @@ describe("unicast", function()
     say(g, "ann", "bob", 4, 10)
     g.sim:settle()
     assert.equal("3 4 5 6 7 8 9 10", g:got "bob")
-    assert.equal(1, unicast(g, "bob").early_dropped)
+    assert.equal(1, unicast(g, "bob").dropped_early)
     assert_drained(g)
   end)
 
@@ -271,9 +271,9 @@ describe("ids of connections", function()
     unicast(g, "ann"):close "bob"
     say(g, "ann", "bob", 4, 6)
     g.sim:run "100ms"
-    local forgotten = unicast(g, "bob").forgotten
+    local forgotten = unicast(g, "bob").receive_connections_closed
     unicast(g, "bob"):expire "ann"
-    assert.equal(forgotten + 1, unicast(g, "bob").forgotten)
+    assert.equal(forgotten + 1, unicast(g, "bob").receive_connections_closed)
     g.sim:run "2s"
     assert.equal("1 2 3 4 5 6", g:got "bob")
     assert.is_true(unicast(g, "bob").stale >= 3)

@@ -24,7 +24,7 @@ local function unicast(g, name) return g[name].stack.unicast end
 
 -- Questions that bob has asked, of either kind.
 local function asked(g)
-  return unicast(g, "bob").firsts_sent + unicast(g, "bob").syncs_sent
+  return unicast(g, "bob").first_seqno_reqs_sent + unicast(g, "bob").syncs_sent
 end
 
 local function conn_of(g, name, way)
@@ -54,19 +54,19 @@ for _, kind in ipairs(KINDS) do
       g.bodies.bob = {}
       g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
       unicast(g, "bob"):drop_receiver "ann"
-      local xmits = unicast(g, "ann").xmits
+      local xmits = unicast(g, "ann").xmit_rsps_sent
       say(g, "ann", "bob", 1, 10)
       assert.is_true(await_count(g, "bob", 10) <= 4.25) -- There, gap_delay, there and back.
       assert.equal(COUNTED, g:got "bob")
       g.sim:settle()
       assert.equal(1, asked(g))
-      assert.is_true(unicast(g, "ann").xmits - xmits <= 1)
+      assert.is_true(unicast(g, "ann").xmit_rsps_sent - xmits <= 1)
       assert_drained(g)
     end)
 
     it("is asked for even if nothing that comes early is kept", function()
       group.each_seed(20, function(seed)
-        local g = new(kind, { seed = seed, loss = 0.1, with = { unicast = { early_max = 0 } } })
+        local g = new(kind, { seed = seed, loss = 0.1, with = { unicast = { max_buffered_early = 0 } } })
         say(g, "ann", "bob", 1, 3)
         g.sim:settle()
         g.bodies.bob = {}
@@ -93,8 +93,8 @@ for _, kind in ipairs(KINDS) do
       end
       g.sim:run "50ms"
       assert.equal(4, asked(g)) -- At 0, 0.5, 1 and 1.5 s.
-      assert.equal(64, unicast(g, "bob").early)
-      assert.equal(0, unicast(g, "ann").xmits)
+      assert.equal(64, unicast(g, "bob").buffered_early)
+      assert.equal(0, unicast(g, "ann").xmit_rsps_sent)
       g.sim:clear(rule)
       g.sim:settle()
       g.sim:run "1s"
@@ -131,7 +131,7 @@ for _, kind in ipairs(KINDS) do
       unicast(g, "bob"):drop_receiver "ann"
       unicast(g, "bob"):sync_now "ann"
       g.sim:run "5ms"
-      assert.equal(1, unicast(g, "bob").receivers)
+      assert.equal(1, unicast(g, "bob").receive_connections)
       say(g, "ann", "bob", 4, 10)
       assert.is_true(await_count(g, "bob", 10) <= 1.25) -- No further question.
       assert.equal(COUNTED, g:got "bob")
@@ -213,10 +213,10 @@ for _, kind in ipairs(KINDS) do
       assert.equal("2", g:got "bob")
       unicast(g, "bob"):expire "ann"
       g.sim:run "10ms"
-      assert.equal(0, unicast(g, "bob").forgotten)
+      assert.equal(0, unicast(g, "bob").receive_connections_closed)
       g.sim:clear(rule)
       g.sim:settle()
-      assert.equal(1, unicast(g, "bob").forgotten)
+      assert.equal(1, unicast(g, "bob").receive_connections_closed)
       assert.equal("2 1 3", g:got "bob")
       assert_drained(g)
     end)
@@ -284,7 +284,7 @@ describe("a timestamp", function()
   end))
 
   it("wraps", group.modes(function()
-    local g = new("timestamp", { with = { unicast = { first_stamp = 4294967290,
+    local g = new("timestamp", { with = { unicast = { first_timestamp = 4294967290,
       stable_interval = "5ms" } } })
     for i = 1, 10 do
       say(g, "ann", "bob", i, i)
@@ -383,7 +383,7 @@ describe("a handshake", function()
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "4ms"
     assert.equal(4, unicast(g, "ann").unacked) -- 1 and 2 were reported by the question.
-    assert.equal(3, unicast(g, "bob").waiting)
+    assert.equal(3, unicast(g, "bob").buffered)
     assert.equal(conn_of(g, "ann", "to"), conn_of(g, "bob", "from"))
     g.sim:clear(acks)
     g.sim:clear(gap)
@@ -413,7 +413,7 @@ describe("a handshake", function()
 
   it("goes on when ids wrap, and after many of them", group.modes(function()
     for _, times in ipairs { 5, 200 } do
-      local g = new("handshake", { with = { unicast = { first_conn = 32766 } } })
+      local g = new("handshake", { with = { unicast = { first_conn_id = 32766 } } })
       say(g, "ann", "bob", 1, 2)
       for _ = 1, times do
         unicast(g, "bob"):sync_now "ann"

@@ -44,8 +44,8 @@ describe("unicast", function()
     say(g, "ann", "bob", 4, 10)
     assert.is_true(await_count(g, "bob", 10) <= 4.5) -- 1 on the way, 1 gap_delay, 2 there and back
     assert.equal(COUNTED, g:got "bob")
-    assert.equal(1, g.bob.stack.unicast.requests_sent)
-    assert.equal(1, g.ann.stack.unicast.xmits)
+    assert.equal(1, g.bob.stack.unicast.xmit_reqs_sent)
+    assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
   end)
 
   it("finds a loss at the tail by itself", function()
@@ -87,7 +87,7 @@ describe("unicast", function()
       g.sim:run "1s"
       table.sort(g.bodies.bob)
       assert.equal("1 2", g:got "bob")
-      assert.equal(1, g.bob.stack.unicast.firsts_sent)
+      assert.equal(1, g.bob.stack.unicast.first_seqno_reqs_sent)
       assert_drained(g)
     end
   end)
@@ -182,7 +182,7 @@ describe("unicast", function()
       end)
       g.sim:settle()
       assert.equal(group.sequence(500), g:got "bob")
-      far = far + g.bob.stack.unicast.far
+      far = far + g.bob.stack.unicast.dropped_out_of_window
       assert_drained(g)
     end)
     assert.is_true(far > 0)
@@ -214,7 +214,7 @@ describe("unicast", function()
     end)
     for i = 1, 30 do g.ann:send(i .. ("."):rep(1e6), { to = "bob" }) end
     g.sim:run "2s"
-    assert.is_true(g.bob.stack.unicast.full > 0)
+    assert.is_true(g.bob.stack.unicast.dropped_backpressure > 0)
     go = true
     g.sim:settle()
     assert.equal(group.sequence(30), table.concat(held, " "))

@@ -228,7 +228,7 @@ describe("the end of a channel", function()
     assert.equal(2, #m.ann:view().members)
     assert.same({ nil, "closed" }, { m.bob:send("x", { to = "ann" }) })
     assert.same({ nil, "closed" }, { m.bob:send("x", { to = m.ann.address }) })
-    fails("bob is closed", function() return m.bob.nakack.waiting end)
+    fails("bob is closed", function() return m.bob.nakack.buffered end)
   end)
 
   it("comes to those who wait", function()

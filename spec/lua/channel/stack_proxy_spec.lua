@@ -52,8 +52,8 @@ describe("an attribute", function()
   end)
 
   it("cannot be changed when it is read only, or fixed by the file", function()
-    fails("nakack.waiting cannot be changed while running", function()
-      m.ann.stack.nakack.waiting = 0
+    fails("nakack.buffered cannot be changed while running", function()
+      m.ann.stack.nakack.buffered = 0
     end)
     fails("udp.group cannot be changed while running", function()
       m.ann.stack.udp.group = "239.1.1.1:1"
@@ -152,7 +152,7 @@ describe("stack:set", function()
 
   it("says all that is wrong at once", function()
     local ok, problem = pcall(m.ann.stack.set, m.ann.stack, {
-      stable = { intervall = "5s", desired_avg_gossip = "5s", bytes = 7 }, nakak = {},
+      stable = { intervall = "5s", desired_avg_gossip = "5s", bytes_since_vote = 7 }, nakak = {},
       fd_all = { timeout = "many" },
     })
     assert.is_false(ok)
@@ -161,7 +161,7 @@ describe("stack:set", function()
       'fd_all.timeout: cannot read "many" as a time', "no layer called 'nakak' (did you mean",
       "no parameter 'desired_avg_gossip' (did you mean 'interval'?)",
       "no parameter 'intervall' (did you mean 'interval'?)",
-      "stable.bytes cannot be changed while running: it is a gauge",
+      "stable.bytes_since_vote cannot be changed while running: it is a gauge",
     } do assert.truthy(problem:find(text, 1, true), problem) end
   end)
 
@@ -248,7 +248,7 @@ describe("stack:undo", function()
     m.ann.nakack.retransmission = "ack"
     assert.is_true(m.ann.stack:undo())
     assert.equal("nak", m.ann.nakack.retransmission)
-    assert.equal(2, m.ann.nakack.toggles)
+    assert.equal(2, m.ann.nakack.mode_changes)
   end)
 
   it("stays in the journal, which is bounded", function()
@@ -312,7 +312,7 @@ describe("a stack", function()
 
   it("gives its gauges and counters as numbers and quantities", function()
     local metrics = m.ann.stack:metrics()
-    assert.equal(0, metrics.nakack.waiting)
+    assert.equal(0, metrics.nakack.buffered)
     assert.is_true(metrics.udp.messages_sent > 0)
     assert.is_nil(metrics.stable.interval)
   end)

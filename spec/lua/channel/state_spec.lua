@@ -47,7 +47,7 @@ describe("get_state", function()
   it("asks nobody when its time cannot be read, and has no limit with 0", function()
     local g = state_group.new {}
     assert.is_false((g:call(function() return pcall(g.bob.get_state, g.bob, { timeout = "" }) end)))
-    assert.equal(0, g.bob.state_transfer.asked)
+    assert.equal(0, g.bob.state_transfer.requests_sent)
     state_group.assert_transferred(g, state_group.get(g, "bob", { timeout = 0 }))
   end)
 

@@ -45,7 +45,7 @@ describe("neap help", function()
   it("says under which conditions a promise is needed or broken", function()
     has(neap "help nakack", "hears: view, stable (if retransmission = nak and "
       .. "resend_last_seqno_max_times is not 0 and force = false), ")
-    has(neap "help dupl", "breaks: mcast_fifo ucast_fifo total (if honest = true)\n")
+    has(neap "help dupl", "breaks: mcast_fifo ucast_fifo total (if declare_breaks = true)\n")
   end)
 
   it("answers an unknown word with the nearest one", function()
@@ -75,7 +75,7 @@ return stack "wrong" {
   nakcak {},
   gms { join_timeout = 500 },
   stable { intervall = "5s" },
-  udp { ttl = 900 },
+  udp { ip_ttl = 900 },
 }
 ]])
     local text, code = neap("check " .. path)
@@ -83,7 +83,7 @@ return stack "wrong" {
     has(text, path .. ":3: no layer called 'nakcak' (did you mean 'nakack'?)")
     has(text, path .. ":4: gms.join_timeout:")
     has(text, path .. ":5: stable has no parameter 'intervall' (did you mean 'interval'?)")
-    has(text, path .. ":6: udp.ttl: 900 is outside")
+    has(text, path .. ":6: udp.ip_ttl: 900 is outside")
   end)
 
   it("says what is missing below a layer", function()

@@ -27,7 +27,7 @@ describe("stable and its Lua twin #once", function()
         g.sim:run "10s"
         for _, name in ipairs(g.names) do
           assert.equal(60, #g.bodies[name])
-          assert(g[name].stable.stabilities + g[name].stable.rounds > 5)
+          assert(g[name].stable.stability_received + g[name].stable.rounds > 5)
         end
         assert.is_true(voting.all_purged(g))
         -- Whoever is the coordinator goes, and the next one, of the other kind, takes over.

@@ -64,7 +64,7 @@ describe("a witness", function()
   end)
 
   it("samples the attributes that it was asked for, and says what nobody has", function()
-    local sim, members = group(options { report = { "nakack.sent", "nakack.waiting",
+    local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
       "nakack.wating", "nope.x" } })
     for _ = 1, 20 do
       members.ann:send "x"
@@ -80,7 +80,7 @@ describe("a witness", function()
     local sent = found["nakack.sent"]
     assert(sent.counter and sent.asked.problem == "" and sent.asked.doc:find "multicasts")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
-    assert.equal(false, found["nakack.waiting"].counter)
+    assert.equal(false, found["nakack.buffered"].counter)
     assert.equal("nakack has no attribute 'wating' (did you mean 'waiting'?)",
       found["nakack.wating"].asked.problem)
     assert.equal("no stack has nope.x", found["nope.x"].asked.problem)

@@ -85,7 +85,7 @@ describe("a scenario", function()
       schedule = { { "send", "ann", "first" }, { "send", "ann", "second" } },
       with = { nakack = { retransmission = "ack" } },
       eventually = { ["all is reported"] = function(m)
-        return not m.ann or m.ann.nakack.window_stored == 0
+        return not m.ann or m.ann.nakack.retained == 0
       end },
     }
     assert.truthy(failed.text:find "why: .*bob has ann#%d+ and has not returned", failed.text)

@@ -74,8 +74,8 @@ describe("a stack file", function()
 
   it("says what a value should have been", function()
     local problem = only_problem(
-      'return stack "x" { "S.",\n  fifo { patience = "20 parsecs" }, udp {} }')
-    assert.equal('mine.lua:2: fifo.patience: cannot read "20 parsecs" as a time such as "50ms"',
+      'return stack "x" { "S.",\n  fifo { gap_timeout = "20 parsecs" }, udp {} }')
+    assert.equal('mine.lua:2: fifo.gap_timeout: cannot read "20 parsecs" as a time such as "50ms"',
       problem)
   end)
 
@@ -83,7 +83,7 @@ describe("a stack file", function()
     local problems = problems_of [[
 return stack "x" { "S.",
   fifi {},
-  fifo { windw = 5, patience = 20, window = 5000 },
+  fifo { windw = 5, gap_timeout = 20, window = 5000 },
   gms { join_timeout = "${HOME}" },
   udp { group = 7 },
 }]]
@@ -181,8 +181,8 @@ return stack "x" { "S.", udp {} }]]))
   end)
 
   it("reads a text to its end", function()
-    assert.equal('mine.lua:2: fifo.patience: "5ms\\0junk" has a zero byte',
-      only_problem 'return stack "x" { "S.",\n  fifo { patience = "5ms\\0junk" }, udp {} }')
+    assert.equal('mine.lua:2: fifo.gap_timeout: "5ms\\0junk" has a zero byte',
+      only_problem 'return stack "x" { "S.",\n  fifo { gap_timeout = "5ms\\0junk" }, udp {} }')
     assert.truthy(only_problem 'return stack "x" { "S.",\n  fifo { ["window\\0"] = 8 }, udp {} }'
       :match "^mine.lua:2: a setting's name has no zero bytes")
   end)

@@ -175,9 +175,9 @@ function LAYERS.delay(member, options)
 end
 
 function LAYERS.dupl(member, options)
-  local before = member.dupl.doubled_up + member.dupl.doubled_down
+  local before = member.dupl.copies_up + member.dupl.copies_down
   member.stack:set { dupl = { when = format.arguments(options), up = 1, down = 1 } }
-  return function() return member.dupl.doubled_up + member.dupl.doubled_down - before end,
+  return function() return member.dupl.copies_up + member.dupl.copies_down - before end,
     ended(member, "dupl")
 end
 
