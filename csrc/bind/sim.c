@@ -312,6 +312,17 @@ static int sim_log(lua_State *L)
   return 1;
 }
 
+/* core.sim_summarize(world, bytes): see neap_sim_summarize and neap_bind_push_result. */
+static int sim_summarize(lua_State *L)
+{
+  struct neap_world *world = world_of(L);
+  struct neap_result result = {0};
+  size_t len;
+  const char *bytes = luaL_checklstring(L, 2, &len);
+  neap_sim_summarize(world, (const uint8_t *)bytes, (uint32_t)len, &result);
+  return neap_bind_push_result(L, 0, &result);
+}
+
 static int sim_log_count(lua_State *L)
 {
   lua_pushinteger(L, (lua_Integer)neap_sim_log_count(world_of(L)));
@@ -347,6 +358,7 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_know", sim_know},
   {"sim_counts", sim_counts},
   {"sim_log", sim_log},
+  {"sim_summarize", sim_summarize},
   {"sim_log_count", sim_log_count},
   {"sim_log_start", sim_log_start},
   {NULL, NULL},

@@ -7,6 +7,7 @@
 #include "sim/net.h"
 
 #include "base/text.h"
+#include "core/result.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
@@ -59,16 +60,32 @@ const struct neap_msg *neap_sim_read_next(struct sim *sim, struct reading *readi
 
 /* ---- for a person ---- */
 
+/* Facts about one message, collected while its description is written. */
+struct summary {
+  struct neap_result *types; /* Borrowed. Receives the header types; may be NULL. */
+  size_t headers_len, prefix_len;
+  uint64_t seqno; /* Valid if prefix_len is not 0. */
+};
+
 static void add_number(struct neap_text *text, const struct neap_header *header,
-  const struct neap_field *field, const void *head)
+  const struct neap_field *field, const void *head, struct summary *summary)
 {
   if (!neap_field_is_number(field->type)) return;
   int64_t number = neap_field_number(field, head);
   const char *word = strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
-  if (word)
+  if (word) {
     neap_text_add(text, " %s", word);
-  else
-    neap_text_add(text, " %s=%" PRId64, field->name, number);
+    /* An extension header has the same name as the header that it extends. */
+    if (summary->types && header->protocol < NEAP_EXT_HEADERS)
+      neap_result_string(summary->types, header->name, word);
+    return;
+  }
+  neap_text_add(text, " %s=", field->name);
+  if (!summary->prefix_len && !strcmp(field->name, "seqno")) {
+    summary->prefix_len = text->len;
+    summary->seqno = (uint64_t)number;
+  }
+  neap_text_add(text, "%" PRId64, number);
 }
 
 /* What a request asks for: "asks 5 7..9". */
@@ -95,7 +112,8 @@ static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
   }
 }
 
-static void add_message(struct sim *sim, struct neap_text *text, const struct reading *reading)
+static void add_message(
+  struct sim *sim, struct neap_text *text, const struct reading *reading, struct summary *summary)
 {
   const struct neap_msg *m = sim->scratch;
   bool any = false;
@@ -109,8 +127,9 @@ static void add_message(struct sim *sim, struct neap_text *text, const struct re
     neap_text_add(text, "%s%s", any ? ", " : "", header->name);
     any = true;
     for (unsigned f = 0; f < count; f++)
-      if (neap_field_present(&fields[f], head)) add_number(text, header, &fields[f], head);
+      if (neap_field_present(&fields[f], head)) add_number(text, header, &fields[f], head, summary);
   }
+  summary->headers_len = text->len;
   struct neap_seqnos asked;
   if (neap_seqnos_of(&asked, m))
     add_seqnos(text, &asked);
@@ -128,9 +147,34 @@ const char *neap_sim_describe(
   if (neap_sim_read(sim, &reading, at, len)) {
     for (; neap_sim_read_next(sim, &reading); any = true) {
       if (any) neap_text_add(&text, " | ");
-      add_message(sim, &text, &reading);
+      add_message(sim, &text, &reading, &(struct summary){0});
     }
   }
   if (!any) neap_text_add(&text, "%u bytes of no known kind", len);
   return out;
+}
+
+void neap_sim_summarize(
+  struct neap_world *world, const uint8_t *at, uint32_t len, struct neap_result *result)
+{
+  struct sim *sim = neap_sim_of(world);
+  struct reading reading;
+  neap_result_list(result, NULL);
+  if (!neap_sim_read(sim, &reading, at, len)) return;
+  while (neap_sim_read_next(sim, &reading)) {
+    char buffer[1024];
+    struct neap_text text = neap_text_of(buffer, sizeof buffer);
+    struct summary summary = {.types = result};
+    neap_result_record(result, NULL);
+    neap_result_record(result, "types");
+    add_message(sim, &text, &reading, &summary);
+    neap_result_end(result);
+    neap_result_string(result, "text", buffer);
+    neap_result_uint(result, "headers_len", summary.headers_len);
+    if (summary.prefix_len) {
+      neap_result_uint(result, "seqno", summary.seqno);
+      neap_result_uint(result, "prefix_len", summary.prefix_len);
+    }
+    neap_result_end(result);
+  }
 }

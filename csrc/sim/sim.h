@@ -186,6 +186,16 @@ void neap_sim_log_start(struct neap_world *world, uint32_t packets);
 const char *neap_sim_describe(
   struct neap_world *world, const uint8_t *at, uint32_t len, char *text, size_t size);
 
+/* Appends a list with one record per message of the packet at `at` to `result`:
+ *   text         the description that neap_sim_describe gives for the message
+ *   headers_len  length of the part of `text` that describes the headers
+ *   types        the type name of each header that has one, by header name
+ *   seqno        the first seqno in the headers, if any
+ *   prefix_len   length of the part of `text` before the digits of that seqno */
+struct neap_result;
+void neap_sim_summarize(
+  struct neap_world *world, const uint8_t *at, uint32_t len, struct neap_result *result);
+
 /* The registry that knows every header of this world: to decode what the log holds. */
 const struct neap_registry *neap_sim_registry(const struct neap_world *world);
 

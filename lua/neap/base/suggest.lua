@@ -17,8 +17,17 @@ end
 ---@param candidates string[]|string a list, or names separated by spaces
 ---@return string suffix " (did you mean 'x'?)", or "" if no candidate is similar
 function suggest.nearest(name, candidates)
+  local similar = suggest.find(name, candidates)
+  return similar and (" (did you mean '%s'?)"):format(similar) or ""
+end
+
+--- Returns the candidate that is most similar to `name`.
+---@param name any
+---@param candidates string[]|string
+---@return string|nil similar nil if no candidate is similar enough
+function suggest.find(name, candidates)
   C.neap_bind_nearest(tostring(name), join(candidates), buffer, ffi.sizeof(buffer))
-  return buffer[0] == 0 and "" or (" (did you mean '%s'?)"):format(ffi.string(buffer))
+  return buffer[0] ~= 0 and ffi.string(buffer) or nil
 end
 
 --- Like nearest(), but lists all candidates if none is similar. Use it for short lists.

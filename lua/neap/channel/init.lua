@@ -405,9 +405,10 @@ end
 
 -- A layer in Lua raised: the stack stands still, so that one can look at it.  Nobody waits for it
 -- any more.
-function Channel:on_layer_failure(text)
+function Channel:on_layer_failure(text, layer)
   local inside = self[PRIVATE]
   inside.broken = text
+  inside.failed_layer = layer
   inside.sending:reset("closed", text)
   inside.calls:reset("closed", text)
   inside.state:reset("closed", text)

@@ -92,7 +92,7 @@ local function nothing_fails(path, case, player)
       :format(text, case.reloaded)
   end
   if not player.raised then return text end
-  local whose = player.raised.text:find "layer [%w_]+ stopped its stack" and "a layer's"
+  local whose = player.sim.world.has_failed_layer and "a layer's"
     or "the program's own, which only the program raises"
   return ("%s\nthe error of then is %s: %s\n"
     .. "what led to it: neap replay %s --until %s"):format(text, whose,

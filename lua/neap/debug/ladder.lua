@@ -19,7 +19,7 @@ local ladder = {}
 local LANE = 8
 local LANES = 8 -- at most
 local DEFAULT = 30
-local TEXT_MAX = 4095 -- sim_log's text; longer ones are cut
+local MAX_ENTRIES = 64 -- Limits the length of the line for a large bundle.
 local LATE = 2 -- so many times what half of all packets take at most
 
 local KINDS = { last = "number", layer = "string", member = "string" }
@@ -103,28 +103,24 @@ local function arrow(group, names, lanes)
   return table.concat(cells)
 end
 
--- "nakack msg seqno=1, 2 B | nakack msg seqno=2, 2 B | ..." becomes one entry with a count.
-local function short(text)
-  local parts, out = {}, {}
-  if #text >= TEXT_MAX then text = text:gsub(" | [^|]*$", " | ...") end
-  for part in (text .. " | "):gmatch "(.-) | " do parts[#parts + 1] = part end
-  local index = 1
-  while index <= #parts do
-    local stem, first, rest = parts[index]:match "^(.-seqno=)(%d+)(.*)$"
-    local last, upto = first, index
-    while stem and parts[upto + 1] do
-      local next_stem, seqno = parts[upto + 1]:match "^(.-seqno=)(%d+)"
-      if next_stem ~= stem or tonumber(seqno) ~= tonumber(last) + 1 then break end
-      last, upto = seqno, upto + 1
+local function prefix(message) return message.seqno and message.text:sub(1, message.prefix_len) end
+
+-- Describes a packet. Messages of one kind with consecutive seqnos are combined into one entry.
+local function describe(packet)
+  local messages, entries, index = packet.summaries, {}, 1
+  while messages[index] and #entries < MAX_ENTRIES do
+    local first, count = messages[index], 1
+    for i = index + 1, first.seqno and #messages or 0 do
+      local message = messages[i]
+      if prefix(message) ~= prefix(first) or message.seqno ~= first.seqno + count then break end
+      count = count + 1
     end
-    if upto > index then
-      out[#out + 1] = ("%s%s..%s (%d messages)"):format(stem, first, last, upto - index + 1)
-    else
-      out[#out + 1] = stem and stem .. first .. rest or parts[index]
-    end
-    index = upto + 1
+    entries[#entries + 1] = count == 1 and first.text or ("%s%d..%d (%d messages)"):format(
+      prefix(first), first.seqno, first.seqno + count - 1, count)
+    index = index + count
   end
-  return table.concat(out, " | ")
+  if messages[index] or messages.truncated then entries[#entries + 1] = "..." end
+  return entries[1] and table.concat(entries, " | ") or packet.text
 end
 
 -- How long packets take as a rule: as half of them do, at most.
@@ -137,27 +133,26 @@ local function usual_time(rows)
   return times[math.ceil(#times / 2)] or 0
 end
 
--- What the messages of a repair are, by what stands in the text of a packet.
-local ROLES = {
-  { "^nakack highest", "announcement" }, { " nakack highest", "announcement" },
-  { "xmit_req", "request" }, { "xmit_rsp", "repair" },
-}
-
-local function role(text)
-  for _, row in ipairs(ROLES) do
-    if text:find(row[1]) then return row[2] end
+-- Returns the role of a packet in retransmission, or nil if it has none.
+local function role(packet)
+  local has = {}
+  for _, message in ipairs(packet.summaries) do
+    for _, name in pairs(message.types) do has[name] = true end -- any order: builds a set
   end
+  return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"
 end
 
 -- What a rule took out of this copy, if another one has it.
 local function taken(row, rows)
   local there, missing = {}, {}
-  for part in (row.text .. " | "):gmatch "(.-) | " do there[part] = true end
+  for _, part in ipairs(row.summaries) do there[part.text] = true end
   for _, other in ipairs(rows) do
     if other.sent == row.sent and other.from == row.from and other.multicast and not other.ruled
       and other.to ~= row.to then
-      for part in (other.text .. " | "):gmatch "(.-) | " do
-        if not there[part] then missing[#missing + 1] = part:gsub(", %d+ B$", "") end
+      for _, part in ipairs(other.summaries) do
+        if not there[part.text] then
+          missing[#missing + 1] = part.text:sub(1, part.headers_len)
+        end
       end
       break
     end
@@ -168,10 +163,7 @@ end
 
 -- What happened to one copy of a packet, if it is worth a word.
 local function remark(row, usual, rows)
-  if row.lost then
-    return row.lost:find "^lost" and row.lost or row.lost:find "^dropped" and row.lost
-      or "lost, " .. row.lost
-  end
+  if row.lost then return row.lost end
   local late = row.arrives and row.arrives - row.sent > usual * LATE
   local arrival = late and ("arrives at %.1f"):format(row.arrives / 1e6)
   if row.ruled and late then return "delayed by a rule, " .. arrival end
@@ -197,7 +189,7 @@ local function remarks(group, usual, rows)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > LANES then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local what = role(group[1].text)
+  local what = role(group[1])
   if what then table.insert(list, 1, what) end
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
@@ -225,7 +217,7 @@ function ladder.text(rows, members, options)
   for index = first, #groups do
     local group = groups[index]
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
-      ends(group[1], own) .. short(group[1].text), remarks(group, usual, rows))
+      ends(group[1], own) .. describe(group[1]), remarks(group, usual, rows))
   end
   if #groups == 0 then
     out[#out + 1] = ("%10s  %s"):format("", #rows == 0 and "nothing was sent"

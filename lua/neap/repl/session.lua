@@ -177,8 +177,8 @@ end
 -- What may have been meant by a name that nobody knows; "" for one that is known elsewhere.
 local function near(self, name)
   if gone(self, name) then return gone(self, name) end
-  local close = suggest.nearest(name, complete.known(self))
-  return close:match "'(.*)'" == name and "" or close
+  local known = complete.known(self)
+  return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
 end
 
 -- A problem as it is read at a prompt: the place says nothing when the chunk is one line, and the

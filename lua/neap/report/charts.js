@@ -273,7 +273,7 @@ function viewPieces() {
     if (!own || !["view", "kill", "end"].includes(mark.kind)) continue;
     if (own.length) own.at(-1).to ??= mark.time;
     if (mark.kind === "view") {
-      own.push({ from: mark.time, to: null, id: mark.text.split(":")[0], text: mark.text });
+      own.push({ from: mark.time, to: null, id: mark.label, text: mark.text });
     }
   }
   return pieces;

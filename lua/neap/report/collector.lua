@@ -58,13 +58,13 @@ local function own_of(channel) return channel[PRIVATE] end
 -- ---- marks --------------------------------------------------------------------------------------
 
 -- Something happened, at a member or everywhere (nil).
-function Witness:mark(kind, member, text)
+function Witness:mark(kind, member, text, label)
   if #self.marks >= MARKS_MAX then
     self.marks_left_off = self.marks_left_off + 1
     return
   end
   table.insert(self.marks, { time = self.world:now(), kind = kind, member = member,
-    text = (text or ""):sub(1, TEXT_MAX) })
+    text = (text or ""):sub(1, TEXT_MAX), label = label })
 end
 
 local function shown(value)
@@ -214,7 +214,8 @@ end
 
 function Witness:view(channel, view)
   local row = self.by_name[channel.name]
-  self:mark("view", channel.name, ("%s: %s"):format(view.id, table.concat(view.members, " ")))
+  self:mark("view", channel.name, ("%s: %s"):format(view.id, table.concat(view.members, " ")),
+    view.id)
   if row then row.view = view.id end
 end
 
@@ -281,9 +282,15 @@ function Witness:read_journal(channel)
     local text = entry_text(channel, entry)
     if row and not self.journaled[key] and #self.set < MARKS_MAX then
       self.journaled[key] = true
-      local kind = text:find("retransmission", 1, true) and "toggle" or "setting"
+      local label
+      for _, change in ipairs(entry) do
+        if change.name == "retransmission" and not label then
+          label = ("%s: %s \u{2192} %s"):format(change.layer, change.from_text, change.to_text)
+        end
+      end
+      local kind = label and "toggle" or "setting"
       table.insert(self.set, { time = entry.time, kind = kind, member = channel.name,
-        text = text:sub(1, TEXT_MAX) })
+        text = text:sub(1, TEXT_MAX), label = label })
     end
   end
 end
@@ -295,6 +302,7 @@ local function read_drops(witness)
   local rows, _, more = core.tap_take(witness.world.handle, witness.tap)
   for _, row in ipairs(rows) do
     table.insert(witness.drops, { time = row.time, kind = "dropped", member = row.member,
+      label = "by " .. row.layer,
       text = ("by %s: %s%s from %s"):format(row.layer, row.what,
         row.seqno and " " .. row.seqno or "", row.from or "a stranger") })
   end

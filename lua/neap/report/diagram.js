@@ -350,16 +350,13 @@ function drawMark(mark, y, words) {
 // The few words of a mark that stand in the picture.
 function markWords(mark) {
   if (mark.kind === "view") {
-    const id = mark.text.split(":")[0];
+    const id = mark.label;
     return laneGap() < 140 ? id.replace(/^.*\|/, "|") : `view ${id}`;
   }
-  if (mark.kind === "toggle") {
-    const [, layer, from, to] = mark.text.match(/(\w+)\.retransmission (\w+) -> (\w+)/) || [];
-    return layer ? `${layer}: ${from} \u2192 ${to}` : "toggle";
-  }
+  if (mark.kind === "toggle") return mark.label;
   if (mark.kind === "kill") return "killed";
   if (mark.kind === "end") return "closed";
-  if (mark.kind === "dropped") return `dropped ${mark.text.split(":")[0]}`;
+  if (mark.kind === "dropped") return `dropped ${mark.label}`;
   if (mark.kind === "warning") return mark.text;
   return mark.lane < 0 ? `${mark.kind} ${mark.text}` : mark.kind;
 }

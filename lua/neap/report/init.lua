@@ -127,7 +127,8 @@ end
 local function mark_rows(witness, lane_of)
   local rows = {}
   for index, mark in ipairs(witness:all_marks()) do
-    rows[index] = { mark.time, mark.kind, mark.member and lane_of[mark.member] or -1, mark.text }
+    rows[index] = { mark.time, mark.kind, mark.member and lane_of[mark.member] or -1, mark.text,
+      mark.label }
   end
   return rows
 end

@@ -134,7 +134,8 @@ const packets = unpack(run.packets, run.strings);
 const arrows = arrowsOf(packets);
 const carriers = carriersOf(packets);
 const deliveries = deliveriesOf(run.deliveries);
-const marks = run.marks.map(([time, kind, lane, text]) => ({ time, kind, lane, text }));
+const marks = run.marks.map(([time, kind, lane, text, label]) =>
+  ({ time, kind, lane, text, label }));
 
 // ---- what is shown ------------------------------------------------------------------------------
 

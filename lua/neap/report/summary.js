@@ -25,7 +25,7 @@ function tile(name, value, more, tone) {
 // "by third", once for each layer that dropped something.
 function droppers() {
   const drops = marks.filter((mark) => mark.kind === "dropped");
-  return [...new Set(drops.map((mark) => mark.text.split(":")[0]))];
+  return [...new Set(drops.map((mark) => mark.label))];
 }
 
 function lostText() {

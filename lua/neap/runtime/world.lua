@@ -243,7 +243,8 @@ local function report_layer_failures(world)
     local failure = table.remove(world.layer_failures, 1)
     local channel = world.channels[failure.channel]
     local text = ("layer %s stopped its stack: %s"):format(failure.layer, failure.text)
-    if channel then channel:on_layer_failure(text) else world:report_error(text) end
+    world.has_failed_layer = true
+    if channel then channel:on_layer_failure(text, failure.layer) else world:report_error(text) end
   end
 end
 

@@ -8,6 +8,7 @@ local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
+local decode_result = require("neap.runtime.result").decode
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -143,7 +144,7 @@ end
 
 local function code_of(code)
   if code >= 0 then return true end
-  local C, ffi = require "neap.base.cdef", require "ffi"
+  local ffi = require "ffi"
   return nil, ffi.string(C.neap_bind_code_text(code))
 end
 
@@ -357,7 +358,13 @@ function Sim:counts() return core.sim_counts(self.handle) end
 -- The packets that were remembered (neap.sim { log = 1000 }), oldest first.
 function Sim:log()
   local rows = {}
-  for row = 1, core.sim_log_count(self.handle) do rows[row] = core.sim_log(self.handle, row) end
+  local summaries = {} -- By packet content, so that the copies of a multicast are decoded once.
+  for row = 1, core.sim_log_count(self.handle) do
+    local packet = core.sim_log(self.handle, row)
+    packet.summaries = summaries[packet.bytes]
+      or decode_result(core.sim_summarize(self.handle, packet.bytes))
+    rows[row], summaries[packet.bytes] = packet, packet.summaries
+  end
   return rows
 end
 
