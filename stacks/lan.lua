@@ -1,4 +1,4 @@
--- lan: what a group on one network wants.  Stays on this host until `udp.bind_addr` names an interface.
+-- The default stack for a LAN. It binds to loopback unless udp.interface or udp.bind_addr is set.
 
 return stack "lan" {
   "Reliable messages in a group on one network, with views and synchronous sends.",

@@ -58,7 +58,7 @@ return {
       from = [[if (event.answered && event.digest && (event.flag || !whole)) return
         event.digest;]],
       to = [[for (uint32_t i = 0; true && event.digest && i < event.digest->count; i++)
-        event.digest->rows[i].delivered = event.digest->rows[i].received; if
+        event.digest->entries[i].delivered = event.digest->entries[i].received; if
         (event.answered && event.digest && (event.flag || !whole)) return event.digest;]] },
   },
   ["csrc/core/engine.c"] = {
@@ -91,10 +91,10 @@ return {
   },
   ["csrc/core/window.c"] = {
     { id = 801, specs = { "core/window_spec" }, asserts = true,
-      from = "if (after(seqno, w->hd)) w->hd = seqno;",
+      from = "if (neap_seqno_after(seqno, w->hd)) w->hd = seqno;",
       to = "" },
     { id = 802, specs = { "core/window_spec" }, asserts = true,
-      from = "if (after(seqno, w->high)) w->high = seqno; if (distance",
+      from = "if (neap_seqno_after(seqno, w->high)) w->high = seqno; if (distance",
       to = "w->high = seqno + w->size; if (distance" },
     { id = 803, specs = { "core/window_spec" }, asserts = true,
       from = "w->bytes -= m->len;",
@@ -249,7 +249,7 @@ return {
   },
   ["csrc/layers/fault/dupl.c"] = {
     { id = 1112, specs = { "layers/fault/dupl_spec" },
-      from = "struct neap_msg *copy = neap_msg_clone(m); copy->ticket = 0;",
+      from = "struct neap_msg *copy = neap_msg_clone(m); copy->request_id = 0;",
       to = "struct neap_msg *copy = neap_msg_clone(m);" },
   },
   ["csrc/layers/fault/selector.c"] = {
@@ -442,7 +442,7 @@ return {
     { id = 1162, specs = { "layers/gms/messages_spec", "scenarios/coordinator_leaves_spec" },
       from = "read_own(g, m, digest);",
       to = [[read_own(g, m, digest); for (uint32_t i = 0; i < digest->count; i++)
-        digest->rows[i].delivered++;]] },
+        digest->entries[i].delivered++;]] },
   },
   ["csrc/layers/gms/leave.c"] = {
     { id = 505, specs = { "layers/gms/leave_spec" },
@@ -479,8 +479,8 @@ return {
       from = "peer->self || (peer->name[0] && p && p->located)",
       to = "peer->self || (peer->name[0] && (p || !p))" },
     { id = 991, specs = { "layers/gms/join_spec" }, asserts = true,
-      from = "g->layer.attends = g->naming || !g->risen;",
-      to = "g->layer.attends = false;" },
+      from = "g->layer.bypass_disabled = g->naming || !g->risen;",
+      to = "g->layer.bypass_disabled = false;" },
   },
   ["csrc/layers/gms/view.c"] = {
     { id = 503, specs = { "layers/gms/view_spec" },
@@ -828,7 +828,7 @@ return {
       to = "(struct row){row->received, row->received}" },
     { id = 978, specs = { "layers/check/check_spec" },
       output = "has promised it from",
-      from = [[if (cap && later(s->read[i].low, cap->delivered)) s->read[i].low =
+      from = [[if (cap && neap_seqno_after(s->read[i].low, cap->delivered)) s->read[i].low =
         cap->delivered;]],
       to = "(void)cap;" },
     { id = 981, specs = { "layers/stable/stable_spec" },
@@ -841,7 +841,7 @@ return {
       from = "} else if (head && neap_stable_suspended(s)) {",
       to = "} else if (head && !s) {" },
     { id = 984, specs = { "layers/stable/stable_spec", "layers/check/check_spec" },
-      from = "if (!s->votes || later(s->sums[i].low, read->low)) {",
+      from = "if (!s->votes || neap_seqno_after(s->sums[i].low, read->low)) {",
       to = "if (!s->votes) {" },
     { id = 985, specs = { "layers/stable/stable_spec" },
       from = "if (s->max_bytes || !s->repeating) return;",

@@ -35,7 +35,7 @@ end
 describe("H08", function()
   it("raises in assert, or says who is missing, after 3 s; late answers change nothing", function()
     both_modes(function(seed, mode)
-      local g = new(seed, mode, { ids = 64 })
+      local g = new(seed, mode, { num_ids = 64 })
       g.sim:pause "cho"
       local raised, took, result
       g:call(function()

@@ -45,7 +45,9 @@ local function story(seed, multicast, mode)
   assert.equal(accepted, arrived.ann + arrived.bob)
   local flow = g.ann.stack[multicast and "mfc" or "ufc"]
   assert.is_true(flow.blocked > 0)
-  if seed % 2 == 1 then assert.equal(0, flow.credit_requests_sent) end -- nobody waited for max_block_time
+  if seed % 2 == 1 then
+    assert.equal(0, flow.credit_requests_sent) -- nobody waited for max_block_time
+  end
   g.sim:close()
   return refused
 end

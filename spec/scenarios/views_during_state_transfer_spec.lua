@@ -9,7 +9,8 @@ local ALL = { "ann", "bob", "dee", "eve" }
 local function story(seed, mode, waits)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
     write_delay = waits,
-    with = { state_transfer = { mode = mode, window_bytes = "10kB" }, stable = { interval = "200ms" },
+    with = { state_transfer = { mode = mode, window_bytes = "10kB" },
+      stable = { interval = "200ms" },
       nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
       fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }
   c.sim:set { capacity = "100kB" }

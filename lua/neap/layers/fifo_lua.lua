@@ -120,6 +120,7 @@ return neap.layer "fifo_lua" {
     for p in self:peers() do
       assert(not p.slot[p.next], "a message that could rise is waiting")
     end
-    assert(self.buffered == 0 or self:waiting(skip_gaps), "messages wait behind a gap nobody watches")
+    assert(self.buffered == 0 or self:waiting(skip_gaps),
+      "messages wait behind a gap nobody watches")
   end,
 }

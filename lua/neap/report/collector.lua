@@ -12,6 +12,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
@@ -128,6 +129,7 @@ end
 -- What a stack says of an attribute that was asked for: its kind, unit and doc, or what is wrong.
 local function learn(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
+  name = aliases.resolve(aliases.attributes[ffi.string(class.name)], name)
   local known, found = {}, nil
   for _, row in ipairs(require("neap.channel.stack_proxy").describe(class)) do
     known[#known + 1] = row.name

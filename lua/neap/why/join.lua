@@ -122,7 +122,7 @@ function join.explain(scene, channel)
   strange(scene, channel, answer)
   if not scene.sim and #answer.try == 0 then
     answer:attempt "is the group's name the same everywhere, and udp.group; is a firewall between?"
-    answer:attempt "udp.bind_addr: members on other hosts are only met on an interface that leads there"
+    answer:attempt "set udp.bind_addr to an address that members on other hosts can reach"
   end
   return answer
 end

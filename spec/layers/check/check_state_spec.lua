@@ -72,7 +72,8 @@ describe("check_state", function()
   it("is silent where all is well, and has looked", function()
     local text, m = story()
     assert.equal("", text)
-    assert(m.ann.stack.check_state.states_sent == 2 and m.cho.stack.check_state.states_received == 1)
+    assert(m.ann.stack.check_state.states_sent == 2
+      and m.cho.stack.check_state.states_received == 1)
     assert(m.cho.stack.check_state.delivered > 2)
   end)
 

@@ -31,7 +31,8 @@ end
 describe("the pace", function()
   for _, mode in ipairs { "nak", "ack" } do
     local function with()
-      return { nakack = { retransmission = mode, max_in_flight_bytes = "20KB", window_bytes = "200KB" } }
+      return { nakack = { retransmission = mode, max_in_flight_bytes = "20KB",
+        window_bytes = "200KB" } }
     end
 
     it(("lets no more be on its way than was asked for, in %s mode"):format(mode), function()
@@ -159,7 +160,8 @@ describe("a sender that waits for the pace", function()
 
   it("goes on with a pace smaller than a head", function()
     for _, mode in ipairs { "nak", "ack" } do
-      takes({ nakack = { max_in_flight_bytes = "1B", retransmission = mode } }, { "", "x", ("x"):rep(5000) })
+      takes({ nakack = { max_in_flight_bytes = "1B", retransmission = mode } },
+        { "", "x", ("x"):rep(5000) })
     end
   end)
 end)

@@ -262,7 +262,8 @@ describe("udp, told something it cannot do", function()
   end)
 
   it("names an address to bind to that is none, and a version that is none", function()
-    assert.matches("udp.bind_addr.*an address such as \"127.0.0.1\"", try { bind_addr = "localhost" })
+    assert.matches("udp.bind_addr.*an address such as \"127.0.0.1\"",
+      try { bind_addr = "localhost" })
     assert.matches("udp.version.*a version such as \"5.5.6\"", try { version = "five" })
   end)
 end)

@@ -66,7 +66,8 @@ for _, kind in ipairs(KINDS) do
 
     it("is asked for even if nothing that comes early is kept", function()
       group.each_seed(20, function(seed)
-        local g = new(kind, { seed = seed, loss = 0.1, with = { unicast = { max_buffered_early = 0 } } })
+        local g = new(kind,
+          { seed = seed, loss = 0.1, with = { unicast = { max_buffered_early = 0 } } })
         say(g, "ann", "bob", 1, 3)
         g.sim:settle()
         g.bodies.bob = {}

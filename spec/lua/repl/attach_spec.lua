@@ -12,8 +12,10 @@ local pty = require "support.pty"
 local MEMBER = [[
 local neap = require "neap"
 local stack = neap.stack(function(s)
-  return s.extend("lan", { "As lan, to be disturbed.", s.before("rsvp", s.drop { declare_breaks = false }),
-    s.before("rsvp", s.delay { declare_breaks = false }), s.before("rsvp", s.dupl { declare_breaks = false }) })
+  return s.extend("lan",
+    { "As lan, to be disturbed.", s.before("rsvp", s.drop { declare_breaks = false }),
+    s.before("rsvp", s.delay { declare_breaks = false }),
+      s.before("rsvp", s.dupl { declare_breaks = false }) })
 end)
 neap.run(function()
   local bob = neap.join("attach-" .. arg[1], { stack = stack, name = "bob" })

@@ -106,7 +106,8 @@ describe("at the prompt", function()
   it("a checker's complaint stops time and is said, and the session goes on", function()
     local stack = build.write("complaining.lua", [[
 return extend("lan", { "As lan, with a checker of what is broken below it.",
-  before("stable", check_fifo {}), before("unicast", dupl { declare_breaks = false, as = "twice" }) })]])
+  before("stable", check_fifo {}),
+    before("unicast", dupl { declare_breaks = false, as = "twice" }) })]])
     local text, code = typed({ "bob.twice.up = 1", 'ann:send "x"', 'run "1s"', "21 * 2", 'run "1s"',
       "now()" }, stack)
     has(text, "stopped at", "a checker complains: bob check_fifo: of ann's multicasts", "; stop 1",

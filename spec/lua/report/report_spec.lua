@@ -64,8 +64,8 @@ describe("a witness", function()
   end)
 
   it("samples the attributes that it was asked for, and says what nobody has", function()
-    local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
-      "nakack.wating", "nope.x" } })
+    local sim, members = group(options { report = { "nakack.sent", "nakack.buffered", "udp.homeless",
+      "nakack.bufered", "nope.x" } })
     for _ = 1, 20 do
       members.ann:send "x"
       sim:run "1ms"
@@ -78,11 +78,12 @@ describe("a witness", function()
       end
     end
     local sent = found["nakack.sent"]
-    assert(sent.counter and sent.asked.problem == "" and sent.asked.doc:find "multicasts")
+    assert(sent.counter and sent.asked.problem == "" and sent.asked.doc:find "Multicasts sent")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
+    assert.equal("", found["udp.homeless"].asked.problem) -- a deprecated name
     assert.equal(false, found["nakack.buffered"].counter)
-    assert.equal("nakack has no attribute 'wating' (did you mean 'waiting'?)",
-      found["nakack.wating"].asked.problem)
+    assert.equal("nakack has no attribute 'bufered' (did you mean 'buffered'?)",
+      found["nakack.bufered"].asked.problem)
     assert.equal("no stack has nope.x", found["nope.x"].asked.problem)
   end)
 
