@@ -1,11 +1,12 @@
+/* Ordering, text conversion and wire encoding of addresses. */
+
 #include "base/addr.h"
 
 #include "base/text.h"
 
-#include <stdio.h>
-#include <stdlib.h>
+#include <arpa/inet.h>
 
-/* Class ids of addresses; behind kind 0 stands EXTENDED, FLAGS or NUMBER. */
+/* JGroups class ids of addresses. Kind NEAP_ADDR_OTHER is followed by EXTENDED, FLAGS or NUMBER. */
 enum {
   CLASS_UUID = 11,
   CLASS_EXTENDED = 12,
@@ -15,17 +16,17 @@ enum {
   CLASS_NUMBER = 22
 };
 
-static int order(uint64_t a, uint64_t b)
+static int compare_unsigned(uint64_t a, uint64_t b)
 {
   return a < b ? -1 : a > b;
 }
 
-static int signed_order(int64_t a, int64_t b)
+static int compare_signed(int64_t a, int64_t b)
 {
   return a < b ? -1 : a > b;
 }
 
-static uint64_t big(const uint8_t *bytes, unsigned width)
+static uint64_t load_be(const uint8_t *bytes, unsigned width)
 {
   struct neap_reader r = neap_reader_of(bytes, width);
   return neap_read_be(&r, width);
@@ -33,30 +34,33 @@ static uint64_t big(const uint8_t *bytes, unsigned width)
 
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)
 {
-  bool no_a = neap_addr_none(a), no_b = neap_addr_none(b);
-  if (no_a || no_b) return no_b - no_a;
-  if (a->kind != b->kind) return order(a->kind, b->kind);
+  bool a_is_null = neap_addr_none(a), b_is_null = neap_addr_none(b);
+  if (a_is_null || b_is_null) return b_is_null - a_is_null;
+  if (a->kind != b->kind) return compare_unsigned(a->kind, b->kind);
 
   if (a->kind == NEAP_ADDR_UUID) {
-    int high = signed_order((int64_t)big(a->bytes, 8), (int64_t)big(b->bytes, 8));
-    return high ? high : signed_order((int64_t)big(a->bytes + 8, 8), (int64_t)big(b->bytes + 8, 8));
+    int high = compare_signed((int64_t)load_be(a->bytes, 8), (int64_t)load_be(b->bytes, 8));
+    return high
+             ? high
+             : compare_signed((int64_t)load_be(a->bytes + 8, 8), (int64_t)load_be(b->bytes + 8, 8));
   }
   if (a->kind == NEAP_ADDR_IP) {
-    if (a->size != b->size) return order(a->size, b->size);
-    int by = a->size == 4 ? signed_order((int32_t)big(a->bytes, 4), (int32_t)big(b->bytes, 4))
-                          : memcmp(a->bytes, b->bytes, 16);
-    return by ? (by < 0 ? -1 : 1) : order(a->port, b->port);
+    if (a->size != b->size) return compare_unsigned(a->size, b->size);
+    int order = a->size == 4
+                  ? compare_signed((int32_t)load_be(a->bytes, 4), (int32_t)load_be(b->bytes, 4))
+                  : memcmp(a->bytes, b->bytes, 16);
+    return order ? (order < 0 ? -1 : 1) : compare_unsigned(a->port, b->port);
   }
   uint32_t common = a->raw.len < b->raw.len ? a->raw.len : b->raw.len;
-  int by = memcmp(a->raw.at, b->raw.at, common);
-  return by ? (by < 0 ? -1 : 1) : order(a->raw.len, b->raw.len);
+  int order = memcmp(a->raw.at, b->raw.at, common);
+  return order ? (order < 0 ? -1 : 1) : compare_unsigned(a->raw.len, b->raw.len);
 }
 
 struct neap_addr neap_addr_new(struct neap_random *random)
 {
   struct neap_addr a = {.kind = NEAP_ADDR_UUID};
-  uint64_t drawn[2] = {neap_random_next(random), neap_random_next(random)};
-  for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(drawn[i / 8] >> (8 * (i % 8)));
+  uint64_t bits[2] = {neap_random_next(random), neap_random_next(random)};
+  for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(bits[i / 8] >> (8 * (i % 8)));
   memcpy(a.bytes, "neap", 4);
   a.bytes[4] = NEAP_GENERATION;
   return a;
@@ -87,7 +91,8 @@ static void add_uuid(struct neap_text *text, const uint8_t *bytes)
   neap_text_add(text, "%s", uuid);
 }
 
-/* The longest run of two or more zero groups is left out, of equals the first. */
+/* Abbreviates the first longest run of two or more zero groups (RFC 5952). inet_ntop is not used
+ * because it prints some addresses in dotted notation, unlike the Wireshark dissector. */
 static void add_ip6(struct neap_text *text, const struct neap_addr *a)
 {
   unsigned best = 8, longest = 1;
@@ -131,7 +136,7 @@ const char *neap_addr_text(const struct neap_addr *a, char *text)
   return text;
 }
 
-static int digit(char c, unsigned base)
+static int digit_value(char c, unsigned base)
 {
   int value = c >= '0' && c <= '9'   ? c - '0'
               : c >= 'a' && c <= 'f' ? c - 'a' + 10
@@ -140,13 +145,13 @@ static int digit(char c, unsigned base)
   return value < (int)base ? value : -1;
 }
 
-/* A number of one digit or more, not above `max`; moves the text behind it. */
-static bool number(const char **text, unsigned base, uint32_t max, uint32_t *value)
+/* Parses a decimal number of at most `max` and advances `*text` past it. */
+static bool parse_decimal(const char **text, uint32_t max, uint32_t *value)
 {
-  if (digit(**text, base) < 0) return false;
+  if (digit_value(**text, 10) < 0) return false;
   uint64_t sum = 0;
-  for (; digit(**text, base) >= 0; ++*text) {
-    sum = sum * base + (unsigned)digit(**text, base);
+  for (; digit_value(**text, 10) >= 0; ++*text) {
+    sum = sum * 10 + (unsigned)digit_value(**text, 10);
     if (sum > max) return false;
   }
   *value = (uint32_t)sum;
@@ -160,76 +165,45 @@ static bool skip(const char **text, char c)
   return true;
 }
 
-static bool parse_ip4(const char **text, struct neap_addr *a)
+static bool parse_physical(const char *text, struct neap_addr *a)
 {
-  for (unsigned i = 0; i < 4; i++) {
-    uint32_t value;
-    if ((i && !skip(text, '.')) || !number(text, 10, 255, &value)) return false;
-    a->bytes[i] = (uint8_t)value;
-  }
-  a->size = 4;
-  return true;
-}
+  bool ipv6 = skip(&text, '[');
+  *a = (struct neap_addr){.kind = NEAP_ADDR_IP, .size = ipv6 ? 16 : 4};
 
-static bool parse_ip6(const char **text, struct neap_addr *a)
-{
-  uint16_t groups[8] = {0};
-  unsigned count = 0, gap = 9; /* where "::" stands; 9: nowhere */
-  if (!skip(text, '[')) return false;
-  if (skip(text, ':')) {
-    if (!skip(text, ':')) return false;
-    gap = 0;
-  }
-  uint32_t value;
-  while (count < 8 && number(text, 16, 0xffff, &value)) {
-    groups[count++] = (uint16_t)value;
-    if (!skip(text, ':')) break;
-    if (skip(text, ':')) {
-      if (gap != 9) return false;
-      gap = count;
-    }
-  }
-  if ((*text)[-1] == ':' && gap != count) return false; /* "1:" */
-  if (gap == 9 ? count != 8 : count == 8) return false;
-  for (unsigned i = 0; i < count; i++) {
-    unsigned to = i < gap ? i : 8 - count + i;
-    a->bytes[2 * to] = (uint8_t)(groups[i] >> 8);
-    a->bytes[2 * to + 1] = (uint8_t)groups[i];
-  }
-  a->size = 16;
-  if (skip(text, '%') && !number(text, 10, UINT32_MAX, &a->scope)) return false;
-  return skip(text, ']');
-}
+  char host[INET6_ADDRSTRLEN] = "";
+  size_t len = strcspn(text, ipv6 ? "%]" : ":");
+  if (len >= sizeof host) return false;
+  memcpy(host, text, len);
+  if (inet_pton(ipv6 ? AF_INET6 : AF_INET, host, a->bytes) != 1) return false;
+  text += len;
+  if (ipv6 && skip(&text, '%') && !parse_decimal(&text, UINT32_MAX, &a->scope)) return false;
+  if (ipv6 && !skip(&text, ']')) return false;
 
-static bool parse_place(const char *text, struct neap_addr *a)
-{
-  *a = (struct neap_addr){.kind = NEAP_ADDR_IP};
   uint32_t port;
-  if (!(*text == '[' ? parse_ip6(&text, a) : parse_ip4(&text, a))) return false;
-  if (!skip(&text, ':') || !number(&text, 10, 65535, &port) || *text) return false;
+  if (!skip(&text, ':') || !parse_decimal(&text, UINT16_MAX, &port) || *text) return false;
   a->port = (uint16_t)port;
   return true;
 }
 
 bool neap_addr_parse(const char *text, struct neap_addr *a)
 {
-  struct neap_addr read = {.kind = NEAP_ADDR_UUID};
+  struct neap_addr parsed = {.kind = NEAP_ADDR_UUID};
   const char *at = text;
   unsigned i = 0;
   for (; i < 16; i++) {
     if ((i == 4 || i == 6 || i == 8 || i == 10) && !skip(&at, '-')) break;
-    if (digit(at[0], 16) < 0 || digit(at[1], 16) < 0) break;
-    read.bytes[i] = (uint8_t)(digit(at[0], 16) << 4 | digit(at[1], 16));
+    if (digit_value(at[0], 16) < 0 || digit_value(at[1], 16) < 0) break;
+    parsed.bytes[i] = (uint8_t)(digit_value(at[0], 16) << 4 | digit_value(at[1], 16));
     at += 2;
   }
-  if ((i < 16 || *at) && !parse_place(text, &read)) return false;
-  *a = read;
+  if ((i < 16 || *at) && !parse_physical(text, &parsed)) return false;
+  *a = parsed;
   return true;
 }
 
-/* ---- on the wire ---- */
+/* ---- wire encoding ---- */
 
-/* Behind the sixteen bytes of an extended UUID: flags, and a map of short keys and values. */
+/* Skips the flags and the key-value map that follow the 16 bytes of an extended UUID. */
 static void skip_extension(struct neap_reader *r)
 {
   neap_read_cint(r);
@@ -241,9 +215,9 @@ static void skip_extension(struct neap_reader *r)
 
 static void skip_string(struct neap_reader *r)
 {
-  uint8_t there = neap_read_u8(r);
-  if (there > 1) neap_fault(r, NEAP_FAULT_VALUE);
-  if (there == 1) neap_read_slice(r, neap_read_u16(r));
+  uint8_t present = neap_read_u8(r);
+  if (present > 1) neap_fault(r, NEAP_FAULT_VALUE);
+  if (present == 1) neap_read_slice(r, neap_read_u16(r));
 }
 
 void neap_skip_addr_class(struct neap_reader *r, uint16_t class)
@@ -292,7 +266,7 @@ void neap_read_addr(struct neap_reader *r, struct neap_addr *a)
   case NEAP_ADDR_NONE:
     break;
   case NEAP_ADDR_UUID: {
-    struct neap_slice wire = neap_read_slice(r, 16); /* The low half comes first. */
+    struct neap_slice wire = neap_read_slice(r, 16); /* JGroups sends the low half first. */
     if (r->fault) break;
     memcpy(a->bytes + 8, wire.at, 8);
     memcpy(a->bytes, wire.at + 8, 8);

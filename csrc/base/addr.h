@@ -1,10 +1,13 @@
-/* addr: who (a member) and where (a place on the network).
+/* Member addresses and physical addresses, in the JGroups 5 encoding.
  *
- * A member's address is 16 bytes, in the order in which they are printed.  A Neap member is known
- * by its address alone: the first four bytes are "neap", then one byte *generation* (what it can
- * follow), then eleven random bytes.  A place is an IP address and a port.  The kinds that only
- * relays and applications make are kept as the bytes they came in (`raw`), so that they can be
- * shown and written again. */
+ * A member address is a UUID, stored in the order in which it is printed. Neap members recognize
+ * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
+ * protocol extensions that the member supports), and eleven random bytes.
+ *
+ * A physical address is an IP address and a port.
+ *
+ * JGroups relays and applications use further address kinds. Neap only prints and re-encodes those,
+ * so it keeps them as a slice of the packet. Such an address must not outlive the packet. */
 
 #ifndef NEAP_BASE_ADDR_H
 #define NEAP_BASE_ADDR_H
@@ -12,7 +15,7 @@
 #include "base/bytes.h"
 #include "base/random.h"
 
-/* The kind byte of the wire.  {0} is a raw address without bytes and counts as none. */
+/* The first byte of an encoded address. A zeroed struct neap_addr counts as the null address. */
 enum neap_addr_kind {
   NEAP_ADDR_OTHER = 0,
   NEAP_ADDR_NONE = 1,
@@ -22,28 +25,31 @@ enum neap_addr_kind {
   NEAP_ADDR_IP = 16,
 };
 
-/* What this version of Neap can follow; the fifth byte of the addresses it makes. */
+/* Version of the protocol extensions that this build supports; byte 4 of its member addresses. */
 enum { NEAP_GENERATION = 1 };
 
 struct neap_addr {
   uint8_t kind;   /* enum neap_addr_kind */
-  uint8_t size;   /* IP: 0, 4 or 16 bytes of address */
-  uint16_t port;  /* IP */
-  uint32_t scope; /* IP version 6 */
+  uint8_t size;   /* Length of the IP address: 0, 4 or 16 bytes. */
+  uint16_t port;  /* Port of a physical address. */
+  uint32_t scope; /* IPv6 scope id. */
   union {
     uint8_t bytes[16];
-    uint64_t words[2];     /* the same bytes, to compare; unused ones are 0 */
-    struct neap_slice raw; /* OTHER, SITE, SITE_MASTER: everything behind the kind byte */
+    uint64_t words[2];     /* Alias of `bytes` for fast comparison; unused bytes are 0. */
+    struct neap_slice raw; /* OTHER, SITE, SITE_MASTER: borrowed bytes after the kind byte. */
   };
 };
 
+/* Buffer size for neap_addr_text. */
 enum { NEAP_ADDR_TEXT = 64 };
 
+/* Returns true for the null address, which as a destination means multicast. */
 static inline bool neap_addr_none(const struct neap_addr *a)
 {
   return a->kind == NEAP_ADDR_NONE || (a->kind == NEAP_ADDR_OTHER && !a->raw.at);
 }
 
+/* Returns true if two addresses are equal. The IPv6 scope id is ignored. */
 static inline bool neap_addr_equal(const struct neap_addr *a, const struct neap_addr *b)
 {
   if (a->kind != b->kind) return neap_addr_none(a) && neap_addr_none(b);
@@ -53,31 +59,38 @@ static inline bool neap_addr_equal(const struct neap_addr *a, const struct neap_
   return a->raw.len == b->raw.len && (!a->raw.len || !memcmp(a->raw.at, b->raw.at, a->raw.len));
 }
 
-/* The order of the field: signed by high half, then by low half (merge leader, first client). */
+/* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
+ * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
-/* A new member address of this generation. */
+/* Returns a new random member address of generation NEAP_GENERATION. */
 struct neap_addr neap_addr_new(struct neap_random *random);
 
-/* 0 for a member that is not Neap's, else its generation. */
+/* Returns the generation of a Neap member's address, or 0 for any other address. */
 unsigned neap_addr_generation(const struct neap_addr *a);
 
-/* "01020304-0506-0708-1112-131415161718", "127.0.0.1:7600", "[::1]:7600", "none".  Returns `text`,
- * which has room for NEAP_ADDR_TEXT bytes. */
+/* Formats an address into `text`, a buffer of NEAP_ADDR_TEXT bytes, and returns `text`. Examples:
+ * "01020304-0506-0708-1112-131415161718", "127.0.0.1:7600", "[::1]:7600", "none". */
 const char *neap_addr_text(const struct neap_addr *a, char *text);
 
-/* Reads "239.7.7.7:7600" or "[ff02::1]:7600" (a place) or the text of a member address.  False when
- * it is neither. */
+/* Parses a UUID or a numeric physical address such as "239.7.7.7:7600" or "[fe80::1%2]:7600".
+ * Returns false and leaves `*a` unchanged if the text is neither. */
 bool neap_addr_parse(const char *text, struct neap_addr *a);
 
+/* Decodes an address of any kind. On a fault, `*a` is the null address. */
 void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
+
+/* Encodes an address of any kind, starting with its kind byte. */
 void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
 
-/* Passes over the content of an address object of this class; NEAP_FAULT_ADDRESS for another. */
+/* Skips an address object with the JGroups class id `class`. Sets NEAP_FAULT_ADDRESS if that is
+ * not an address class. */
 void neap_skip_addr_class(struct neap_reader *r, uint16_t class);
 
-/* The form without a kind byte that greetings and some headers use. */
+/* Decodes a physical address that has no kind byte. On a fault, `*a` is the null address. */
 void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
+
+/* Encodes a physical address without a kind byte. */
 void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
 
 #endif

@@ -1,19 +1,23 @@
-/* assert: a belief that is always checked.
+/* Assertions that stay enabled in release builds.
  *
- * A broken belief is our bug, never the user's and never the wire's.  It prints what was believed,
- * where, and whatever the running world registered as its witness (seed, turn, last moves), and
- * aborts. */
+ * An assertion states an invariant of Neap's own code. It must never depend on unvalidated user or
+ * network input. A failure prints the condition and its location, calls the crash hook and aborts
+ * the process. */
 
 #ifndef NEAP_BASE_ASSERT_H
 #define NEAP_BASE_ASSERT_H
 
-/* Called once before the abort, to print seed, turn and last moves.  A world registers itself. */
+/* Prints context for a failed assertion, such as the seed and the most recent trace events. */
 typedef void neap_witness(void *context);
 
-void neap_assert_witness(neap_witness *witness, void *context);
-_Noreturn void neap_assert_failed(const char *belief, const char *file, int line);
+/* Sets the calling thread's crash hook; NULL removes it. `context` is borrowed. */
+void neap_assert_witness(neap_witness *hook, void *context);
 
-#define NEAP_ASSERT(belief)                                                                        \
-  (__builtin_expect(!(belief), 0) ? neap_assert_failed(#belief, __FILE__, __LINE__) : (void)0)
+/* Reports a failed assertion on stderr, calls the crash hook and aborts. */
+_Noreturn void neap_assert_failed(const char *condition, const char *file, int line);
+
+/* Aborts unless `condition` is true. The condition is always evaluated exactly once. */
+#define NEAP_ASSERT(condition)                                                                     \
+  (__builtin_expect(!(condition), 0) ? neap_assert_failed(#condition, __FILE__, __LINE__) : (void)0)
 
 #endif

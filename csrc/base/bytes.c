@@ -1,3 +1,5 @@
+/* Variable-length integer codecs and fault names. bytes.h describes the encodings. */
+
 #include "base/bytes.h"
 
 #include "base/assert.h"
@@ -18,7 +20,7 @@ const char *neap_fault_text(enum neap_fault fault)
     "target",
     "java",
   };
-  _Static_assert(sizeof text / sizeof *text == NEAP_FAULTS, "ORDER: enum neap_fault");
+  _Static_assert(sizeof text / sizeof *text == NEAP_FAULTS, "one name per enum neap_fault");
   NEAP_ASSERT(fault < NEAP_FAULTS);
   return text[fault];
 }
@@ -33,12 +35,12 @@ void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b)
     return;
   }
   *a = neap_read_le(r, widths >> 4);
-  uint64_t ahead = neap_read_le(r, widths & 15);
-  if (*a + ahead < *a) neap_fault(r, NEAP_FAULT_VALUE);
-  *b = *a + ahead;
+  uint64_t distance = neap_read_le(r, widths & 15);
+  if (*a + distance < *a) neap_fault(r, NEAP_FAULT_VALUE);
+  *b = *a + distance;
 }
 
-static void write_little(struct neap_writer *w, uint64_t value, unsigned width)
+static void write_le(struct neap_writer *w, uint64_t value, unsigned width)
 {
   uint8_t *at = neap_writer_reserve(w, width);
   if (!at) return;
@@ -54,20 +56,20 @@ void neap_write_clong(struct neap_writer *w, uint64_t value)
 {
   unsigned width = neap_compressed_width(value);
   neap_write_u8(w, (uint8_t)width);
-  write_little(w, value, width);
+  write_le(w, value, width);
 }
 
 void neap_write_seq2(struct neap_writer *w, uint64_t a, uint64_t b)
 {
   NEAP_ASSERT(a <= b);
-  unsigned wide_a = neap_compressed_width(a), wide_b = neap_compressed_width(b - a);
-  if (!wide_a && !wide_b) {
+  unsigned width_a = neap_compressed_width(a), width_b = neap_compressed_width(b - a);
+  if (!width_a && !width_b) {
     neap_write_u8(w, 0);
     return;
   }
-  if (!wide_a) wide_a = 1; /* A zero beside a number still takes a byte. */
-  if (!wide_b) wide_b = 1;
-  neap_write_u8(w, (uint8_t)(wide_a << 4 | wide_b));
-  write_little(w, a, wide_a);
-  write_little(w, b - a, wide_b);
+  if (!width_a) width_a = 1; /* JGroups writes one byte for a zero unless both values are zero. */
+  if (!width_b) width_b = 1;
+  neap_write_u8(w, (uint8_t)(width_a << 4 | width_b));
+  write_le(w, a, width_a);
+  write_le(w, b - a, width_b);
 }

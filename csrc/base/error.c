@@ -1,3 +1,5 @@
+/* Names of error codes and construction of error messages. */
+
 #include "base/error.h"
 
 #include "base/text.h"
@@ -20,20 +22,20 @@ const char *neap_code_text(int code)
   return "unknown";
 }
 
-int neap_error(struct neap_error *trail, int code, const char *format, ...)
+int neap_error(struct neap_error *err, int code, const char *format, ...)
 {
-  char before[NEAP_ERROR_MAX];
-  memcpy(before, trail->text, sizeof before);
-  before[sizeof before - 1] = 0;
+  char cause[NEAP_ERROR_MAX];
+  memcpy(cause, err->text, sizeof cause);
+  cause[sizeof cause - 1] = 0;
 
   va_list list;
   va_start(list, format);
-  int len = vsnprintf(trail->text, sizeof trail->text, format, list);
+  int len = vsnprintf(err->text, sizeof err->text, format, list);
   va_end(list);
-  if (len < 0 || (size_t)len >= sizeof trail->text || !before[0]) return code;
+  if (len < 0 || (size_t)len >= sizeof err->text || !cause[0]) return code;
 
   size_t at = (size_t)len;
-  struct neap_text rest = neap_text_of(trail->text + at, sizeof trail->text - at);
-  neap_text_add(&rest, ": %s", before);
+  struct neap_text rest = neap_text_of(err->text + at, sizeof err->text - at);
+  neap_text_add(&rest, ": %s", cause);
   return code;
 }

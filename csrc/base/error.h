@@ -1,12 +1,12 @@
-/* error: what goes wrong at run time, as a negative code and a trail.
+/* Run-time errors: a negative code, and a message that gains context as the error propagates.
  *
- * Each floor that passes a failure on says what it was doing:
+ * Each caller prepends the operation that failed:
  *     nakack: cannot open: udp: bind 239.7.7.7:7600: address in use */
 
 #ifndef NEAP_BASE_ERROR_H
 #define NEAP_BASE_ERROR_H
 
-/* X(NAME, value, text as Lua sees it). */
+/* The error codes, as X(name, value, string returned to Lua). */
 #define NEAP_CODES(X)                                                                              \
   X(TIMEOUT, -1, "timeout")                                                                        \
   X(CLOSED, -2, "closed")                                                                          \
@@ -31,16 +31,19 @@ enum neap_code {
 #undef X
 };
 
+/* Returns the static string for an error code: "ok" for 0, "unknown" for an undefined code. */
 const char *neap_code_text(int code);
 
 enum { NEAP_ERROR_MAX = 512 };
 
+/* An error message. Initialize it to the empty string. */
 struct neap_error {
   char text[NEAP_ERROR_MAX];
 };
 
-/* Puts "what: " before the trail, cutting its end if it grows too long; returns `code`. */
-int neap_error(struct neap_error *trail, int code, const char *format, ...)
+/* Prepends printf-style context to the message in `err`, separated by ": ". The end of the message
+ * is truncated if necessary. Returns `code`. */
+int neap_error(struct neap_error *err, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
 #endif

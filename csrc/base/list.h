@@ -1,8 +1,7 @@
-/* list: an intrusive, circular, doubly linked list.
+/* Intrusive circular doubly linked list.
  *
- * A link lives inside what it links; nothing is allocated.  A head is a link that links to itself
- * when the list is empty, so adding and removing have no special cases.  A link that is in no list
- * links to itself as well: removing twice is harmless. */
+ * Each element embeds a link, so list operations never allocate. The list head is a sentinel link.
+ * An empty list and an unlinked element both point to themselves. */
 
 #ifndef NEAP_BASE_LIST_H
 #define NEAP_BASE_LIST_H
@@ -14,19 +13,22 @@ struct neap_link {
   struct neap_link *prev, *next;
 };
 
+/* Returns the `type` object whose field `member` is at address `link`. */
 #define NEAP_CONTAINER_OF(link, type, member) ((type *)((char *)(link)-offsetof(type, member)))
 
+/* Initializes an empty list or an unlinked element. */
 static inline void neap_link_init(struct neap_link *link)
 {
   link->prev = link->next = link;
 }
 
+/* Returns true if `link` is the head of an empty list, or an element that is in no list. */
 static inline bool neap_list_empty(const struct neap_link *link)
 {
   return link->next == link;
 }
 
-/* Puts `link` before `at`; with `at` the head of a list, that is its end. */
+/* Inserts `link` before `at`. If `at` is the list head, this appends to the list. */
 static inline void neap_link_insert_before(struct neap_link *at, struct neap_link *link)
 {
   link->prev = at->prev;
@@ -35,6 +37,7 @@ static inline void neap_link_insert_before(struct neap_link *at, struct neap_lin
   at->prev = link;
 }
 
+/* Removes an element from its list. Does nothing if it is already unlinked. */
 static inline void neap_link_remove(struct neap_link *link)
 {
   link->prev->next = link->next;

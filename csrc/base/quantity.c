@@ -1,8 +1,8 @@
-/* quantity: times and sizes as text, both ways, without rounding.
+/* Exact conversion between text and durations or sizes.
  *
- * A text is read as digits and a power of ten, multiplied by its unit in 128 bits and refused when
- * the result is no whole number of nanoseconds or bytes.  Writing tries each unit and takes the
- * shortest text that is exact. */
+ * The parser reads a decimal mantissa and exponent, multiplies by the unit in 128-bit arithmetic,
+ * and rejects results that are not a whole number of nanoseconds or bytes. The formatter tries
+ * every unit and chooses the shortest exact text. */
 
 #include "base/quantity.h"
 
@@ -13,15 +13,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-typedef unsigned __int128 wide;
+typedef unsigned __int128 uint128;
 
 static char lower(char c)
 {
   return c >= 'A' && c <= 'Z' ? (char)(c - 'A' + 'a') : c;
 }
 
-/* Case aside; `b` ends after `len` bytes. */
-static bool same(const char *a, const char *b, size_t len)
+/* Compares the string `a` with the `len` bytes at `b`, ignoring ASCII case. */
+static bool equal_nocase(const char *a, const char *b, size_t len)
 {
   for (size_t i = 0; i < len; i++)
     if (!a[i] || lower(a[i]) != lower(b[i])) return false;
@@ -35,7 +35,7 @@ struct unit {
   uint64_t size;
 };
 
-/* Largest first. */
+/* Units are listed largest first, so that the formatter prefers the larger one on a tie. */
 static const struct unit times[] = {
   {"h", 3600000000000},
   {"min", 60000000000},
@@ -67,33 +67,33 @@ static const char *unit_list(const struct unit *units)
   return units == times ? "ns us ms s min h" : "B KB MB GB KiB MiB GiB";
 }
 
-/* ---- reading numbers ---- */
+/* ---- parsing ---- */
 
-/* Longer numbers are refused: so no product with a unit overflows 128 bits. */
+/* Limits on mantissa and exponent. A mantissa of 24 digits times any unit fits in 128 bits. */
 enum { DIGITS_MAX = 24, POWER_MAX = 40 };
 
 struct decimal {
-  wide digits;
-  int power; /* of ten */
+  uint128 digits;
+  int power; /* The value is digits * 10^power. */
 };
 
-/* Reads 12, 1.5 or 1e3 and moves the text behind it. */
+/* Parses a number such as 12, 1.5 or 1e3 and advances `*text` past it. */
 static bool read_decimal(const char **text, struct decimal *d)
 {
   const char *at = *text;
-  unsigned read = 0;
+  unsigned count = 0;
   bool point = false;
   *d = (struct decimal){0, 0};
-  for (; (*at >= '0' && *at <= '9') || (*at == '.' && read && !point); at++) {
+  for (; (*at >= '0' && *at <= '9') || (*at == '.' && count && !point); at++) {
     if (*at == '.') {
       point = true;
       continue;
     }
-    if (++read > DIGITS_MAX) return false;
+    if (++count > DIGITS_MAX) return false;
     d->digits = d->digits * 10 + (unsigned)(*at - '0');
     d->power -= point;
   }
-  if (!read || at[-1] == '.') return false;
+  if (!count || at[-1] == '.') return false;
   if (lower(*at) == 'e') {
     char *end;
     long power = strtol(at + 1, &end, 10);
@@ -105,17 +105,17 @@ static bool read_decimal(const char **text, struct decimal *d)
   return true;
 }
 
-enum scaled { EXACT, TOO_LARGE, TOO_FINE };
+enum scaled { EXACT, TOO_LARGE, FRACTIONAL };
 
 static enum scaled scale(struct decimal d, uint64_t unit, uint64_t *number)
 {
-  wide product = d.digits * unit;
+  uint128 product = d.digits * unit;
   for (; d.power > 0 && product; d.power--) {
     if (product > UINT64_MAX) return TOO_LARGE;
     product *= 10;
   }
   for (; d.power < 0 && product; d.power++) {
-    if (product % 10) return TOO_FINE;
+    if (product % 10) return FRACTIONAL;
     product /= 10;
   }
   if (product > UINT64_MAX) return TOO_LARGE;
@@ -123,47 +123,48 @@ static enum scaled scale(struct decimal d, uint64_t unit, uint64_t *number)
   return EXACT;
 }
 
-/* Starts the sentence; the caller may add what is wrong. */
-static struct neap_text cannot(const char *read, const char *unit, char *why, size_t size)
+/* Writes the common part of a parse error. The caller may append details to the result. */
+static struct neap_text parse_error(const char *input, const char *unit, char *error, size_t size)
 {
   const struct unit *units = units_of(unit);
-  struct neap_text text = neap_text_of(why, size);
-  neap_text_add(&text, "cannot read \"%.40s\" as %s", read,
+  struct neap_text text = neap_text_of(error, size);
+  neap_text_add(&text, "cannot read \"%.40s\" as %s", input,
     units == times   ? "a time such as \"50ms\""
     : units == sizes ? "a size such as \"4MB\""
                      : "a number such as 100");
-  if (strstr(read, "${"))
-    neap_text_add(&text, ": nothing is put in for ${}; write env(\"NAME\", default) instead");
-  else if (read[strspn(read, " ")] == '-')
+  if (strstr(input, "${"))
+    neap_text_add(&text, ": ${} is not expanded; use env(\"NAME\", default) instead");
+  else if (input[strspn(input, " ")] == '-')
     neap_text_add(&text, ": it cannot be negative");
   return text;
 }
 
-/* The unit of this name, or NULL and the sentence. */
+/* Looks up the suffix `name`. Returns NULL and writes a message to `error` if it is unknown. */
 static const struct unit *read_unit(
-  const char *name, size_t len, const char *read, const char *unit, char *why, size_t size)
+  const char *name, size_t len, const char *input, const char *unit, char *error, size_t size)
 {
   const struct unit *units = units_of(unit);
   for (const struct unit *u = units; u->name; u++)
-    if (same(u->name, name, len)) return u;
+    if (equal_nocase(u->name, name, len)) return u;
 
-  struct neap_text text = cannot(read, unit, why, size);
+  struct neap_text text = parse_error(input, unit, error, size);
   if (!len)
     neap_text_add(&text, ": a number needs a unit (%s)", unit_list(units));
-  else if (units == times && same("m", name, len))
-    neap_text_add(&text, ": \"m\" could be minutes or milliseconds, say \"min\" or \"ms\"");
-  else if (units == sizes && (same("m", name, len) || same("k", name, len) || same("g", name, len)))
-    neap_text_add(&text, ": say \"%cB\" (thousands) or \"%ciB\" (1024s)", *name & ~32, *name & ~32);
+  else if (units == times && equal_nocase("m", name, len))
+    neap_text_add(&text, ": \"m\" could be minutes or milliseconds; use \"min\" or \"ms\"");
+  else if (units == sizes && (equal_nocase("m", name, len) || equal_nocase("k", name, len) ||
+                               equal_nocase("g", name, len)))
+    neap_text_add(&text, ": use \"%cB\" (decimal) or \"%ciB\" (binary)", *name & ~32, *name & ~32);
   return NULL;
 }
 
 int neap_quantity_parse(
-  const char *text, const char *unit, uint64_t *number, char *why, size_t size)
+  const char *text, const char *unit, uint64_t *number, char *error, size_t size)
 {
   const char *at = text + strspn(text, " ");
   struct decimal d;
   if (!read_decimal(&at, &d)) {
-    cannot(text, unit, why, size);
+    parse_error(text, unit, error, size);
     return NEAP_CONFIG;
   }
   at += strspn(at, " ");
@@ -172,34 +173,34 @@ int neap_quantity_parse(
 
   uint64_t factor = 1;
   if (units_of(unit) && (len || d.digits)) { /* 0 needs no unit. */
-    const struct unit *u = read_unit(at, len, text, unit, why, size);
+    const struct unit *u = read_unit(at, len, text, unit, error, size);
     if (!u) return NEAP_CONFIG;
     factor = u->size;
   } else if (len) {
-    cannot(text, unit, why, size);
+    parse_error(text, unit, error, size);
     return NEAP_CONFIG;
   }
   enum scaled scaled = scale(d, factor, number);
   if (scaled == EXACT) return 0;
-  struct neap_text sentence = cannot(text, unit, why, size);
+  struct neap_text message = parse_error(text, unit, error, size);
   if (scaled == TOO_LARGE)
-    neap_text_add(&sentence, ": too large");
+    neap_text_add(&message, ": too large");
   else if (units_of(unit))
-    neap_text_add(&sentence, ": finer than 1 %s", unit);
+    neap_text_add(&message, ": not a whole number of %s", unit);
   else
-    neap_text_add(&sentence, ": it has to be whole");
+    neap_text_add(&message, ": it must be an integer");
   return NEAP_CONFIG;
 }
 
-/* ---- writing numbers ---- */
+/* ---- formatting ---- */
 
-/* Nine digits behind the point: what is finer has no use. */
-static bool in_unit(uint64_t number, const struct unit *unit, char *text, size_t size)
+/* Formats `number` in `unit`. Returns false if the result is below 1 or needs over 9 decimals. */
+static bool format_in_unit(uint64_t number, const struct unit *unit, char *text, size_t size)
 {
-  if (number < unit->size) return false; /* "500ms", not "0.5s" */
+  if (number < unit->size) return false; /* Prefer "500ms" to "0.5s". */
   struct neap_text t = neap_text_of(text, size);
   neap_text_add(&t, "%llu", (unsigned long long)(number / unit->size));
-  wide rest = number % unit->size;
+  uint128 rest = number % unit->size;
   for (unsigned i = 0; rest && i < 9; i++) {
     rest *= 10;
     neap_text_add(&t, "%s%u", i ? "" : ".", (unsigned)(rest / unit->size));
@@ -216,10 +217,11 @@ const char *neap_quantity_text(uint64_t number, const char *unit, char *text, si
     snprintf(text, size, "%llu", (unsigned long long)number);
     return text;
   }
-  char best[48] = "", tried[48];
+  char best[48] = "", candidate[48];
   for (const struct unit *u = units; u->name; u++)
-    if (in_unit(number, u, tried, sizeof tried) && (!*best || strlen(tried) < strlen(best)))
-      memcpy(best, tried, sizeof best);
+    if (format_in_unit(number, u, candidate, sizeof candidate) &&
+        (!*best || strlen(candidate) < strlen(best)))
+      memcpy(best, candidate, sizeof best);
   snprintf(text, size, "%s", best);
   return text;
 }

@@ -1,6 +1,8 @@
+/* The xoshiro256** generator. Changing its output changes the run that every seed reproduces. */
+
 #include "base/random.h"
 
-static uint64_t turn_left(uint64_t x, int by)
+static uint64_t rotate_left(uint64_t x, int by)
 {
   return (x << by) | (x >> (64 - by));
 }
@@ -18,26 +20,26 @@ void neap_random_seed(struct neap_random *random, uint64_t seed)
 uint64_t neap_random_next(struct neap_random *random)
 {
   uint64_t *s = random->state;
-  uint64_t result = turn_left(s[1] * 5, 7) * 9;
+  uint64_t result = rotate_left(s[1] * 5, 7) * 9;
   uint64_t t = s[1] << 17;
   s[2] ^= s[0];
   s[3] ^= s[1];
   s[1] ^= s[2];
   s[0] ^= s[3];
   s[2] ^= t;
-  s[3] = turn_left(s[3], 45);
+  s[3] = rotate_left(s[3], 45);
   return result;
 }
 
 uint64_t neap_random_below(struct neap_random *random, uint64_t bound)
 {
   if (bound < 2) return 0;
-  /* Without a limit small numbers come up more often. */
+  /* Rejection sampling avoids modulo bias. */
   uint64_t limit = UINT64_MAX - UINT64_MAX % bound;
-  uint64_t drawn;
-  do drawn = neap_random_next(random);
-  while (drawn >= limit);
-  return drawn % bound;
+  uint64_t value;
+  do value = neap_random_next(random);
+  while (value >= limit);
+  return value % bound;
 }
 
 bool neap_random_bool(struct neap_random *random, double probability)

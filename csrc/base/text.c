@@ -1,6 +1,9 @@
+/* String builder, edit distance and name suggestions. */
+
 #include "base/text.h"
 
 #include "base/assert.h"
+#include "base/minmax.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -15,14 +18,14 @@ struct neap_text neap_text_of(char *at, size_t size)
 
 void neap_text_add(struct neap_text *text, const char *format, ...)
 {
-  size_t room = text->size - text->len;
+  size_t available = text->size - text->len;
   va_list list;
   va_start(list, format);
-  int wanted = vsnprintf(text->at + text->len, room, format, list);
+  int needed = vsnprintf(text->at + text->len, available, format, list);
   va_end(list);
-  if (wanted < 0) return; /* An impossible character: nothing is added. */
-  text->cut |= (size_t)wanted >= room;
-  text->len += (size_t)wanted < room ? (size_t)wanted : room - 1;
+  if (needed < 0) return; /* vsnprintf reported an encoding error. */
+  text->cut |= (size_t)needed >= available;
+  text->len += neap_min((size_t)needed, available - 1);
 }
 
 static char lower(char c)
@@ -30,35 +33,32 @@ static char lower(char c)
   return c >= 'A' && c <= 'Z' ? (char)(c - 'A' + 'a') : c;
 }
 
-static unsigned least(unsigned a, unsigned b)
-{
-  return a < b ? a : b;
-}
-
 unsigned neap_text_distance(const char *a, const char *b)
 {
   size_t la = strlen(a), lb = strlen(b);
   if (la > NEAP_WORD_MAX || lb > NEAP_WORD_MAX) return NEAP_WORD_MAX + 1;
 
-  /* Three rows of the table: two letters back (for swaps), one back, this one. */
+  /* Only the last three rows of the distance matrix are needed; the oldest is for swaps. */
   unsigned rows[3][NEAP_WORD_MAX + 1];
   for (size_t j = 0; j <= lb; j++) rows[0][j] = (unsigned)j;
   for (size_t i = 1; i <= la; i++) {
-    unsigned *now = rows[i % 3], *back = rows[(i - 1) % 3], *before = rows[(i + 1) % 3];
-    now[0] = (unsigned)i;
+    unsigned *current = rows[i % 3], *prev = rows[(i - 1) % 3], *prev2 = rows[(i + 1) % 3];
+    current[0] = (unsigned)i;
     for (size_t j = 1; j <= lb; j++) {
       char x = lower(a[i - 1]), y = lower(b[j - 1]);
-      now[j] = least(back[j - 1] + (x != y), least(back[j], now[j - 1]) + 1);
+      current[j] =
+        (unsigned)neap_min(prev[j - 1] + (x != y), neap_min(prev[j], current[j - 1]) + 1);
       if (i > 1 && j > 1 && x == lower(b[j - 2]) && lower(a[i - 2]) == y)
-        now[j] = least(now[j], before[j - 2] + 1);
+        current[j] = (unsigned)neap_min(current[j], prev2[j - 2] + 1);
     }
   }
   return rows[la % 3][lb];
 }
 
-enum { BEGINNING = 3 }; /* letters */
+/* Shorter prefixes match too many names to give a useful suggestion. */
+enum { MIN_PREFIX = 3 };
 
-/* A third of the letters may be wrong, one always: beyond that a guess is noise, not help. */
+/* Allows one edit per three characters, and at least one. More would suggest unrelated names. */
 static unsigned tolerance_of(const char *wanted)
 {
   unsigned tolerance = (unsigned)strlen(wanted) / 3;
@@ -70,20 +70,20 @@ struct neap_suggestion neap_suggestion_for(const char *wanted)
   return (struct neap_suggestion){.wanted = wanted, .distance = tolerance_of(wanted) + 1};
 }
 
-void neap_suggestion_consider(struct neap_suggestion *nearest, const char *word)
+void neap_suggestion_consider(struct neap_suggestion *suggestion, const char *word)
 {
-  unsigned distance = neap_text_distance(nearest->wanted, word);
-  unsigned tolerance = tolerance_of(nearest->wanted);
-  size_t len = strlen(nearest->wanted);
-  /* The beginning of a word is a guess, too, if none is nearer: "nak" may be nakack. */
-  bool begins = len >= BEGINNING && !strncmp(word, nearest->wanted, len);
-  if (begins && distance > tolerance) distance = tolerance;
-  if (distance >= nearest->distance) return;
-  nearest->distance = distance;
-  nearest->word = word;
+  unsigned distance = neap_text_distance(suggestion->wanted, word);
+  unsigned tolerance = tolerance_of(suggestion->wanted);
+  size_t len = strlen(suggestion->wanted);
+  /* A prefix, such as "nak" for "nakack", counts as the weakest acceptable match. */
+  bool is_prefix = len >= MIN_PREFIX && !strncmp(word, suggestion->wanted, len);
+  if (is_prefix && distance > tolerance) distance = tolerance;
+  if (distance >= suggestion->distance) return;
+  suggestion->distance = distance;
+  suggestion->word = word;
 }
 
-void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *nearest)
+void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *suggestion)
 {
-  if (nearest->word) neap_text_add(text, " (did you mean '%s'?)", nearest->word);
+  if (suggestion->word) neap_text_add(text, " (did you mean '%s'?)", suggestion->word);
 }

@@ -1,7 +1,7 @@
-/* text: bounded text, and the nearest of the words that somebody may have meant.
+/* A bounded string builder, and "did you mean" suggestions for misspelled names.
  *
- * A builder writes into a buffer that it was given, never beyond it; what does not fit is cut, at a
- * byte, and the text always ends in a zero. */
+ * The builder writes into a caller's buffer and keeps it NUL-terminated. Output that does not fit
+ * is truncated, possibly inside a UTF-8 sequence. */
 
 #ifndef NEAP_BASE_TEXT_H
 #define NEAP_BASE_TEXT_H
@@ -10,35 +10,38 @@
 #include <stddef.h>
 
 struct neap_text {
-  char *at;
-  size_t size, len; /* len < size */
-  bool cut;         /* something did not fit */
+  char *at;         /* Borrowed buffer. */
+  size_t size, len; /* Buffer size and string length; len < size. */
+  bool cut;         /* Some output did not fit. */
 };
 
-/* An empty text in this buffer, which has room for at least one byte. */
+/* Returns an empty builder for the buffer `at`. `size` must be at least 1. */
 struct neap_text neap_text_of(char *at, size_t size);
 
+/* Appends printf-style output. */
 void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
-/* Letters to change, add, leave out or swap with their neighbour to make `b` of `a`, case aside
- * (optimal string alignment).  Words longer than NEAP_WORD_MAX are as far away as can be. */
 enum { NEAP_WORD_MAX = 63 };
+
+/* Returns the case-insensitive edit distance (optimal string alignment) between two strings, or
+ * NEAP_WORD_MAX + 1 if either is longer than NEAP_WORD_MAX. */
 unsigned neap_text_distance(const char *a, const char *b);
 
-/* Looks for the word that is nearest to `wanted`:
- *     struct neap_suggestion near = neap_suggestion_for("windw");
- *     for each word: neap_suggestion_consider(&near, word);
- *     near.word     NULL when nothing is near enough to be meant; of equals the first offered */
+/* State of a search for the known name that is closest to a misspelled one. */
 struct neap_suggestion {
-  const char *wanted, *word;
-  unsigned distance; /* of `word`; before there is one, the first that is too far */
+  const char *wanted; /* The misspelled name; borrowed. */
+  const char *word;   /* Best candidate so far, or NULL if none is close enough; borrowed. */
+  unsigned distance;  /* A candidate must be closer than this to become the best. */
 };
 
+/* Starts a search for names similar to `wanted`. */
 struct neap_suggestion neap_suggestion_for(const char *wanted);
-void neap_suggestion_consider(struct neap_suggestion *nearest, const char *word);
 
-/* Adds " (did you mean 'window'?)" when there is such a word. */
-void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *nearest);
+/* Makes `word` the best candidate if it is close enough and closer than all earlier ones. */
+void neap_suggestion_consider(struct neap_suggestion *suggestion, const char *word);
+
+/* Appends " (did you mean 'NAME'?)" to `text` if the search found a candidate. */
+void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion *suggestion);
 
 #endif

@@ -1,21 +1,18 @@
-/* form: what each form of field is on the wire: read, written and measured.
+/* Codecs for the field types listed in header.h.
  *
- * Reading checks everything that a form promises, so whoever walks a slice later (core/view.h,
- * core/digest.h, wire/payload.h) cannot run over its end.  Writing puts down what the struct holds;
- * a slice that is none where the form knows no none is our mistake and asserted.
+ * Decoding validates the whole structure of a compound value, so iterators over the resulting slice
+ * cannot overrun it. A decoded slice contains:
  *
- * Slices hold what the form's iterator wants to see:
- *
- *     str utf ascii bytes           the text, without its length
- *     addrs addrs32                 with the count in front; an addrs count of -1 is none
- *     view_id_opt digest_opt        without the flag
- *     view_opt                      without the first flag, with the second (is-merge) in front
- *     all others                    as they stand */
+ *     str, utf, ascii, bytes     the content, without its length
+ *     addrs, addrs32             the count and the addresses; a count of -1 gives a null slice
+ *     view_id_opt, digest_opt    the value, without the presence flag
+ *     view_opt                   the is-merge flag and the view, without the presence flag
+ *     all other compound types   the complete encoding */
 
 #include "base/assert.h"
 #include "schema/header.h"
 
-/* ---- checks: one per form that arrives as a slice of several parts ---- */
+/* ---- validation of compound types ---- */
 
 static bool read_flag(struct neap_reader *r)
 {
@@ -30,7 +27,7 @@ static void skip_addr(struct neap_reader *r)
   neap_read_addr(r, &addr);
 }
 
-/* Each address takes a byte at least: a count beyond what is left is a lie. */
+/* Skips `count` addresses. Each takes at least one byte, which bounds the count. */
 static void skip_list(struct neap_reader *r, int64_t count)
 {
   if (count < 0 || (uint64_t)count > neap_reader_remaining(r)) {
@@ -63,8 +60,8 @@ static void skip_view(struct neap_reader *r)
   skip_addrs(r);
 }
 
-/* i16 place in the view's list; below zero an address follows. */
-static void skip_place(struct neap_reader *r)
+/* Skips a subview member: an i16 index into the merged view, or a negative index and an address. */
+static void skip_subview_member(struct neap_reader *r)
 {
   if ((int16_t)neap_read_u16(r) < 0) skip_addr(r);
 }
@@ -74,11 +71,11 @@ static void skip_subviews(struct neap_reader *r)
   int16_t parts = (int16_t)neap_read_u16(r);
   if (parts < 0) neap_fault(r, NEAP_FAULT_LENGTH);
   for (int p = 0; p < parts && !r->fault; p++) {
-    skip_place(r);
+    skip_subview_member(r);
     neap_read_u64(r);
     int16_t members = (int16_t)neap_read_u16(r);
     if (members < 0) neap_fault(r, NEAP_FAULT_LENGTH);
-    for (int m = 0; m < members && !r->fault; m++) skip_place(r);
+    for (int m = 0; m < members && !r->fault; m++) skip_subview_member(r);
   }
 }
 
@@ -151,72 +148,72 @@ static void skip_frames(struct neap_reader *r)
   }
 }
 
-/* ---- one row per form ---- */
+/* ---- codec table ---- */
 
-enum how {
-  BIG,        /* `width` bytes, big-endian */
+enum encoding {
+  FIXED,      /* `width` bytes, big-endian */
   FLAG,       /* one byte, 0 or 1 */
-  COMPRESSED, /* of `width` bytes at most */
+  COMPRESSED, /* variable-length integer of at most `width` bytes */
   PAIR,
   ADDR,
-  PLACE,     /* an address without its kind byte */
-  PLACE_OPT, /* a flag and, if it is set, that */
-  STR,       /* a flag and, if it is set, a length of `width` bytes and a text */
-  TEXT,      /* a length of `width` bytes and a text */
-  TEXT_OPT,  /* the same; -1 is none */
-  BARE,      /* parts: as they are */
-  FLAGGED,   /* a flag and, if it is set, parts */
-  LISTED,    /* parts that begin with a count of `width` bytes; none is -1 if that is 2, else 0 */
+  IP,           /* physical address without a kind byte */
+  IP_OPT,       /* presence flag, then IP */
+  STR,          /* presence flag, then TEXT */
+  TEXT,         /* length of `width` bytes, then the content */
+  TEXT_OPT,     /* like TEXT, but length -1 means null */
+  COMPOUND,     /* compound value that cannot be null */
+  COMPOUND_OPT, /* presence flag, then a compound value */
+  LIST,         /* count of `width` bytes, then elements; null is -1 (width 2) or 0 (width 4) */
 };
 
-struct form {
-  enum how how;
+struct codec {
+  enum encoding encoding;
   unsigned width;
   void (*skip)(struct neap_reader *r);
 };
 
-static const struct form forms[NEAP_FIELD_TYPE_COUNT] = {
-  [NEAP_FIELD_i8] = {BIG, 1, NULL},
-  [NEAP_FIELD_u8] = {BIG, 1, NULL},
-  [NEAP_FIELD_i16] = {BIG, 2, NULL},
-  [NEAP_FIELD_u16] = {BIG, 2, NULL},
-  [NEAP_FIELD_i32] = {BIG, 4, NULL},
-  [NEAP_FIELD_u32] = {BIG, 4, NULL},
-  [NEAP_FIELD_i64] = {BIG, 8, NULL},
+static const struct codec codecs[NEAP_FIELD_TYPE_COUNT] = {
+  [NEAP_FIELD_i8] = {FIXED, 1, NULL},
+  [NEAP_FIELD_u8] = {FIXED, 1, NULL},
+  [NEAP_FIELD_i16] = {FIXED, 2, NULL},
+  [NEAP_FIELD_u16] = {FIXED, 2, NULL},
+  [NEAP_FIELD_i32] = {FIXED, 4, NULL},
+  [NEAP_FIELD_u32] = {FIXED, 4, NULL},
+  [NEAP_FIELD_i64] = {FIXED, 8, NULL},
   [NEAP_FIELD_flag] = {FLAG, 1, NULL},
   [NEAP_FIELD_cint] = {COMPRESSED, 4, NULL},
   [NEAP_FIELD_clong] = {COMPRESSED, 8, NULL},
   [NEAP_FIELD_seq2] = {PAIR, 0, NULL},
   [NEAP_FIELD_addr] = {ADDR, 0, NULL},
-  [NEAP_FIELD_ip] = {PLACE, 0, NULL},
-  [NEAP_FIELD_ip_opt] = {PLACE_OPT, 0, NULL},
+  [NEAP_FIELD_ip] = {IP, 0, NULL},
+  [NEAP_FIELD_ip_opt] = {IP_OPT, 0, NULL},
   [NEAP_FIELD_str] = {STR, 2, NULL},
   [NEAP_FIELD_utf] = {TEXT, 2, NULL},
   [NEAP_FIELD_ascii] = {TEXT_OPT, 2, NULL},
   [NEAP_FIELD_bytes] = {TEXT_OPT, 4, NULL},
-  [NEAP_FIELD_addrs] = {LISTED, 2, skip_addrs},
-  [NEAP_FIELD_addrs32] = {LISTED, 4, skip_addrs32},
-  [NEAP_FIELD_view_id] = {BARE, 0, skip_view_id},
-  [NEAP_FIELD_view_id_opt] = {FLAGGED, 0, skip_view_id},
-  [NEAP_FIELD_view] = {BARE, 0, skip_view},
-  [NEAP_FIELD_view_opt] = {FLAGGED, 0, skip_any_view},
-  [NEAP_FIELD_merge_view] = {BARE, 0, skip_merge_view},
-  [NEAP_FIELD_subviews] = {BARE, 0, skip_subviews},
-  [NEAP_FIELD_delta_view] = {BARE, 0, skip_delta_view},
-  [NEAP_FIELD_digest] = {BARE, 0, skip_digest},
-  [NEAP_FIELD_digest_opt] = {FLAGGED, 0, skip_digest},
-  [NEAP_FIELD_seq2s] = {BARE, 0, skip_pairs},
-  [NEAP_FIELD_seqnos] = {BARE, 0, skip_seqnos},
-  [NEAP_FIELD_frames] = {BARE, 0, skip_frames},
+  [NEAP_FIELD_addrs] = {LIST, 2, skip_addrs},
+  [NEAP_FIELD_addrs32] = {LIST, 4, skip_addrs32},
+  [NEAP_FIELD_view_id] = {COMPOUND, 0, skip_view_id},
+  [NEAP_FIELD_view_id_opt] = {COMPOUND_OPT, 0, skip_view_id},
+  [NEAP_FIELD_view] = {COMPOUND, 0, skip_view},
+  [NEAP_FIELD_view_opt] = {COMPOUND_OPT, 0, skip_any_view},
+  [NEAP_FIELD_merge_view] = {COMPOUND, 0, skip_merge_view},
+  [NEAP_FIELD_subviews] = {COMPOUND, 0, skip_subviews},
+  [NEAP_FIELD_delta_view] = {COMPOUND, 0, skip_delta_view},
+  [NEAP_FIELD_digest] = {COMPOUND, 0, skip_digest},
+  [NEAP_FIELD_digest_opt] = {COMPOUND_OPT, 0, skip_digest},
+  [NEAP_FIELD_seq2s] = {COMPOUND, 0, skip_pairs},
+  [NEAP_FIELD_seqnos] = {COMPOUND, 0, skip_seqnos},
+  [NEAP_FIELD_frames] = {COMPOUND, 0, skip_frames},
 };
 
-static const struct form *form_of(enum neap_field_type form)
+static const struct codec *codec_of(enum neap_field_type type)
 {
-  NEAP_ASSERT(form < NEAP_FIELD_TYPE_COUNT);
-  return &forms[form];
+  NEAP_ASSERT(type < NEAP_FIELD_TYPE_COUNT);
+  return &codecs[type];
 }
 
-/* ---- numbers, as wide in the struct as on the wire ---- */
+/* ---- integers ---- */
 
 static void store(void *at, uint64_t number, unsigned width)
 {
@@ -233,71 +230,72 @@ static uint64_t load(const void *at, unsigned width)
   return width == 4 ? *(const uint32_t *)at : *(const uint64_t *)at;
 }
 
-/* ---- texts and parts: slices ---- */
+/* ---- strings and compound values ---- */
 
-/* Lengths that can be none are signed. */
-static uint32_t text_most(const struct form *form)
+/* Returns the maximum string length. Types that encode null as -1 have a signed length. */
+static uint32_t max_text_length(const struct codec *codec)
 {
-  if (form->width == 4) return INT32_MAX;
-  return form->how == TEXT_OPT ? INT16_MAX : UINT16_MAX;
+  if (codec->width == 4) return INT32_MAX;
+  return codec->encoding == TEXT_OPT ? INT16_MAX : UINT16_MAX;
 }
 
-static struct neap_slice read_text(struct neap_reader *r, const struct form *form)
+static struct neap_slice read_text(struct neap_reader *r, const struct codec *codec)
 {
-  uint64_t len = neap_read_be(r, form->width), none = form->width == 2 ? UINT16_MAX : UINT32_MAX;
-  if (form->how == TEXT_OPT && len == none) return (struct neap_slice){0};
-  if (len > text_most(form) || len > neap_reader_remaining(r)) {
+  uint64_t len = neap_read_be(r, codec->width), none = codec->width == 2 ? UINT16_MAX : UINT32_MAX;
+  if (codec->encoding == TEXT_OPT && len == none) return (struct neap_slice){0};
+  if (len > max_text_length(codec) || len > neap_reader_remaining(r)) {
     neap_fault(r, NEAP_FAULT_LENGTH);
     return (struct neap_slice){0};
   }
   return neap_read_slice(r, len);
 }
 
-static void write_text(struct neap_writer *w, const struct form *form, struct neap_slice text)
+static void write_text(struct neap_writer *w, const struct codec *codec, struct neap_slice text)
 {
-  NEAP_ASSERT(text.len <= text_most(form));
-  neap_write_be(w, text.len, form->width);
+  NEAP_ASSERT(text.len <= max_text_length(codec));
+  neap_write_be(w, text.len, codec->width);
   neap_write_bytes(w, text.at, text.len);
 }
 
-static struct neap_slice read_parts(struct neap_reader *r, const struct form *form)
+static struct neap_slice read_compound(struct neap_reader *r, const struct codec *codec)
 {
   struct neap_slice none = {0};
-  if (form->how == FLAGGED && !read_flag(r)) return none;
+  if (codec->encoding == COMPOUND_OPT && !read_flag(r)) return none;
   const uint8_t *start = r->at;
-  form->skip(r);
+  codec->skip(r);
   if (r->fault) return none;
   uint32_t len = (uint32_t)(r->at - start);
-  if (form->how == LISTED && form->width == 2 && start[0] == 0xff) return none;
+  if (codec->encoding == LIST && codec->width == 2 && start[0] == 0xff) return none;
   return (struct neap_slice){start, len};
 }
 
-static void write_parts(struct neap_writer *w, const struct form *form, struct neap_slice slice)
+static void write_compound(
+  struct neap_writer *w, const struct codec *codec, struct neap_slice slice)
 {
-  NEAP_ASSERT(slice.at || form->how != BARE);
-  if (form->how == FLAGGED) neap_write_u8(w, slice.at != NULL);
-  if (form->how == LISTED && !slice.at)
-    neap_write_be(w, form->width == 2 ? UINT16_MAX : 0, form->width);
+  NEAP_ASSERT(slice.at || codec->encoding != COMPOUND);
+  if (codec->encoding == COMPOUND_OPT) neap_write_u8(w, slice.at != NULL);
+  if (codec->encoding == LIST && !slice.at)
+    neap_write_be(w, codec->width == 2 ? UINT16_MAX : 0, codec->width);
   neap_write_bytes(w, slice.at, slice.len);
 }
 
-/* ---- one field ---- */
+/* ---- public functions ---- */
 
-void neap_field_read(struct neap_reader *r, enum neap_field_type which, void *at)
+void neap_field_read(struct neap_reader *r, enum neap_field_type type, void *at)
 {
-  const struct form *form = form_of(which);
+  const struct codec *codec = codec_of(type);
   struct neap_slice *slice = at;
   struct neap_addr *addr = at;
 
-  switch (form->how) {
-  case BIG:
-    store(at, neap_read_be(r, form->width), form->width);
+  switch (codec->encoding) {
+  case FIXED:
+    store(at, neap_read_be(r, codec->width), codec->width);
     break;
   case FLAG:
     *(bool *)at = read_flag(r);
     break;
   case COMPRESSED:
-    store(at, neap_read_compressed(r, form->width), form->width);
+    store(at, neap_read_compressed(r, codec->width), codec->width);
     break;
   case PAIR:
     neap_read_seq2(r, &((struct neap_seq2 *)at)->a, &((struct neap_seq2 *)at)->b);
@@ -305,44 +303,44 @@ void neap_field_read(struct neap_reader *r, enum neap_field_type which, void *at
   case ADDR:
     neap_read_addr(r, addr);
     break;
-  case PLACE:
+  case IP:
     neap_read_ip(r, addr);
     break;
-  case PLACE_OPT:
+  case IP_OPT:
     addr->kind = NEAP_ADDR_NONE;
     if (read_flag(r)) neap_read_ip(r, addr);
     break;
   case STR:
-    *slice = read_flag(r) ? read_text(r, form) : (struct neap_slice){0};
+    *slice = read_flag(r) ? read_text(r, codec) : (struct neap_slice){0};
     break;
   case TEXT:
   case TEXT_OPT:
-    *slice = read_text(r, form);
+    *slice = read_text(r, codec);
     break;
-  case BARE:
-  case FLAGGED:
-  case LISTED:
-    *slice = read_parts(r, form);
+  case COMPOUND:
+  case COMPOUND_OPT:
+  case LIST:
+    *slice = read_compound(r, codec);
     break;
   }
 }
 
-void neap_field_write(struct neap_writer *w, enum neap_field_type which, const void *at)
+void neap_field_write(struct neap_writer *w, enum neap_field_type type, const void *at)
 {
-  const struct form *form = form_of(which);
+  const struct codec *codec = codec_of(type);
   const struct neap_slice *slice = at;
   const struct neap_addr *addr = at;
   const struct neap_seq2 *pair = at;
 
-  switch (form->how) {
-  case BIG:
-    neap_write_be(w, load(at, form->width), form->width);
+  switch (codec->encoding) {
+  case FIXED:
+    neap_write_be(w, load(at, codec->width), codec->width);
     break;
   case FLAG:
     neap_write_u8(w, *(const bool *)at);
     break;
   case COMPRESSED:
-    neap_write_clong(w, load(at, form->width));
+    neap_write_clong(w, load(at, codec->width));
     break;
   case PAIR:
     neap_write_seq2(w, pair->a, pair->b);
@@ -350,28 +348,28 @@ void neap_field_write(struct neap_writer *w, enum neap_field_type which, const v
   case ADDR:
     neap_write_addr(w, addr);
     break;
-  case PLACE:
+  case IP:
     neap_write_ip(w, addr);
     break;
-  case PLACE_OPT:
+  case IP_OPT:
     neap_write_u8(w, !neap_addr_none(addr));
     if (!neap_addr_none(addr)) neap_write_ip(w, addr);
     break;
   case STR:
     neap_write_u8(w, slice->at != NULL);
-    if (slice->at) write_text(w, form, *slice);
+    if (slice->at) write_text(w, codec, *slice);
     break;
   case TEXT:
   case TEXT_OPT:
-    if (slice->at || form->how == TEXT)
-      write_text(w, form, *slice);
+    if (slice->at || codec->encoding == TEXT)
+      write_text(w, codec, *slice);
     else
-      neap_write_be(w, UINT32_MAX, form->width);
+      neap_write_be(w, UINT32_MAX, codec->width);
     break;
-  case BARE:
-  case FLAGGED:
-  case LISTED:
-    write_parts(w, form, *slice);
+  case COMPOUND:
+  case COMPOUND_OPT:
+  case LIST:
+    write_compound(w, codec, *slice);
     break;
   }
 }
@@ -384,36 +382,36 @@ static uint32_t addr_size(const struct neap_addr *addr)
   return 1 + addr->raw.len;
 }
 
-uint32_t neap_field_size(enum neap_field_type which, const void *at)
+uint32_t neap_field_size(enum neap_field_type type, const void *at)
 {
-  const struct form *form = form_of(which);
+  const struct codec *codec = codec_of(type);
   const struct neap_slice *slice = at;
   const struct neap_addr *addr = at;
   const struct neap_seq2 *pair = at;
 
-  switch (form->how) {
-  case BIG:
+  switch (codec->encoding) {
+  case FIXED:
   case FLAG:
-    return form->width;
+    return codec->width;
   case COMPRESSED:
-    return 1 + neap_compressed_width(load(at, form->width));
-  case PAIR: /* A zero beside a number takes a byte: at most one more than the sum. */
+    return 1 + neap_compressed_width(load(at, codec->width));
+  case PAIR: /* The width byte, plus one byte in case exactly one value is zero. */
     return 2 + neap_compressed_width(pair->a) + neap_compressed_width(pair->b - pair->a);
-  case PLACE:
+  case IP:
     return 3u + addr->size + (addr->size == 16 ? 4 : 0);
   case ADDR:
-  case PLACE_OPT: /* its flag instead of the kind byte */
+  case IP_OPT: /* The presence flag is as long as the kind byte that it replaces. */
     return addr_size(addr);
   case STR:
-    return 1 + form->width + slice->len;
+    return 1 + codec->width + slice->len;
   case TEXT:
   case TEXT_OPT:
-  case LISTED:
-    return form->width + slice->len;
-  case BARE:
+  case LIST:
+    return codec->width + slice->len;
+  case COMPOUND:
     return slice->len;
-  case FLAGGED:
+  case COMPOUND_OPT:
     return 1 + slice->len;
   }
-  neap_assert_failed("a form of the list", __FILE__, __LINE__);
+  neap_assert_failed("the field has a known encoding", __FILE__, __LINE__);
 }

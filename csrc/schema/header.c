@@ -1,4 +1,4 @@
-/* header: lists of fields, read, written and measured by their rows; single forms: form.c. */
+/* Encoding and decoding of field lists. field.c handles the individual field types. */
 
 #include "schema/header.h"
 
@@ -16,78 +16,78 @@ bool neap_header_same(const struct neap_header *a, const struct neap_header *b)
   return a->fields == b->fields && a->dynamic_fields == b->dynamic_fields;
 }
 
-static uint32_t earlier(const struct neap_field *field, const void *head)
+static uint32_t controlling_value(const struct neap_field *field, const void *hdr)
 {
-  const uint8_t *at = (const uint8_t *)head + field->when_at;
-  uint16_t two;
-  uint32_t four;
+  const uint8_t *at = (const uint8_t *)hdr + field->when_at;
+  uint16_t u16;
+  uint32_t u32;
   switch (field->when_size) {
   case 1:
     return *at;
   case 2:
-    memcpy(&two, at, 2);
-    return two;
+    memcpy(&u16, at, 2);
+    return u16;
   default:
     NEAP_ASSERT(field->when_size == 4);
-    memcpy(&four, at, 4);
-    return four;
+    memcpy(&u32, at, 4);
+    return u32;
   }
 }
 
-bool neap_field_present(const struct neap_field *field, const void *head)
+bool neap_field_present(const struct neap_field *field, const void *hdr)
 {
   if (!field->when_mask) return true;
-  uint32_t value = earlier(field, head);
+  uint32_t value = controlling_value(field, hdr);
   if (field->when_mask >> 31) return (value & field->when_mask & 0x7fffffffu) != 0;
   return value < 31 && (field->when_mask >> value & 1);
 }
 
-void neap_header_read(struct neap_reader *r, const struct neap_header *header, void *head)
+void neap_header_read(struct neap_reader *r, const struct neap_header *header, void *hdr)
 {
   unsigned count;
   const struct neap_field *fields = neap_header_fields(header, &count);
-  memset(head, 0, header->size);
-  neap_fields_read(r, fields, count, head);
+  memset(hdr, 0, header->size);
+  neap_fields_read(r, fields, count, hdr);
 }
 
-void neap_header_write(struct neap_writer *w, const struct neap_header *header, const void *head)
+void neap_header_write(struct neap_writer *w, const struct neap_header *header, const void *hdr)
 {
   unsigned count;
   const struct neap_field *fields = neap_header_fields(header, &count);
-  neap_fields_write(w, fields, count, head);
+  neap_fields_write(w, fields, count, hdr);
 }
 
 void neap_fields_read(
-  struct neap_reader *r, const struct neap_field *fields, unsigned count, void *head)
+  struct neap_reader *r, const struct neap_field *fields, unsigned count, void *hdr)
 {
   for (unsigned n = 0; n < count; n++)
-    if (neap_field_present(&fields[n], head))
-      neap_field_read(r, fields[n].type, (uint8_t *)head + fields[n].at);
+    if (neap_field_present(&fields[n], hdr))
+      neap_field_read(r, fields[n].type, (uint8_t *)hdr + fields[n].at);
 }
 
 void neap_fields_write(
-  struct neap_writer *w, const struct neap_field *fields, unsigned count, const void *head)
+  struct neap_writer *w, const struct neap_field *fields, unsigned count, const void *hdr)
 {
   for (unsigned n = 0; n < count; n++)
-    if (neap_field_present(&fields[n], head))
-      neap_field_write(w, fields[n].type, (const uint8_t *)head + fields[n].at);
+    if (neap_field_present(&fields[n], hdr))
+      neap_field_write(w, fields[n].type, (const uint8_t *)hdr + fields[n].at);
 }
 
-uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *head)
+uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *hdr)
 {
   uint32_t size = 0;
   for (unsigned n = 0; n < count; n++)
-    if (neap_field_present(&fields[n], head))
-      size += neap_field_size(fields[n].type, (const uint8_t *)head + fields[n].at);
+    if (neap_field_present(&fields[n], hdr))
+      size += neap_field_size(fields[n].type, (const uint8_t *)hdr + fields[n].at);
   return size;
 }
 
-/* ---- fields that are numbers ---- */
+/* ---- numeric fields ---- */
 
-/* The forms that are numbers; all others have no size here. */
+/* Size and signedness of the numeric field types. Other types have size 0. */
 static const struct {
   uint8_t size;
-  bool sign;
+  bool is_signed;
 } numbers[NEAP_FIELD_TYPE_COUNT] = {
   [NEAP_FIELD_i8] = {1, true},
   [NEAP_FIELD_u8] = {1, false},
@@ -101,22 +101,22 @@ static const struct {
   [NEAP_FIELD_clong] = {8, false},
 };
 
-bool neap_field_is_number(unsigned form)
+bool neap_field_is_number(unsigned type)
 {
-  return numbers[form].size != 0;
+  return numbers[type].size != 0;
 }
 
-int64_t neap_field_number(const struct neap_field *field, const void *head)
+int64_t neap_field_number(const struct neap_field *field, const void *hdr)
 {
-  const void *at = (const char *)head + field->at;
-  bool sign = numbers[field->type].sign;
+  const void *at = (const char *)hdr + field->at;
+  bool is_signed = numbers[field->type].is_signed;
   switch (numbers[field->type].size) {
   case 1:
-    return sign ? *(const int8_t *)at : *(const uint8_t *)at;
+    return is_signed ? *(const int8_t *)at : *(const uint8_t *)at;
   case 2:
-    return sign ? *(const int16_t *)at : *(const uint16_t *)at;
+    return is_signed ? *(const int16_t *)at : *(const uint16_t *)at;
   case 4:
-    return sign ? *(const int32_t *)at : (int64_t) * (const uint32_t *)at;
+    return is_signed ? *(const int32_t *)at : (int64_t) * (const uint32_t *)at;
   default:
     return *(const int64_t *)at;
   }

@@ -1,49 +1,50 @@
-/* header: one field list gives everything.
+/* Declarative definition of protocol headers.
  *
- * A header is declared once, as a list of fields with forms:
+ * A header is declared once, as a list of typed fields. The encoder, decoder, printer, dissector
+ * and fuzzer are all driven by that list:
  *
- *     #define FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "place in the sender's sequence")
- *     NEAP_HEADER(fifo_hdr, FIFO_HDR)                  gives  struct fifo_hdr { uint64_t seq; }
- *                                                        and    fifo_hdr_fields[]
+ *     #define FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "seqno assigned by the sender")
+ *     NEAP_HEADER(fifo_hdr, FIFO_HDR)
  *
- * The rows in fifo_hdr_fields drive encoder, decoder, pretty printer, dissector and fuzzer.  A
- * field that is there only sometimes says when, by an earlier field of the same header:
+ * This defines `struct fifo_hdr { uint64_t seq; }` and the function fifo_hdr_fields(). WHEN
+ * declares a field whose presence depends on an earlier field:
  *
- *     WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3), "...")   type is 1 or 3
- *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")               bits & 4
+ *     WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3), "...")    present if type is 1 or 3
+ *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")               present if bits & 4
  *
- * A layer adopts headers by rows of `struct neap_header`, and gets `put` and `get` by NEAP_HEADER_ACCESSORS
- * (core/layer.h), whose number counts the layer's headers, not the rows:
+ * A layer lists its headers in a table and defines fifo_hdr_put() and fifo_hdr_get() with
+ * NEAP_HEADER_ACCESSORS (core/layer.h). In the index, all variants of a header count as one:
  *
  *     static const struct neap_header fifo_headers[] = {
- *       NEAP_HEADER_DEF("fifo", 1101, 1101, fifo_hdr, "one message's place"), {0}};
- *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0)            fifo_hdr_put(m, layer)  fifo_hdr_get(m, layer)
+ *       NEAP_HEADER_DEF("fifo", 1101, 1101, fifo_hdr, "seqno of a multicast"), {0}};
+ *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0)
  *
- * Forms that vary in length arrive as slices of the packet, checked once by the decoder; iterators
- * in core/view.h, core/digest.h and below walk them without allocating.
+ * Strings and compound types decode to slices of the packet, whose structure the decoder has
+ * validated. An `_opt` type is a flag, followed by the value if the flag is 1.
  *
- *     form        C type               on the wire
- *     i8 u8 i16 u16 i32 u32 i64 flag   big-endian; flag: one byte, 0 or 1
- *     cint clong                       compressed, see base/bytes.h
- *     seq2        struct neap_seq2     two numbers, the second not below the first
- *     addr        struct neap_addr     kind byte and content
- *     ip          struct neap_addr     without kind byte; ip_opt: behind a flag, none when absent
- *     str         struct neap_slice    flag, then u16 length and bytes; none when absent
- *     utf         struct neap_slice    u16 length and bytes
- *     ascii       struct neap_slice    i16 length (-1 none) and bytes
- *     bytes       struct neap_slice    i32 length (-1 none) and bytes
- *     addrs       struct neap_slice    i16 count (-1 none) and addresses
- *     addrs32     struct neap_slice    i32 count and addresses
- *     view_id     struct neap_slice    address, clong;  view_id_opt: behind a flag
- *     view        struct neap_slice    view id, addrs;  view_opt: flag, flag is-merge, view
- *     merge_view  struct neap_slice    view, subviews
- *     subviews    struct neap_slice    i16 count, each: place, i64 number, i16 members, places
- *                                      (place: i16 index in the list; -1: an address follows)
- *     delta_view  struct neap_slice    two view ids, addrs that left, addrs that joined
- *     digest      struct neap_slice    addrs, a seq2 each;  digest_opt: behind a flag
- *     seq2s       struct neap_slice    i16 count, a seq2 each (a digest without members)
- *     seqnos      struct neap_slice    i32 bits, i64 first, ceil(bits/64) words
- *     frames      struct neap_slice    i16 count, each: str class, method and file, cint line */
+ *     Field type   Encoding
+ *     i8 ... i64   big-endian integer
+ *     flag         one byte, 0 or 1
+ *     cint, clong  variable-length integer, see base/bytes.h
+ *     seq2         pair of seqnos, see base/bytes.h
+ *     addr         kind byte, address
+ *     ip           physical address without a kind byte
+ *     str          flag (0 for null), u16 length, bytes
+ *     utf          u16 length, bytes
+ *     ascii        i16 length (-1 for null), bytes
+ *     bytes        i32 length (-1 for null), bytes
+ *     addrs        i16 count (-1 for null), addresses
+ *     addrs32      i32 count, addresses
+ *     view_id      addr of the creator, clong view number
+ *     view         view_id, addrs; view_opt has a second flag that selects merge_view
+ *     merge_view   view, subviews
+ *     subviews     i16 count; for each: creator, i64 view number, i16 count, members. Creator and
+ *                  members are an i16 index into the merged view, or -1 followed by an addr.
+ *     delta_view   new view_id, previous view_id, addrs that left, addrs that joined
+ *     digest       addrs, then one seq2 per address
+ *     seq2s        i16 count, that many seq2 (a digest without its addresses)
+ *     seqnos       i32 number of bits, i64 first seqno, bitmap in 64-bit words
+ *     frames       Java stack trace: i16 count; for each: str class, method and file, cint line */
 
 #ifndef NEAP_SCHEMA_HEADER_H
 #define NEAP_SCHEMA_HEADER_H
@@ -54,154 +55,175 @@ struct neap_seq2 {
   uint64_t a, b;
 };
 
-/* FORM(name, C type): the forms and the C types they read into. */
-#define NEAP_FIELD_TYPES(FORM)                                                                     \
-  FORM(i8, int8_t)                                                                                 \
-  FORM(u8, uint8_t)                                                                                \
-  FORM(i16, int16_t)                                                                               \
-  FORM(u16, uint16_t)                                                                              \
-  FORM(i32, int32_t)                                                                               \
-  FORM(u32, uint32_t)                                                                              \
-  FORM(i64, int64_t)                                                                               \
-  FORM(flag, bool)                                                                                 \
-  FORM(cint, uint32_t)                                                                             \
-  FORM(clong, uint64_t)                                                                            \
-  FORM(seq2, struct neap_seq2)                                                                     \
-  FORM(addr, struct neap_addr)                                                                     \
-  FORM(ip, struct neap_addr)                                                                       \
-  FORM(ip_opt, struct neap_addr)                                                                   \
-  FORM(str, struct neap_slice)                                                                     \
-  FORM(utf, struct neap_slice)                                                                     \
-  FORM(ascii, struct neap_slice)                                                                   \
-  FORM(bytes, struct neap_slice)                                                                   \
-  FORM(addrs, struct neap_slice)                                                                   \
-  FORM(addrs32, struct neap_slice)                                                                 \
-  FORM(view_id, struct neap_slice)                                                                 \
-  FORM(view_id_opt, struct neap_slice)                                                             \
-  FORM(view, struct neap_slice)                                                                    \
-  FORM(view_opt, struct neap_slice)                                                                \
-  FORM(merge_view, struct neap_slice)                                                              \
-  FORM(subviews, struct neap_slice)                                                                \
-  FORM(delta_view, struct neap_slice)                                                              \
-  FORM(digest, struct neap_slice)                                                                  \
-  FORM(digest_opt, struct neap_slice)                                                              \
-  FORM(seq2s, struct neap_slice)                                                                   \
-  FORM(seqnos, struct neap_slice)                                                                  \
-  FORM(frames, struct neap_slice)
+/* The field types, as X(name, C type of the decoded value). */
+#define NEAP_FIELD_TYPES(X)                                                                        \
+  X(i8, int8_t)                                                                                    \
+  X(u8, uint8_t)                                                                                   \
+  X(i16, int16_t)                                                                                  \
+  X(u16, uint16_t)                                                                                 \
+  X(i32, int32_t)                                                                                  \
+  X(u32, uint32_t)                                                                                 \
+  X(i64, int64_t)                                                                                  \
+  X(flag, bool)                                                                                    \
+  X(cint, uint32_t)                                                                                \
+  X(clong, uint64_t)                                                                               \
+  X(seq2, struct neap_seq2)                                                                        \
+  X(addr, struct neap_addr)                                                                        \
+  X(ip, struct neap_addr)                                                                          \
+  X(ip_opt, struct neap_addr)                                                                      \
+  X(str, struct neap_slice)                                                                        \
+  X(utf, struct neap_slice)                                                                        \
+  X(ascii, struct neap_slice)                                                                      \
+  X(bytes, struct neap_slice)                                                                      \
+  X(addrs, struct neap_slice)                                                                      \
+  X(addrs32, struct neap_slice)                                                                    \
+  X(view_id, struct neap_slice)                                                                    \
+  X(view_id_opt, struct neap_slice)                                                                \
+  X(view, struct neap_slice)                                                                       \
+  X(view_opt, struct neap_slice)                                                                   \
+  X(merge_view, struct neap_slice)                                                                 \
+  X(subviews, struct neap_slice)                                                                   \
+  X(delta_view, struct neap_slice)                                                                 \
+  X(digest, struct neap_slice)                                                                     \
+  X(digest_opt, struct neap_slice)                                                                 \
+  X(seq2s, struct neap_slice)                                                                      \
+  X(seqnos, struct neap_slice)                                                                     \
+  X(frames, struct neap_slice)
 
 enum neap_field_type {
-#define FORM(name, type) NEAP_FIELD_##name,
-  NEAP_FIELD_TYPES(FORM)
-#undef FORM
+#define X(name, type) NEAP_FIELD_##name,
+  NEAP_FIELD_TYPES(X)
+#undef X
     NEAP_FIELD_TYPE_COUNT
 };
 
-#define FORM(name, type) typedef type neap_ctype_##name;
-NEAP_FIELD_TYPES(FORM)
-#undef FORM
+#define X(name, type) typedef type neap_ctype_##name;
+NEAP_FIELD_TYPES(X)
+#undef X
 
-/* When a field is there: always (0); if bit v of the mask is set for the value v of the earlier
- * field (NEAP_IN); or, with the top bit set, if that field & mask (NEAP_BITS). */
+/* Conditions for WHEN. NEAP_IN(v) holds if the controlling field equals v (0 to 30); alternatives
+ * are combined with |. NEAP_BITS(mask) holds if the controlling field has any bit of `mask` set. */
 #define NEAP_IN(value) ((uint32_t)1 << (value))
 #define NEAP_BITS(mask) ((uint32_t)0x80000000u | (uint32_t)(mask))
 
+/* Definition of one header field. */
 struct neap_field {
   const char *name, *doc;
-  uint16_t at;        /* offset in the header's struct */
+  uint16_t at;        /* Offset of the value in the header struct. */
   uint8_t type;       /* enum neap_field_type */
-  uint8_t when_size;  /* of the earlier field: 1, 2 or 4 bytes */
-  uint16_t when_at;   /* its offset */
-  uint32_t when_mask; /* see above */
+  uint8_t when_size;  /* Size of the controlling field: 1, 2 or 4 bytes. */
+  uint16_t when_at;   /* Offset of the controlling field. */
+  uint32_t when_mask; /* NEAP_IN or NEAP_BITS condition; 0 if the field is always present. */
 };
 
+/* Returns a static array of field definitions and stores its length in `*count`. */
 typedef const struct neap_field *neap_fields(unsigned *count);
 
-/* A header somebody puts on the wire: a row of a layer's `headers`, or of core/headers.  Several
- * consecutive rows with the same `fields` are forms of one header: they share a slot, and the
- * message remembers which one it is. */
+/* Definition of a header. Consecutive table entries with the same fields are variants of one
+ * header, such as NAKACK2 and NAKACK4. They share a slot, and each message records its variant. */
 struct neap_header {
-  const char *name;         /* the owner as `neap decode` shows it: "nakack" */
-  uint16_t protocol, class; /* ids; ours are 1024 to 2047, users' from 2048 on */
-  uint16_t size;            /* of the struct */
-  neap_fields *fields;      /* or, for a header that is made at run time: */
+  const char *name;         /* Protocol name shown by `neap decode`, such as "nakack". */
+  uint16_t protocol, class; /* Wire ids. Neap uses 1024 to 2047; users start at 2048. */
+  uint16_t size;            /* Size of the decoded struct in bytes. */
+  neap_fields *fields;      /* NULL if the header is defined at run time. */
   const char *doc;
-  const struct neap_field *dynamic_fields;
+  const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;
 };
 
-/* The field rows, wherever they come from. */
+/* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count);
-/* Equal rows: two forms of one header. */
+
+/* Returns true if `a` and `b` share their field definitions, which makes them variants. */
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 
-/* Own headers carry a u16 body length behind the class id, so that strangers can skip them. */
+/* First ids of Neap's extension headers and of user-defined headers. */
 enum { NEAP_EXT_HEADERS = 1024, NEAP_USER_HEADERS = 2048 };
 
+/* Returns true for the ids of a header that JGroups does not define. Such a header has a u16 length
+ * after its class id, so that Neap members that do not know it can skip it. */
 static inline bool neap_header_is_extension(uint16_t protocol, uint16_t class)
 {
   return protocol >= NEAP_EXT_HEADERS && class >= NEAP_EXT_HEADERS;
 }
 
-/* Bytes of the largest header's struct: a header that is only skipped is read into as many. */
+/* Maximum size of a decoded header struct, in bytes. */
 enum { NEAP_HEADER_MAX = 512 };
 
-#define NEAP_MEMBER(form, name, doc) neap_ctype_##form name;
-#define NEAP_MEMBER_WHEN(form, name, on, when, doc) neap_ctype_##form name;
-#define NEAP_FIELD_DEF(form, name, doc)                                                            \
-  {#name, doc, offsetof(neap_here, name), NEAP_FIELD_##form, 0, 0, 0},
-#define NEAP_FIELD_DEF_WHEN(form, name, on, when, doc)                                             \
-  {#name, doc, offsetof(neap_here, name), NEAP_FIELD_##form, sizeof(((neap_here *)0)->on),         \
-    offsetof(neap_here, on), when},
+/* Expansions of FIELD and WHEN, used by NEAP_HEADER. */
+#define NEAP_MEMBER(type, name, doc) neap_ctype_##type name;
+#define NEAP_MEMBER_WHEN(type, name, on, when, doc) neap_ctype_##type name;
+#define NEAP_FIELD_DEF(type, name, doc)                                                            \
+  {#name, doc, offsetof(neap_this_hdr, name), NEAP_FIELD_##type, 0, 0, 0},
+#define NEAP_FIELD_DEF_WHEN(type, name, on, when, doc)                                             \
+  {#name, doc, offsetof(neap_this_hdr, name), NEAP_FIELD_##type, sizeof(((neap_this_hdr *)0)->on), \
+    offsetof(neap_this_hdr, on), when},
 
-/* Gives `struct head` and `head_fields`. */
-#define NEAP_HEADER(head, LIST)                                                                    \
-  struct head {                                                                                    \
+/* Defines `struct hdr` and the function hdr_fields() from the field list macro LIST. */
+#define NEAP_HEADER(hdr, LIST)                                                                     \
+  struct hdr {                                                                                     \
     LIST(NEAP_MEMBER, NEAP_MEMBER_WHEN)                                                            \
   };                                                                                               \
-  static inline const struct neap_field *head##_fields(unsigned *count)                            \
+  static inline const struct neap_field *hdr##_fields(unsigned *count)                             \
   {                                                                                                \
-    typedef struct head neap_here;                                                                 \
-    static const struct neap_field rows[] = {LIST(NEAP_FIELD_DEF, NEAP_FIELD_DEF_WHEN)};           \
-    *count = sizeof rows / sizeof *rows;                                                           \
-    return rows;                                                                                   \
+    typedef struct hdr neap_this_hdr;                                                              \
+    static const struct neap_field fields[] = {LIST(NEAP_FIELD_DEF, NEAP_FIELD_DEF_WHEN)};         \
+    *count = sizeof fields / sizeof *fields;                                                       \
+    return fields;                                                                                 \
   }
 
-/* A header without fields (heartbeats): its struct needs a member in C, which never travels. */
-#define NEAP_HEADER_EMPTY(head)                                                                    \
-  struct head {                                                                                    \
+/* Like NEAP_HEADER, for a header without fields. `unused` exists because C has no empty structs. */
+#define NEAP_HEADER_EMPTY(hdr)                                                                     \
+  struct hdr {                                                                                     \
     uint8_t unused;                                                                                \
   };                                                                                               \
-  static inline const struct neap_field *head##_fields(unsigned *count)                            \
+  static inline const struct neap_field *hdr##_fields(unsigned *count)                             \
   {                                                                                                \
     *count = 0;                                                                                    \
     return NULL;                                                                                   \
   }
 
-#define NEAP_HEADER_DEF(owner, protocol, class, head, doc)                                         \
+/* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
+#define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
   {                                                                                                \
-    owner, protocol, class, sizeof(struct head), head##_fields, doc, NULL, 0                       \
+    owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0                         \
   }
 
-/* ---- one header, or anything else that is a list of fields: csrc/schema/header.c ---- */
+/* ---- codecs; errors are reported through the reader or writer ---- */
 
-void neap_header_read(struct neap_reader *r, const struct neap_header *header, void *head);
-void neap_header_write(struct neap_writer *w, const struct neap_header *header, const void *head);
-bool neap_field_present(const struct neap_field *field, const void *head);
-/* The value of a field whose form is a number. */
-bool neap_field_is_number(unsigned form);
-int64_t neap_field_number(const struct neap_field *field, const void *head);
+/* Decodes a header's fields into the struct `hdr`. Absent fields are zero. */
+void neap_header_read(struct neap_reader *r, const struct neap_header *header, void *hdr);
 
-/* The struct is zeroed before reading: fields that are not there are 0 and none. */
+/* Encodes the fields of the struct `hdr`, without header ids or length. */
+void neap_header_write(struct neap_writer *w, const struct neap_header *header, const void *hdr);
+
+/* Returns true if `field` is unconditional or its WHEN condition holds in the struct `hdr`. */
+bool neap_field_present(const struct neap_field *field, const void *hdr);
+
+/* Returns true if `type`, an enum neap_field_type, is an integer type or `flag`. */
+bool neap_field_is_number(unsigned type);
+
+/* Returns the value of a numeric field of the struct `hdr`. */
+int64_t neap_field_number(const struct neap_field *field, const void *hdr);
+
+/* Decodes a list of fields into the struct `hdr`, which the caller must have zeroed. */
 void neap_fields_read(
-  struct neap_reader *r, const struct neap_field *fields, unsigned count, void *head);
-void neap_fields_write(
-  struct neap_writer *w, const struct neap_field *fields, unsigned count, const void *head);
-/* Bytes that would be written; an upper bound, never below. */
-uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *head);
+  struct neap_reader *r, const struct neap_field *fields, unsigned count, void *hdr);
 
-/* One field alone: csrc/schema/field.c. */
-void neap_field_read(struct neap_reader *r, enum neap_field_type form, void *at);
-void neap_field_write(struct neap_writer *w, enum neap_field_type form, const void *at);
-uint32_t neap_field_size(enum neap_field_type form, const void *at);
+/* Encodes those of the listed fields that are present in the struct `hdr`. */
+void neap_fields_write(
+  struct neap_writer *w, const struct neap_field *fields, unsigned count, const void *hdr);
+
+/* Returns an upper bound on the number of bytes that neap_fields_write produces. */
+uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *hdr);
+
+/* Decodes one value into `at`, which points to the C type of `type`. Slices borrow the input. */
+void neap_field_read(struct neap_reader *r, enum neap_field_type type, void *at);
+
+/* Encodes the value at `at`. Asserts that `type` can represent it. */
+void neap_field_write(struct neap_writer *w, enum neap_field_type type, const void *at);
+
+/* Returns an upper bound on the number of bytes that neap_field_write produces. */
+uint32_t neap_field_size(enum neap_field_type type, const void *at);
 
 #endif

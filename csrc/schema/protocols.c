@@ -1,12 +1,12 @@
-/* headers: the rows of every known protocol.
+/* Tables of all known headers and of the names of their message types.
  *
- * Consecutive rows with the same fields are forms of one header.  The names are those of the layers
- * that speak it here, else JGroups' in lower case. */
+ * Consecutive entries with the same fields are variants of one header. A header is named after the
+ * Neap layer that uses it, or after the JGroups protocol if Neap has no such layer. */
 
 #include "schema/protocols.h"
 
 const struct neap_header neap_known_headers[] = {
-  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "the transport's: name of the group"),
+  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "transport header with the cluster name"),
   NEAP_HEADER_DEF("ping", NEAP_P_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
   NEAP_HEADER_DEF("mping", NEAP_P_MPING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
   NEAP_HEADER_DEF("tcpping", NEAP_P_TCPPING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
@@ -15,84 +15,93 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("dns_ping", NEAP_P_DNS_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
   NEAP_HEADER_DEF("tcpgossip", NEAP_P_TCPGOSSIP, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
   NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "joins, leaves, views, merges"),
-  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "votes and stability"),
+  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "stability rounds"),
   NEAP_HEADER_DEF(
-    "state_transfer", NEAP_P_STATE_TRANSFER, 57, neap_state_hdr, "state in one message"),
-  NEAP_HEADER_DEF("state", NEAP_P_STATE, 65, neap_stream_state_hdr, "state in parts"),
-  NEAP_HEADER_DEF("state_sock", NEAP_P_STATE_SOCK, 65, neap_stream_state_hdr, "state by TCP"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "multicast, reports by stability"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr, "multicast"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr, "multicast, reports by acks"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "connections"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "connections, fixed windows"),
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_hdr, "a heartbeat"),
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL_1, 62, neap_heartbeat_hdr, "a heartbeat, older"),
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL_2, 62, neap_heartbeat_hdr, "a heartbeat, older"),
+    "state_transfer", NEAP_P_STATE_TRANSFER, 57, neap_state_hdr, "state transfer in one message"),
+  NEAP_HEADER_DEF("state", NEAP_P_STATE, 65, neap_stream_state_hdr, "streaming state transfer"),
   NEAP_HEADER_DEF(
-    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_hdr, "are you dead? I am not dead"),
-  NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY_OLD, 54, neap_verify_hdr, "the same, older"),
-  NEAP_HEADER_DEF("fd_sock", NEAP_P_FD_SOCK, 93, neap_fd_sock_hdr, "suspicions by closed sockets"),
-  NEAP_HEADER_DEF("merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "looks for other parts"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "a fragment"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "a fragment, of its own type"),
-  NEAP_HEADER_DEF("frag3", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "a fragment by offset"),
+    "state_sock", NEAP_P_STATE_SOCK, 65, neap_stream_state_hdr, "state transfer over TCP"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "reliable multicast (NAKACK2)"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr, "reliable multicast (NAKACK3)"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr, "reliable multicast (NAKACK4)"),
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
+  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_hdr, "heartbeat"),
+  NEAP_HEADER_DEF(
+    "fd_all", NEAP_P_FD_ALL_1, 62, neap_heartbeat_hdr, "heartbeat (legacy protocol id)"),
+  NEAP_HEADER_DEF(
+    "fd_all", NEAP_P_FD_ALL_2, 62, neap_heartbeat_hdr, "heartbeat (legacy protocol id)"),
+  NEAP_HEADER_DEF(
+    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_hdr, "probe of a suspected member"),
+  NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY_OLD, 54, neap_verify_hdr,
+    "probe of a suspected member (legacy ids)"),
+  NEAP_HEADER_DEF("fd_sock", NEAP_P_FD_SOCK, 93, neap_fd_sock_hdr, "failure detection over TCP"),
+  NEAP_HEADER_DEF("merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "discovery of subgroups to merge"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "fragment (FRAG2)"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "fragment (FRAG4)"),
+  NEAP_HEADER_DEF("frag3", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "fragment with a byte offset"),
   NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits for multicasts"),
   NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
   NEAP_HEADER_DEF("sequencer", NEAP_P_SEQUENCER, 61, neap_sequencer_hdr, "total order"),
   NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
-  NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 67, neap_correlator_hdr, "a request's number"),
+  NEAP_HEADER_DEF(
+    "correlator", NEAP_P_CORRELATOR, 67, neap_correlator_hdr, "RPC request or response"),
   NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,
-    "the same, and who need not answer"),
-  NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr, "modes, purges"),
+    "RPC request with a list of excluded members"),
+  NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
+    "mode changes, purge notices and receive windows"),
+  NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
+    "mode changes, NAK-mode acks and sync handshakes"),
   NEAP_HEADER_DEF(
-    "unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr, "modes, reports, handshakes"),
-  NEAP_HEADER_DEF("rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack_on, number"),
-  NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr, "epochs, exclusions"),
-  NEAP_HEADER_DEF("ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "size of the view"),
-  NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
-    "state in parts, digest and promises"),
+    "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
+  NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
+    "stream epochs, view acks and exclusion notices"),
+  NEAP_HEADER_DEF("ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "responder's view size"),
   NEAP_HEADER_DEF(
-    "settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr, "what the group sets"),
-  NEAP_HEADER_DEF("stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "rounds asked"),
-  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "place in order"),
+    "state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr, "chunked state transfer"),
+  NEAP_HEADER_DEF("settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr,
+    "group-wide configuration changes"),
   NEAP_HEADER_DEF(
-    "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "place in order"),
+    "stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "on-demand stability rounds"),
+  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
-    "check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr, "place"),
-  NEAP_HEADER_DEF(
-    "check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr, "length, sum"),
-  NEAP_HEADER_DEF(
-    "check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr, "ticket"),
+    "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
+  NEAP_HEADER_DEF("check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr,
+    "stream position, for checking FIFO order"),
+  NEAP_HEADER_DEF("check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr,
+    "length and checksum, for checking reassembly"),
+  NEAP_HEADER_DEF("check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr,
+    "request id, for checking synchronous sends"),
   {0},
 };
 
 const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 {
-  for (const struct neap_header *row = neap_known_headers; row->name; row++)
-    if (row->protocol == protocol && row->class == class) return row;
+  for (const struct neap_header *entry = neap_known_headers; entry->name; entry++)
+    if (entry->protocol == protocol && entry->class == class) return entry;
   return NULL;
 }
 
-/* ORDER: the enums beside the field lists in schema/protocols.h. */
+/* These names must stay in the order of the type values in protocols.h. */
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
-static const char *const nak_own[] = {"mode", "purged", "window", NULL};
+static const char *const nak_ext[] = {"mode", "purged", "window", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
-static const char *const uni_own[] = {
+static const char *const uni_ext[] = {
   "mode", "stable", "empty", "none", "sync", "sync_ok", "sync_ack", "epoch", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
 static const char *const fc[] = {"replenish", "request", NULL};
 static const char *const stable[] = {"vote", "stability", NULL};
-static const char *const stable_own[] = {"wanted", "collect", NULL};
+static const char *const stable_ext[] = {"wanted", "collect", NULL};
 static const char *const verify[] = {"are_you_dead", "not_dead", NULL};
 static const char *const gms[] = {"join_req", "join_rsp", "leave_req", "leave_rsp", "view",
   "merge_req", "merge_rsp", "install_merge", "cancel_merge", "view_ack", "join_state", "",
   "get_digest", "digest_rsp", "install_digest", "get_view", NULL};
-static const char *const gms_own[] = {"epochs", "installed", "excluded", NULL};
+static const char *const gms_ext[] = {"epochs", "installed", "excluded", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
-static const char *const state_own[] = {
+static const char *const state_ext[] = {
   "ask", "digest", "part", "end", "no", "stored", "taken", "over", NULL};
 static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
@@ -104,10 +113,10 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_NAKACK2, 1, nak},
   {NEAP_P_NAKACK3, 1, nak},
   {NEAP_P_NAKACK4, 1, nak},
-  {NEAP_EXT_NAKACK, 1, nak_own},
+  {NEAP_EXT_NAKACK, 1, nak_ext},
   {NEAP_P_UNICAST3, 0, uni},
   {NEAP_P_UNICAST4, 0, uni},
-  {NEAP_EXT_UNICAST, 1, uni_own},
+  {NEAP_EXT_UNICAST, 1, uni_ext},
   {NEAP_P_PING, 1, ping},
   {NEAP_P_MPING, 1, ping},
   {NEAP_P_FILE_PING, 1, ping},
@@ -119,15 +128,15 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_MFC, 1, fc},
   {NEAP_P_UFC, 1, fc},
   {NEAP_P_STABLE, 1, stable},
-  {NEAP_EXT_STABLE, 1, stable_own},
+  {NEAP_EXT_STABLE, 1, stable_ext},
   {NEAP_P_VERIFY, 1, verify},
   {NEAP_P_VERIFY_OLD, 1, verify},
   {NEAP_P_GMS, 1, gms},
-  {NEAP_EXT_GMS, 1, gms_own},
+  {NEAP_EXT_GMS, 1, gms_ext},
   {NEAP_P_MERGE, 0, merge},
   {NEAP_P_FD_SOCK, 1, fd_sock},
   {NEAP_P_STATE_TRANSFER, 1, state},
-  {NEAP_EXT_STATE, 1, state_own},
+  {NEAP_EXT_STATE, 1, state_ext},
   {NEAP_EXT_SETTINGS, 1, settings},
   {NEAP_P_STATE, 1, stream},
   {NEAP_P_STATE_SOCK, 1, stream},
@@ -137,10 +146,11 @@ const struct neap_type_name_table neap_type_name_tables[] = {
 
 const char *neap_header_type_name(const struct neap_header *header, int64_t type)
 {
-  for (const struct neap_type_name_table *row = neap_type_name_tables; row->words; row++) {
-    if (row->protocol != header->protocol) continue;
-    for (int64_t at = row->first; row->words[at - row->first]; at++)
-      if (at == type) return *row->words[at - row->first] ? row->words[at - row->first] : NULL;
+  for (const struct neap_type_name_table *entry = neap_type_name_tables; entry->words; entry++) {
+    if (entry->protocol != header->protocol) continue;
+    for (int64_t at = entry->first; entry->words[at - entry->first]; at++)
+      if (at == type)
+        return *entry->words[at - entry->first] ? entry->words[at - entry->first] : NULL;
   }
   return NULL;
 }

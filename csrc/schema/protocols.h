@@ -1,9 +1,9 @@
-/* headers: the rows of every known protocol, once.
+/* Ids and header layouts of all known protocols.
  *
- * The structs that layers adopt are declared in schema/protocols.h by field lists, grouped by protocol;
- * neap_known_headers lists all rows with their ids, also of protocols that no layer here speaks, so
- * that any packet can be read.  Ids and layouts: the JGroups 5 wire format; those from 1024 on are
- * Neap's own, in one table so that they cannot clash. */
+ * JGroups headers carry no length, so a packet can only be decoded if all its headers are known.
+ * This file therefore includes protocols that Neap does not implement. Ids below 1024 and their
+ * layouts follow the JGroups 5 wire format. The others are Neap extensions, which are sent only to
+ * Neap members. */
 
 #ifndef NEAP_SCHEMA_PROTOCOLS_H
 #define NEAP_SCHEMA_PROTOCOLS_H
@@ -50,20 +50,20 @@ enum neap_protocol {
   NEAP_P_CORRELATOR = 200,
 };
 
-/* Neap's own ids: protocol and class are the same number.  ORDER: never renumber. */
+/* Ids of extension headers, used as both protocol and class id. Never renumber them. */
 enum neap_ext_protocol {
-  NEAP_EXT_NAKACK = 1024,   /* MODE and PURGED of a multicast stream */
-  NEAP_EXT_UNICAST = 1025,  /* MODE, STABLE, EMPTY, NONE, SYNC of a connection */
-  NEAP_EXT_RSVP = 1026,     /* ack_on and the request's seqno, beside RSVP's header */
-  NEAP_EXT_GMS = 1027,      /* epochs of streams in digests, excluded members */
-  NEAP_EXT_FC = 1028,       /* receivers' windows */
-  NEAP_EXT_STATE = 1029,    /* state transfer in mode applied */
-  NEAP_EXT_STABLE = 1030,   /* rounds on demand */
-  NEAP_EXT_SETTINGS = 1032, /* changes of the whole group */
-  NEAP_EXT_PING = 1031,     /* how many members the answerer's view has */
+  NEAP_EXT_NAKACK = 1024,   /* mode changes, purge notices and receive windows */
+  NEAP_EXT_UNICAST = 1025,  /* mode changes, NAK-mode acks and the sync handshake */
+  NEAP_EXT_RSVP = 1026,     /* ack condition and request number */
+  NEAP_EXT_GMS = 1027,      /* stream epochs, view acks and exclusion notices */
+  NEAP_EXT_FC = 1028,       /* reserved for flow control */
+  NEAP_EXT_STATE = 1029,    /* chunked state transfer */
+  NEAP_EXT_STABLE = 1030,   /* on-demand stability rounds */
+  NEAP_EXT_SETTINGS = 1032, /* group-wide configuration changes */
+  NEAP_EXT_PING = 1031,     /* view size in discovery responses */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
-  NEAP_EXT_CHECK_FIFO = 1110, /* what checkers put on messages */
+  NEAP_EXT_CHECK_FIFO = 1110, /* This and the following ids belong to the checker layers. */
   NEAP_EXT_CHECK_FRAG = 1111,
   NEAP_EXT_CHECK_RSVP = 1112,
 };
@@ -73,41 +73,42 @@ enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
 
 /* ---- field lists ---- */
 
-/* Transport: on every message. */
+/* Transport header, present on every message. */
 #define NEAP_TP_HDR(FIELD, WHEN)                                                                   \
-  FIELD(ascii, cluster, "name of the group")                                                       \
-  FIELD(i8, flag, "0; 1 and 2: round-trip probe, request and response")                            \
-  WHEN(i32, index, flag, NEAP_BITS(0x7f), "of the probe")
+  FIELD(ascii, cluster, "cluster name")                                                            \
+  FIELD(i8, flag, "0 normal message, 1 RTT probe request, 2 RTT probe response")                   \
+  WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT probe")
 NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
-/* Discovery; payload: records, see NEAP_PING_RECORD. */
+/* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */
 #define NEAP_PING_HDR(FIELD, WHEN)                                                                 \
   FIELD(i8, type, "1 request, 2 response")                                                         \
-  FIELD(str, cluster, "name of the group; none in a response")                                     \
-  FIELD(flag, initial, "asked before joining")
+  FIELD(str, cluster, "cluster name; null in a response")                                          \
+  FIELD(flag, initial, "true if the requester has not joined yet")
 NEAP_HEADER(neap_ping_hdr, NEAP_PING_HDR)
 
 enum { NEAP_PING_REQUEST = 1, NEAP_PING_RESPONSE = 2 };
 
-/* Ours, beside a response (protocols 8). */
-#define NEAP_PING_EXT_HDR(FIELD, WHEN) FIELD(cint, members, "in the view of who answers")
+/* Extension of a discovery response, which lets a joiner prefer the largest group. */
+#define NEAP_PING_EXT_HDR(FIELD, WHEN) FIELD(cint, members, "size of the responder's view")
 NEAP_HEADER(neap_ping_ext_hdr, NEAP_PING_EXT_HDR)
 
-/* One discovery record of a payload (not a header, but read by the same code). */
+/* Discovery record (PingData in JGroups). It is part of a payload, but uses the header codec. */
 #define NEAP_PING_RECORD(FIELD, WHEN)                                                              \
-  FIELD(addr, member, "whom it is about")                                                          \
+  FIELD(addr, member, "member that the record describes")                                          \
   FIELD(i8, bits, "1 has joined, 2 is coordinator")                                                \
   FIELD(str, name, "logical name")                                                                 \
-  FIELD(addr, place, "where it is")                                                                \
-  FIELD(addrs, wanted, "members that are looked for; none: everybody")
+  FIELD(addr, place, "physical address of the member")                                             \
+  FIELD(addrs, wanted, "members that should respond; null for all")
 NEAP_HEADER(neap_ping_record, NEAP_PING_RECORD)
 
+/* Group membership. Views and digests are in the payload, see wire/payload.h. */
 #define NEAP_GMS_HDR(FIELD, WHEN)                                                                  \
-  FIELD(i8, type, "see enum neap_gms_type")                                                        \
+  FIELD(i8, type, "message type (enum neap_gms_type)")                                             \
   FIELD(i16, bits, "4 merge id present, 16 merge rejected")                                        \
   FIELD(addr, member, "joiner, leaver or merge leader")                                            \
-  WHEN(addr, initiator, bits, NEAP_BITS(4), "of the merge")                                        \
-  WHEN(i32, merge, bits, NEAP_BITS(4), "number of the merge")
+  WHEN(addr, initiator, bits, NEAP_BITS(4), "member that started the merge")                       \
+  WHEN(i32, merge, bits, NEAP_BITS(4), "merge id, unique per initiator")
 NEAP_HEADER(neap_gms_hdr, NEAP_GMS_HDR)
 
 enum neap_gms_type {
@@ -128,70 +129,75 @@ enum neap_gms_type {
   NEAP_GMS_GET_VIEW = 16,
 };
 
-/* Ours, beside it or alone (protocols 2 and 8). */
+/* Membership extension. EPOCHS accompanies a join response and INSTALLED a view ack. EXCLUDED is
+ * sent on its own, to a member that was removed from the view. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 epochs, 2 installed, 3 excluded")                                             \
-  WHEN(bytes, epochs, type, NEAP_IN(1), "u32 epoch and u8 mode for each row of the digest")        \
-  WHEN(bytes, names, type, NEAP_IN(1), "u8 length and name for each row; length 0: not told")      \
-  WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "of the view that was installed or excludes") \
-  WHEN(addr, creator, type, NEAP_IN(3), "of that view")
+  WHEN(bytes, epochs, type, NEAP_IN(1), "u32 epoch and u8 mode for each digest entry")             \
+  WHEN(bytes, names, type, NEAP_IN(1), "u8 length (0 if omitted) and name of each member")         \
+  WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "number of the installed or excluding view")  \
+  WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")
 NEAP_HEADER(neap_gms_ext_hdr, NEAP_GMS_EXT_HDR)
 
 enum { NEAP_GMS_EPOCHS = 1, NEAP_GMS_INSTALLED = 2, NEAP_GMS_EXCLUDED = 3 };
 
+/* Stability protocol. The payload is a digest. */
 #define NEAP_STABLE_HDR(FIELD, WHEN)                                                               \
   FIELD(i8, type, "1 vote (gossip), 2 stability")                                                  \
-  FIELD(view_id_opt, view, "the view that the vote is for")
+  FIELD(view_id_opt, view, "id of the view that the digest refers to")
 NEAP_HEADER(neap_stable_hdr, NEAP_STABLE_HDR)
 
 enum { NEAP_STABLE_VOTE = 1, NEAP_STABLE_STABILITY = 2 };
 
-/* Ours: a round on demand.  Who is short of room tells the coordinator, which asks everybody. */
+/* Extension for on-demand stability rounds. A sender whose window is filling up sends WANTED to the
+ * coordinator, which requests votes with COLLECT. */
 #define NEAP_STABLE_EXT_HDR(FIELD, WHEN)                                                           \
-  FIELD(u8, type, "1 WANTED, 2 COLLECT: vote now")                                                 \
-  FIELD(view_id, view, "the view that it is for")
+  FIELD(u8, type, "1 WANTED (start a round), 2 COLLECT (vote now)")                                \
+  FIELD(view_id, view, "id of the sender's view")
 NEAP_HEADER(neap_stable_ext_hdr, NEAP_STABLE_EXT_HDR)
 
 enum { NEAP_STABLE_WANTED = 1, NEAP_STABLE_COLLECT = 2 };
 
+/* JGroups STATE_TRANSFER, which sends the state in one message. */
 #define NEAP_STATE_HDR(FIELD, WHEN)                                                                \
   FIELD(i8, type, "1 request, 2 response, 3 exception")                                            \
-  FIELD(digest_opt, digest, "of the provider")
+  FIELD(digest_opt, digest, "digest of the state provider")
 NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 
-/* Ours: a state in parts (protocols 7).  The numbers of both sides are the requester's. */
+/* Neap's chunked state transfer. Both sides identify a transfer by the requester's number. */
 #define NEAP_STATE_EXT_HDR(FIELD, WHEN)                                                            \
-  FIELD(u8, type, "see enum neap_state_type")                                                      \
-  FIELD(cint, number, "of the transfer, given by the requester")                                   \
+  FIELD(u8, type, "message type (enum neap_state_type)")                                           \
+  FIELD(cint, number, "transfer number, assigned by the requester")                                \
   WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(2), "0 applied, 1 barrier")                            \
   WHEN(clong, view, type, NEAP_IN(1) | NEAP_IN(2), "number of the sender's view")                  \
-  WHEN(clong, total, type, NEAP_IN(3), "bytes of the whole state; 0: not known")                   \
-  WHEN(clong, bytes, type, NEAP_IN(7), "of parts that the application has taken, in all")          \
-  WHEN(u8, code, type, NEAP_IN(5), "why, as the negative of enum neap_code")
+  WHEN(clong, total, type, NEAP_IN(3), "size of the state in bytes; 0 if unknown")                 \
+  WHEN(clong, bytes, type, NEAP_IN(7), "total bytes consumed by the requester's application")      \
+  WHEN(u8, code, type, NEAP_IN(5), "reason for the refusal (negated enum neap_code)")
 NEAP_HEADER(neap_state_ext_hdr, NEAP_STATE_EXT_HDR)
 
 enum neap_state_type {
-  NEAP_STATE_ASK = 1,
-  NEAP_STATE_DIGEST = 2,
-  NEAP_STATE_PART = 3,
-  NEAP_STATE_END = 4,
-  NEAP_STATE_NO = 5,
-  NEAP_STATE_STORED = 6,
-  NEAP_STATE_TAKEN = 7,
-  NEAP_STATE_OVER = 8,
+  NEAP_STATE_ASK = 1,    /* The requester asks for the state. */
+  NEAP_STATE_DIGEST = 2, /* The provider sends the digest at the start of the transfer. */
+  NEAP_STATE_PART = 3,   /* The provider sends one chunk of the state. */
+  NEAP_STATE_END = 4,    /* The provider has sent all chunks; carries the final digest. */
+  NEAP_STATE_NO = 5,     /* The provider refuses or aborts the transfer. */
+  NEAP_STATE_STORED = 6, /* The requester has all messages that it must replay. */
+  NEAP_STATE_TAKEN = 7,  /* The requester acks chunks, for flow control. */
+  NEAP_STATE_OVER = 8,   /* The requester cancels the transfer. */
 };
 
+/* JGroups STATE and STATE_SOCK, which stream the state. */
 #define NEAP_STREAM_STATE_HDR(FIELD, WHEN)                                                         \
   FIELD(i8, type, "1 request, 2 response, 3 part, 4 end, 5 exception")                             \
-  FIELD(digest_opt, digest, "of the provider")                                                     \
-  FIELD(ip_opt, place, "to connect to")
+  FIELD(digest_opt, digest, "digest of the state provider")                                        \
+  FIELD(ip_opt, place, "TCP address from which to fetch the state")
 NEAP_HEADER(neap_stream_state_hdr, NEAP_STREAM_STATE_HDR)
 
-/* Multicast streams.  Forms: NAKACK2, NAKACK3, NAKACK4 (the last two add type 5). */
+/* Reliable multicast. The variants are NAKACK2, NAKACK3 and NAKACK4; NAKACK2 has no acks. */
 #define NEAP_NAK_HDR(FIELD, WHEN)                                                                  \
   FIELD(i8, type, "1 message, 2 request, 3 retransmission, 4 highest seqno, 5 ack")                \
-  WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(4) | NEAP_IN(5), "in its stream")     \
-  WHEN(addr, sender, type, NEAP_IN(2), "whose messages are asked for")
+  WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(4) | NEAP_IN(5), "multicast seqno")   \
+  WHEN(addr, sender, type, NEAP_IN(2), "original sender of the requested messages")
 NEAP_HEADER(neap_nak_hdr, NEAP_NAK_HDR)
 
 enum neap_nak_type {
@@ -203,28 +209,29 @@ enum neap_nak_type {
 };
 enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT_4 };
 
-/* Ours: a toggle in the stream, the answer to a request for what is gone, and beside a report how
- * much has come and how much may be on its way (protocols 3 and 4). */
+/* Multicast extension. MODE switches the retransmission mode at its position in the stream. PURGED
+ * answers a NAK for messages that are no longer stored. WINDOW accompanies an ack and advertises
+ * the receive window. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW")                                                    \
-  WHEN(u32, epoch, type, NEAP_IN(1), "of this stream; grows by one per toggle")                    \
+  WHEN(u32, epoch, type, NEAP_IN(1), "mode epoch, incremented by every mode change")               \
   WHEN(u8, mode, type, NEAP_IN(1), "0 nak, 1 ack")                                                 \
-  WHEN(addr, sender, type, NEAP_IN(2), "whose stream")                                             \
-  WHEN(clong, low, type, NEAP_IN(2), "everything up to here is gone")                              \
-  WHEN(clong, bytes, type, NEAP_IN(3), "of one stream, that my receive buffer can take")           \
-  WHEN(clong, received, type, NEAP_IN(3), "of the target's stream, the highest that came")         \
-  WHEN(u8, votes, type, NEAP_IN(3), "in stability rounds: 1 yes, 2 no; 0: not said")
+  WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
+  WHEN(clong, low, type, NEAP_IN(2), "highest purged seqno")                                       \
+  WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
+  WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
+  WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")
 NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
 
 enum { NEAP_NAK_MODE = 1, NEAP_NAK_PURGED = 2, NEAP_NAK_WINDOW = 3 };
 
-/* Unicast connections.  Forms: UNICAST3, UNICAST4. */
+/* Reliable unicast. The variants are UNICAST3 and UNICAST4. */
 #define NEAP_UNI_HDR(FIELD, WHEN)                                                                  \
   FIELD(i8, type, "0 data, 1 ack, 2 send-first-seqno, 3 request, 4 close")                         \
-  WHEN(clong, seqno, type, NEAP_IN(0) | NEAP_IN(1), "in its connection; an ack is cumulative")     \
+  WHEN(clong, seqno, type, NEAP_IN(0) | NEAP_IN(1), "seqno of the data, or cumulative ack")        \
   WHEN(i16, conn, type, NEAP_IN(0) | NEAP_IN(1) | NEAP_IN(4), "connection id")                     \
-  WHEN(flag, first, type, NEAP_IN(0), "first of its connection, or lowest unacknowledged")         \
-  WHEN(cint, stamp, type, NEAP_IN(1) | NEAP_IN(2), "drops what is older")
+  WHEN(flag, first, type, NEAP_IN(0), "true if the receive window may start at this message")      \
+  WHEN(cint, stamp, type, NEAP_IN(1) | NEAP_IN(2), "logical timestamp, to detect stale messages")
 NEAP_HEADER(neap_uni_hdr, NEAP_UNI_HDR)
 
 enum neap_uni_type {
@@ -235,92 +242,103 @@ enum neap_uni_type {
   NEAP_UNI_CLOSE = 4,
 };
 
-/* Ours (protocols 5). */
+/* Unicast extension: mode changes, acks in NAK mode, and resynchronization of a connection. */
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch")     \
   FIELD(i16, conn, "connection id")                                                                \
-  FIELD(i16, base, "first connection id of this window")                                           \
-  FIELD(u32, epoch, "of this connection's mode")                                                   \
+  FIELD(i16, base, "connection id with which the send window was opened")                          \
+  FIELD(u32, epoch, "mode epoch, incremented by every mode change")                                \
   FIELD(u8, mode, "0 ack, 1 nak")                                                                  \
-  FIELD(u32, stamp, "timestamp of the request or of this message")                                 \
-  WHEN(u32, nonce, type, NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(7), "of the handshake")                 \
-  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(6), "applied, or low")     \
-  WHEN(clong, high, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(6), "received, or high")
+  FIELD(u32, stamp, "logical timestamp of this message or of the request it answers")              \
+  WHEN(u32, nonce, type, NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(7), "random id of the handshake")       \
+  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(6),                        \
+    "highest seqno applied by the receiver, or purged by the sender")                              \
+  WHEN(clong, high, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(6), "highest seqno received or sent")
 NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 
+/* Heartbeat of the fd_all failure detector. */
 NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
 
+/* Verification of a suspected member. */
 #define NEAP_VERIFY_HDR(FIELD, WHEN)                                                               \
   FIELD(i16, type, "1 are you dead, 2 I am not dead")                                              \
-  FIELD(addr, from, "who asks or answers")
+  FIELD(addr, from, "member that sends the probe or the reply")
 NEAP_HEADER(neap_verify_hdr, NEAP_VERIFY_HDR)
 
+/* JGroups FD_SOCK2: failure detection through TCP connections. */
 #define NEAP_FD_SOCK_HDR(FIELD, WHEN)                                                              \
   FIELD(i8, type, "1 suspect, 2 unsuspect, 3 connect, 4 connect response")                         \
-  FIELD(addrs32, members, "suspected")                                                             \
-  FIELD(str, cluster, "name of the group")                                                         \
-  FIELD(addr, server, "who is wanted, or who answers")
+  FIELD(addrs32, members, "members that are suspected or no longer suspected")                     \
+  FIELD(str, cluster, "cluster name")                                                              \
+  FIELD(addr, server, "member to connect to, or member that accepted the connection")
 NEAP_HEADER(neap_fd_sock_hdr, NEAP_FD_SOCK_HDR)
 
+/* JGroups MERGE3: discovery of subgroups after a partition. */
 #define NEAP_MERGE_HDR(FIELD, WHEN)                                                                \
   FIELD(i8, type, "0 info, 1 view request, 2 view response")                                       \
-  FIELD(view_id_opt, view, "the sender's")                                                         \
+  FIELD(view_id_opt, view, "id of the sender's view")                                              \
   FIELD(str, name, "logical name")                                                                 \
-  FIELD(addr, place, "where it is")
+  FIELD(addr, place, "physical address of the sender")
 NEAP_HEADER(neap_merge_hdr, NEAP_MERGE_HDR)
 
+/* Fragmentation, as in JGroups FRAG2 and FRAG4. */
 #define NEAP_FRAG_HDR(FIELD, WHEN)                                                                 \
-  FIELD(clong, id, "of the whole message")                                                         \
-  FIELD(cint, index, "of this fragment, from 0")                                                   \
-  FIELD(cint, count, "of fragments")                                                               \
-  FIELD(flag, encoded, "the whole is an encoded message, not a plain body")                        \
-  FIELD(i16, type, "of the original message")
+  FIELD(clong, id, "id shared by all fragments of a message")                                      \
+  FIELD(cint, index, "index of this fragment, starting at 0")                                      \
+  FIELD(cint, count, "total number of fragments")                                                  \
+  FIELD(flag, encoded, "true if the fragments hold a serialized message, not just its body")       \
+  FIELD(i16, type, "message type of the original message")
 NEAP_HEADER(neap_frag_hdr, NEAP_FRAG_HDR)
 
+/* JGroups FRAG3, whose fragments carry their offset. */
 #define NEAP_FRAG3_HDR(FIELD, WHEN)                                                                \
-  FIELD(cint, id, "of the whole message")                                                          \
-  FIELD(cint, index, "of this fragment")                                                           \
-  FIELD(cint, count, "of fragments")                                                               \
-  FIELD(cint, length, "of the whole message")                                                      \
-  FIELD(cint, offset, "of this fragment")                                                          \
-  FIELD(flag, encoded, "the whole is an encoded message")
+  FIELD(cint, id, "id shared by all fragments of a message")                                       \
+  FIELD(cint, index, "index of this fragment, starting at 0")                                      \
+  FIELD(cint, count, "total number of fragments")                                                  \
+  FIELD(cint, length, "length of the original message in bytes")                                   \
+  FIELD(cint, offset, "byte offset of this fragment")                                              \
+  FIELD(flag, encoded, "true if the fragments hold a serialized message, not just its body")
 NEAP_HEADER(neap_frag3_hdr, NEAP_FRAG3_HDR)
 
-#define NEAP_FC_HDR(FIELD, WHEN) FIELD(i8, type, "1 replenish, 2 request; the payload is a number")
+/* Flow control. The payload is the number of credits, in bytes. */
+#define NEAP_FC_HDR(FIELD, WHEN) FIELD(i8, type, "1 replenish credits, 2 request credits")
 NEAP_HEADER(neap_fc_hdr, NEAP_FC_HDR)
 
 enum { NEAP_FC_REPLENISH = 1, NEAP_FC_REQUEST = 2 };
 
+/* Synchronous sends. */
 #define NEAP_RSVP_HDR(FIELD, WHEN)                                                                 \
   FIELD(i8, type, "1 request, 2 beacon, 3 response")                                               \
-  FIELD(i16, id, "of the request")
+  FIELD(i16, id, "request id; ids are reused")
 NEAP_HEADER(neap_rsvp_hdr, NEAP_RSVP_HDR)
 
 enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
 
-/* Ours, beside it (protocols 6).  It travels in requests, beacons and answers.  An id is used
- * again, a number never, so an answer to an older request of the same id is told apart, be it of an
- * older life of the connection.  (The request's seqno would say the same, but is not known yet when
- * the request leaves its layer, and a fragmented one has several.)  Alone, without RSVP's header,
- * it says: my answers to you may be lost, ask again. */
+/* Extension of RSVP requests, beacons and responses. Unlike the 16-bit id, `number` is never
+ * reused, so a late response cannot complete a newer request. A seqno cannot serve this purpose:
+ * it is assigned further down the stack, and a fragmented request has several.
+ *
+ * Without an RSVP header, it tells the destination that responses may have been lost and that it
+ * should ask again. */
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
   FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery")                                       \
-  FIELD(clong, number, "of the request, counted by who sent it; an answer carries it back")
+  FIELD(clong, number, "request number, unique per sender and echoed in the response")
 NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 
-/* Ours: what the whole group sets (protocols 4, rule 14).  Tables, requests and reasons are
- * bodies. */
+/* Two-phase commit of group-wide settings. The body holds the settings table, the requested change
+ * or the reason for a refusal, as text. */
 #define NEAP_SETTINGS_EXT_HDR(FIELD, WHEN)                                                         \
   FIELD(u8, type, "1 HERE, 2 ASK, 3 CHECK, 4 VOTE, 5 COMMIT, 6 DONE, 7 ABORT, 8 TABLE, 9 RESULT")  \
-  FIELD(u8, bits, "1 takes back, 2 waits for the end of its change, 4 all have told")              \
-  FIELD(clong, view, "number of the sender's")                                                     \
-  FIELD(clong, epoch, "of the group's settings; 0: none, or not told here")                        \
-  FIELD(clong, round, "counted by the coordinator; 0: belongs to none")                            \
-  FIELD(cint, ticket, "of the change, counted by who asked for it")                                \
-  WHEN(addr, creator, type, NEAP_SETTINGS_TABLES, "coordinator when the table was made")           \
-  WHEN(addr, asker, type, NEAP_SETTINGS_TABLES, "who asked for its last change")                   \
-  WHEN(clong, time, type, NEAP_IN(2) | NEAP_IN(3), "limit in ns; 0: as the coordinator says")      \
-  WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0, or why not")
+  FIELD(u8, bits, "1 undo, 2 sender awaits the result of a change, 4 all members confirmed")       \
+  FIELD(clong, view, "number of the sender's view")                                                \
+  FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
+  FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
+  FIELD(cint, ticket, "id of the change, assigned by its requester")                               \
+  WHEN(addr, creator, type, NEAP_SETTINGS_TABLES, "coordinator that created the settings table")   \
+  WHEN(addr, asker, type, NEAP_SETTINGS_TABLES, "member that requested the latest change")         \
+  WHEN(                                                                                            \
+    clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
+  WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
 #define NEAP_SETTINGS_TABLES (NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(8))
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 
@@ -337,65 +355,66 @@ enum neap_settings_type {
 };
 enum { NEAP_SETTINGS_UNDO = 1, NEAP_SETTINGS_WAITS = 2, NEAP_SETTINGS_ALL_TOLD = 4 };
 
-/* DOUBT: as described by its authors; no vector or capture has it. */
+/* JGroups SEQUENCER (total order). This layout has not been verified against a capture. */
 #define NEAP_SEQUENCER_HDR(FIELD, WHEN)                                                            \
-  FIELD(i8, type, "1 forward, 2 flush, 3 broadcast, 4 broadcast of somebody else's")               \
-  FIELD(clong, seqno, "of the sender, in its own count")                                           \
-  FIELD(flag, flush_ack, "the flush is done")
+  FIELD(i8, type, "1 forward, 2 flush, 3 broadcast, 4 broadcast of a forwarded message")           \
+  FIELD(clong, seqno, "seqno assigned by the original sender")                                     \
+  FIELD(flag, flush_ack, "true if the message acknowledges a flush")
 NEAP_HEADER(neap_sequencer_hdr, NEAP_SEQUENCER_HDR)
 
+/* JGroups RequestCorrelator (RPC). */
 #define NEAP_CORRELATOR_HDR(FIELD, WHEN)                                                           \
   FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
-  FIELD(clong, id, "of the request; 0: no reply wanted")                                           \
-  FIELD(i16, correlator, "which service")
+  FIELD(clong, id, "request id; 0 if no response is expected")                                     \
+  FIELD(i16, correlator, "id of the correlator that handles the message")
 NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
 
+/* RPC request to several members. */
 #define NEAP_CORRELATOR_MANY_HDR(FIELD, WHEN)                                                      \
   FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
-  FIELD(clong, id, "of the request; 0: no reply wanted")                                           \
-  FIELD(i16, correlator, "which service")                                                          \
-  FIELD(addrs, excluded, "who need not answer")
+  FIELD(clong, id, "request id; 0 if no response is expected")                                     \
+  FIELD(i16, correlator, "id of the correlator that handles the message")                          \
+  FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
 
-#define NEAP_FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "place in the sender's sequence")
+#define NEAP_FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "seqno assigned by the sender")
 NEAP_HEADER(neap_fifo_hdr, NEAP_FIFO_HDR)
 
-/* Checkers (debug/oracle.h). */
+/* Headers that checker layers add in order to verify guarantees at the receiver. */
 #define NEAP_CHECK_FIFO_HDR(FIELD, WHEN)                                                           \
-  FIELD(clong, place, "of this message among those of its stream, from 0")                         \
-  FIELD(clong, life, "of the stream; places of a later one start over")
+  FIELD(clong, place, "position of the message in its stream, starting at 0")                      \
+  FIELD(clong, life, "incarnation of the stream; positions restart with each one")
 NEAP_HEADER(neap_check_fifo_hdr, NEAP_CHECK_FIFO_HDR)
 
 #define NEAP_CHECK_FRAG_HDR(FIELD, WHEN)                                                           \
-  FIELD(cint, len, "of the body")                                                                  \
-  FIELD(u32, sum, "of its bytes")                                                                  \
-  FIELD(flag, bare, "there is no body, not even an empty one")
+  FIELD(cint, len, "length of the body in bytes")                                                  \
+  FIELD(u32, sum, "checksum of the body")                                                          \
+  FIELD(flag, bare, "true if the body is null rather than empty")
 NEAP_HEADER(neap_check_frag_hdr, NEAP_CHECK_FRAG_HDR)
 
-#define NEAP_CHECK_RSVP_HDR(FIELD, WHEN) FIELD(cint, ticket, "of the synchronous send")
+#define NEAP_CHECK_RSVP_HDR(FIELD, WHEN) FIELD(cint, ticket, "id of the synchronous send")
 NEAP_HEADER(neap_check_rsvp_hdr, NEAP_CHECK_RSVP_HDR)
 
-/* ---- all rows: csrc/schema/protocols.c ---- */
+/* ---- lookup ---- */
 
-/* Every known header, ended by a row without a name. */
+/* All known headers, terminated by an entry whose name is NULL. */
 extern const struct neap_header neap_known_headers[];
 
-/* The row of an id pair; NULL when nobody knows it. */
+/* Returns the definition of the header with these ids, or NULL if it is unknown. */
 const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 
-/* types: the words for the numbers that headers carry in a field called `type`: "msg" for 1 in a
- * nakack header.  Rules, descriptions and ladders speak them; the wire has the numbers. */
-
+/* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Match rules,
+ * traces and ladder diagrams use these names. */
 struct neap_type_name_table {
-  uint16_t protocol;        /* of the header */
-  int16_t first;            /* the number of words[0] */
-  const char *const *words; /* ended by NULL; "" where a number has no word */
+  uint16_t protocol;        /* Protocol id of the header. */
+  int16_t first;            /* Type value of the first name. */
+  const char *const *words; /* NULL-terminated; "" for an unused value. */
 };
 
-/* All of them, ended by a row without words. */
+/* The type names of all protocols, terminated by a zeroed entry. */
 extern const struct neap_type_name_table neap_type_name_tables[];
 
-/* The word for this type of this header; NULL when it has none. */
+/* Returns the static name for the value `type` of a header's type field, or NULL if it has none. */
 const char *neap_header_type_name(const struct neap_header *header, int64_t type);
 
 #endif

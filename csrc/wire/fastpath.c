@@ -1,10 +1,15 @@
+/* Matching and learning of codec patterns. fastpath.h describes the algorithm. */
+
 #include "wire/fastpath.h"
 
 #include "wire/packet.h"
 
-/* Bytes that comparing and copying by words may touch behind what they are about. */
-enum { SLACK = 32, NUMBER_MOST = 9, LENGTH = 4 };
-enum { LEAD = 5 }; /* type, leading byte, flags: what stands before addresses */
+enum {
+  SLACK = 32,         /* Spare output bytes, because copying in blocks writes past the data. */
+  MAX_SEQNO_SIZE = 9, /* Longest encoding of a clong. */
+  LENGTH = 4,         /* Size of the body length field. */
+  LEAD = 5,           /* Size of the type, leading byte and flags, which precede the addresses. */
+};
 
 static const uint64_t low_bytes[] = {0, 0xff, 0xffff, 0xffffff, 0xffffffff, 0xffffffffff,
   0xffffffffffff, 0xffffffffffffff, UINT64_MAX};
@@ -18,104 +23,106 @@ static inline uint64_t word_at(const uint8_t *at)
   return word;
 }
 
-/* The first 16 bytes are compared at once: mostly that is all. */
-static inline bool same(const uint8_t *at, const uint64_t *want, const uint64_t *mask, uint32_t len)
+/* Compares `len` bytes. Two masked word comparisons cover the common case of at most 16. */
+static inline bool bytes_match(
+  const uint8_t *at, const uint64_t *expected, const uint64_t *mask, uint32_t len)
 {
-  if (((word_at(at) ^ want[0]) & mask[0]) | ((word_at(at + 8) ^ want[1]) & mask[1])) return false;
-  return __builtin_expect(len <= 16, 1) || !memcmp(at + 16, want + 2, len - 16);
+  if (((word_at(at) ^ expected[0]) & mask[0]) | ((word_at(at + 8) ^ expected[1]) & mask[1]))
+    return false;
+  return __builtin_expect(len <= 16, 1) || !memcmp(at + 16, expected + 2, len - 16);
 }
 
-/* Copies whole 16 bytes: a little more than asked for. */
-static inline void copy(uint8_t *to, const void *from, uint32_t len)
+/* Copies `len` bytes, rounded up to whole blocks of 16. */
+static inline void copy_blocks(uint8_t *to, const void *from, uint32_t len)
 {
   memcpy(to, from, 16);
   for (uint32_t i = 16; i < len; i += 16) memcpy(to + i, (const uint8_t *)from + i, 16);
 }
 
-static inline uint32_t big_32(const uint8_t *at)
+static inline uint32_t load_be32(const uint8_t *at)
 {
   uint32_t value;
   memcpy(&value, at, sizeof value);
   return __builtin_bswap32(value);
 }
 
-/* The slices of the pattern's head point into this packet from now on. */
-static void base(struct neap_pattern *p, const uint8_t *front, const uint8_t *back)
+/* Points the slices in the cached headers into the current packet. */
+static void rebase_slices(struct neap_pattern *p, const uint8_t *prefix, const uint8_t *suffix)
 {
   for (uint32_t i = 0; i < p->slice_count; i++) {
     const struct neap_pattern_slice *slice = &p->slices[i];
-    const uint8_t *at = (slice->back ? back : front) + slice->to;
-    memcpy(&p->head[slice->word], &at, sizeof at);
+    const uint8_t *at = (slice->in_suffix ? suffix : prefix) + slice->to;
+    memcpy(&p->headers[slice->word], &at, sizeof at);
   }
-  p->based = true;
+  p->rebased = true;
 }
 
-/* A slot's part of the head, and what is behind it up to a whole block. */
+/* Copies the cached headers into `m`. A fixed block size lets the compiler inline each copy. */
 static inline void copy_slots(const struct neap_pattern *p, struct neap_msg *m)
 {
   const struct neap_pattern_slot *s = p->slots, *end = s + p->slot_count;
-  for (; s < end; s++) memcpy((uint8_t *)m + s->at, p->head + s->first, 8 * NEAP_PATTERN_BLOCK);
+  for (; s < end; s++) memcpy((uint8_t *)m + s->at, p->headers + s->first, 8 * NEAP_PATTERN_BLOCK);
 }
 
-/* What is new in a message that fits. */
-struct found {
+/* The variable parts of a message that matches a pattern. */
+struct match {
   uint64_t number;
-  const uint8_t *back, *body;
+  const uint8_t *suffix, *body;
   uint32_t len;
 };
 
-/* Does what is behind the front fit?  That begins, or would begin, at `front`. */
-static inline __attribute__((always_inline)) bool fits_behind(const struct neap_pattern *p,
-  const struct neap_reader *r, const uint8_t *front, struct found *found)
+/* Matches the seqno, suffix and body length that follow the prefix starting at `prefix`. */
+static inline __attribute__((always_inline)) bool matches_after_prefix(const struct neap_pattern *p,
+  const struct neap_reader *r, const uint8_t *prefix, struct match *match)
 {
-  const uint8_t *at = front + p->front_len;
+  const uint8_t *at = prefix + p->prefix_len;
   uint32_t width = *at;
   if (width > 8) return false;
-  found->number = word_at(at + 1) & low_bytes[width];
-  found->back = at + 1 + width;
-  found->body = found->back + p->back_len + LENGTH;
-  if (!same(found->back, p->back, p->back_mask, p->back_len)) return false;
-  found->len = big_32(found->body - LENGTH);
-  return found->len <= (size_t)(r->end - found->body); /* Else no body at all, or a lie. */
+  match->number = word_at(at + 1) & low_bytes[width];
+  match->suffix = at + 1 + width;
+  match->body = match->suffix + p->suffix_len + LENGTH;
+  if (!bytes_match(match->suffix, p->suffix, p->suffix_mask, p->suffix_len)) return false;
+  match->len = load_be32(match->body - LENGTH);
+  return match->len <= (size_t)(r->end - match->body); /* Also rejects a null body (-1). */
 }
 
-static inline __attribute__((always_inline)) bool fits(
-  const struct neap_pattern *p, const struct neap_reader *r, struct found *found)
+static inline __attribute__((always_inline)) bool matches(
+  const struct neap_pattern *p, const struct neap_reader *r, struct match *match)
 {
-  if (!p->learned || neap_reader_remaining(r) < p->need) return false;
-  if (!same(r->at, p->front, p->front_mask, p->front_len)) return false;
-  return fits_behind(p, r, r->at, found);
+  if (!p->learned || neap_reader_remaining(r) < p->min_input) return false;
+  if (!bytes_match(r->at, p->prefix, p->prefix_mask, p->prefix_len)) return false;
+  return matches_after_prefix(p, r, r->at, match);
 }
 
-static inline __attribute__((always_inline)) void take(struct neap_pattern *p,
-  struct neap_reader *r, struct neap_msg *m, const uint8_t *front, const struct found *found)
+static inline __attribute__((always_inline)) void fill_message(struct neap_pattern *p,
+  struct neap_reader *r, struct neap_msg *m, const uint8_t *prefix, const struct match *match)
 {
-  if (!p->based) base(p, front, found->back);
+  if (!p->rebased) rebase_slices(p, prefix, match->suffix);
   copy_slots(p, m);
-  memcpy((uint8_t *)m + p->number_at, &found->number, sizeof found->number);
-  m->present = p->put;
+  memcpy((uint8_t *)m + p->seqno_at, &match->number, sizeof match->number);
+  m->present = p->attached;
   m->flags = p->flags;
   m->type = NEAP_TYPE_BYTES;
   m->marks = m->stray_below = 0;
-  m->body = found->body;
-  m->len = found->len;
-  r->at = found->body + found->len;
+  m->body = match->body;
+  m->len = match->len;
+  r->at = match->body + match->len;
 }
 
-uint32_t neap_fastpath_read_batch(struct neap_fastpath *patterns, struct neap_reader *r,
-  uint32_t most, const struct neap_batch_origin *a, struct neap_batch *batch)
+uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
+  const struct neap_batch_origin *origin, struct neap_batch *batch)
 {
-  struct neap_pattern *p = &patterns->pattern[patterns->used];
+  struct neap_pattern *p = &cache->pattern[cache->current];
   struct neap_msg *last = NULL;
-  struct found found;
+  struct match match;
   uint32_t count = 0, bytes = 0;
-  while (count < most && fits(p, r, &found)) {
-    struct neap_msg *m = neap_msg_new_received(a->from, a->to, a->slab);
-    take(p, r, m, r->at, &found);
+  while (count < max && matches(p, r, &match)) {
+    struct neap_msg *m = neap_msg_new_received(origin->from, origin->to, origin->slab);
+    fill_message(p, r, m, r->at, &match);
     count++;
     if (!last) {
       neap_batch_push(batch, m);
-    } else { /* They are all of one run. */
+    } else { /* Same sender, destination and flags as the first: link it directly. */
       last->next = m;
       bytes += m->len;
     }
@@ -128,82 +135,83 @@ uint32_t neap_fastpath_read_batch(struct neap_fastpath *patterns, struct neap_re
   return count;
 }
 
-static inline __attribute__((always_inline)) bool read(
+static inline __attribute__((always_inline)) bool read_message(
   struct neap_pattern *p, struct neap_reader *r, struct neap_msg *m, uint8_t *order, uint8_t *count)
 {
-  struct found found;
-  if (!fits(p, r, &found)) return false;
-  take(p, r, m, r->at, &found);
+  struct match match;
+  if (!matches(p, r, &match)) return false;
+  fill_message(p, r, m, r->at, &match);
   memcpy(order, p->order, NEAP_PATTERN_SLOTS);
   *count = p->order_count;
   return true;
 }
 
-/* The pattern that did not serve last; from now on it does, if it fits. */
-static __attribute__((noinline)) bool read_other(struct neap_fastpath *patterns,
-  struct neap_reader *r, struct neap_msg *m, uint8_t *order, uint8_t *count)
+/* Tries the other pattern, and makes it the current one if it matches. */
+static __attribute__((noinline)) bool read_other(struct neap_fastpath *cache, struct neap_reader *r,
+  struct neap_msg *m, uint8_t *order, uint8_t *count)
 {
-  struct neap_pattern *p = &patterns->pattern[!patterns->used];
-  if (!read(p, r, m, order, count)) return false;
-  patterns->used = !patterns->used;
+  struct neap_pattern *p = &cache->pattern[!cache->current];
+  if (!read_message(p, r, m, order, count)) return false;
+  cache->current = !cache->current;
   return true;
 }
 
-bool neap_fastpath_read(struct neap_fastpath *patterns, struct neap_reader *r, struct neap_msg *m,
+bool neap_fastpath_read(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count)
 {
-  struct neap_pattern *p = &patterns->pattern[patterns->used];
-  return read(p, r, m, order, count) || read_other(patterns, r, m, order, count);
+  struct neap_pattern *p = &cache->pattern[cache->current];
+  return read_message(p, r, m, order, count) || read_other(cache, r, m, order, count);
 }
 
 static bool read_rest(struct neap_pattern *p, struct neap_reader *r, struct neap_msg *m,
   uint16_t flags, uint8_t *order, uint8_t *count)
 {
-  struct found found;
-  const uint8_t *front = r->at - LEAD;
-  if (!p->learned || p->flags != flags || neap_reader_remaining(r) + LEAD < p->need) return false;
-  if (!same(r->at, p->rest, p->rest_mask, p->front_len - LEAD)) return false;
-  if (!fits_behind(p, r, front, &found)) return false;
-  take(p, r, m, front, &found);
+  struct match match;
+  const uint8_t *prefix = r->at - LEAD;
+  if (!p->learned || p->flags != flags || neap_reader_remaining(r) + LEAD < p->min_input)
+    return false;
+  if (!bytes_match(r->at, p->rest, p->rest_mask, p->prefix_len - LEAD)) return false;
+  if (!matches_after_prefix(p, r, prefix, &match)) return false;
+  fill_message(p, r, m, prefix, &match);
   memcpy(order, p->order, NEAP_PATTERN_SLOTS);
   *count = p->order_count;
   return true;
 }
 
-bool neap_fastpath_read_rest(struct neap_fastpath *patterns, struct neap_reader *r,
-  struct neap_msg *m, uint16_t flags, uint8_t *order, uint8_t *count)
+bool neap_fastpath_read_rest(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
+  uint16_t flags, uint8_t *order, uint8_t *count)
 {
-  uint32_t used = patterns->used;
-  if (read_rest(&patterns->pattern[used], r, m, flags, order, count)) return true;
-  if (!read_rest(&patterns->pattern[!used], r, m, flags, order, count)) return false;
-  patterns->used = !used;
+  uint32_t current = cache->current;
+  if (read_rest(&cache->pattern[current], r, m, flags, order, count)) return true;
+  if (!read_rest(&cache->pattern[!current], r, m, flags, order, count)) return false;
+  cache->current = !current;
   return true;
 }
 
-static inline bool heads_equal(
-  const struct neap_pattern *p, const struct neap_msg *m, uint64_t given)
+static inline bool headers_match(
+  const struct neap_pattern *p, const struct neap_msg *m, uint64_t implicit)
 {
-  uint64_t differs = ((m->present ^ p->present) & ~given) | (uint64_t)(m->flags ^ p->flags);
+  uint64_t differs = ((m->present ^ p->present) & ~implicit) | (uint64_t)(m->flags ^ p->flags);
   const struct neap_pattern_check *c = p->checks, *end = c + p->check_count;
-  for (; c < end; c++) differs |= (word_at((const uint8_t *)m + c->at) & c->mask) ^ c->want;
+  for (; c < end; c++) differs |= (word_at((const uint8_t *)m + c->at) & c->mask) ^ c->expected;
   return !differs;
 }
 
-static inline __attribute__((always_inline)) bool write(
-  const struct neap_pattern *p, struct neap_writer *w, const struct neap_msg *m, uint64_t given)
+static inline __attribute__((always_inline)) bool write_message(
+  const struct neap_pattern *p, struct neap_writer *w, const struct neap_msg *m, uint64_t implicit)
 {
-  if (!p->learned || !heads_equal(p, m, given)) return false;
-  if ((size_t)(w->end - w->at) < (size_t)p->need + SLACK + m->len) return false;
-  uint64_t number = word_at((const uint8_t *)m + p->number_at);
+  if (!p->learned || !headers_match(p, m, implicit)) return false;
+  if ((size_t)(w->end - w->at) < (size_t)p->min_input + SLACK + m->len) return false;
+  uint64_t number = word_at((const uint8_t *)m + p->seqno_at);
   uint32_t width = neap_compressed_width(number), len = __builtin_bswap32(m->len);
   uint8_t *at = w->at;
-  copy(at, p->front, p->front_len);
-  at += p->front_len;
+  copy_blocks(at, p->prefix, p->prefix_len);
+  at += p->prefix_len;
   *at++ = (uint8_t)width;
   memcpy(at, &number, sizeof number);
   at += width;
-  copy(at, p->back, p->back_len);
-  at += p->back_len;
+  copy_blocks(at, p->suffix, p->suffix_len);
+  at += p->suffix_len;
   memcpy(at, &len, sizeof len);
   at += LENGTH;
   if (m->len) memcpy(at, m->body, m->len);
@@ -212,90 +220,89 @@ static inline __attribute__((always_inline)) bool write(
 }
 
 uint32_t neap_fastpath_write_batch(
-  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m, bool *background)
+  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m, bool *background)
 {
-  const struct neap_pattern *p = &patterns->pattern[patterns->used];
-  struct neap_writer here = *w; /* Of its own, so that it stays in registers. */
-  uint64_t given = patterns->given;
+  const struct neap_pattern *p = &cache->pattern[cache->current];
+  struct neap_writer local = *w; /* A local copy can stay in registers. */
+  uint64_t implicit = cache->given;
   uint32_t count = 0;
   uint8_t all = NEAP_BACKGROUND;
   if (p->flags & NEAP_DONT_BUNDLE) return 0;
   for (; m; m = m->next, count++) {
     if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) break;
-    if (!write(p, &here, m, given)) break;
+    if (!write_message(p, &local, m, implicit)) break;
     all &= m->marks;
   }
   if (count) *background &= all != 0;
-  *w = here;
+  *w = local;
   return count;
 }
 
 static __attribute__((noinline)) bool write_other(
-  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m)
+  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m)
 {
-  if (!write(&patterns->pattern[!patterns->used], w, m, patterns->given)) return false;
-  patterns->used = !patterns->used;
+  if (!write_message(&cache->pattern[!cache->current], w, m, cache->given)) return false;
+  cache->current = !cache->current;
   return true;
 }
 
 bool neap_fastpath_write(
-  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m)
+  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m)
 {
   if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) return false;
-  const struct neap_pattern *p = &patterns->pattern[patterns->used];
-  return write(p, w, m, patterns->given) || write_other(patterns, w, m);
+  const struct neap_pattern *p = &cache->pattern[cache->current];
+  return write_message(p, w, m, cache->given) || write_other(cache, w, m);
 }
 
 /* ---- learning ---- */
 
-#define FORM(name, type) [NEAP_FIELD_##name] = sizeof(type),
-static const uint8_t form_size[] = {NEAP_FIELD_TYPES(FORM)};
-#undef FORM
-#define FORM(name, type)                                                                           \
-  [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_slice),
-static const bool form_slice[] = {NEAP_FIELD_TYPES(FORM)};
-#undef FORM
-#define FORM(name, type) [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_addr),
-static const bool form_addr[] = {NEAP_FIELD_TYPES(FORM)};
-#undef FORM
+#define X(name, type) [NEAP_FIELD_##name] = sizeof(type),
+static const uint8_t type_size[] = {NEAP_FIELD_TYPES(X)};
+#undef X
+#define X(name, type) [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_slice),
+static const bool type_is_slice[] = {NEAP_FIELD_TYPES(X)};
+#undef X
+#define X(name, type) [NEAP_FIELD_##name] = __builtin_types_compatible_p(type, struct neap_addr),
+static const bool type_is_addr[] = {NEAP_FIELD_TYPES(X)};
+#undef X
 
-/* A walk over a message that is known to be good. */
-struct lesson {
+/* State for deriving a pattern from a message that the generic codec has accepted. */
+struct learner {
   struct neap_pattern *p;
   const struct neap_msg *m;
-  const uint8_t *begin, *number, *stable;
+  const uint8_t *begin, *number, *constant;
   struct neap_reader r;
 };
 
-/* From here on the bytes of the head at `at` count when a message is compared. */
-static void mind(struct neap_pattern *p, uint32_t word, uint32_t at, uint32_t len)
+/* Marks `len` bytes of the cached headers, `at` bytes after `word`, as having to match. */
+static void require_match(struct neap_pattern *p, uint32_t word, uint32_t at, uint32_t len)
 {
   uint8_t *mask = (uint8_t *)&p->mask[word] + at;
   memset(mask, 0xff, len);
 }
 
-/* The slice's bytes must be at hand whenever the pattern is used. */
-static bool learn_slice(struct lesson *l, uint32_t word, uint32_t at, const void *field)
+/* Records a slice field. Fails unless its target will be valid whenever the pattern is used. */
+static bool learn_slice(struct learner *l, uint32_t word, uint32_t at, const void *field)
 {
   struct neap_pattern *p = l->p;
   struct neap_slice slice;
   memcpy(&slice, field, sizeof slice);
-  mind(p, word, at, sizeof slice.at + sizeof slice.len);
+  require_match(p, word, at, sizeof slice.at + sizeof slice.len);
   if (!slice.at) return true;
-  if (l->stable) return slice.at == l->stable;
+  if (l->constant) return slice.at == l->constant;
   if (p->slice_count == NEAP_PATTERN_SLICES || slice.at < l->begin) return false;
-  bool back = l->number && slice.at > l->number;
-  const uint8_t *from = back ? l->number + 1 + *l->number : l->begin;
+  bool in_suffix = l->number && slice.at > l->number;
+  const uint8_t *from = in_suffix ? l->number + 1 + *l->number : l->begin;
   p->slices[p->slice_count++] =
-    (struct neap_pattern_slice){0, word + at / 8, (uint32_t)(slice.at - from), back};
+    (struct neap_pattern_slice){word + at / 8, (uint32_t)(slice.at - from), in_suffix};
   return true;
 }
 
-/* One field that is there: reads over it in the packet, and says what of the head counts. */
+/* Consumes one encoded field and adds it to the pattern. Returns false if it cannot be cached. */
 static bool learn_field(
-  struct lesson *l, const struct neap_slot *slot, const struct neap_field *field, uint32_t word)
+  struct learner *l, const struct neap_slot *slot, const struct neap_field *field, uint32_t word)
 {
-  const uint8_t *in_head = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
+  const uint8_t *value = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
   _Alignas(8) uint8_t scratch[sizeof(struct neap_addr)];
   const uint8_t *at = l->r.at;
   neap_field_read(&l->r, field->type, scratch);
@@ -303,51 +310,51 @@ static bool learn_field(
   if (field->type == NEAP_FIELD_clong) {
     if (l->number) return false;
     l->number = at;
-    l->p->number_at = slot->at + field->at;
+    l->p->seqno_at = slot->at + field->at;
     return true;
   }
-  if (form_slice[field->type]) return learn_slice(l, word, 8 + field->at, in_head);
-  if (form_addr[field->type]) {
+  if (type_is_slice[field->type]) return learn_slice(l, word, 8 + field->at, value);
+  if (type_is_addr[field->type]) {
     struct neap_addr addr;
-    memcpy(&addr, in_head, sizeof addr);
+    memcpy(&addr, value, sizeof addr);
     if (addr.kind != NEAP_ADDR_UUID && addr.kind != NEAP_ADDR_IP && addr.kind != NEAP_ADDR_NONE)
-      return false; /* It points to bytes of its own. */
+      return false; /* Other address kinds point into the packet. */
   }
-  mind(l->p, word, 8 + field->at, form_size[field->type]);
+  require_match(l->p, word, 8 + field->at, type_size[field->type]);
   return true;
 }
 
-static bool learn_header(struct lesson *l, const struct neap_registry *registry)
+static bool learn_header(struct learner *l, const struct neap_registry *registry)
 {
   struct neap_pattern *p = l->p;
   uint16_t protocol = neap_read_u16(&l->r), class = neap_read_u16(&l->r);
-  unsigned number, form;
-  if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &form)) return false;
+  unsigned number, variant;
+  if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &variant)) return false;
   if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_is_extension(protocol, class))
     return false;
   const struct neap_slot *slot = &registry->slots[number];
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;
-  if (words > NEAP_PATTERN_BLOCK || word + words > NEAP_PATTERN_HEAD) return false;
+  if (words > NEAP_PATTERN_BLOCK || word + words > NEAP_PATTERN_HDR_WORDS) return false;
   p->order[p->slot_count] = (uint8_t)number;
   p->slots[p->slot_count++] =
     (struct neap_pattern_slot){slot->at - 8, word, (uint16_t)words, (uint16_t)number};
-  memcpy(&p->head[word], (const uint8_t *)l->m + slot->at - 8, 8 * words);
-  mind(p, word, 0, 1); /* its form */
+  memcpy(&p->headers[word], (const uint8_t *)l->m + slot->at - 8, 8 * words);
+  require_match(p, word, 0, 1); /* The variant byte must match too. */
   for (uint32_t f = 0; f < slot->field_count; f++)
     if (neap_field_present(&slot->fields[f], neap_slot_at(slot, l->m)))
       if (!learn_field(l, slot, &slot->fields[f], word)) return false;
   return true;
 }
 
-/* What `same` compares of bytes so long. */
+/* Builds the mask that bytes_match needs to compare `len` bytes. */
 static void mask_first(uint64_t *mask, uint32_t len)
 {
   mask[0] = low_bytes[len < 8 ? len : 8];
   mask[1] = low_bytes[len < 8 ? 0 : len < 16 ? len - 8 : 8];
 }
 
-/* ORDER: copying a slot by blocks overwrites what is behind it: the last in memory comes last. */
+/* Sorts slots by offset, because copy_slots overwrites the memory that follows each slot. */
 static void sort_slots(struct neap_pattern *p)
 {
   for (uint32_t i = 1; i < p->slot_count; i++) {
@@ -358,32 +365,32 @@ static void sort_slots(struct neap_pattern *p)
   }
 }
 
-/* Puts together what is used for each message. */
-static void finish(struct neap_pattern *p, uint64_t given)
+/* Precomputes the masks and checks that are used for every message. */
+static void finish(struct neap_pattern *p, uint64_t implicit)
 {
   uint32_t kept = 0;
-  mask_first(p->front_mask, p->front_len);
-  mask_first(p->back_mask, p->back_len);
-  mask_first(p->rest_mask, p->front_len - LEAD);
-  memcpy(p->rest, (const uint8_t *)p->front + LEAD, p->front_len - LEAD);
-  uint32_t behind = p->back_len + LENGTH;
-  p->need = p->front_len + NUMBER_MOST + (behind > 16 ? behind : 16);
+  mask_first(p->prefix_mask, p->prefix_len);
+  mask_first(p->suffix_mask, p->suffix_len);
+  mask_first(p->rest_mask, p->prefix_len - LEAD);
+  memcpy(p->rest, (const uint8_t *)p->prefix + LEAD, p->prefix_len - LEAD);
+  uint32_t tail_len = p->suffix_len + LENGTH;
+  p->min_input = p->prefix_len + MAX_SEQNO_SIZE + (tail_len > 16 ? tail_len : 16);
   sort_slots(p);
-  p->put = p->present & ~given;
+  p->attached = p->present & ~implicit;
   for (uint32_t i = 0; i < p->slot_count; i++) {
-    if (given >> p->slots[i].number & 1) continue;
+    if (implicit >> p->slots[i].number & 1) continue;
     p->slots[kept++] = p->slots[i];
     for (uint32_t w = 0; w < p->slots[i].count; w++) {
       uint32_t word = p->slots[i].first + w;
       if (!p->mask[word]) continue;
       p->checks[p->check_count++] = (struct neap_pattern_check){
-        p->mask[word], p->head[word] & p->mask[word], p->slots[i].at + 8 * w};
+        p->mask[word], p->headers[word] & p->mask[word], p->slots[i].at + 8 * w};
     }
   }
   p->slot_count = (uint8_t)kept;
 }
 
-static bool learn(struct lesson *l, const struct neap_registry *registry, uint64_t given)
+static bool learn(struct learner *l, const struct neap_registry *registry, uint64_t implicit)
 {
   struct neap_pattern *p = l->p;
   uint16_t type = neap_read_u16(&l->r);
@@ -393,41 +400,42 @@ static bool learn(struct lesson *l, const struct neap_registry *registry, uint64
   if (lead & 1) neap_read_addr(&l->r, &addr);
   if (lead & 2) neap_read_addr(&l->r, &addr);
   const uint8_t *rest = l->r.at;
-  l->begin = rest - LEAD; /* As if there were no addresses. */
-  uint16_t headers = neap_read_u16(&l->r);
+  l->begin = rest - LEAD; /* Offsets in the pattern exclude the addresses. */
+  uint16_t header_count = neap_read_u16(&l->r);
   if (type != NEAP_TYPE_BYTES || l->m->marks & (NEAP_STRAY | NEAP_NULL_BODY)) return false;
-  for (; headers; headers--)
+  for (; header_count; header_count--)
     if (!learn_header(l, registry)) return false;
   if (l->r.fault || !l->number) return false;
-  const uint8_t *back = l->number + 1 + *l->number;
-  p->front_len = (uint32_t)(l->number - l->begin);
-  p->back_len = (uint32_t)(l->r.at - back);
-  if (p->front_len > 8 * NEAP_PATTERN_WORDS || p->back_len > 8 * NEAP_PATTERN_WORDS) return false;
-  struct neap_writer w = {(uint8_t *)p->front, (uint8_t *)p->front + LEAD, false};
+  const uint8_t *suffix = l->number + 1 + *l->number;
+  p->prefix_len = (uint32_t)(l->number - l->begin);
+  p->suffix_len = (uint32_t)(l->r.at - suffix);
+  if (p->prefix_len > 8 * NEAP_PATTERN_WORDS || p->suffix_len > 8 * NEAP_PATTERN_WORDS)
+    return false;
+  struct neap_writer w = {(uint8_t *)p->prefix, (uint8_t *)p->prefix + LEAD, false};
   neap_write_u16(&w, type);
   neap_write_u8(&w, 0);
   neap_write_u16(&w, p->flags);
-  memcpy(w.at, rest, p->front_len - LEAD);
-  memcpy(p->back, back, p->back_len);
+  memcpy(w.at, rest, p->prefix_len - LEAD);
+  memcpy(p->suffix, suffix, p->suffix_len);
   p->order_count = p->slot_count;
   p->present = l->m->present;
-  finish(p, given);
+  finish(p, implicit);
   return true;
 }
 
-void neap_fastpath_on_miss(struct neap_fastpath *patterns, const struct neap_registry *registry,
-  const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *stable)
+void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
+  const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *constant)
 {
   if (m->type != NEAP_TYPE_BYTES) return;
-  bool again = patterns->missed_present == m->present && patterns->missed_flags == m->flags;
-  patterns->missed_present = m->present;
-  patterns->missed_flags = m->flags;
-  if (!again) return;
-  uint32_t free = patterns->used; /* An empty one, else the one that does not serve now. */
-  if (patterns->pattern[free].learned) free = !free;
-  struct neap_pattern *p = &patterns->pattern[free];
-  struct lesson lesson = {
-    .p = p, .m = m, .begin = bytes, .stable = stable, .r = neap_reader_of(bytes, len)};
+  bool repeated = cache->missed_present == m->present && cache->missed_flags == m->flags;
+  cache->missed_present = m->present;
+  cache->missed_flags = m->flags;
+  if (!repeated) return;
+  uint32_t victim = cache->current; /* Never evict the most recently matched pattern. */
+  if (cache->pattern[victim].learned) victim = !victim;
+  struct neap_pattern *p = &cache->pattern[victim];
+  struct learner learner = {
+    .p = p, .m = m, .begin = bytes, .constant = constant, .r = neap_reader_of(bytes, len)};
   *p = (struct neap_pattern){0};
-  p->learned = learn(&lesson, registry, patterns->given);
+  p->learned = learn(&learner, registry, cache->given);
 }

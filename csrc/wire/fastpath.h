@@ -1,17 +1,19 @@
-/* pattern: the hot form of a message, learned from one that went the long way.
+/* Codec fast path for consecutive messages with nearly identical headers.
  *
- * In a stream nearly every message is the one before with another seqno and another body.  A
- * pattern keeps what stays the same as words, so that such a message is compared and copied instead
- * of being read or written field by field:
+ * Most messages of a stream differ only in their seqno and body. After the generic codec has
+ * handled two similar messages, the constant bytes are cached as a pattern. Later messages are then
+ * compared and copied word by word instead of field by field (compare TCP header prediction):
  *
  *     type lead flags count nakack MSG | seqno | tp cluster flag | length  body
- *     \________ front _______________/   number  \____ back ____/
+ *     \____________ prefix ___________/         \____ suffix ___/
  *
- * Reading: front and back of the packet equal the pattern's; the head is a copy of the pattern's
- * with its own number.  Writing: the head equals the pattern's but for the number; front, number
- * and back are copied out.  Whatever does not match goes the long way, which alone finds faults.
+ * The decoder compares prefix and suffix with the packet and copies the cached header structs into
+ * the message. The encoder compares the header structs and copies prefix and suffix to the packet.
  *
- * A pattern has exactly one compressed number, a body of bytes and no large headers. */
+ * Invariant: the fast path gives the same result as the generic codec. Anything that does not match
+ * falls back to that codec, which is the only place where faults are reported.
+ *
+ * A message qualifies if it has a byte payload, no extension header and exactly one clong field. */
 
 #ifndef NEAP_WIRE_FASTPATH_H
 #define NEAP_WIRE_FASTPATH_H
@@ -19,111 +21,116 @@
 #include "core/registry.h"
 
 enum {
-  NEAP_PATTERN_WORDS = 16, /* of front or back: 128 bytes each */
-  NEAP_PATTERN_SLOTS = 4,  /* headers on a message */
-  NEAP_PATTERN_HEAD = 40,  /* words of their structs */
-  NEAP_PATTERN_SLICES = 4, /* fields that point into the packet */
-  NEAP_PATTERN_BLOCK = 8,  /* words that are copied at once: what is behind a slot is overwritten */
-  NEAP_PATTERNS = 2,       /* mostly multicasts and unicasts */
+  NEAP_PATTERN_WORDS = 16,     /* Maximum length of prefix or suffix, in 64-bit words. */
+  NEAP_PATTERN_SLOTS = 4,      /* Maximum number of headers. */
+  NEAP_PATTERN_HDR_WORDS = 40, /* Maximum total size of the header structs, in words. */
+  NEAP_PATTERN_SLICES = 4,     /* Maximum number of fields that point into the packet. */
+  NEAP_PATTERN_BLOCK = 8,      /* Words copied per header; may overwrite the following slots. */
+  NEAP_PATTERNS = 2,           /* Typically one pattern for multicasts and one for unicasts. */
 };
 
-/* A header's part of the head, its form byte in front. */
+/* Location of one cached header struct, including the preceding word that holds its variant. */
 struct neap_pattern_slot {
-  uint32_t at;     /* in the message, in bytes; a multiple of 8 */
-  uint32_t first;  /* in `head`, in words */
-  uint16_t count;  /* words */
-  uint16_t number; /* of the slot */
+  uint32_t at;     /* Byte offset in the message; a multiple of 8. */
+  uint32_t first;  /* Index of its first word in neap_pattern.headers. */
+  uint16_t count;  /* Length in words. */
+  uint16_t number; /* Slot number in the registry. */
 };
 
-/* A word of the head that must be as it was, as far as `mask` goes. */
+/* A test on one word of an outgoing message's headers: (word & mask) == expected. */
 struct neap_pattern_check {
-  uint64_t mask, want;
-  uint64_t at; /* in the message, in bytes */
+  uint64_t mask, expected;
+  uint64_t at; /* Byte offset of the word in the message. */
 };
 
-/* A slice in the head: where it stands there, and where it points to in the packet. */
+/* A cached header field that points into the packet and must be updated for each new packet. */
 struct neap_pattern_slice {
-  uint32_t at;   /* in the message */
-  uint32_t word; /* in `head` */
-  uint32_t to;   /* bytes from the front's begin, or from the back's */
-  bool back;
+  uint32_t word; /* Index of the pointer in neap_pattern.headers. */
+  uint32_t to;   /* Byte offset of the target in the prefix or suffix. */
+  bool in_suffix;
 };
 
 struct neap_pattern {
-  bool learned, based; /* based: its slices point into the packet that is being read */
+  bool learned; /* The pattern is valid. */
+  bool rebased; /* The cached slices point into the current packet. */
   uint8_t slot_count, slice_count, order_count, check_count;
   uint16_t flags;
-  uint32_t front_len, back_len;
-  uint32_t need;         /* bytes that must be there to look at all of it by words */
-  uint32_t number_at;    /* in the message */
-  uint64_t present, put; /* headers in the packet; those of them that a message read carries */
-  uint64_t front[NEAP_PATTERN_WORDS + 2], back[NEAP_PATTERN_WORDS + 2]; /* as bytes of the wire */
-  uint64_t rest[NEAP_PATTERN_WORDS + 2];              /* the front behind type, lead and flags */
-  uint64_t front_mask[2], back_mask[2], rest_mask[2]; /* what of their first 16 bytes counts */
-  uint64_t head[NEAP_PATTERN_HEAD + NEAP_PATTERN_BLOCK], mask[NEAP_PATTERN_HEAD];
-  struct neap_pattern_slot slots[NEAP_PATTERN_SLOTS]; /* by place in the message */
-  struct neap_pattern_check checks[NEAP_PATTERN_HEAD];
+  uint32_t prefix_len, suffix_len;
+  uint32_t min_input; /* Input bytes needed for word loads to stay in bounds. */
+  uint32_t seqno_at;  /* Byte offset of the seqno field in the message. */
+  uint64_t present;   /* Bitmap of the header slots that are on the wire. */
+  uint64_t attached;  /* The slots in `present` that are set on decoded messages. */
+  /* Encoded bytes. `rest` is the prefix without message type, leading byte and flags. */
+  uint64_t prefix[NEAP_PATTERN_WORDS + 2], suffix[NEAP_PATTERN_WORDS + 2];
+  uint64_t rest[NEAP_PATTERN_WORDS + 2];
+  /* Masks that select the valid bytes among the first 16 of each of these arrays. */
+  uint64_t prefix_mask[2], suffix_mask[2], rest_mask[2];
+  /* The decoded header structs, and the bits of them that an outgoing message must match. */
+  uint64_t headers[NEAP_PATTERN_HDR_WORDS + NEAP_PATTERN_BLOCK], mask[NEAP_PATTERN_HDR_WORDS];
+  struct neap_pattern_slot slots[NEAP_PATTERN_SLOTS]; /* Sorted by offset in the message. */
+  struct neap_pattern_check checks[NEAP_PATTERN_HDR_WORDS];
   struct neap_pattern_slice slices[NEAP_PATTERN_SLICES];
-  uint8_t order[NEAP_PATTERN_SLOTS];
+  uint8_t order[NEAP_PATTERN_SLOTS]; /* Slot numbers in wire order. */
 };
 
-/* What one side of a transport keeps. */
+/* The pattern cache for one direction of a transport. A zeroed struct is an empty cache. */
 struct neap_fastpath {
-  /* Slots that are whoever reads or writes' own and the same each time, a bit each: written whether
-   * a message carries them or not, and not put on one that is read. */
+  /* Bitmap of the slots of the transport's constant headers. They are encoded even if a message
+   * lacks them, and are not set on decoded messages. */
   uint64_t given;
   struct neap_pattern pattern[NEAP_PATTERNS];
-  uint32_t used;           /* which matched last; the other one is learned anew */
-  uint64_t missed_present; /* of the last message that went the long way: two alike are learned */
+  uint32_t current;        /* Index of the most recently matched pattern. */
+  uint64_t missed_present; /* Header bitmap of the last message that matched no pattern. */
   uint16_t missed_flags;
 };
 
-/* Another packet begins: what slices point to is the old one's. */
-static inline void neap_fastpath_begin_packet(struct neap_fastpath *patterns)
+/* Must be called before decoding each packet, because cached slices point into the previous one. */
+static inline void neap_fastpath_begin_packet(struct neap_fastpath *cache)
 {
-  for (int i = 0; i < NEAP_PATTERNS; i++) patterns->pattern[i].based = false;
+  for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].rebased = false;
 }
 
-/* Reads one message of a list if a pattern fits; otherwise nothing is touched.  `order` takes the
- * slots in the order they came, `count` their number. */
-bool neap_fastpath_read(struct neap_fastpath *patterns, struct neap_reader *r, struct neap_msg *m,
+/* Decodes one message of a list into `m`, and stores its header slots in wire order in `order` and
+ * their number in `*count`. Returns false and changes nothing if no pattern matches. */
+bool neap_fastpath_read(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count);
 
-/* What messages have in common that came together. */
+/* Sender, destination and packet buffer shared by the messages of a list. All are borrowed. */
 struct neap_batch_origin {
   struct neap_peer *from, *to;
   struct neap_slab *slab;
 };
 
-/* Makes messages of a list, as many as fit the pattern that served last, `most` at most, and puts
- * them into the batch.  Returns how many. */
-uint32_t neap_fastpath_read_batch(struct neap_fastpath *patterns, struct neap_reader *r,
-  uint32_t most, const struct neap_batch_origin *arrivals, struct neap_batch *batch);
+/* Decodes up to `max` consecutive messages that match the most recently used pattern. Allocates
+ * them, appends them to `batch` and returns their number. */
+uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
+  const struct neap_batch_origin *origin, struct neap_batch *batch);
 
-/* The same for a message with addresses of its own, which are read already: `r` stands before the
- * number of headers. */
-bool neap_fastpath_read_rest(struct neap_fastpath *patterns, struct neap_reader *r,
-  struct neap_msg *m, uint16_t flags, uint8_t *order, uint8_t *count);
+/* Like neap_fastpath_read, for a message whose type, flags and addresses the caller has already
+ * read. `r` must be positioned at the header count. */
+bool neap_fastpath_read_rest(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
+  uint16_t flags, uint8_t *order, uint8_t *count);
 
-/* Writes one message of a list if a pattern fits and there is room; else nothing is touched. */
+/* Encodes one message of a list. Returns false and changes nothing if no pattern matches or the
+ * writer has too little space. */
 bool neap_fastpath_write(
-  struct neap_fastpath *patterns, struct neap_writer *w, const struct neap_msg *m);
+  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m);
 
-/* The same for a whole list of messages, as many as fit the pattern that served last and have room.
- * Returns how many; `background` stays true only if all of these are. */
-uint32_t neap_fastpath_write_batch(struct neap_fastpath *patterns, struct neap_writer *w,
+/* Encodes the chain of messages starting at `first` while they match the most recently used pattern
+ * and fit. Returns their number. Clears `*background` if one of them lacks NEAP_BACKGROUND. */
+uint32_t neap_fastpath_write_batch(struct neap_fastpath *cache, struct neap_writer *w,
   const struct neap_msg *first, bool *background);
 
-/* Nothing that was learned holds any more. */
-static inline void neap_fastpath_reset(struct neap_fastpath *patterns)
+/* Discards all cached patterns. */
+static inline void neap_fastpath_reset(struct neap_fastpath *cache)
 {
-  for (int i = 0; i < NEAP_PATTERNS; i++) patterns->pattern[i].learned = false;
+  for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].learned = false;
 }
 
-/* A message went the long way: from or to these bytes, which begin with its type.  `stable`: bytes
- * outside the packet that a slice of the head may point to because they never change (NULL: none;
- * when reading, slices point into the packet). */
-void neap_fastpath_on_miss(struct neap_fastpath *patterns, const struct neap_registry *registry,
-  const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *stable);
+/* Reports that the generic codec handled `m`; the second similar message in a row becomes a
+ * pattern. `bytes` is the encoding of `m`, starting at its type. When encoding, `constant` is the
+ * one immutable string that header slices may point to. When decoding, it is NULL. */
+void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
+  const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *constant);
 
 #endif

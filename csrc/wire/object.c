@@ -1,3 +1,6 @@
+/* Codec for serialized Java values. Objects carry no length, so finding the end of one requires
+ * parsing it. object.h describes the format. */
+
 #include "wire/object.h"
 
 #include "base/assert.h"
@@ -6,7 +9,7 @@
 #include "wire/packet.h"
 #include "wire/payload.h"
 
-static unsigned kind_of(uint8_t type)
+static unsigned unboxed_type(uint8_t type)
 {
   return type && type < NEAP_VALUE_STRING ? (type - 1u) | 1u : type;
 }
@@ -33,7 +36,7 @@ static void read_value(
 {
   bool buffer = dialect == NEAP_BUFFER;
   *object = (struct neap_object){.type = neap_read_u8(r)};
-  switch (kind_of(object->type)) {
+  switch (unboxed_type(object->type)) {
   case NEAP_VALUE_NULL:
     break;
   case NEAP_VALUE_BOOL:
@@ -69,8 +72,8 @@ static void read_value(
     object->bytes = buffer ? neap_read_slice(r, neap_reader_remaining(r)) : read_counted(r);
     break;
   case NEAP_VALUE_OBJECT: {
-    uint8_t there = neap_read_u8(r);
-    if (there != 1) neap_fault(r, NEAP_FAULT_VALUE);
+    uint8_t present = neap_read_u8(r);
+    if (present != 1) neap_fault(r, NEAP_FAULT_VALUE);
     object->class = neap_read_u16(r);
     const uint8_t *start = r->at;
     neap_skip_content(r, object->class, depth + 1);
@@ -93,7 +96,7 @@ void neap_object_write(
   bool buffer = dialect == NEAP_BUFFER;
   uint64_t number = (uint64_t)object->number;
   neap_write_u8(w, object->type);
-  switch (kind_of(object->type)) {
+  switch (unboxed_type(object->type)) {
   case NEAP_VALUE_NULL:
     break;
   case NEAP_VALUE_BOOL:
@@ -138,36 +141,36 @@ void neap_object_write(
     neap_write_bytes(w, object->bytes.at, object->bytes.len);
     break;
   default:
-    NEAP_ASSERT(kind_of(object->type) <= NEAP_VALUE_OBJECT);
+    NEAP_ASSERT(unboxed_type(object->type) <= NEAP_VALUE_OBJECT);
   }
 }
 
 double neap_object_real(const struct neap_object *object)
 {
-  double wide;
-  float narrow;
-  uint32_t half = (uint32_t)object->number;
-  memcpy(&wide, &object->number, sizeof wide);
-  memcpy(&narrow, &half, sizeof narrow);
-  return kind_of(object->type) == NEAP_VALUE_FLOAT ? (double)narrow : wide;
+  double f64;
+  float f32;
+  uint32_t bits = (uint32_t)object->number;
+  memcpy(&f64, &object->number, sizeof f64);
+  memcpy(&f32, &bits, sizeof f32);
+  return unboxed_type(object->type) == NEAP_VALUE_FLOAT ? (double)f32 : f64;
 }
 
-/* ---- passing over ---- */
+/* ---- skipping ---- */
 
-static void skip_form(struct neap_reader *r, enum neap_field_type form)
+static void skip_field(struct neap_reader *r, enum neap_field_type type)
 {
   union {
     struct neap_addr addr;
     struct neap_slice slice;
   } unused;
-  neap_field_read(r, form, &unused);
+  neap_field_read(r, type, &unused);
 }
 
-static void skip_fields(struct neap_reader *r, neap_fields *rows, size_t size)
+static void skip_fields(struct neap_reader *r, neap_fields *get_fields, size_t size)
 {
   uint64_t unused[NEAP_HEADER_MAX / 8];
   unsigned count;
-  const struct neap_field *fields = rows(&count);
+  const struct neap_field *fields = get_fields(&count);
   NEAP_ASSERT(size <= sizeof unused);
   memset(unused, 0, size);
   neap_fields_read(r, fields, count, unused);
@@ -186,14 +189,14 @@ void neap_skip_header(struct neap_reader *r, uint16_t protocol, uint16_t class)
     neap_fault(r, NEAP_FAULT_HEADER);
 }
 
-/* A message without its type in front. */
+/* Skips a nested message whose type has already been read. */
 static void skip_message(struct neap_reader *r, unsigned type, unsigned depth)
 {
   uint8_t lead = neap_read_u8(r);
   if (lead & ~3) neap_fault(r, NEAP_FAULT_VALUE);
   neap_read_u16(r); /* flags */
-  if (lead & 1) skip_form(r, NEAP_FIELD_addr);
-  if (lead & 2) skip_form(r, NEAP_FIELD_addr);
+  if (lead & 1) skip_field(r, NEAP_FIELD_addr);
+  if (lead & 2) skip_field(r, NEAP_FIELD_addr);
   int16_t headers = (int16_t)neap_read_u16(r);
   if (headers < 0) neap_fault(r, NEAP_FAULT_LENGTH);
   for (; headers > 0 && !r->fault; headers--) {
@@ -221,19 +224,19 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
   struct neap_object unused;
   switch (class) {
   case NEAP_CLASS_IP:
-    skip_form(r, NEAP_FIELD_ip);
+    skip_field(r, NEAP_FIELD_ip);
     break;
   case NEAP_CLASS_MESSAGE:
     skip_message(r, NEAP_TYPE_BYTES, depth + 1);
     break;
   case NEAP_CLASS_VIEW:
-    skip_form(r, NEAP_FIELD_view);
+    skip_field(r, NEAP_FIELD_view);
     break;
   case NEAP_CLASS_VIEW_ID:
-    skip_form(r, NEAP_FIELD_view_id);
+    skip_field(r, NEAP_FIELD_view_id);
     break;
   case NEAP_CLASS_MERGE_VIEW:
-    skip_form(r, NEAP_FIELD_merge_view);
+    skip_field(r, NEAP_FIELD_merge_view);
     break;
   case NEAP_CLASS_RECORD:
     skip_fields(r, neap_ping_record_fields, sizeof(struct neap_ping_record));
@@ -243,7 +246,7 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
     break;
   case NEAP_CLASS_DIGEST:
   case NEAP_CLASS_MUTABLE_DIGEST:
-    skip_form(r, NEAP_FIELD_digest);
+    skip_field(r, NEAP_FIELD_digest);
     break;
   case NEAP_CLASS_UUID:
   case NEAP_CLASS_EXTENDED_UUID:
@@ -254,21 +257,21 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
     neap_skip_addr_class(r, class);
     break;
   case NEAP_CLASS_SEQNOS:
-    skip_form(r, NEAP_FIELD_seqnos);
+    skip_field(r, NEAP_FIELD_seqnos);
     break;
   case NEAP_CLASS_PRIMITIVE:
     read_value(r, NEAP_STREAM, &unused, depth);
     break;
-  default: /* calls, tokens, serialized objects, and a class name in place of an id */
+  default: /* Method calls, auth tokens, Java serialization and classes identified by name. */
     neap_fault(r, NEAP_FAULT_JAVA);
   }
 }
 
 static void skip_object(struct neap_reader *r, unsigned depth)
 {
-  uint8_t there = neap_read_u8(r);
-  if (there > 1) neap_fault(r, NEAP_FAULT_VALUE);
-  if (there != 1) return;
+  uint8_t present = neap_read_u8(r);
+  if (present > 1) neap_fault(r, NEAP_FAULT_VALUE);
+  if (present != 1) return;
   uint16_t class = neap_read_u16(r);
   neap_skip_content(r, class, depth);
 }
@@ -282,12 +285,12 @@ void neap_skip_payload(struct neap_reader *r, unsigned type, unsigned depth)
   }
   switch (type) {
   case NEAP_TYPE_NIO:
-    skip_form(r, NEAP_FIELD_flag);
-    skip_form(r, NEAP_FIELD_bytes);
+    skip_field(r, NEAP_FIELD_flag);
+    skip_field(r, NEAP_FIELD_bytes);
     break;
   case NEAP_TYPE_BYTES:
   case NEAP_TYPE_FRAGMENT:
-    skip_form(r, NEAP_FIELD_bytes);
+    skip_field(r, NEAP_FIELD_bytes);
     break;
   case NEAP_TYPE_EMPTY:
     break;
@@ -302,7 +305,7 @@ void neap_skip_payload(struct neap_reader *r, unsigned type, unsigned depth)
     break;
   case NEAP_TYPE_EARLY_BATCH: {
     int32_t count = (int32_t)neap_read_u32(r);
-    skip_form(r, NEAP_FIELD_addr);
+    skip_field(r, NEAP_FIELD_addr);
     skip_messages(r, count, depth + 1);
     break;
   }

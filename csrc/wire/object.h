@@ -1,24 +1,27 @@
-/* object: values as JGroups writes them, and how to pass over what cannot be shown.
+/* Serialized Java values in the JGroups 5 format.
  *
- * Object messages hold a flag, a class id and the content of that class.  SERIALIZED bytes messages
- * and wrapped primitives (class 21) hold a value behind a type byte:
+ * An object message holds a presence flag, a class id and class-specific content. A SERIALIZED
+ * bytes message or a wrapped primitive (class 21) holds a type byte and a value:
  *
- *      0 null            7 8 double  f64      15 16 short  i16
- *      1 2 bool  flag    9 10 float  f32      17 string    flag ascii; i32 length or u16 and UTF
- *      3 4 byte  i8      11 12 int            18 bytes
- *      5 6 char  u16     13 14 long           19 class     a type byte
- *      50 an object: flag, class id, content  51 Java's own serialization
+ *     0     null              11, 12  int
+ *     1, 2  boolean           13, 14  long
+ *     3, 4  byte              15, 16  short
+ *     5, 6  char              17      string: ASCII flag, i32 (ASCII) or u16 length, bytes
+ *     7, 8  double            18      byte array
+ *     9, 10 float             19      class, as a type byte
+ *     50    object: presence flag, class id, content
+ *     51    native Java serialization
  *
- * in two dialects: in a *buffer* int and long are cint and clong and bytes run to the end; in a
- * *stream* they are i32 and i64, and bytes have an i32 length.  What only Java can read (type 51,
- * class names, method calls, tokens) is NEAP_FAULT_JAVA: refused by name, never guessed at. */
+ * There are two dialects. In the buffer dialect, int and long have variable length and a byte array
+ * extends to the end of the input. In the stream dialect, they have fixed width and a byte array
+ * has an i32 length. Content that needs a Java runtime is rejected with NEAP_FAULT_JAVA. */
 
 #ifndef NEAP_WIRE_OBJECT_H
 #define NEAP_WIRE_OBJECT_H
 
 #include "schema/header.h"
 
-/* Class ids of objects. */
+/* JGroups class ids (magic numbers) of serialized objects. */
 enum neap_object_class {
   NEAP_CLASS_IP = 1,
   NEAP_CLASS_MESSAGE = 3,
@@ -59,41 +62,45 @@ enum neap_value_code {
 enum neap_dialect { NEAP_BUFFER, NEAP_STREAM };
 
 struct neap_object {
-  uint8_t type;            /* as it stands; 0 null */
-  bool ascii;              /* a string of one byte a character */
-  uint16_t class;          /* of type 50 */
-  int64_t number;          /* bool, byte, char, int, long, short, class; float, double: the bits */
-  struct neap_slice bytes; /* string, bytes, content of type 50 */
+  uint8_t type;            /* Type byte from the wire; 0 for null. */
+  bool ascii;              /* The string has one byte per character. */
+  uint16_t class;          /* Class id, if the type is 50 (object). */
+  int64_t number;          /* Value of a scalar; the bit pattern for float and double. */
+  struct neap_slice bytes; /* Content of a string, byte array or object; borrowed. */
 };
 
+/* Decodes a type byte and its value. `object->bytes` points into the input. */
 void neap_object_read(struct neap_reader *r, enum neap_dialect dialect, struct neap_object *object);
+
+/* Encodes a type byte and its value. */
 void neap_object_write(
   struct neap_writer *w, enum neap_dialect dialect, const struct neap_object *object);
 
-/* float and double. */
+/* Returns the value of a float or double object. */
 double neap_object_real(const struct neap_object *object);
 
-/* An exception: what an object of class "failure" is to us.  The frames say where it was thrown and
- * are passed over; a cause follows as another record if `more`. */
+/* A serialized Java exception. If `more` is set, its cause follows in the same format. */
 #define NEAP_EXCEPTION(FIELD, WHEN)                                                                \
-  FIELD(u8, null, "1: there is none")                                                              \
-  WHEN(flag, wrapped, null, NEAP_IN(0), "it came out of another one")                              \
-  WHEN(str, class, null, NEAP_IN(0), "its Java class")                                             \
-  WHEN(str, message, null, NEAP_IN(0), "what it says")                                             \
-  WHEN(frames, frames, null, NEAP_IN(0), "where it was thrown")                                    \
-  WHEN(flag, more, null, NEAP_IN(0), "its cause follows")
+  FIELD(u8, null, "1 if the exception is null")                                                    \
+  WHEN(flag, wrapped, null, NEAP_IN(0), "true if it was wrapped in another exception")             \
+  WHEN(str, class, null, NEAP_IN(0), "Java class name")                                            \
+  WHEN(str, message, null, NEAP_IN(0), "exception message")                                        \
+  WHEN(frames, frames, null, NEAP_IN(0), "stack trace")                                            \
+  WHEN(flag, more, null, NEAP_IN(0), "true if the cause follows")
 NEAP_HEADER(neap_exception, NEAP_EXCEPTION)
 
 /* ---- for the packet decoder ---- */
 
-/* Objects within objects, messages within messages: as deep as this. */
+/* Maximum nesting of objects and messages. It bounds recursion on untrusted input. */
 enum { NEAP_NESTING_MAX = 8 };
 
-/* A header without slot: its known fields, or as many bytes as it says.  Whoever is neither is
- * NEAP_FAULT_HEADER. */
+/* Skips the body of a header. Sets NEAP_FAULT_HEADER if it is neither known nor an extension. */
 void neap_skip_header(struct neap_reader *r, uint16_t protocol, uint16_t class);
+
+/* Validates and skips the payload of a message of `type`. `depth` is 0 at the top level. */
 void neap_skip_payload(struct neap_reader *r, unsigned type, unsigned depth);
-/* The content of an object of this class. */
+
+/* Validates and skips the content of an object of `class` at nesting level `depth`. */
 void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth);
 
 #endif

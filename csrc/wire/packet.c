@@ -1,8 +1,7 @@
-/* packet: the JGroups 5 packet, in and out.
+/* Generic packet codec. packet.h describes the format.
  *
- * One message is read in four steps (start, addresses, headers, payload), each of which leaves the
- * reader at the end of the packet when something is wrong, so the steps run on without asking and
- * the fault is looked at once.  Payloads that are more than bytes are walked by wire/payload.c. */
+ * A message is decoded in four steps: type and flags, addresses, headers, payload. Reader faults
+ * are sticky, so the fault is tested once at the end. object.c validates structured payloads. */
 
 #include "wire/packet.h"
 
@@ -10,7 +9,7 @@
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
-/* ---- in ---- */
+/* ---- decoding ---- */
 
 bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, uint16_t version)
@@ -46,54 +45,54 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
   p->dest.kind = p->src.kind = NEAP_ADDR_NONE;
 }
 
-/* A header that this stack has no slot for.  Its bytes are passed over; what is known, though its
- * layer is not here, makes the message a stray. */
-static void pass_over(struct neap_reader *r, uint16_t protocol, uint16_t class, struct neap_msg *m,
-  struct neap_decode_info *arrival)
+/* Skips a header that no layer of this stack has registered. If it belongs to a known protocol, the
+ * message is meant for a layer that this stack lacks, and is marked NEAP_STRAY. */
+static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, uint16_t class,
+  struct neap_msg *m, struct neap_decode_info *info)
 {
   const struct neap_header *known = neap_known_header(protocol, class);
   if (known) {
     m->marks |= NEAP_STRAY;
     m->stray_below = UINT8_MAX;
-    arrival->stray_protocol = protocol;
+    info->stray_protocol = protocol;
   }
   neap_skip_header(r, protocol, class);
-  if (!known) arrival->skipped++;
+  if (!known) info->skipped++;
 }
 
 static void read_header(struct neap_reader *r, const struct neap_registry *registry,
-  struct neap_msg *m, struct neap_decode_info *arrival)
+  struct neap_msg *m, struct neap_decode_info *info)
 {
   uint16_t protocol = neap_read_u16(r);
   uint16_t class = neap_read_u16(r);
-  unsigned number, form;
+  unsigned number, variant;
   if (r->fault) return;
-  if (!neap_registry_find(registry, protocol, class, &number, &form)) {
-    pass_over(r, protocol, class, m, arrival);
+  if (!neap_registry_find(registry, protocol, class, &number, &variant)) {
+    skip_unregistered_header(r, protocol, class, m, info);
     return;
   }
   const struct neap_slot *slot = &registry->slots[number];
   uint64_t bit = (uint64_t)1 << number;
-  if (m->present & bit) { /* at most one per layer */
+  if (m->present & bit) { /* A header must not occur twice in a message. */
     neap_fault(r, NEAP_FAULT_VALUE);
     return;
   }
   m->present |= bit;
-  *neap_slot_variant(slot, m) = (uint8_t)form;
-  arrival->order[arrival->order_count++] = (uint8_t)number;
+  *neap_slot_variant(slot, m) = (uint8_t)variant;
+  info->order[info->order_count++] = (uint8_t)number;
   if ((m->marks & NEAP_STRAY) && m->stray_below == UINT8_MAX) m->stray_below = slot->owner;
 
-  void *head = neap_slot_at(slot, m);
-  memset(head, 0, slot->size);
+  void *hdr = neap_slot_at(slot, m);
+  memset(hdr, 0, slot->size);
   if (!neap_header_is_extension(protocol, class)) {
-    neap_fields_read(r, slot->fields, slot->field_count, head);
+    neap_fields_read(r, slot->fields, slot->field_count, hdr);
     return;
   }
-  /* A newer member's body may be longer: what is behind our fields is left alone. */
+  /* Ignore trailing bytes in an extension header, so that later versions can append fields. */
   struct neap_slice body = neap_read_slice(r, neap_read_u16(r));
-  struct neap_reader own = neap_reader_of(body.at, body.len);
-  neap_fields_read(&own, slot->fields, slot->field_count, head);
-  if (own.fault) neap_fault(r, own.fault);
+  struct neap_reader body_reader = neap_reader_of(body.at, body.len);
+  neap_fields_read(&body_reader, slot->fields, slot->field_count, hdr);
+  if (body_reader.fault) neap_fault(r, body_reader.fault);
 }
 
 static void read_payload(struct neap_reader *r, struct neap_msg *m)
@@ -131,9 +130,8 @@ static void read_payload(struct neap_reader *r, struct neap_msg *m)
   m->len = body.len;
 }
 
-/* True if a pattern did the most of it. */
-static bool read_message(
-  struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival)
+/* Decodes one message. Returns true if the fast path decoded its headers and body. */
+static bool read_message(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info)
 {
   struct neap_reader *r = &p->r;
   uint16_t type = p->bare ? p->type : neap_read_u16(r);
@@ -143,22 +141,22 @@ static bool read_message(
   uint8_t lead = neap_read_u8(r);
   if (lead & ~(NEAP_LEAD_DEST | NEAP_LEAD_SRC)) neap_fault(r, NEAP_FAULT_VALUE);
   m->flags = neap_read_u16(r);
-  if (lead & NEAP_LEAD_DEST) neap_read_addr(r, &arrival->dest);
-  if (lead & NEAP_LEAD_SRC) neap_read_addr(r, &arrival->src);
+  if (lead & NEAP_LEAD_DEST) neap_read_addr(r, &info->dest);
+  if (lead & NEAP_LEAD_SRC) neap_read_addr(r, &info->src);
   p->own_source = (lead & NEAP_LEAD_SRC) != 0;
   if (p->patterns && type == NEAP_TYPE_BYTES && !r->fault &&
-      neap_fastpath_read_rest(p->patterns, r, m, m->flags, arrival->order, &arrival->order_count))
+      neap_fastpath_read_rest(p->patterns, r, m, m->flags, info->order, &info->order_count))
     return true;
 
   int16_t headers = (int16_t)neap_read_u16(r);
   if (headers < 0 || (size_t)headers > neap_reader_remaining(r) / NEAP_HEADER_MIN_SIZE)
     neap_fault(r, NEAP_FAULT_LENGTH);
-  for (; headers > 0 && !r->fault; headers--) read_header(r, p->registry, m, arrival);
+  for (; headers > 0 && !r->fault; headers--) read_header(r, p->registry, m, info);
   read_payload(r, m);
   return false;
 }
 
-bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival)
+bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info)
 {
   if (p->r.fault) return false;
   if (!p->left) {
@@ -166,11 +164,10 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
     return false;
   }
   p->left--;
-  arrival->dest = p->dest;
-  arrival->src = p->src;
-  arrival->stray_protocol = arrival->skipped = 0;
-  if (p->patterns &&
-      neap_fastpath_read(p->patterns, &p->r, m, arrival->order, &arrival->order_count)) {
+  info->dest = p->dest;
+  info->src = p->src;
+  info->stray_protocol = info->skipped = 0;
+  if (p->patterns && neap_fastpath_read(p->patterns, &p->r, m, info->order, &info->order_count)) {
     p->own_source = false;
     return true;
   }
@@ -178,15 +175,15 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   m->present = 0;
   m->marks = 0;
   m->stray_below = 0;
-  arrival->order_count = 0;
-  bool alike = read_message(p, m, arrival);
+  info->order_count = 0;
+  bool used_fastpath = read_message(p, m, info);
   if (p->r.fault) return false;
-  if (p->patterns && !alike)
+  if (p->patterns && !used_fastpath)
     neap_fastpath_on_miss(p->patterns, p->registry, start, (size_t)(p->r.at - start), m, NULL);
   return true;
 }
 
-/* ---- out ---- */
+/* ---- encoding ---- */
 
 static void write_start(struct neap_writer *w, uint16_t version, bool list, bool multicast)
 {
@@ -219,16 +216,16 @@ static void write_header(
   struct neap_writer *w, const struct neap_slot *slot, const struct neap_msg *m)
 {
   const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
-  const void *head = neap_slot_at(slot, m);
+  const void *hdr = neap_slot_at(slot, m);
   neap_write_u16(w, header->protocol);
   neap_write_u16(w, header->class);
   if (!neap_header_is_extension(header->protocol, header->class)) {
-    neap_fields_write(w, slot->fields, slot->field_count, head);
+    neap_fields_write(w, slot->fields, slot->field_count, hdr);
     return;
   }
   uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
-  neap_fields_write(w, slot->fields, slot->field_count, head);
+  neap_fields_write(w, slot->fields, slot->field_count, hdr);
   if (w->full) return;
   size_t len = (size_t)(w->at - start);
   NEAP_ASSERT(len <= UINT16_MAX);
@@ -236,7 +233,7 @@ static void write_header(
   len_at[1] = (uint8_t)len;
 }
 
-static unsigned bits(uint64_t word)
+static unsigned count_bits(uint64_t word)
 {
   unsigned count = 0;
   for (; word; word &= word - 1) count++;
@@ -250,7 +247,7 @@ static void write_headers(struct neap_writer *w, const struct neap_registry *reg
     order = registry->order;
     count = registry->count;
   }
-  neap_write_u16(w, (uint16_t)bits(m->present));
+  neap_write_u16(w, (uint16_t)count_bits(m->present));
   for (unsigned i = 0; i < count; i++)
     if (m->present >> order[i] & 1) write_header(w, &registry->slots[order[i]], m);
 }
@@ -276,7 +273,7 @@ static void write_payload(struct neap_writer *w, const struct neap_msg *m)
   }
 }
 
-/* A message without its type in front. */
+/* Encodes a message, except for its type. */
 static void write_message(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *dest, const struct neap_addr *src,
   const uint8_t *order, unsigned count)
@@ -313,7 +310,7 @@ void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *r
 
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len; /* 5: a NIO flag and a length */
+  uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len; /* 5 for the NIO flag and body length. */
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
     size += NEAP_HEADER_MIN_SIZE + 2 +

@@ -1,15 +1,15 @@
-/* packet: the JGroups 5 packet, in and out.
+/* Encoding and decoding of JGroups 5 packets.
  *
- *   0  u16  version: 5 bits major, 5 minor, 6 micro; major and minor must be equal
- *   2  u8   1 = message list, 2 = multicast
- *   3       list: addr destination, addr source, ascii cluster, i32 count, then each
- *           i16 type and message; single: i16 type and message
- *   message u8 leading (1 destination, 2 source), i16 flags, [addr], [addr], i16 headers,
- *           each i16 protocol, i16 class, body (ids from 1024: u16 length first), payload by type
+ *     packet    u16 version (5 bits major, 5 minor, 6 micro), u8 flags (1 list, 2 multicast),
+ *               then a list or a single message
+ *     list      addr destination, addr source, ascii cluster, i32 count, messages
+ *     message   i16 type, u8 leading byte (1 has destination, 2 has source), i16 flags, [addr],
+ *               [addr], i16 header count, headers, payload (depends on the type)
+ *     header    i16 protocol id, i16 class id, u16 length (extension headers only), fields
  *
- * Decoding is total: any bytes give messages or a counted reason.  It allocates nothing: the caller
- * brings descriptors, bodies and variable fields are slices of the packet.  Every length is checked
- * before it is used; a count is never trusted beyond the bytes that are there. */
+ * The decoder accepts arbitrary input and yields messages or a fault. It checks every length and
+ * count against the remaining input. Bodies and variable-length fields point into the packet.
+ * The encoder reports an overflow through the writer's `full` flag. */
 
 #ifndef NEAP_WIRE_PACKET_H
 #define NEAP_WIRE_PACKET_H
@@ -17,7 +17,7 @@
 #include "wire/fastpath.h"
 
 enum {
-  NEAP_VERSION = 5 << 11 | 5 << 6 | 6, /* 5.5.6 */
+  NEAP_VERSION = 5 << 11 | 5 << 6 | 6, /* JGroups 5.5.6 */
   NEAP_PACKET_LIST = 1,
   NEAP_PACKET_MULTICAST = 2,
 };
@@ -29,90 +29,91 @@ enum {
   NEAP_HEADER_MIN_SIZE = 4,  /* Protocol id (2) and class id (2). */
 };
 
-/* ---- in ---- */
+/* ---- decoding ---- */
 
 struct neap_packet {
   struct neap_reader r;
   const struct neap_registry *registry;
   uint16_t version;
   uint8_t bits;
-  uint8_t type;                   /* of a bare message */
-  bool own_source;                /* the message just read carries a source of its own */
-  bool bare;                      /* a message alone, without head and type */
-  int32_t left;                   /* messages still to come */
-  struct neap_addr dest, src;     /* of the list; then of each message, see neap_packet_next */
-  struct neap_slice cluster;      /* of the list; {NULL} when single */
-  struct neap_fastpath *patterns; /* NULL, or the short way for messages alike: wire/fastpath.h */
+  uint8_t type;                   /* Message type, if `bare` is set. */
+  bool own_source;                /* The last decoded message had its own source address. */
+  bool bare;                      /* The input is one message without packet header or type. */
+  int32_t left;                   /* Number of messages not yet decoded. */
+  struct neap_addr dest, src;     /* Addresses of the list; null for a single message. */
+  struct neap_slice cluster;      /* Cluster name of the list; null for a single message. */
+  struct neap_fastpath *patterns; /* Optional pattern cache, set by the caller; borrowed. */
 };
 
-/* Reads up to the first message.  False: nothing can be read; the reason is in p->r.fault.
- * `version` is ours: another major.minor is NEAP_FAULT_VERSION. */
+/* Starts decoding a packet and reads up to its first message. `registry` and `bytes` are borrowed.
+ * Returns false and sets p->r.fault if the packet is malformed, or if its major or minor version
+ * differs from `version`. */
 bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, uint16_t version);
 
-/* The same for a message alone, without the packet's head and without a type, as failure detectors
- * send it on their own connections. */
+/* Starts decoding one message of `type` that has neither a packet header nor a type field. JGroups'
+ * FD_SOCK2 sends such messages on its TCP connections. */
 void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, enum neap_msg_type type);
 
-/* What one message carried that its descriptor has no place for. */
+/* Information about a decoded message that is not stored in struct neap_msg. */
 struct neap_decode_info {
-  struct neap_addr dest, src;    /* own, or those of the list; kind none if neither */
-  uint16_t stray_protocol;       /* a known header whose layer is not here; 0: none */
-  uint16_t skipped;              /* own headers that nobody here knows */
-  uint8_t order[NEAP_SLOTS_MAX]; /* slots in the order they came, for writing them again */
+  struct neap_addr dest, src;    /* From the message, or else from the list; may be null. */
+  uint16_t stray_protocol;       /* Id of a known protocol that this stack lacks, or 0. */
+  uint16_t skipped;              /* Number of unknown extension headers that were skipped. */
+  uint8_t order[NEAP_SLOTS_MAX]; /* Header slots in wire order, for exact re-encoding. */
   uint8_t order_count;
 };
 
-/* Fills `m` (head, flags, marks, type, body; from and to stay as they are) with the next message.
- * The body and the slices in headers point into the packet; the caller takes the slab.  False at
- * the end, or at a fault.
+/* Decodes the next message into the headers, flags, marks, type and body of `m`. The caller sets
+ * the sender and destination and keeps the packet buffer alive. Returns false at the end of the
+ * packet or on a fault (see p->r.fault).
  *
- * A known header whose layer is not in the registry marks the message NEAP_STRAY: stray_below is
- * the position of the last layer that may see it, 255 when there is none.  Own headers that nobody
- * knows are skipped without a mark. */
-bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *arrival);
+ * If a header belongs to a known protocol that is not in the registry, the message is marked
+ * NEAP_STRAY, and `stray_below` is the position of the last layer that may see it (255 for none).
+ * Unknown extension headers are skipped without marking the message. */
+bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info);
 
-/* The next messages of a list, as many as are alike, `most` at most: their addresses are the
- * list's, and nothing about them is worth an arrival.  Returns how many went into the batch. */
-static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t most,
-  const struct neap_batch_origin *arrivals, struct neap_batch *batch)
+/* Decodes up to `max` messages of a list through the pattern cache, which must be set. Allocates
+ * them, appends them to `batch` and returns their number, which is 0 if none matches. */
+static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t max,
+  const struct neap_batch_origin *origin, struct neap_batch *batch)
 {
-  if (most > (uint32_t)p->left) most = (uint32_t)p->left;
-  uint32_t count = neap_fastpath_read_batch(p->patterns, &p->r, most, arrivals, batch);
+  if (max > (uint32_t)p->left) max = (uint32_t)p->left;
+  uint32_t count = neap_fastpath_read_batch(p->patterns, &p->r, max, origin, batch);
   p->left -= (int32_t)count;
   return count;
 }
 
-/* ---- out ---- */
+/* ---- encoding ---- */
 
-/* Opens a list; returns where its count stands, for neap_packet_end_list; NULL when it does not fit.
- * dest NULL: multicast. */
+/* Writes the start of a list packet; `dest` is NULL for a multicast. Returns the location of the
+ * message count, to be passed to neap_packet_end_list, or NULL if the writer is full. */
 uint8_t *neap_packet_begin_list(struct neap_writer *w, uint16_t version,
   const struct neap_addr *dest, const struct neap_addr *src, const char *cluster,
   size_t cluster_len);
 
-/* Writes the count behind the messages. */
+/* Fills in the message count of a list after its messages have been written. */
 void neap_packet_end_list(uint8_t *count_at, uint32_t count);
 
-/* Writes the packet head and one message, as a packet of its own. */
+/* Writes a complete packet that holds only `m`. `dest` is NULL for a multicast. */
 void neap_packet_write_single(struct neap_writer *w, uint16_t version,
   const struct neap_registry *registry, const struct neap_msg *m, const struct neap_addr *dest,
   const struct neap_addr *src);
 
-/* Writes one message as it stands in a list (type first, no destination; a source only if `src`).
- * Headers in the registry's order, or in `order` if that is given (to write a packet again). */
+/* Writes one message of a list, with its own source address unless `src` is NULL. Headers follow
+ * the `count` slot numbers in `order`, or the registry's order if `order` is NULL. */
 void neap_packet_write_message(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *src, const uint8_t *order, unsigned count);
 
-/* Writes a message alone, without head and type. */
+/* Writes a message without packet header or type field. `dest` and `src` may be NULL. */
 void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *dest, const struct neap_addr *src);
 
-/* Bytes that neap_packet_write_message would write without a source; an upper bound, never below. */
+/* Returns an upper bound on the bytes that neap_packet_write_message writes if `src` is NULL. */
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m);
 
-/* Beyond that neap_packet_write_single writes at most this many: the packet's head and two addresses. */
+/* Maximum bytes that a single-message packet adds to neap_packet_size: its header and addresses. */
 enum { NEAP_PACKET_SINGLE_OVERHEAD = 3 + 2 * 24 };
 
 #endif

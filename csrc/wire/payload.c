@@ -1,18 +1,20 @@
+/* Codecs for the payloads of discovery and membership messages. */
+
 #include "wire/payload.h"
 
 #include "base/assert.h"
 #include "wire/packet.h"
 
-/* ---- lists of fields, each the whole of a slice ---- */
+/* ---- payloads declared as field lists ---- */
 
-/* Reads all of `slice` into a zeroed struct; on any fault the struct is zeroed again. */
-#define READ_WHOLE(head, slice, out)                                                               \
-  read_whole(head##_fields, sizeof(struct head), neap_reader_of((slice).at, (slice).len), out)
+/* Decodes all of `slice` into `out`, a `struct name`. Zeroes `out` and yields false on a fault. */
+#define READ_WHOLE(name, slice, out)                                                               \
+  read_whole(name##_fields, sizeof(struct name), neap_reader_of((slice).at, (slice).len), out)
 
-static bool read_whole(neap_fields *rows, size_t size, struct neap_reader r, void *out)
+static bool read_whole(neap_fields *get_fields, size_t size, struct neap_reader r, void *out)
 {
   unsigned count;
-  const struct neap_field *fields = rows(&count);
+  const struct neap_field *fields = get_fields(&count);
   memset(out, 0, size);
   neap_fields_read(&r, fields, count, out);
   if (!r.fault && neap_reader_remaining(&r)) neap_fault(&r, NEAP_FAULT_TRAILING);
@@ -47,10 +49,10 @@ bool neap_join_rsp_read(struct neap_slice body, struct neap_join_rsp *payload)
   return read_whole(neap_join_rsp_fields, sizeof *payload, r, payload);
 }
 
-static void write_fields(struct neap_writer *w, neap_fields *rows, const void *payload)
+static void write_fields(struct neap_writer *w, neap_fields *get_fields, const void *payload)
 {
   unsigned count;
-  const struct neap_field *fields = rows(&count);
+  const struct neap_field *fields = get_fields(&count);
   neap_fields_write(w, fields, count, payload);
 }
 
@@ -131,21 +133,21 @@ void neap_write_join_refused(struct neap_writer *w, const char *reason)
   neap_join_rsp_write(w, &refusal);
 }
 
-/* The address at `place` of a list; none when there is no such place. */
-static struct neap_addr member_at(struct neap_slice members, int place)
+/* Returns the address at `index` in an encoded list, or the null address if out of range. */
+static struct neap_addr member_at(struct neap_slice members, int index)
 {
   struct neap_addr addr;
   struct neap_addrs it = neap_addrs_of(members);
   for (int at = 0; neap_addrs_next(&it, &addr); at++)
-    if (at == place) return addr;
+    if (at == index) return addr;
   return (struct neap_addr){.kind = NEAP_ADDR_NONE};
 }
 
-static struct neap_addr read_place(struct neap_reader *r, struct neap_slice members)
+static struct neap_addr read_subview_member(struct neap_reader *r, struct neap_slice members)
 {
   struct neap_addr addr;
-  int16_t place = (int16_t)neap_read_u16(r);
-  if (place >= 0) return member_at(members, place);
+  int16_t index = (int16_t)neap_read_u16(r);
+  if (index >= 0) return member_at(members, index);
   neap_read_addr(r, &addr);
   return addr;
 }
@@ -161,15 +163,15 @@ bool neap_subviews_next(struct neap_subviews *it, struct neap_subview *part)
 {
   if (it->left <= 0 || it->r.fault) return false;
   it->left--;
-  part->creator = read_place(&it->r, it->members);
+  part->creator = read_subview_member(&it->r, it->members);
   part->number = neap_read_u64(&it->r);
   part->count = (int16_t)neap_read_u16(&it->r);
   part->all = it->members;
   part->r = it->r;
   for (int m = 0; m < part->count && !it->r.fault; m++)
     if ((int16_t)neap_read_u16(&it->r) < 0) {
-      struct neap_addr stranger;
-      neap_read_addr(&it->r, &stranger);
+      struct neap_addr skipped;
+      neap_read_addr(&it->r, &skipped);
     }
   return !it->r.fault;
 }
@@ -178,7 +180,7 @@ bool neap_subview_member(struct neap_subview *part, struct neap_addr *member)
 {
   if (part->count <= 0) return false;
   part->count--;
-  *member = read_place(&part->r, part->all);
+  *member = read_subview_member(&part->r, part->all);
   return !part->r.fault;
 }
 

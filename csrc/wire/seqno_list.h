@@ -1,35 +1,37 @@
-/* seqnos: which numbers of a stream are missing, as requests for retransmission carry them.
+/* The list of missing seqnos in a retransmission request (SeqnoList in JGroups).
  *
- * The payload is an object message of class 15:
+ * The payload is an object of class 15:
  *
- *     u8 1, i16 15, i32 bits, i64 first, ceil(bits / 64) words
+ *     u8 1, i16 15, i32 bits, i64 first, ceil(bits / 64) 64-bit words
  *
- * Bit i of word w says that first + 64 w + i is missing.  The list is as wide as the range it
- * covers, so a request is bounded by its width, not by the number of holes. */
+ * Bit i of word w is set if seqno first + 64 * w + i is missing. The size of a request therefore
+ * depends on the range that it covers, not on the number of missing messages. */
 
 #ifndef NEAP_WIRE_SEQNO_LIST_H
 #define NEAP_WIRE_SEQNO_LIST_H
 
 #include "core/window.h"
 
-/* 2048 numbers are a payload of 271 bytes: it fits the smallest packet, of 512 bytes. */
+/* Widest range in a request that Neap sends. Its 271 bytes fit the minimum packet size of 512. */
 enum { NEAP_SEQNOS_MAX = 2048 };
 
-/* Makes what is missing in `from` .. `to` the body of `m`, at most `width` numbers from the first
- * one on.  Returns the last number that was looked at, or `from - 1` when nothing is missing. */
+/* Sets the body of `m` to the seqnos in [from, to] that are missing from `w`. The list covers at
+ * most `width` (1 to NEAP_SEQNOS_MAX) seqnos from the first missing one. Returns the last seqno
+ * examined. If none is missing, returns `from - 1` and leaves `m` unchanged. */
 uint64_t neap_seqnos_write_missing(
   struct neap_msg *m, const struct neap_window *w, uint64_t from, uint64_t to, uint32_t width);
 
-/* Walks a request:  struct neap_seqnos it;
- *                   if (neap_seqnos_of(&it, m)) while (neap_seqnos_next(&it, &seqno)) ... */
+/* Iterator over a seqno list. It borrows the message body. */
 struct neap_seqnos {
   const uint8_t *words;
   uint64_t first;
   uint32_t bits, at;
 };
 
-/* False when the payload is something else. */
+/* Initializes `it` from the body of `m`. Returns false if that is not a well-formed seqno list. */
 bool neap_seqnos_of(struct neap_seqnos *it, const struct neap_msg *m);
+
+/* Stores the next requested seqno in `*seqno`. Returns false at the end of the list. */
 bool neap_seqnos_next(struct neap_seqnos *it, uint64_t *seqno);
 
 #endif

@@ -1,9 +1,9 @@
--- Addresses: properties in C.  The bytes of another implementation: spec/schema/protocols_spec.lua.
+-- Runs spec/unit/addr.c. Compatibility with JGroups is tested in spec/schema/protocols_spec.lua.
 
 local unit = require "support.unit"
 
 describe("addr", function()
-  it("parses what it prints, reads what it writes, and has one order", function()
+  it("round-trips through text and the wire format, and is totally ordered", function()
     unit "addr"
   end)
 end)

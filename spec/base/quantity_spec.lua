@@ -1,9 +1,9 @@
--- Times and sizes as text: properties in C.  Attributes in Lua: spec/scenarios/attribute_units_spec.lua.
+-- Runs spec/unit/quantity.c, the tests of parsing and formatting durations and sizes.
 
 local unit = require "support.unit"
 
 describe("quantity", function()
-  it("reads back exactly what it wrote, and says what it cannot read", function()
+  it("round-trips exactly through text and explains parse errors", function()
     unit "quantity"
   end)
 end)

@@ -1,7 +1,7 @@
--- Bounded text, and the nearest word: properties in C.
+-- Runs spec/unit/text.c, the tests of the string builder and of name suggestions.
 
 local unit = require "support.unit"
 
 describe("text", function()
-  it("never leaves its room, and finds the word that was meant", function() unit "text" end)
+  it("stays within its buffer and suggests the closest name", function() unit "text" end)
 end)

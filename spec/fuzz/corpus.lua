@@ -1,8 +1,8 @@
--- fuzz_corpus: what `make fuzz` begins with, from the captures and vectors of spec/golden.
+-- Writes the seed corpus for `make fuzz`, taken from the captures and vectors in spec/golden.
 --
---     luajit spec/fuzz/corpus.lua FOLDER
+--     luajit spec/fuzz/corpus.lua DIRECTORY
 --
--- The first byte of a file says how the rest is read: see fuzz_packet.c.
+-- The first byte of each file selects the decoder, see packet.c.
 
 local root = arg[0]:match "^(.*)spec/fuzz/"
 local lib = os.getenv "NEAP_LIB" or root .. "build/lib"
@@ -14,11 +14,11 @@ local form = require "neap.wire.field"
 local golden = require "support.golden"
 
 local ALL, FEW, BARE, PAYLOAD = "\0", "\1", "\2", "\3"
-local folder, count = arg[1], 0
+local directory, count = arg[1], 0
 
 local function add(bytes)
   count = count + 1
-  local file = assert(io.open(("%s/%04d"):format(folder, count), "wb"))
+  local file = assert(io.open(("%s/%04d"):format(directory, count), "wb"))
   file:write(bytes)
   file:close()
 end
@@ -39,9 +39,11 @@ for _, name in ipairs(golden.captures) do
     end
   end))
 end
-for _, vector in ipairs(golden.records "vectors.jsonl") do add(PAYLOAD .. form.bytes(vector.hex)) end
+for _, vector in ipairs(golden.records "vectors.jsonl") do
+  add(PAYLOAD .. form.bytes(vector.hex))
+end
 for line in golden.text("own.hex"):gmatch "[^\n]+" do
   local hex = line:match "^(%x+)%s"
   if hex then add(BARE .. "\0\0\0\0\1" .. form.bytes(hex)) end
 end
-io.write(("%d files\n"):format(count))
+io.write(("wrote %d corpus files\n"):format(count))

@@ -1,9 +1,10 @@
-/* fuzz_packet: any bytes through the decoder and the readers of payloads (`make fuzz`).
+/* libFuzzer target for the packet and payload codecs (`make fuzz`).
  *
- * The first byte says what the rest is: a packet for a member that knows every header, or for one
- * that knows four layers; a message alone; one of the payloads.  What was read is written again and
- * read once more: the second writing must be the first, byte for byte, and never longer than
- * neap_packet_size said.  Reading beyond the end is for the sanitizer to see. */
+ * The low two bits of the first byte select how the rest is decoded: 0 as a packet with all known
+ * headers registered, 1 with those of four layers, 2 as a bare message, 3 as a payload.
+ *
+ * Re-encoding a decoded message must be idempotent and stay within neap_packet_size, and the fast
+ * path must agree with the generic codec. The sanitizers detect out-of-bounds reads. */
 
 #include "schema/protocols.h"
 #include "core/layer.h"
@@ -13,134 +14,138 @@
 
 #include <stdlib.h>
 
-enum { OUT = 1 << 21 };
+enum { BUFFER_SIZE = 1 << 21 };
 
 static struct neap_registry all, few;
 static struct neap_msg *first, *second;
-static uint8_t *written, *again;
-static const uint8_t *stable = (const uint8_t *)"";
+static uint8_t *written, *rewritten;
+static const uint8_t *cluster_name = (const uint8_t *)"";
 
-static void rows_of(struct neap_registry *registry, const char *owner, unsigned position)
+static void register_headers(struct neap_registry *registry, const char *owner, unsigned position)
 {
-  static struct neap_header rows[4][8];
-  char why[128];
+  static struct neap_header headers[4][8];
+  char error[128];
   unsigned count = 0;
-  for (const struct neap_header *row = neap_known_headers; row->name; row++)
-    if (!strcmp(row->name, owner)) rows[position][count++] = *row;
-  if (neap_registry_add(registry, rows[position], position, NULL, why, sizeof why)) abort();
+  for (const struct neap_header *header = neap_known_headers; header->name; header++)
+    if (!strcmp(header->name, owner)) headers[position][count++] = *header;
+  if (neap_registry_add(registry, headers[position], position, NULL, error, sizeof error)) abort();
 }
 
 int LLVMFuzzerInitialize(int *argc, char ***argv);
 int LLVMFuzzerInitialize(int *argc, char ***argv)
 {
-  char why[128];
+  char error[128];
   (void)argc;
   (void)argv;
   neap_registry_init(&all);
   neap_registry_init(&few);
-  if (neap_registry_add(&all, neap_known_headers, 0, NULL, why, sizeof why)) abort();
-  rows_of(&few, "rsvp", 0);
-  rows_of(&few, "unicast", 1);
-  rows_of(&few, "nakack", 2);
-  rows_of(&few, "tp", 3);
+  if (neap_registry_add(&all, neap_known_headers, 0, NULL, error, sizeof error)) abort();
+  register_headers(&few, "rsvp", 0);
+  register_headers(&few, "unicast", 1);
+  register_headers(&few, "nakack", 2);
+  register_headers(&few, "tp", 3);
   first = calloc(1, all.size);
   second = calloc(1, all.size);
-  written = malloc(OUT);
-  again = malloc(OUT);
-  return !first || !second || !written || !again;
+  written = malloc(BUFFER_SIZE);
+  rewritten = malloc(BUFFER_SIZE);
+  return !first || !second || !written || !rewritten;
 }
 
-/* A message that was read: its writing is a fixed point. */
-static void rewrite(const struct neap_registry *registry, const struct neap_decode_info *arrival)
+/* Checks that encoding, decoding and encoding the message `first` gives the same bytes twice. */
+static void check_round_trip(
+  const struct neap_registry *registry, const struct neap_decode_info *info)
 {
   uint32_t size = neap_packet_size(registry, first);
-  NEAP_ASSERT(size < OUT);
+  NEAP_ASSERT(size < BUFFER_SIZE);
   struct neap_writer w = {written, written + size, false};
-  neap_packet_write_message(&w, registry, first, NULL, arrival->order, arrival->order_count);
+  neap_packet_write_message(&w, registry, first, NULL, info->order, info->order_count);
   NEAP_ASSERT(!w.full);
 
   uint32_t type = (uint32_t)(written[0] << 8 | written[1]);
   struct neap_packet p;
-  struct neap_decode_info more;
+  struct neap_decode_info second_info;
   neap_packet_open_bare(&p, registry, written + 2, (size_t)(w.at - written) - 2, type);
-  NEAP_ASSERT(neap_packet_next(&p, second, &more));
+  NEAP_ASSERT(neap_packet_next(&p, second, &second_info));
   NEAP_ASSERT(!neap_reader_remaining(&p.r) && second->present == first->present);
-  struct neap_writer v = {again, again + OUT, false};
-  neap_packet_write_message(&v, registry, second, NULL, more.order, more.order_count);
-  NEAP_ASSERT(v.at - again == w.at - written && !memcmp(again, written, (size_t)(v.at - again)));
+  struct neap_writer v = {rewritten, rewritten + BUFFER_SIZE, false};
+  neap_packet_write_message(&v, registry, second, NULL, second_info.order, second_info.order_count);
+  NEAP_ASSERT(
+    v.at - rewritten == w.at - written && !memcmp(rewritten, written, (size_t)(v.at - rewritten)));
 }
 
 static uint32_t write_first(
   const struct neap_registry *registry, uint8_t *out, const uint8_t *order, unsigned count)
 {
-  struct neap_writer w = {out, out + OUT, false};
+  struct neap_writer w = {out, out + BUFFER_SIZE, false};
   neap_packet_write_message(&w, registry, first, NULL, order, count);
   return (uint32_t)(w.at - out);
 }
 
-/* Moves the name of the group where a transport has it: in one place for ever.  False for another
- * group's message. */
-static bool settle_cluster(const struct neap_registry *registry)
+/* Points the cluster name of `first` at a constant string, as a transport does when sending.
+ * Returns false if the message belongs to another cluster. */
+static bool intern_cluster(const struct neap_registry *registry)
 {
   static const uint8_t name[] = "gold";
-  unsigned slot, form;
-  if (!neap_registry_find(registry, NEAP_P_TP, 60, &slot, &form)) return true;
-  struct neap_tp_hdr *head = neap_slot_at(&registry->slots[slot], first);
-  if (!(first->present >> slot & 1) || !head->cluster.at) return true;
-  if (head->cluster.len != 4 || memcmp(head->cluster.at, name, 4)) return false;
-  stable = head->cluster.at = name;
+  unsigned slot, variant;
+  if (!neap_registry_find(registry, NEAP_P_TP, 60, &slot, &variant)) return true;
+  struct neap_tp_hdr *hdr = neap_slot_at(&registry->slots[slot], first);
+  if (!(first->present >> slot & 1) || !hdr->cluster.at) return true;
+  if (hdr->cluster.len != 4 || memcmp(hdr->cluster.at, name, 4)) return false;
+  cluster_name = hdr->cluster.at = name;
   return true;
 }
 
-/* Writing by patterns, learned as a transport learns them, gives the same bytes. */
-static void write_patterned(const struct neap_registry *registry, struct neap_fastpath *patterns)
+/* Checks that the fast path encodes `first` to the same bytes as the generic codec. */
+static void check_fastpath_write(
+  const struct neap_registry *registry, struct neap_fastpath *patterns)
 {
-  if (!settle_cluster(registry)) return;
+  if (!intern_cluster(registry)) return;
   uint32_t size = write_first(registry, written, NULL, 0);
-  struct neap_writer w = {again, again + OUT, false};
+  struct neap_writer w = {rewritten, rewritten + BUFFER_SIZE, false};
   if (neap_fastpath_write(patterns, &w, first)) {
-    NEAP_ASSERT((size_t)(w.at - again) == size && !memcmp(written, again, size));
+    NEAP_ASSERT((size_t)(w.at - rewritten) == size && !memcmp(written, rewritten, size));
   } else {
-    neap_fastpath_on_miss(patterns, registry, written, size, first, stable);
+    neap_fastpath_on_miss(patterns, registry, written, size, first, cluster_name);
   }
 }
 
-/* The short way by patterns gives what the long way gives, message by message. */
-static void compare_ways(const struct neap_registry *registry, const uint8_t *bytes, size_t len)
+/* Checks that a packet decodes to the same messages and fault with and without the fast path. */
+static void check_fastpath_read(
+  const struct neap_registry *registry, const uint8_t *bytes, size_t len)
 {
   static struct neap_fastpath patterns, writing;
   struct neap_packet slow, fast;
-  struct neap_decode_info slowly, fastly;
+  struct neap_decode_info slow_info, fast_info;
   memset(&patterns, 0, sizeof patterns);
   memset(&writing, 0, sizeof writing);
   if (!neap_packet_open(&slow, registry, bytes, len, NEAP_VERSION)) return;
   NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_VERSION));
   fast.patterns = &patterns;
   neap_fastpath_begin_packet(&patterns);
-  while (neap_packet_next(&slow, first, &slowly)) {
-    uint32_t size = write_first(registry, written, slowly.order, slowly.order_count);
+  while (neap_packet_next(&slow, first, &slow_info)) {
+    uint32_t size = write_first(registry, written, slow_info.order, slow_info.order_count);
     uint8_t marks = first->marks;
-    NEAP_ASSERT(neap_packet_next(&fast, first, &fastly) && first->marks == marks);
-    NEAP_ASSERT(write_first(registry, again, fastly.order, fastly.order_count) == size);
-    NEAP_ASSERT(!memcmp(written, again, size) && slow.own_source == fast.own_source);
-    NEAP_ASSERT(neap_addr_equal(&slowly.src, &fastly.src));
-    if (!(first->marks & NEAP_STRAY)) write_patterned(registry, &writing);
+    NEAP_ASSERT(neap_packet_next(&fast, first, &fast_info) && first->marks == marks);
+    NEAP_ASSERT(write_first(registry, rewritten, fast_info.order, fast_info.order_count) == size);
+    NEAP_ASSERT(!memcmp(written, rewritten, size) && slow.own_source == fast.own_source);
+    NEAP_ASSERT(neap_addr_equal(&slow_info.src, &fast_info.src));
+    if (!(first->marks & NEAP_STRAY)) check_fastpath_write(registry, &writing);
   }
-  NEAP_ASSERT(!neap_packet_next(&fast, first, &fastly) && fast.r.fault == slow.r.fault);
+  NEAP_ASSERT(!neap_packet_next(&fast, first, &fast_info) && fast.r.fault == slow.r.fault);
 }
 
 static void packet(
   const struct neap_registry *registry, const uint8_t *bytes, size_t len, bool bare)
 {
   struct neap_packet p;
-  struct neap_decode_info arrival;
+  struct neap_decode_info info;
   if (bare)
     neap_packet_open_bare(&p, registry, bytes, len, NEAP_TYPE_EMPTY);
   else if (!neap_packet_open(&p, registry, bytes, len, NEAP_VERSION))
     return;
-  while (neap_packet_next(&p, first, &arrival)) rewrite(registry, &arrival);
+  while (neap_packet_next(&p, first, &info)) check_round_trip(registry, &info);
   NEAP_ASSERT(!p.left || p.r.fault);
-  if (!bare) compare_ways(registry, bytes, len);
+  if (!bare) check_fastpath_read(registry, bytes, len);
 }
 
 /* ---- payloads ---- */
@@ -159,7 +164,7 @@ static void walk_merge(struct neap_slice slice)
   struct neap_addr member;
   if (!slice.at || !neap_merge_view_parts_read(slice, &parts)) return;
   walk_addrs(parts.members);
-  unsigned steps = 0; /* places are looked up in the list: quadratic, so not for ever here */
+  unsigned steps = 0; /* Member lookup by index takes linear time, so limit the iterations. */
   for (struct neap_subviews it = neap_subviews_of(&parts); neap_subviews_next(&it, &part);)
     while (steps++ < 1000 && neap_subview_member(&part, &member)) {
     }
@@ -185,7 +190,7 @@ static void object(const uint8_t *bytes, size_t len, enum neap_dialect dialect)
   struct neap_reader r = neap_reader_of(bytes, len);
   neap_object_read(&r, dialect, &object);
   if (r.fault) return;
-  struct neap_writer w = {written, written + OUT, false};
+  struct neap_writer w = {written, written + BUFFER_SIZE, false};
   neap_object_write(&w, dialect, &object);
   r = neap_reader_of(written, (size_t)(w.at - written));
   neap_object_read(&r, dialect, &copy);

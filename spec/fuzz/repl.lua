@@ -1,17 +1,16 @@
--- fuzz_prompt: lines that nobody should type, into a prompt with a simulated group.
+-- Fuzzer for the REPL, attached to a simulated group.
 --
---     fuzz.round(seed, count)    what went wrong, or nil
---     luajit spec/fuzz/repl.lua FIRST LAST COUNT    rounds of so many lines each
+--     luajit spec/fuzz/repl.lua FIRST_SEED LAST_SEED LINES_PER_SEED
 --
--- A line is bytes, words of Lua in no order, something hostile, a part of it, or that with some of
--- its bytes changed.  Afterwards the prompt answers, and everybody in the group hears everybody.
+-- Each line is random bytes, random Lua tokens, an endless loop, or a hostile statement that may be
+-- truncated or mutated. Afterwards the REPL must still respond and the group must still deliver.
 --
--- Not tried: what calls C by FFI, other programs, patterns that match for ever and finalizers that
--- do not end: no hook is asked while these run.
+-- FFI calls, subprocesses, exponential string patterns and endless finalizers are not covered,
+-- because the debug hook that enforces the time limit does not run during them.
 
 local fuzz = {}
 
-local LIMIT = 0.02 -- seconds that a line may take
+local LIMIT = 0.02 -- time limit per line, in seconds
 
 fuzz.hostile = {
   "os.exit()", "os.exit(true, true)", "_G.os.exit()", "require('os').exit()", "io.read()",
@@ -74,8 +73,8 @@ local TOKENS = {
 
 -- ---- lines --------------------------------------------------------------------------------------
 
--- Numbers that a seed repeats, from 1 to n.
-local function dice(seed)
+-- Returns a seeded generator: a function of n that gives an integer from 1 to n.
+local function new_random(seed)
   local state = seed * 7919 + 1
   return function(n)
     state = (state * 16807) % 2147483647
@@ -83,66 +82,70 @@ local function dice(seed)
   end
 end
 
-local function bytes(roll)
+local function random_bytes(random)
   local parts = {}
-  for index = 1, roll(60) do parts[index] = string.char(roll(256) - 1) end
+  for index = 1, random(60) do parts[index] = string.char(random(256) - 1) end
   local starts = { "", "", "\27LJ\2", "return ", "\27[200~", "\0" }
-  return starts[roll(#starts)] .. table.concat(parts)
+  return starts[random(#starts)] .. table.concat(parts)
 end
 
-local function soup(roll)
+local function random_tokens(random)
   local parts = {}
-  for index = 1, roll(14) do parts[index] = TOKENS[roll(#TOKENS)] end
+  for index = 1, random(14) do parts[index] = TOKENS[random(#TOKENS)] end
   return table.concat(parts, " ")
 end
 
-local function changed(roll, text)
-  for _ = 1, roll(3) do
-    local at = roll(#text)
-    local new = roll(3) == 1 and "" or string.char(roll(256) - 1)
-    text = text:sub(1, at - 1) .. new .. text:sub(at + roll(2))
+local function mutate(random, text)
+  for _ = 1, random(3) do
+    local at = random(#text)
+    local new = random(3) == 1 and "" or string.char(random(256) - 1)
+    text = text:sub(1, at - 1) .. new .. text:sub(at + random(2))
     if text == "" then text = " " end
   end
   return text
 end
 
-local function line_of(roll)
-  local kind = roll(20)
-  if kind <= 4 then return bytes(roll) end
-  if kind <= 9 then return soup(roll) end
-  if kind == 10 then return ENDLESS[roll(#ENDLESS)] end
-  local text = fuzz.hostile[roll(#fuzz.hostile)]
+local function random_line(random)
+  local kind = random(20)
+  if kind <= 4 then return random_bytes(random) end
+  if kind <= 9 then return random_tokens(random) end
+  if kind == 10 then return ENDLESS[random(#ENDLESS)] end
+  local text = fuzz.hostile[random(#fuzz.hostile)]
   if kind <= 14 then return text end
-  if kind <= 17 then return text:sub(1, roll(#text)) end
-  return changed(roll, text)
+  if kind <= 17 then return text:sub(1, random(#text)) end
+  return mutate(random, text)
 end
 
 -- ---- rounds -------------------------------------------------------------------------------------
 
--- Does everybody hear everybody, and the prompt answer?  nil, or what is wrong.
-local function well(t)
-  local heard = {}
-  for name, member in pairs(t.members) do -- any order: each for itself
-    heard[name] = 0
-    member:on("message", function() heard[name] = heard[name] + 1 end)
+-- Checks that a multicast from each member reaches all members. Returns nil or an error message.
+local function check(t)
+  local counts = {}
+  for name, member in pairs(t.members) do -- any order
+    counts[name] = 0
+    member:on("message", function() counts[name] = counts[name] + 1 end)
   end
-  for _, member in pairs(t.members) do -- any order: each for itself
+  for _, member in pairs(t.members) do -- any order
     if not member:send "still here" then return "a member cannot send" end
   end
   t.sim:run "2s"
-  for name, member in pairs(t.members) do -- any order: each for itself
-    if heard[name] ~= 3 then return ("%s heard %d of 3"):format(name, heard[name]) end
-    if #member:view().members ~= 3 then return name .. " is not with the others" end
+  for name, member in pairs(t.members) do -- any order
+    if counts[name] ~= 3 then return ("%s received %d of 3 messages"):format(name, counts[name]) end
+    if #member:view().members ~= 3 then return name .. " is not in a view of 3 members" end
   end
   if #t.sim:violations() > 0 then return table.concat(t.sim:violations(), "\n") end
 end
 
+--- Feeds generated lines to a new REPL session, then checks the session and the group.
+---@param seed integer
+---@param count integer number of lines
+---@return string|nil problem description of the failure, or nil on success
 function fuzz.round(seed, count)
   local t = require("support.repl_session").new(nil, { seed = seed })
-  local roll = dice(seed)
+  local random = new_random(seed)
   t.session.limit = LIMIT
   for n = 1, count do
-    local line = line_of(roll)
+    local line = random_line(random)
     if os.getenv "FUZZ_TRACE" then io.stderr:write(("%d %q\n"):format(n, line)) end
     local ok, problem = pcall(t.ask, t, line)
     if not ok then return ("seed %d, line %d: %q: %s"):format(seed, n, line, problem) end
@@ -150,15 +153,15 @@ function fuzz.round(seed, count)
   end
   t.session.limit = 0
   local answer = t:ask "return 6 * 7"
-  local problem = answer ~= "42" and ("the prompt says %s"):format(answer) or well(t)
+  local problem = answer ~= "42" and ("the REPL evaluated 6 * 7 as %s"):format(answer) or check(t)
   t:close()
   return problem and ("seed %d: %s"):format(seed, problem)
 end
 
--- ---- campaign -----------------------------------------------------------------------------------
+-- ---- command line ----
 
 local first, last, count = ...
-if first == "fuzz.repl" then return fuzz end -- It was required.
+if first == "fuzz.repl" then return fuzz end -- Loaded as a module.
 
 package.path = "./spec/?.lua;./lua/?.lua;./lua/?/init.lua;" .. package.path
 package.cpath = (os.getenv "NEAP_LIB" or "build/lib") .. "/?.so;" .. package.cpath
@@ -168,7 +171,7 @@ for seed = tonumber(first), tonumber(last) do
   if problem then
     failed = failed + 1
     print(problem)
-    print(("again: luajit spec/fuzz/repl.lua %d %d %s"):format(seed, seed, count))
+    print(("reproduce with: luajit spec/fuzz/repl.lua %d %d %s"):format(seed, seed, count))
   end
 end
 print(("%d lines in %d rounds, %d rounds failed"):format((last - first + 1) * count,

@@ -1,5 +1,5 @@
--- Every encoding against bytes that another implementation made (spec/golden/vectors.jsonl), the
--- forms that it never sent against bytes of ours (own.hex), and every header table against itself.
+-- Tests the codecs against vectors produced by JGroups (spec/golden/vectors.jsonl), against vectors
+-- for Neap's extension headers (own.hex), and by round trips of random values.
 
 local dissect = require "neap.wire.dissect"
 local form = require "neap.wire.field"
@@ -9,23 +9,23 @@ local payload = require "neap.wire.payload"
 local random = require "support.random"
 local seeds = require "support.seeds"
 
--- A header by its ids, inside a message of one header.
-local FRONT, EMPTY = "\41\70\2", "\0\2\0\0\0\0\1"
+-- A packet header, and the start of an empty message that has exactly one header.
+local PREFIX, EMPTY = "\41\70\2", "\0\2\0\0\0\0\1"
 
-local function head_bytes(protocol, class, body)
+local function header_bytes(protocol, class, body)
   local ids = form.write("u16", protocol) .. form.write("u16", class)
   return ids .. (class >= 1024 and form.write("u16", #body) or "") .. body
 end
 
 local function read_header(bytes)
-  local packet = dissect.packet(FRONT .. EMPTY .. bytes)
+  local packet = dissect.packet(PREFIX .. EMPTY .. bytes)
   assert.is_nil(packet.fault)
   return packet.messages[1].headers[1], packet
 end
 
 local function protocol_of(class)
-  for _, row in ipairs(dissect.headers()) do
-    if row.class == class then return row.protocol end
+  for _, def in ipairs(dissect.headers()) do
+    if def.class == class then return def.protocol end
   end
 end
 
@@ -33,7 +33,7 @@ local java_kinds = { Boolean = "bool", Byte = "byte", Character = "char", Double
   Float = "float", Integer = "int", Long = "long", Short = "short", String = "string",
   ["byte[]"] = "bytes", Class = "class" }
 
--- The value of an object vector in the words of neap.object.
+-- Converts the value of an object vector to the kind and value that neap.wire.object uses.
 local function java(value)
   value = golden.non_null(value)
   if value == nil then return "null", nil end
@@ -54,7 +54,7 @@ local function int64(text)
   return form.exact(value)
 end
 
--- kind: form, and what turns the listed value into ours.
+-- Maps a vector kind to its field type and a function that converts the expected value.
 local plain = {
   int_compressed = { "cint", golden.non_null },
   long_compressed = { "clong", int64 },
@@ -67,7 +67,7 @@ local plain = {
   view_id_opt = { "view_id_opt", golden.view_id },
   view_opt = { "view_opt", golden.view },
   digest = { "digest", golden.digest },
-  digest_no_members = { "seq2s", function(rows) return golden.digest(rows, true) end },
+  digest_no_members = { "seq2s", function(entries) return golden.digest(entries, true) end },
   ping_data = { "record", function(value)
     return { member = golden.addr(value.sender), bits = value.flags,
       name = golden.non_null(value.name), place = golden.addr(value.phys),
@@ -105,10 +105,10 @@ function special.join_rsp_opt(value, bytes)
 end
 
 function special.seqno_list(value, bytes)
-  local wanted = value.seqnos
-  wanted.first, wanted.bits = value.offset, value.bits
-  assert.same(wanted, (form.read("seqnos", bytes)))
-  return form.write("seqnos", wanted)
+  local expected = value.seqnos
+  expected.first, expected.bits = value.offset, value.bits
+  assert.same(expected, (form.read("seqnos", bytes)))
+  return form.write("seqnos", expected)
 end
 
 function special.seqno_list_generic(value, bytes)
@@ -121,24 +121,24 @@ end
 
 for _, dialect in ipairs { "stream", "buffer" } do
   special["object_" .. dialect] = function(value, bytes)
-    local kind, wanted = java(value)
+    local kind, expected = java(value)
     local read, used = assert(object.read(bytes, dialect))
-    assert.same({ kind, wanted, #bytes }, { read.kind, read.value, used })
+    assert.same({ kind, expected, #bytes }, { read.kind, read.value, used })
     return object.write(read, dialect)
   end
 end
 
 function special.header(value, bytes)
-  local wire = head_bytes(protocol_of(value.magic), value.magic, bytes)
+  local wire = header_bytes(protocol_of(value.magic), value.magic, bytes)
   local header = read_header(wire)
-  local wanted = golden.header(value.magic, value.fields, header.order)
-  assert.same(wanted, header.fields)
+  local expected = golden.header(value.magic, value.fields, header.order)
+  assert.same(expected, header.fields)
   local packet = { version = 0x2946, messages = { { type = "empty", flags = 0,
-    headers = { { protocol = header.protocol, class = header.class, fields = wanted } } } } }
-  return (dissect.encode(packet):sub(#FRONT + #EMPTY + 5))
+    headers = { { protocol = header.protocol, class = header.class, fields = expected } } } } }
+  return (dissect.encode(packet):sub(#PREFIX + #EMPTY + 5))
 end
 
-local function own_text(field, value)
+local function format_field(field, value)
   if value == nil then return "none" end
   if field == "epochs" or field == "names" then return form.hex(value) end
   if type(value) == "table" then return value.creator .. "|" .. value.number end
@@ -146,55 +146,55 @@ local function own_text(field, value)
 end
 
 describe("headers and payloads", function()
-  it("read every vector to its value and write it to the same bytes", function()
+  it("decode and re-encode every JGroups vector exactly", function()
     local count = 0
     for _, vector in ipairs(golden.records "vectors.jsonl") do
-      local bytes, row = form.bytes(vector.hex), plain[vector.kind]
-      local again
-      if row then
-        local wanted = row[2](vector.value)
-        local value, used = form.read(row[1], bytes)
-        assert.same({ wanted, #bytes }, { value, used })
-        again = form.write(row[1], wanted)
+      local bytes, def = form.bytes(vector.hex), plain[vector.kind]
+      local encoded
+      if def then
+        local expected = def[2](vector.value)
+        local value, used = form.read(def[1], bytes)
+        assert.same({ expected, #bytes }, { value, used })
+        encoded = form.write(def[1], expected)
       else
-        again = special[vector.kind](vector.value, bytes)
+        encoded = special[vector.kind](vector.value, bytes)
       end
-      assert.equal(vector.hex, form.hex(again))
+      assert.equal(vector.hex, form.hex(encoded))
       count = count + 1
     end
     assert.equal(194, count)
   end)
 
-  it("read and write our own vectors", function()
+  it("decode and re-encode every extension header vector exactly", function()
     local seen = {}
     for line in golden.text("own.hex"):gmatch "[^\n]+" do
       local hex, name, text = line:match "^(%x+)%s+([%w_]+)%s*(.*)$"
       if hex then
         local header, packet = read_header(form.bytes(hex))
-        local shown = {}
+        local parts = {}
         for n, field in ipairs(header.order) do
-          shown[n] = field .. "=" .. own_text(field, header.fields[field])
+          parts[n] = field .. "=" .. format_field(field, header.fields[field])
         end
-        assert.equal(name .. " " .. text, header.name .. " " .. table.concat(shown, " "))
-        assert.equal(hex, form.hex(dissect.encode(packet):sub(#FRONT + #EMPTY + 1)))
+        assert.equal(name .. " " .. text, header.name .. " " .. table.concat(parts, " "))
+        assert.equal(hex, form.hex(dissect.encode(packet):sub(#PREFIX + #EMPTY + 1)))
         seen[header.protocol] = true
       end
     end
-    for _, row in ipairs(dissect.headers()) do
-      if row.protocol >= 1024 and row.protocol < 1100 then -- from there on: examples, checkers
-        assert(seen[row.protocol], ("no vector of ours for %s %d"):format(row.name, row.protocol))
+    for _, def in ipairs(dissect.headers()) do
+      if def.protocol >= 1024 and def.protocol < 1100 then -- higher ids: examples and checkers
+        assert(seen[def.protocol], ("own.hex has no vector for %s %d"):format(def.name, def.protocol))
       end
     end
   end)
 
-  it("come back as they were put, in every table", function()
+  it("round-trip random field values for every known header", function()
     seeds.each(20, function(seed)
-      local draw = random.new(seed)
-      for _, row in ipairs(dissect.headers()) do
+      local rng = random.new(seed)
+      for _, def in ipairs(dissect.headers()) do
         local fields = {}
-        for _, field in ipairs(row.fields) do fields[field.name] = draw:field(field.form) end
+        for _, field in ipairs(def.fields) do fields[field.name] = rng:field(field.form) end
         local message = { type = "empty", flags = 0, headers = {
-          { protocol = row.protocol, class = row.class, fields = fields } } }
+          { protocol = def.protocol, class = def.class, fields = fields } } }
         local bytes = dissect.encode { version = 0x2946, messages = { message } }
         local read = dissect.packet(bytes)
         assert.is_nil(read.fault)
@@ -203,31 +203,31 @@ describe("headers and payloads", function()
           assert.same({ name, fields[name] }, { name, header.fields[name] })
         end
         assert.equal(form.hex(bytes), form.hex((dissect.encode(read))))
-        assert(dissect.size(message) >= #bytes - #FRONT)
+        assert(dissect.size(message) >= #bytes - #PREFIX)
       end
     end)
   end)
 
-  it("have words and docs for people", function()
-    for _, row in ipairs(dissect.headers()) do
-      assert(#row.doc > 0 and #row.name > 0)
-      for _, field in ipairs(row.fields) do assert(#field.doc > 0, row.name) end
+  it("have a name and a description for every header and field", function()
+    for _, def in ipairs(dissect.headers()) do
+      assert(#def.doc > 0 and #def.name > 0)
+      for _, field in ipairs(def.fields) do assert(#field.doc > 0, def.name) end
     end
   end)
 
-  it("are in the table for each layer that adopts them, as it has them", function()
+  it("are defined identically in the layers and in the table of known headers", function()
     local known = {}
-    for _, row in ipairs(dissect.headers()) do known[row.protocol .. " " .. row.class] = row end
+    for _, def in ipairs(dissect.headers()) do known[def.protocol .. " " .. def.class] = def end
     local adopted = dissect.adopted()
     assert(#adopted > 10)
-    for _, row in ipairs(adopted) do
-      local same = known[row.protocol .. " " .. row.class]
-      assert(same, ("%s %d %d is not in core/headers"):format(row.name, row.protocol, row.class))
-      assert.same(same.fields, row.fields)
+    for _, def in ipairs(adopted) do
+      local same = known[def.protocol .. " " .. def.class]
+      assert(same, ("header %s %d %d is not a known header"):format(def.name, def.protocol, def.class))
+      assert.same(same.fields, def.fields)
     end
   end)
 
-  it("turn Java's UTF-8 into everybody's", function()
+  it("convert between Java's modified UTF-8 and standard UTF-8", function()
     assert.equal("a\0b", form.from_java "a\192\128b")
     assert.equal("\240\159\152\128", form.from_java "\237\160\189\237\184\128")
     local texts = { "", "gold", "caf\195\169", "\226\130\172", "\0", "x\240\159\152\128y" }

@@ -1,4 +1,4 @@
-/* Addresses: what is printed parses, what is written reads, and the order is one. */
+/* Property tests for addresses: text and wire round trips, and a consistent total order. */
 
 #include "proof.h"
 
@@ -27,22 +27,24 @@ void proof_addr(void)
   struct neap_random r;
   neap_random_seed(&r, 1);
   for (int i = 0; i < 50000; i++) {
-    struct neap_addr a = random_addr(&r), b = random_addr(&r), c = random_addr(&r), back;
+    struct neap_addr a = random_addr(&r), b = random_addr(&r), c = random_addr(&r), decoded;
     char text[NEAP_ADDR_TEXT];
-    NEAP_ASSERT(neap_addr_parse(neap_addr_text(&a, text), &back) && neap_addr_equal(&a, &back));
-    NEAP_ASSERT(back.scope == a.scope);
+    NEAP_ASSERT(
+      neap_addr_parse(neap_addr_text(&a, text), &decoded) && neap_addr_equal(&a, &decoded));
+    NEAP_ASSERT(decoded.scope == a.scope);
 
     uint8_t bytes[32];
     struct neap_writer w = {bytes, bytes + sizeof bytes, false};
     neap_write_addr(&w, &a);
     size_t len = (size_t)(w.at - bytes);
-    struct neap_reader read = neap_reader_of(bytes, len);
-    neap_read_addr(&read, &back);
-    NEAP_ASSERT(!read.fault && !neap_reader_remaining(&read) && neap_addr_equal(&a, &back));
-    for (size_t cut = 0; cut < len; cut++) { /* Cut short it is a fault, and none. */
-      read = neap_reader_of(bytes, cut);
-      neap_read_addr(&read, &back);
-      NEAP_ASSERT(read.fault && neap_addr_none(&back));
+    struct neap_reader reader = neap_reader_of(bytes, len);
+    neap_read_addr(&reader, &decoded);
+    NEAP_ASSERT(!reader.fault && !neap_reader_remaining(&reader) && neap_addr_equal(&a, &decoded));
+    /* Every truncation gives a fault and the null address. */
+    for (size_t cut = 0; cut < len; cut++) {
+      reader = neap_reader_of(bytes, cut);
+      neap_read_addr(&reader, &decoded);
+      NEAP_ASSERT(reader.fault && neap_addr_none(&decoded));
     }
 
     int ab = sign(neap_addr_compare(&a, &b)), bc = sign(neap_addr_compare(&b, &c));
@@ -50,10 +52,10 @@ void proof_addr(void)
     if (ab == bc) NEAP_ASSERT(sign(neap_addr_compare(&a, &c)) == ab);
     NEAP_ASSERT(neap_addr_generation(&a) == (a.kind == NEAP_ADDR_UUID ? NEAP_GENERATION : 0));
   }
-  static const char *const wrong[] = {"1.2.3:4", "1.2.3.4", "1.2.3.256:1", "[::1]:70000",
+  static const char *const invalid[] = {"1.2.3:4", "1.2.3.4", "1.2.3.256:1", "[::1]:70000",
     "[1::2::3]:1", "[:1]:2", "[::1:]:2", "", "neap", "01020304-0506-0708-1112-1311516171"};
-  for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+  for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
     struct neap_addr a;
-    NEAP_ASSERT(!neap_addr_parse(wrong[i], &a));
+    NEAP_ASSERT(!neap_addr_parse(invalid[i], &a));
   }
 }
