@@ -6,10 +6,10 @@
 #include <stdlib.h>
 
 /* The running world installs its hook here. Thread-local, because each thread can run a world. */
-static _Thread_local neap_witness *crash_hook;
+static _Thread_local neap_crash_hook *crash_hook;
 static _Thread_local void *crash_context;
 
-void neap_assert_witness(neap_witness *hook, void *context)
+void neap_set_crash_hook(neap_crash_hook *hook, void *context)
 {
   crash_hook = hook;
   crash_context = context;
@@ -17,7 +17,7 @@ void neap_assert_witness(neap_witness *hook, void *context)
 
 _Noreturn void neap_assert_failed(const char *condition, const char *file, int line)
 {
-  neap_witness *hook = crash_hook;
+  neap_crash_hook *hook = crash_hook;
   crash_hook = NULL; /* Avoid recursion if an assertion fails in the hook. */
   fprintf(stderr, "neap: %s:%d: assertion failed: %s\n", file, line, condition);
   if (hook) hook(crash_context);

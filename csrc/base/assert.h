@@ -8,10 +8,10 @@
 #define NEAP_BASE_ASSERT_H
 
 /* Prints context for a failed assertion, such as the seed and the most recent trace events. */
-typedef void neap_witness(void *context);
+typedef void neap_crash_hook(void *context);
 
 /* Sets the calling thread's crash hook; NULL removes it. `context` is borrowed. */
-void neap_assert_witness(neap_witness *hook, void *context);
+void neap_set_crash_hook(neap_crash_hook *hook, void *context);
 
 /* Reports a failed assertion on stderr, calls the crash hook and aborts. */
 _Noreturn void neap_assert_failed(const char *condition, const char *file, int line);

@@ -37,7 +37,7 @@ void neap_world_deinit(struct neap_world *world)
     free(slab);
   }
   free(world->timers.heap);
-  neap_assert_witness(NULL, NULL);
+  neap_set_crash_hook(NULL, NULL);
 }
 
 void neap_world_free(struct neap_world *world)
@@ -49,7 +49,7 @@ bool neap_world_turn(struct neap_world *world)
 {
   struct neap_stack *stack = NEAP_CONTAINER_OF(world->ready.next, struct neap_stack, ready);
   neap_link_remove(&stack->ready);
-  neap_assert_witness(witness, world);
+  neap_set_crash_hook(witness, world);
   bool left = neap_stack_turn(stack), stands = left && stack->suspended;
   if (stands)
     neap_link_insert_before(world->ready.next, &stack->ready); /* It goes on before all others. */
@@ -74,7 +74,7 @@ void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
 {
   struct neap_layer *layer = timer->layer;
   struct neap_stack *stack = layer ? layer->stack : NULL;
-  neap_assert_witness(witness, world);
+  neap_set_crash_hook(witness, world);
   neap_timers_stop(&world->timers, timer);
   if (stack && stack->paused) { /* It stays armed and comes due when the member wakes. */
     timer->armed = true;
