@@ -36,7 +36,7 @@ struct neap_hand {
 struct neap_bind_channel {
   struct neap_bind_channel *next;
   struct neap_channel *channel;
-  struct neap_note *view; /* the note of the last view: it keeps view and peers alive */
+  struct neap_event *view; /* the note of the last view: it keeps view and peers alive */
 };
 
 /* The payload of a world's userdata, and the world's `host`. */
@@ -138,11 +138,11 @@ struct neap_bind_layer {
   X(void, neap_bind_hand_done, (struct neap_hand * hand))                                          \
   X(void, neap_bind_hand_free, (struct neap_hand * hand))                                          \
   X(struct neap_inbox *, neap_bind_waiting, (struct neap_channel * channel, uint32_t * slot))      \
-  X(void, neap_bind_note_free, (struct neap_note * note))                                          \
+  X(void, neap_bind_free_event, (struct neap_event * note))                                        \
   X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \
   X(int, neap_bind_state,                                                                          \
-    (struct neap_channel * channel, int word, const struct neap_state_do *what))                   \
+    (struct neap_channel * channel, int word, const struct neap_state_args *what))                 \
   X(void, neap_bind_drained, (struct neap_channel * channel, uint64_t number, int code))           \
   X(void, neap_bind_policy, (struct neap_channel * channel, bool on))                              \
   X(int, neap_bind_ordered,                                                                        \
@@ -151,7 +151,7 @@ struct neap_bind_layer {
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
   X(bool, neap_bind_room, (struct neap_channel * channel, struct neap_peer * peer))                \
-  X(void, neap_bind_view_keep, (struct neap_channel * channel, struct neap_note * note))           \
+  X(void, neap_bind_view_keep, (struct neap_channel * channel, struct neap_event * note))          \
   X(void, neap_bind_view_text, (struct neap_view * view, char *text, int size))                    \
   X(struct neap_peer *, neap_bind_peer_ref, (struct neap_peer * peer))                             \
   X(void, neap_bind_peer_unref, (struct neap_peer * peer))                                         \
@@ -159,7 +159,7 @@ struct neap_bind_layer {
   X(const char *, neap_bind_field_type_name, (unsigned type))                                      \
   X(const char *, neap_bind_field_ctype, (unsigned type))                                          \
   X(const char *, neap_bind_code_text, (int code))                                                 \
-  X(const char *, neap_bind_event_name, (int kind))                                                \
+  X(struct neap_msg *, neap_bind_msg_ref, (struct neap_msg * m))                                   \
   X(const char *, neap_bind_live_text, (int live))                                                 \
   X(struct neap_layer *, neap_bind_layer_at, (struct neap_channel * channel, int position))        \
   X(struct neap_layer *, neap_bind_layer_of, (struct neap_channel * channel, const char *name))    \
@@ -207,12 +207,18 @@ struct neap_bind_layer {
   X(struct neap_peer *, neap_bind_peer_find, (struct neap_layer * layer, const char *text))        \
   X(bool, neap_bind_addr_parse, (const char *text, struct neap_addr *addr))                        \
   X(int, neap_bind_rank, (const struct neap_layer *layer, const struct neap_peer *peer))           \
-  X(const char *, neap_bind_event_payload, (int kind))                                             \
+  X(const struct neap_event_def *, neap_bind_event_describe, (int kind))                           \
+  X(int, neap_bind_event_find, (const char *name))                                                 \
+  X(const char *, neap_bind_event_type_name, (unsigned type))                                      \
+  X(const char *, neap_bind_event_ctype, (unsigned type))                                          \
+  X(const char *, neap_bind_event_register,                                                        \
+    (const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields))    \
   X(struct neap_digest *, neap_bind_digest, (int room))                                            \
   X(void, neap_bind_digest_add,                                                                    \
     (struct neap_digest * digest, struct neap_peer * peer, uint64_t delivered, uint64_t received)) \
-  X(struct neap_found *, neap_bind_found, (int room))                                              \
-  X(void, neap_bind_found_add, (struct neap_found * found, struct neap_peer * peer, int bits))     \
+  X(struct neap_member_list *, neap_bind_member_list, (int room))                                  \
+  X(void, neap_bind_member_list_add,                                                               \
+    (struct neap_member_list * list, const struct neap_member_info *entry))                        \
   X(struct neap_receipts *, neap_bind_receipts,                                                    \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t applied))                        \
   X(void, neap_bind_receipts_close, (struct neap_receipts * run))                                  \

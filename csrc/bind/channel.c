@@ -92,9 +92,9 @@ struct neap_inbox *neap_bind_waiting(struct neap_channel *channel, uint32_t *slo
   return neap_channel_waiting(channel, slot);
 }
 
-void neap_bind_note_free(struct neap_note *note)
+void neap_bind_free_event(struct neap_event *note)
 {
-  neap_note_free(note);
+  neap_channel_free_event(note);
 }
 
 /* The journal's last row but so many; NULL: there is none. */
@@ -110,12 +110,12 @@ void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
 }
 
 /* Keeps this note as the one of the current view; NULL: none any more. */
-void neap_bind_view_keep(struct neap_channel *channel, struct neap_note *note)
+void neap_bind_view_keep(struct neap_channel *channel, struct neap_event *note)
 {
   struct neap_bind_channel *c = channel->host;
-  struct neap_note *before = c->view;
+  struct neap_event *before = c->view;
   c->view = note;
-  if (before) neap_note_free(before);
+  if (before) neap_channel_free_event(before);
 }
 
 double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
@@ -204,9 +204,10 @@ const char *neap_bind_code_text(int code)
   return neap_code_text(code);
 }
 
-const char *neap_bind_event_name(int kind)
+struct neap_msg *neap_bind_msg_ref(struct neap_msg *m)
 {
-  return kind >= 0 && kind < NEAP_EVENTS ? neap_event_name((unsigned)kind) : NULL;
+  m->refs++;
+  return m;
 }
 
 const char *neap_bind_live_text(int live)
@@ -331,7 +332,7 @@ static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
 }
 
 /* A word that needs no digest; 0, or negative. */
-int neap_bind_state(struct neap_channel *channel, int word, const struct neap_state_do *what)
+int neap_bind_state(struct neap_channel *channel, int word, const struct neap_state_args *what)
 {
   return neap_channel_state(channel, (unsigned)word, what);
 }
@@ -356,7 +357,7 @@ int neap_bind_ordered(
 static int state_digest(lua_State *L)
 {
   unsigned word = (unsigned)luaL_checkinteger(L, 3);
-  struct neap_state_do what = {.ticket = (uint32_t)luaL_checkinteger(L, 4)};
+  struct neap_state_args what = {.request_id = (uint32_t)luaL_checkinteger(L, 4)};
   struct neap_bind *bind = neap_bind_enter(L);
   int code = neap_channel_state(channel_of(bind, L), word, &what);
   neap_bind_leave(bind);

@@ -39,11 +39,12 @@ static void flush(struct neap_bind_layer *l)
 static void fail(struct neap_bind_layer *l, lua_State *L)
 {
   struct neap_stack *stack = l->layer.stack;
-  struct neap_event trouble = {.kind = NEAP_EVENT_TROUBLE, .code = NEAP_REFUSED};
+  struct neap_event trouble = NEAP_EVENT(warning);
   const char *text = lua_tostring(L, -1);
   l->failed = true;
   snprintf(l->why, sizeof l->why, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
-  snprintf(trouble.text, sizeof trouble.text, "%s: %.120s", l->layer.name, text ? l->why : "error");
+  snprintf(trouble.warning.text, sizeof trouble.warning.text, "%s: %.120s", l->layer.name,
+    text ? l->why : "error");
   lua_rawgeti(L, l->bind->env, 2);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
@@ -300,25 +301,14 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
 {
   neap_bind_runs(l);
   flush(l);
-  if (event->view) event->view->refs++;
-  if (event->msg) event->msg->refs++;
-  neap_peer_ref(event->peer);
-  if (event->query)
-    (up ? neap_query_up : neap_query_down)(&l->layer, event);
-  else
-    (up ? neap_event_up : neap_event_down)(&l->layer, event);
+  (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
 
 /* The event that the layer is shown goes on now, before what it does next; it says "stop" then. */
 void neap_bind_event_pass(struct neap_bind_layer *l)
 {
-  struct neap_event on = *l->event;
+  struct neap_event on = neap_event_copy(l->event);
   flush(l);
-  if (on.view) on.view->refs++;
-  if (on.msg) on.msg->refs++;
-  if (on.digest) on.digest->refs++;
-  if (on.found) on.found->refs++;
-  neap_peer_ref(on.peer);
   (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &on);
 }
 

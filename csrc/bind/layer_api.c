@@ -80,15 +80,38 @@ int neap_bind_rank(const struct neap_layer *layer, const struct neap_peer *peer)
 
 /* ---- what events carry ---- */
 
-/* Names of what an event of this kind carries; a question's begin with "ask". */
-const char *neap_bind_event_payload(int kind)
+const struct neap_event_def *neap_bind_event_describe(int kind)
 {
-  static const char *const payloads[] = {
-#define EVENT(name, direction, payload, owner, doc, otherwise) payload,
-#include "core/events.def"
-#undef EVENT
-  };
-  return payloads[kind];
+  return neap_event_describe((unsigned)kind);
+}
+
+int neap_bind_event_find(const char *name)
+{
+  return neap_event_find(name);
+}
+
+const char *neap_bind_event_type_name(unsigned type)
+{
+  return neap_event_type_name(type);
+}
+
+/* Returns the C declaration of a field type, for ffi.typeof. */
+const char *neap_bind_event_ctype(unsigned type)
+{
+#define X(TYPE, name, ctype) #ctype,
+  static const char *const ctypes[] = {NEAP_EVENT_FIELD_TYPES(X)};
+#undef X
+  return ctypes[type];
+}
+
+/* Registers an event. Returns NULL, or an error message that is valid until the next call. */
+const char *neap_bind_event_register(
+  const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields)
+{
+  static _Thread_local struct neap_error error;
+  struct neap_event_def def = {name, flags, doc, fields};
+  error.text[0] = 0;
+  return neap_event_register(&def, &error) < 0 ? error.text : NULL;
 }
 
 struct neap_digest *neap_bind_digest(int room)
@@ -103,14 +126,14 @@ void neap_bind_digest_add(
     digest, (struct neap_digest_entry){.peer = peer, .delivered = delivered, .received = received});
 }
 
-struct neap_found *neap_bind_found(int room)
+struct neap_member_list *neap_bind_member_list(int room)
 {
-  return neap_found_new((uint32_t)room);
+  return neap_member_list_new((uint32_t)room);
 }
 
-void neap_bind_found_add(struct neap_found *found, struct neap_peer *peer, int bits)
+void neap_bind_member_list_add(struct neap_member_list *list, const struct neap_member_info *entry)
 {
-  neap_found_add(found, (struct neap_found_row){.peer = peer, .bits = (uint8_t)bits});
+  neap_member_list_add(list, *entry);
 }
 
 /* ---- receipts ---- */

@@ -52,7 +52,7 @@ static void channel_free(struct neap_bind *bind, struct neap_bind_channel *c)
   while (*at != c) at = &(*at)->next;
   *at = c->next;
   hands_free(bind, c->channel);
-  if (c->view) neap_note_free(c->view);
+  if (c->view) neap_channel_free_event(c->view);
   neap_channel_free(c->channel);
   free(c);
 }

@@ -18,27 +18,29 @@
 
 /* ---- rows and notes ---- */
 
-static struct neap_note *note(
-  struct neap_channel *channel, struct neap_stack *stack, unsigned kind, int code)
+/* An event in the delivery queue or in the hands of the application. */
+struct queued_event {
+  struct neap_event event;
+  struct neap_stack *stack; /* Kept allocated for the event's peers and messages; may be NULL. */
+};
+
+/* Queues a copy of the event, with its own references, for the application. */
+static void queue_event(struct neap_channel *channel, const struct neap_event *event)
 {
-  struct neap_note *n = calloc(1, sizeof *n);
-  NEAP_ASSERT(n);
-  n->kind = (uint8_t)kind;
-  n->code = code;
-  n->stack = stack;
-  if (stack) stack->holders++;
-  neap_delivery_append(channel)->note = n;
-  return n;
+  struct queued_event *queued = malloc(sizeof *queued);
+  NEAP_ASSERT(queued);
+  queued->event = neap_event_copy(event);
+  queued->stack = channel->stack;
+  if (queued->stack) queued->stack->holders++;
+  neap_delivery_append(channel)->event = &queued->event;
 }
 
-void neap_note_free(struct neap_note *n)
+void neap_channel_free_event(struct neap_event *event)
 {
-  struct neap_stack *stack = n->stack;
-  if (n->view) neap_view_unref(n->view);
-  if (n->found) neap_found_unref(n->found);
-  if (n->msg) neap_msg_free(n->msg);
-  neap_peer_unref(n->peer);
-  free(n);
+  struct queued_event *queued = NEAP_CONTAINER_OF(event, struct queued_event, event);
+  struct neap_stack *stack = queued->stack;
+  neap_event_drop(event);
+  free(queued);
   if (!stack) return;
   stack->holders--;
   if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
@@ -102,21 +104,21 @@ static int stack_start(struct neap_channel *channel, struct neap_error *trail)
   channel->membership = neap_stack_provides(channel->stack, "view");
   if (channel->membership) {
     neap_channel_policy(channel, channel->policy);
-    neap_stack_event_down(channel->stack, &(struct neap_event){.kind = NEAP_EVENT_CONNECT});
+    neap_stack_event_down(channel->stack, &NEAP_EVENT(connect));
     return 0;
   }
   /* No membership: everybody is on their own, and that is the view. */
   struct neap_stack *stack = channel->stack;
   stack->view = neap_view_new(stack, &stack->self->addr, 0, &stack->self, 1, NULL);
   channel->state = NEAP_CHANNEL_JOINED;
-  note(channel, stack, NEAP_NOTE_VIEW, 0)->view = neap_view_ref(stack->view);
+  queue_event(channel, &NEAP_EVENT(view, .view = stack->view));
   return 0;
 }
 
 static void over(struct neap_channel *channel)
 {
   channel->state = NEAP_CHANNEL_CLOSED;
-  note(channel, NULL, NEAP_NOTE_CLOSED, 0);
+  queue_event(channel, &NEAP_EVENT(closed));
 }
 
 /* Begins a new life.  What it needs may be away for a while, as an interface without its address:
@@ -131,8 +133,10 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
     channel->reopen_pause = 0;
     return;
   }
-  struct neap_note *trouble = note(channel, NULL, NEAP_NOTE_TROUBLE, NEAP_SYSTEM);
-  snprintf(trouble->text, sizeof trouble->text, "it cannot begin anew yet: %.120s", trail.text);
+  struct neap_event event = NEAP_EVENT(warning);
+  snprintf(
+    event.warning.text, sizeof event.warning.text, "it cannot begin anew yet: %.120s", trail.text);
+  queue_event(channel, &event);
   channel->reopen_pause = channel->reopen_pause ? channel->reopen_pause * 2 : REOPEN_FIRST;
   if (channel->reopen_pause > REOPEN_MOST) channel->reopen_pause = REOPEN_MOST;
   neap_timers_start(&world->timers, timer, world->now + channel->reopen_pause);
@@ -190,7 +194,7 @@ void neap_channel_leave(struct neap_channel *channel)
   bool member = channel->state == NEAP_CHANNEL_JOINED && channel->membership;
   channel->state = NEAP_CHANNEL_LEAVING;
   if (member)
-    neap_stack_event_down(channel->stack, &(struct neap_event){.kind = NEAP_EVENT_LEAVE});
+    neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
   else
     neap_channel_close(channel);
 }
@@ -200,7 +204,7 @@ void neap_channel_free(struct neap_channel *channel)
   struct neap_row row;
   neap_channel_close(channel);
   while (neap_channel_next(channel, &row))
-    if (row.note) neap_note_free(row.note);
+    if (row.event) neap_channel_free_event(row.event);
   neap_link_remove(&channel->busy);
   neap_stack_spec_free(&channel->spec);
   neap_journal_free(&channel->journal);
@@ -214,56 +218,21 @@ static void event_view(struct neap_channel *channel, struct neap_event *event)
 {
   struct neap_stack *stack = channel->stack;
   if (stack->view) neap_view_unref(stack->view);
-  stack->view = neap_view_ref(event->view);
+  stack->view = neap_view_ref(event->view.view);
   stack->collect_due = true;
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
-  note(channel, stack, NEAP_NOTE_VIEW, 0)->view = neap_view_ref(event->view);
 }
-
-/* Notes that carry what the event carries. */
-static void event_note(struct neap_channel *channel, struct neap_event *event, unsigned kind)
-{
-  struct neap_note *n = note(channel, channel->stack, kind, event->code);
-  n->ticket = event->ticket;
-  n->time = event->time;
-  n->number = event->number;
-  n->peer = neap_peer_ref(event->peer);
-  n->found = event->found;
-  event->found = NULL;
-  n->view = event->view;
-  event->view = NULL;
-  n->msg = event->msg;
-  event->msg = NULL;
-  snprintf(n->text, sizeof n->text, "%s", event->text);
-}
-
-/* Events that become a note as they are; NOTE_VIEW (0) is not one of them. */
-static const uint8_t note_of[NEAP_EVENTS] = {
-  [NEAP_EVENT_FAILED] = NEAP_NOTE_FAILED,
-  [NEAP_EVENT_LEFT] = NEAP_NOTE_LEFT,
-  [NEAP_EVENT_REJOIN] = NEAP_NOTE_REJOIN,
-  [NEAP_EVENT_ACKED] = NEAP_NOTE_ACKED,
-  [NEAP_EVENT_DONE] = NEAP_NOTE_DONE,
-  [NEAP_EVENT_SETTLED] = NEAP_NOTE_SETTLED,
-  [NEAP_EVENT_AGREED] = NEAP_NOTE_AGREED,
-  [NEAP_EVENT_STATE_TOLD] = NEAP_NOTE_STATE,
-  [NEAP_EVENT_DRAIN] = NEAP_NOTE_DRAIN,
-  [NEAP_EVENT_THAW] = NEAP_NOTE_THAW,
-  [NEAP_EVENT_ORDER] = NEAP_NOTE_ORDER,
-  [NEAP_EVENT_DECISION] = NEAP_NOTE_DECISION,
-  [NEAP_EVENT_TROUBLE] = NEAP_NOTE_TROUBLE,
-  [NEAP_EVENT_RESET] = NEAP_NOTE_RESET,
-};
 
 /* What layers say to each other and nobody above needs ends here. */
 void neap_channel_event(struct neap_channel *channel, struct neap_event *event)
 {
   unsigned kind = event->kind;
   if (kind == NEAP_EVENT_VIEW) event_view(channel, event);
-  if (kind == NEAP_EVENT_DRAIN) channel->frozen = event->flag;
-  if (kind == NEAP_EVENT_THAW) channel->frozen = false;
-  if (note_of[kind]) event_note(channel, event, note_of[kind]);
-  if (kind == NEAP_EVENT_FAILED || kind == NEAP_EVENT_LEFT) neap_channel_close(channel);
+  if (kind == NEAP_EVENT_DRAIN) channel->frozen = event->drain.suspend_delivery;
+  if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->frozen = false;
+  if (neap_event_describe(kind)->flags & NEAP_EVF_APP) queue_event(channel, event);
+  if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
+    neap_channel_close(channel);
   if (kind != NEAP_EVENT_REJOIN) return;
   channel->rejoin = channel->state != NEAP_CHANNEL_LEAVING;
   neap_stack_close(channel->stack);
@@ -272,7 +241,7 @@ void neap_channel_event(struct neap_channel *channel, struct neap_event *event)
 void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer)
 {
   if (!channel->stack) return;
-  note(channel, channel->stack, NEAP_NOTE_ROOM, 0)->peer = neap_peer_ref(peer);
+  queue_event(channel, &NEAP_EVENT(writable, .peer = peer));
 }
 
 /* ---- sending ---- */
@@ -316,10 +285,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
     neap_gate_admit_rsvp(stack);
     if (!++channel->next_ticket) channel->next_ticket = 1;
     m->request_id = channel->next_ticket;
-    neap_stack_event_down(stack, &(struct neap_event){.kind = NEAP_EVENT_ASK,
-                                   .ticket = m->request_id,
-                                   .number = send->ack_on,
-                                   .time = send->timeout});
+    neap_stack_event_down(stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id,
+                                   .ack_on = send->ack_on, .timeout = send->timeout));
   }
   int64_t ticket = m->request_id;
   neap_stack_down_msg(stack, m);
@@ -333,9 +300,7 @@ int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, u
   if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
   neap_gate_admit_rsvp(channel->stack);
   if (!++channel->next_ticket) channel->next_ticket = 1;
-  neap_stack_event_down(channel->stack, &(struct neap_event){.kind = NEAP_EVENT_FLUSH_SENT,
-                                          .ticket = channel->next_ticket,
-                                          .peer = neap_peer_ref(to),
-                                          .time = timeout});
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = channel->next_ticket,
+                                          .peer = neap_peer_ref(to), .timeout = timeout));
   return channel->next_ticket;
 }

@@ -25,42 +25,6 @@ enum neap_channel_state {
   NEAP_CHANNEL_CLOSED,
 };
 
-enum neap_note_kind {
-  NEAP_NOTE_VIEW,
-  NEAP_NOTE_FAILED,
-  NEAP_NOTE_LEFT,
-  NEAP_NOTE_CLOSED,
-  NEAP_NOTE_ACKED,
-  NEAP_NOTE_DONE,
-  NEAP_NOTE_SETTLED,
-  NEAP_NOTE_TROUBLE,
-  NEAP_NOTE_ROOM,
-  NEAP_NOTE_REJOIN,
-  NEAP_NOTE_AGREED,
-  NEAP_NOTE_STATE,
-  NEAP_NOTE_DRAIN,
-  NEAP_NOTE_THAW,
-  NEAP_NOTE_ORDER,
-  NEAP_NOTE_DECISION,
-  NEAP_NOTE_RESET,
-};
-
-struct neap_note {
-  struct neap_stack *stack; /* held while the note lives */
-  uint8_t kind;             /* enum neap_note_kind */
-  int code;
-  uint32_t ticket;
-  uint64_t time;
-  uint64_t number;          /* of NOTE_AGREED: epoch of the group's settings; of NOTE_STATE: enum
-                             * neap_state_word; of NOTE_DRAIN: what to say in DRAINED; of
-                             * NOTE_ORDER: what to say in ORDERED */
-  struct neap_peer *peer;   /* counted; of NOTE_ROOM: NULL for multicasts */
-  struct neap_view *view;   /* counted */
-  struct neap_found *found; /* counted */
-  struct neap_msg *msg;     /* counted; its body is a longer text */
-  char text[NEAP_EVENT_TEXT];
-};
-
 /* Messages of one sender for the application. */
 struct neap_inbox {
   struct neap_peer *peer; /* counted while there are messages */
@@ -74,7 +38,7 @@ struct neap_inbox {
 /* What waits for the application. */
 struct neap_row {
   struct neap_row *next;
-  struct neap_note *note; /* NULL: messages */
+  struct neap_event *event; /* NULL: messages */
   struct neap_inbox *inbox;
   uint32_t count;
 };
@@ -144,15 +108,15 @@ struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whol
 /* Passes a word (enum neap_state_word) down; bytes: the part that WRITE writes, the text that
  * REFUSE says.  READ and WAS_READ take the digest at this very moment: nothing may be applied
  * between READ and the reading.  0, or negative. */
-struct neap_state_do {
-  uint32_t ticket;
-  struct neap_peer *peer;
-  const void *bytes;
+struct neap_state_args {
+  uint32_t request_id;
+  struct neap_peer *provider;
+  const void *data;
   uint32_t len;
-  uint64_t time;
+  uint64_t total_bytes;
 };
 int neap_channel_state(
-  struct neap_channel *channel, unsigned word, const struct neap_state_do *what);
+  struct neap_channel *channel, unsigned word, const struct neap_state_args *what);
 /* The application is done with what rose before NOTE_DRAIN with this number; or `code` < 0. */
 void neap_channel_drained(struct neap_channel *channel, uint64_t number, int code);
 
@@ -170,7 +134,7 @@ void neap_channel_free(struct neap_channel *channel);
 
 /* ---- for who drives the application ---- */
 
-/* The next row, the caller's: its note to free with neap_note_free, or its messages now allowed
+/* The next row, the caller's: its note to free with neap_channel_free_event, or its messages now allowed
  * in its inbox.  False when nothing waits.  Messages that are allowed and not taken (no handler,
  * a callback that waits) stay in their inbox, bounded by rx_limit. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_row *row);
@@ -178,7 +142,7 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_row *row);
 /* Walks the inboxes that have allowed messages, in slot order: start at 0; NULL at the end. */
 struct neap_inbox *neap_channel_waiting(struct neap_channel *channel, uint32_t *slot);
 
-void neap_note_free(struct neap_note *note);
+void neap_channel_free_event(struct neap_event *event);
 
 /* The next allowed message of an inbox: the caller's; the end of its callback is neap_msg_free. */
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);

@@ -162,7 +162,7 @@ void neap_delivery_free_inboxes(struct neap_channel *channel)
 {
   for (struct neap_row **at = &channel->rows; *at;) { /* Notes stay: the application learns them. */
     struct neap_row *row = *at;
-    if (row->note) {
+    if (row->event) {
       at = &row->next;
       continue;
     }

@@ -59,11 +59,9 @@ int64_t neap_channel_agree(
     return code;
   }
   if (!++channel->next_ticket) channel->next_ticket = 1;
-  neap_stack_event_down(stack, &(struct neap_event){.kind = NEAP_EVENT_AGREE,
-                                 .ticket = channel->next_ticket,
-                                 .time = set->timeout,
-                                 .flag = set->undo,
-                                 .msg = neap_msg_new_bytes(stack, rows, (uint32_t)text.len)});
+  neap_stack_event_down(stack,
+    &NEAP_EVENT(settings_request, .request_id = channel->next_ticket, .timeout = set->timeout,
+      .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, rows, (uint32_t)text.len)));
   return channel->next_ticket;
 }
 
@@ -77,8 +75,7 @@ void neap_channel_policy(struct neap_channel *channel, bool on)
   bool before = channel->policy;
   channel->policy = on;
   if (!channel->stack || !(on || before)) return;
-  neap_stack_event_down(
-    channel->stack, &(struct neap_event){.kind = NEAP_EVENT_POLICY, .flag = on});
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(set_policy, .enabled = on));
 }
 
 static bool each_once(const uint16_t *places, uint32_t count)
@@ -98,9 +95,9 @@ int neap_channel_ordered(
   bool good = each_once(places, count);
   struct neap_stack *stack = channel->stack;
   if (!stack) return NEAP_CLOSED;
-  struct neap_event event = {.kind = NEAP_EVENT_ORDERED, .number = number};
+  struct neap_event event = NEAP_EVENT(view_ordered, .proposal_id = number);
   if (good && count)
-    event.msg = neap_msg_new_bytes(stack, places, count * (uint32_t)sizeof *places);
+    event.view_ordered.ranks = neap_msg_new_bytes(stack, places, count * (uint32_t)sizeof *places);
   neap_stack_event_down(stack, &event);
   return good ? 0 : NEAP_REFUSED;
 }
@@ -117,14 +114,16 @@ int neap_channel_ordered(
 struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whole)
 {
   struct neap_stack *stack = channel->stack;
-  struct neap_event event = {.kind = NEAP_EVENT_DIGEST_GET, .query = true};
+  struct neap_event event = NEAP_EVENT(get_digest);
+  event.query = true;
   for (uint32_t i = 0; stack && i < stack->count && !event.answered; i++) {
     struct neap_layer *layer = stack->layers[i];
     if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
       event.answered = true;
   }
-  if (event.answered && event.digest && (event.flag || !whole)) return event.digest;
-  neap_digest_unref(event.digest);
+  if (event.answered && event.get_digest.digest && (event.get_digest.can_provide_state || !whole))
+    return event.get_digest.digest;
+  neap_digest_unref(event.get_digest.digest);
   return NULL;
 }
 
@@ -149,20 +148,52 @@ static struct neap_digest *seen(const struct neap_channel *channel, struct neap_
 }
 
 int neap_channel_state(
-  struct neap_channel *channel, unsigned word, const struct neap_state_do *what)
+  struct neap_channel *channel, unsigned kind, const struct neap_state_args *args)
 {
   struct neap_stack *stack = channel->stack;
-  struct neap_event event = {
-    .kind = NEAP_EVENT_STATE_DO, .number = word, .ticket = what->ticket, .time = what->time};
   if (!stack || channel->state != NEAP_CHANNEL_JOINED) return NEAP_CLOSED;
   if (!neap_stack_provides(stack, "state")) return NEAP_REFUSED;
-  if (word == NEAP_STATE_READ) event.digest = neap_channel_applied(channel, true);
-  if (word == NEAP_STATE_WAS_READ)
-    event.digest = seen(channel, neap_channel_applied(channel, false));
-  if (word == NEAP_STATE_WRITE) event.msg = neap_msg_new_bytes(stack, what->bytes, what->len);
-  if (word == NEAP_STATE_REFUSE)
-    snprintf(event.text, sizeof event.text, "%.*s", (int)what->len, (const char *)what->bytes);
-  event.peer = neap_peer_ref(what->peer);
+  uint32_t id = args->request_id;
+  struct neap_event event;
+  switch (kind) {
+  case NEAP_EVENT_GET_STATE:
+    event = NEAP_EVENT(get_state, .request_id = id, .peer = neap_peer_ref(args->provider));
+    break;
+  case NEAP_EVENT_STATE_CANCEL:
+    event = NEAP_EVENT(state_cancel, .request_id = id);
+    break;
+  case NEAP_EVENT_STATE_READY:
+    event = NEAP_EVENT(state_ready, .request_id = id);
+    break;
+  case NEAP_EVENT_STATE_CONSUMED:
+    event = NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->total_bytes);
+    break;
+  case NEAP_EVENT_STATE_INSTALLED:
+    event = NEAP_EVENT(state_installed, .request_id = id);
+    break;
+  case NEAP_EVENT_STATE_READ_BEGIN:
+    event =
+      NEAP_EVENT(state_read_begin, .request_id = id, .digest = neap_channel_applied(channel, true));
+    break;
+  case NEAP_EVENT_STATE_READ_END:
+    event = NEAP_EVENT(state_read_end, .request_id = id,
+      .digest = seen(channel, neap_channel_applied(channel, false)));
+    break;
+  case NEAP_EVENT_STATE_WRITE:
+    event = NEAP_EVENT(state_write, .request_id = id, .total_bytes = args->total_bytes,
+      .msg = neap_msg_new_bytes(stack, args->data, args->len));
+    break;
+  case NEAP_EVENT_STATE_WRITE_END:
+    event = NEAP_EVENT(state_write_end, .request_id = id);
+    break;
+  case NEAP_EVENT_STATE_REFUSE:
+    event = NEAP_EVENT(state_refuse, .request_id = id);
+    snprintf(event.state_refuse.reason, sizeof event.state_refuse.reason, "%.*s", (int)args->len,
+      (const char *)args->data);
+    break;
+  default:
+    return NEAP_REFUSED;
+  }
   neap_stack_event_down(stack, &event);
   return 0;
 }
@@ -170,6 +201,5 @@ int neap_channel_state(
 void neap_channel_drained(struct neap_channel *channel, uint64_t number, int code)
 {
   if (!channel->stack) return;
-  neap_stack_event_down(channel->stack,
-    &(struct neap_event){.kind = NEAP_EVENT_DRAINED, .number = number, .code = code});
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(drained, .barrier_id = number, .code = code));
 }

@@ -44,7 +44,7 @@ static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
   } else if (layer->position + 1u < stack->count) {
     neap_mailbox_push_event(stack, stack->layers[layer->position + 1]->down_box, event);
   } else if (event->query && !event->answered) {
-    event->answered = event->none = true;
+    event->answered = event->unhandled = true;
     if (event->origin == layer && layer->class->event) {
       layer->class->event(layer, event, true);
       neap_event_drop(event);
@@ -68,9 +68,9 @@ static void pass_event(struct neap_layer *layer, struct neap_event *event, bool 
     neap_event_drop(event);
     return;
   }
-  if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view) {
+  if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view.view) {
     struct neap_view *before = layer->view;
-    layer->view = neap_view_ref(event->view);
+    layer->view = neap_view_ref(event->view.view);
     if (before) neap_view_unref(before);
     layer->stack->collect_due = true;
   }
@@ -128,7 +128,7 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
     struct neap_item *item = neap_mailbox_pop(stack, &stack->top);
     if (item->is_event) {
       if (item->event->query && !item->event->answered) { /* Nobody above answers. */
-        item->event->answered = item->event->none = true;
+        item->event->answered = item->event->unhandled = true;
         neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
         stack->owner->ops->event(stack->owner, item->event);

@@ -118,8 +118,7 @@ static void want(struct neap_stack *stack, struct neap_gate_class *class, struct
 {
   if (class->wanted) return;
   class->wanted = true;
-  struct neap_event event = {.kind = NEAP_EVENT_WANTED, .peer = neap_peer_ref(peer)};
-  neap_stack_event_down(stack, &event);
+  neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
 /* Near the end of the room it takes a closer look. */

@@ -40,11 +40,11 @@ uint64_t neap_window_auto(const struct neap_layer *layer)
 
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_TROUBLE, .peer = neap_peer_ref(peer)};
-  int at = snprintf(event.text, sizeof event.text, "%s: ", layer->name);
+  struct neap_event event = NEAP_EVENT(warning, .peer = neap_peer_ref(peer));
+  int at = snprintf(event.warning.text, sizeof event.warning.text, "%s: ", layer->name);
   va_list list;
   va_start(list, format);
-  vsnprintf(event.text + at, sizeof event.text - (size_t)at, format, list);
+  vsnprintf(event.warning.text + at, sizeof event.warning.text - (size_t)at, format, list);
   va_end(list);
   neap_event_up(layer, &event);
 }

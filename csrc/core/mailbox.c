@@ -236,7 +236,7 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
   struct neap_mailbox *box = box_below(layer);
   event->origin = layer;
   if (!box && event->query) { /* Nobody is below: the answer is none, from here. */
-    event->answered = event->none = true;
+    event->answered = event->unhandled = true;
     box = layer->up_box;
   }
   if (box)

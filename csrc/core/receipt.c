@@ -148,7 +148,7 @@ struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct
 {
   struct neap_byte_counter *tally = calloc(1, sizeof *tally);
   NEAP_ASSERT(tally);
-  mover_init(&tally->completion, layer, peer, NEAP_EVENT_TALLIED);
+  mover_init(&tally->completion, layer, peer, NEAP_EVENT_BYTES_CONSUMED);
   return tally;
 }
 
@@ -161,7 +161,7 @@ void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t num
 {
   struct neap_done *done = calloc(1, sizeof *done);
   NEAP_ASSERT(done);
-  mover_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_FINISHED);
+  mover_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
   done->number = number;
   done->seqno = seqno;
   done->completion.outstanding = 1;
@@ -202,17 +202,14 @@ void neap_completions_notify(struct neap_stack *stack)
     struct neap_layer *layer = mover->layer;
     event.kind = mover->event;
     event.origin = layer;
-    event.peer = mover->peer;
-    event.receipts = NULL;
-    event.tally = NULL;
-    bool once = mover->event == NEAP_EVENT_FINISHED;
+    bool once = mover->event == NEAP_EVENT_MSG_CONSUMED;
     if (once) {
-      event.number = ((struct neap_done *)(void *)mover)->number;
-      event.time = ((struct neap_done *)(void *)mover)->seqno;
+      const struct neap_done *done = (void *)mover;
+      event.msg_consumed = (struct neap_msg_consumed_event){mover->peer, done->number, done->seqno};
     } else if (mover->event == NEAP_EVENT_APPLIED) {
-      event.receipts = (struct neap_receipts *)(void *)mover;
+      event.applied = (struct neap_applied_event){mover->peer, (void *)mover};
     } else {
-      event.tally = (struct neap_byte_counter *)(void *)mover;
+      event.bytes_consumed = (struct neap_bytes_consumed_event){mover->peer, (void *)mover};
     }
     bool told = !mover->closed && layer->open;
     mover->notifying = true; /* The owner may close it now. */

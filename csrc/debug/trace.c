@@ -120,7 +120,7 @@ void neap_trace_row(struct neap_stack *stack, const struct neap_layer *layer,
   if (item->is_event) {
     place(stack->world, stack, layer, up ? NEAP_MOVE_EVENT_UP : NEAP_MOVE_EVENT_DOWN, row);
     copy(row->what, sizeof row->what, neap_event_name(item->event->kind));
-    row->first = row->last = item->event->number;
+    row->first = row->last = neap_event_key(item->event);
     return;
   }
   const struct neap_batch *batch = &item->batch;

@@ -66,9 +66,8 @@ static bool event_fits(const struct neap_filter *filter, const struct neap_movin
 {
   if (filter->event && strcmp(filter->event, moving->name) != 0) return false;
   if (!filter->views) return true;
-  const struct neap_view *view = moving->event->view;
-  return moving->event->kind == NEAP_EVENT_VIEW && view &&
-         (!filter->view || view->number == filter->view);
+  if (moving->event->kind != NEAP_EVENT_VIEW) return false;
+  return !filter->view || moving->event->view.view->number == filter->view;
 }
 
 bool neap_filter_fits(
@@ -122,7 +121,7 @@ static int event_row(struct making *making, const struct neap_rule_row *row, cha
   struct neap_suggestion nearest = neap_suggestion_for(row->text ? row->text : "");
   making->kinds |= EVENTS;
   if (!row->text) return 1;
-  for (unsigned kind = 0; kind < NEAP_EVENTS; kind++) {
+  for (unsigned kind = 0; neap_event_describe(kind); kind++) {
     if (!strcmp(neap_event_name(kind), row->text))
       return text_row(&making->filter->event, row, why, size);
     neap_suggestion_consider(&nearest, neap_event_name(kind));

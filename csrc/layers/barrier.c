@@ -107,7 +107,8 @@ static void push_back(struct barrier *b, bool full)
   if (b->full == full) return;
   b->full = full;
   b->backpressure_events += full;
-  struct neap_event event = {.kind = full ? NEAP_EVENT_HOLD : NEAP_EVENT_RELEASE, .number = PUSH};
+  struct neap_event event =
+    full ? NEAP_EVENT(hold, .hold_id = PUSH) : NEAP_EVENT(release, .hold_id = PUSH);
   neap_event_down(&b->layer, &event);
 }
 
@@ -141,24 +142,24 @@ static void hold(struct barrier *b, struct neap_msg *m)
 
 static void say(struct barrier *b, int code)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_BARRIER_CLOSED, .number = b->number, .code = code};
+  struct neap_event event = NEAP_EVENT(barrier_closed, .barrier_id = b->number, .code = code);
   neap_timer_stop(&b->drain);
   if (!(b->number & BY_HAND)) neap_event_up(&b->layer, &event);
 }
 
-static void shut(struct barrier *b, const struct neap_event *close)
+static void shut(struct barrier *b, const struct neap_close_barrier_event *close)
 {
-  uint64_t time = close->time ? close->time : b->drain_timeout;
-  b->number = close->number;
+  uint64_t time = close->timeout ? close->timeout : b->drain_timeout;
+  b->number = close->barrier_id;
   b->hole = neap_peer_ref(close->peer);
-  b->frozen = close->flag;
+  b->frozen = close->suspend_delivery;
   b->closed = true;
   b->drained = false;
   b->closes++;
   if (time) neap_timer_start(&b->layer, &b->drain, time);
   if (b->max_close_time) neap_timer_start(&b->layer, &b->limit, b->max_close_time);
-  struct neap_event event = {.kind = NEAP_EVENT_DRAIN, .number = b->number, .flag = b->frozen};
-  neap_event_up(&b->layer, &event);
+  neap_event_up(
+    &b->layer, &NEAP_EVENT(drain, .barrier_id = b->number, .suspend_delivery = b->frozen));
 }
 
 static void unlock(struct barrier *b)
@@ -175,11 +176,11 @@ static void unlock(struct barrier *b)
   b->hole = NULL;
   neap_pass_up(&b->layer, &again);
   neap_pass_up(&b->layer, &waiting);
-  if (b->stored) neap_event_up(&b->layer, &(struct neap_event){.kind = NEAP_EVENT_DIGEST_STORED});
-  if (b->ended) neap_event_up(&b->layer, &(struct neap_event){.kind = NEAP_EVENT_REPLAY_END});
+  if (b->stored) neap_event_up(&b->layer, &NEAP_EVENT(replay_caught_up));
+  if (b->ended) neap_event_up(&b->layer, &NEAP_EVENT(replay_end));
   b->stored = b->ended = false;
   if (b->frozen) {
-    struct neap_event event = {.kind = NEAP_EVENT_THAW};
+    struct neap_event event = NEAP_EVENT(resume_delivery);
     b->frozen = false;
     neap_event_up(&b->layer, &event);
   }
@@ -243,27 +244,27 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
 {
   struct barrier *b = (struct barrier *)layer;
   switch (event->kind) {
-  case NEAP_EVENT_BARRIER_CLOSE:
+  case NEAP_EVENT_CLOSE_BARRIER:
     if (up) return NEAP_PASS;
     if (b->closed) {
-      event->code = NEAP_REFUSED;
+      event->close_barrier.code = NEAP_REFUSED;
       return NEAP_ANSWER;
     }
-    shut(b, event);
+    shut(b, &event->close_barrier);
     return NEAP_ANSWER;
-  case NEAP_EVENT_BARRIER_OPEN:
-    if (b->closed && event->number == b->number) unlock(b);
+  case NEAP_EVENT_OPEN_BARRIER:
+    if (b->closed && event->open_barrier.barrier_id == b->number) unlock(b);
     return NEAP_STOP;
   case NEAP_EVENT_DRAINED:
-    if (!b->closed || event->number != b->number) return NEAP_PASS;
-    if (event->code >= 0) b->drained = true;
-    say(b, event->code);
+    if (!b->closed || event->drained.barrier_id != b->number) return NEAP_PASS;
+    if (event->drained.code >= 0) b->drained = true;
+    say(b, event->drained.code);
     return NEAP_STOP;
-  case NEAP_EVENT_DIGEST_ABORT:
+  case NEAP_EVENT_ABORT_DIGEST:
     b->stored = false;
     return NEAP_PASS;
-  case NEAP_EVENT_DIGEST_STORED:
-    if (!b->closed || !(b->number & BY_HAND) || event->code < 0) return NEAP_PASS;
+  case NEAP_EVENT_REPLAY_CAUGHT_UP:
+    if (!b->closed || !(b->number & BY_HAND) || event->replay_caught_up.code < 0) return NEAP_PASS;
     b->stored = true; /* What rises again has to come first, and waits here. */
     return NEAP_STOP;
   case NEAP_EVENT_REPLAY_END:
@@ -315,7 +316,7 @@ static int op_close(struct neap_layer *layer, const char *argument, struct neap_
     snprintf(result->error, sizeof result->error, "barrier is already closed");
     return NEAP_REFUSED;
   }
-  shut(b, &(struct neap_event){.number = BY_HAND | b->closes});
+  shut(b, &(struct neap_close_barrier_event){.barrier_id = BY_HAND | b->closes});
   return 0;
 }
 

@@ -110,12 +110,12 @@ static void note(struct fd_all *f, const struct neap_peer *peer, bool suspected)
   snprintf(line->who, sizeof line->who, "%s", neap_peer_text(peer, who));
 }
 
-static void raise(struct fd_all *f, struct life *l, unsigned kind)
+static void raise(struct fd_all *f, struct life *l)
 {
-  struct neap_event event = {.kind = (uint8_t)kind, .peer = neap_peer_ref(l->peer)};
+  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(l->peer));
   uint64_t silent = neap_now(&f->layer) - l->heard;
   char time[32];
-  snprintf(event.text, sizeof event.text, "silent for %s",
+  snprintf(event.suspect.reason, sizeof event.suspect.reason, "silent for %s",
     neap_quantity_text(silent - silent % NEAP_MS(1), "ns", time, sizeof time));
   neap_event_up(&f->layer, &event);
 }
@@ -127,7 +127,7 @@ static void suspect(struct fd_all *f, struct life *l)
   f->suspects++;
   f->suspected++;
   note(f, l->peer, true);
-  raise(f, l, NEAP_EVENT_SUSPECT);
+  raise(f, l);
 }
 
 static void tell_lasting(struct fd_all *f, struct life *l)
@@ -239,8 +239,8 @@ static void heard(struct fd_all *f, struct neap_msg *m)
     l->heard = now;
     f->non_members_seen++;
   }
-  struct neap_event event = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
-  snprintf(event.text, sizeof event.text, "it was heard");
+  struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
+  snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "it was heard");
   neap_event_up(&f->layer, &event);
 }
 
@@ -289,9 +289,9 @@ static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_even
 {
   struct fd_all *f = (struct fd_all *)layer;
   if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_VIEW) new_view(f, event->view);
+  if (event->kind == NEAP_EVENT_VIEW) new_view(f, event->view.view);
   if (event->kind == NEAP_EVENT_UNSUSPECT) {
-    struct life *l = neap_peer_state_find(layer, event->peer);
+    struct life *l = neap_peer_state_find(layer, event->unsuspect.peer);
     if (!l || !l->peer) return NEAP_PASS;
     l->heard = neap_now(layer);
     if (l->suspected) take_back(f, l);

@@ -334,19 +334,14 @@ static void frag_up(struct neap_layer *layer, struct neap_batch *batch)
 
 static void tell(struct frag *f, struct partial *t, bool all)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_STORED,
-    .msg = t->head,
-    .number = t->seqno,
-    .peer = neap_peer_ref(t->head->from),
-    .code = t->code,
-    .flag = all,
-    .fresh = !t->told};
+  struct neap_event event = NEAP_EVENT(stored, .msg = t->head, .seqno = t->seqno,
+    .peer = neap_peer_ref(t->head->from), .conn_id = t->code, .in_order = all, .is_new = !t->told);
   t->head->refs++;
   t->told = true;
   neap_event_up(&f->layer, &event);
 }
 
-static void stored(struct frag *f, const struct neap_event *event)
+static void stored(struct frag *f, const struct neap_stored_event *event)
 {
   const struct neap_frag_hdr *head = neap_frag_hdr_get(event->msg, &f->layer);
   struct partial *t = frag_partial_of(f, event->msg, head);
@@ -354,12 +349,12 @@ static void stored(struct frag *f, const struct neap_event *event)
   t->tagged = true;
   if (!head->index && !t->head) {
     t->head = neap_msg_clone(event->msg);
-    t->seqno = event->number;
-    t->code = event->code;
+    t->seqno = event->seqno;
+    t->code = event->conn_id;
   }
   /* What is first told of with a gap before it is told of again when the gap is filled. */
-  if (event->fresh || !event->flag) t->stored++;
-  if (event->flag) t->complete++;
+  if (event->is_new || !event->in_order) t->stored++;
+  if (event->in_order) t->complete++;
   if (t->complete == t->count && t->head) {
     tell(f, t, true);
     if (t->risen) frag_partial_free(f, t);
@@ -374,12 +369,13 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   (void)up;
   if (event->kind == NEAP_EVENT_VIEW) frag_view(f);
   if (event->kind == NEAP_EVENT_REPLAY_END) frag_replay_end(f);
-  if (event->kind == NEAP_EVENT_BEGUN) frag_begun(f, event->peer);
+  if (event->kind == NEAP_EVENT_CONNECTION_OPENED) frag_begun(f, event->connection_opened.peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
-  const struct neap_frag_hdr *head = neap_frag_hdr_get(event->msg, layer);
+  struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
+  const struct neap_frag_hdr *head = neap_frag_hdr_get(m, layer);
   if (!head) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_SENT) return head->index ? NEAP_STOP : NEAP_PASS;
-  stored(f, event);
+  stored(f, &event->stored);
   return NEAP_STOP;
 }
 

@@ -69,7 +69,7 @@ void ping_tell_named(struct ping *p, struct ping_known *k);
 /* ---- search.c ---- */
 
 /* Begins one, once it is known where this member is. */
-void ping_discover(struct ping *p, const struct neap_event *event);
+void ping_discover(struct ping *p, const struct neap_find_members_event *event);
 void ping_ask_place(struct ping *p);
 void ping_search(struct ping *p);
 void ping_search_on(struct neap_layer *layer, struct neap_timer *timer);
@@ -188,14 +188,13 @@ struct ping_known *ping_known_of(struct ping *p, struct neap_peer *peer)
 
 void ping_tell_place(struct ping *p, const struct ping_known *k)
 {
-  struct neap_event event = {
-    .kind = NEAP_EVENT_PLACE, .peer = neap_peer_ref(k->peer), .place = k->place};
-  neap_event_down(&p->layer, &event);
+  neap_event_down(
+    &p->layer, &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(k->peer), .addr = k->place));
 }
 
 void ping_tell_named(struct ping *p, struct ping_known *k)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_NAMED, .peer = neap_peer_ref(k->peer)};
+  struct neap_event event = NEAP_EVENT(peer_resolved, .peer = neap_peer_ref(k->peer));
   k->asked = k->wanted = false;
   neap_event_up(&p->layer, &event);
 }
@@ -317,17 +316,18 @@ static void search_end(struct ping *p)
   struct ping_known *k;
   uint32_t count = 0;
   neap_each_peer (&p->layer, k) count += is_found(p, k);
-  struct neap_found *list = neap_found_new(count);
+  struct neap_member_list *list = neap_member_list_new(count);
   neap_each_peer (&p->layer, k) {
     if (!is_found(p, k)) continue;
-    neap_found_add(
-      list, (struct neap_found_row){
-              .peer = k->peer, .place = k->place, .bits = k->bits, .members = k->members});
+    neap_member_list_add(list, (struct neap_member_info){.peer = k->peer,
+                                 .physical_addr = k->place,
+                                 .has_joined = k->bits & PING_JOINED,
+                                 .is_coordinator = k->bits & PING_COORDINATOR,
+                                 .view_size = k->members});
     neap_peer_release(&p->layer, k->peer);
   }
   p->searching = false;
-  struct neap_event event = {.kind = NEAP_EVENT_FOUND, .found = list};
-  neap_event_up(&p->layer, &event);
+  neap_event_up(&p->layer, &NEAP_EVENT(members_found, .members = list));
 }
 
 static void search_next(struct ping *p, uint64_t pause)
@@ -370,16 +370,15 @@ void ping_search(struct ping *p)
 
 void ping_ask_place(struct ping *p)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_SELF_PLACE};
-  neap_query_down(&p->layer, &event);
+  neap_query_down(&p->layer, &NEAP_EVENT(get_physical_addr));
 }
 
 /* A place can change, so it is asked for each time; the search begins with the answer. */
-void ping_discover(struct ping *p, const struct neap_event *event)
+void ping_discover(struct ping *p, const struct neap_find_members_event *event)
 {
-  p->time = event->time;
+  p->time = event->timeout;
   p->asked = true;
-  p->whole = event->flag; /* all of the time, whoever answers */
+  p->whole = event->wait_for_all; /* all of the time, whoever answers */
   ping_ask_place(p);
 }
 
@@ -475,22 +474,22 @@ static void ping_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict ping_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct ping *p = (struct ping *)layer;
-  if (event->kind == NEAP_EVENT_SELF_PLACE && event->answered) {
-    if (!event->none) p->place = event->place;
+  if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->answered) {
+    if (!event->unhandled) p->place = event->get_physical_addr.addr;
     if (p->asked) ping_search(p);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_LOCATE) {
-    ping_locate(p, event->peer);
+  if (event->kind == NEAP_EVENT_RESOLVE_PEER) {
+    ping_locate(p, event->resolve_peer.peer);
     return NEAP_STOP;
   }
   if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_DISCOVER) {
-    ping_discover(p, event);
+  if (event->kind == NEAP_EVENT_FIND_MEMBERS) {
+    ping_discover(p, &event->find_members);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_CONNECT) p->leaving = false;
-  if (event->kind == NEAP_EVENT_LEAVE) p->leaving = true;
+  if (event->kind == NEAP_EVENT_DISCONNECT) p->leaving = true;
   return NEAP_PASS;
 }
 

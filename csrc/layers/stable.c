@@ -79,8 +79,8 @@ struct stable {
   uint64_t own_stable; /* own stream, as of the last STABILITY */
   enum want want;
   struct hold *first;
-  struct neap_found *laggards; /* what nakack said last: whom it keeps messages for */
-  uint64_t laggards_last;      /* of so many */
+  struct neap_member_list *laggards; /* what nakack said last: whom it keeps messages for */
+  uint64_t laggards_last;            /* of so many */
   struct neap_timer tick, vote, answer, wanted, hold; /* answer: a vote that was asked for */
 };
 
@@ -136,7 +136,7 @@ void neap_stable_holds_close(struct stable *s);
 
 /* The operation held_back_by: first nakack is asked, its answer is kept, then all is told. */
 void neap_stable_ask_others(struct neap_layer *layer);
-void neap_stable_laggards(struct stable *s, struct neap_event *event);
+void neap_stable_laggards(struct stable *s, struct neap_get_laggards_event *event);
 void neap_stable_forget_laggards(struct stable *s);
 int neap_stable_held_back_by(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
@@ -465,8 +465,7 @@ void neap_stable_ask(struct stable *s)
 {
   if (s->asking || !s->view) return;
   s->asking = true;
-  struct neap_event get = {.kind = NEAP_EVENT_DIGEST_GET};
-  neap_query_down(&s->layer, &get);
+  neap_query_down(&s->layer, &NEAP_EVENT(get_digest));
 }
 
 void neap_stable_reset(struct stable *s)
@@ -486,10 +485,9 @@ static void want_again(struct stable *s)
 /* What everybody has is known: `rows` by rank.  Tells those below, and ends what waited for it. */
 void neap_stable_conclude(struct stable *s, const struct row *rows)
 {
-  struct neap_event stable = {
-    .kind = NEAP_EVENT_STABLE, .digest = neap_digest_new(neap_stable_members(s))};
+  struct neap_event stable = NEAP_EVENT(stable, .digest = neap_digest_new(neap_stable_members(s)));
   for (uint32_t i = 0; i < neap_stable_members(s); i++)
-    neap_digest_add(stable.digest,
+    neap_digest_add(stable.stable.digest,
       (struct neap_digest_entry){
         .peer = s->view->members[i], .delivered = rows[i].low, .received = rows[i].high});
   neap_event_down(&s->layer, &stable);
@@ -633,7 +631,8 @@ void neap_stable_digest(struct stable *s, const struct neap_event *event)
   if (rank < 0) return;
   s->owed = neap_stable_muted(s);
   if (s->owed) return;
-  if (event->none || !own_rows(s, event->digest)) { /* A view is on its way: once more, then not. */
+  if (event->unhandled ||
+      !own_rows(s, event->get_digest.digest)) { /* A view is on its way: once more, then not. */
     s->votes_skipped += s->retried;
     s->retried = !s->retried;
     if (s->retried) neap_timer_reduce(&s->layer, &s->vote, s->min_interval);
@@ -820,16 +819,16 @@ static void end(struct stable *s, const struct neap_layer *by, uint64_t number, 
 
 void neap_stable_hold(struct stable *s, const struct neap_event *event)
 {
-  struct hold *h = hold_of(s, event->origin, event->number, false);
+  struct hold *h = hold_of(s, event->origin, event->hold.hold_id, false);
   neap_digest_unref(h->digest);
-  h->digest = neap_digest_ref(event->digest);
+  h->digest = neap_digest_ref(event->hold.digest);
   ends_after(s, h, s->hold_timeout);
   neap_stable_speak_up(s);
 }
 
 void neap_stable_release(struct stable *s, const struct neap_event *event)
 {
-  end(s, event->origin, event->number, false);
+  end(s, event->origin, event->release.hold_id, false);
 }
 
 /* ---- suspensions ---- */
@@ -903,10 +902,10 @@ static unsigned describe_laggards(const struct stable *s, struct neap_result *re
 {
   unsigned unknown = 0;
   for (uint32_t i = 0; s->laggards && i < s->laggards->count; i++) {
-    const struct neap_found_row *row = &s->laggards->rows[i];
-    if (row->bits)
+    const struct neap_member_info *row = &s->laggards->entries[i];
+    if (row->is_exact)
       describe_lag(
-        result, row->peer, row->number, neap_self(&s->layer), s->laggards_last, row->time);
+        result, row->peer, row->seqno, neap_self(&s->layer), s->laggards_last, row->stalled_for);
     else
       unknown++;
   }
@@ -940,22 +939,22 @@ static void describe_votes(const struct stable *s, struct neap_result *result)
 
 void neap_stable_forget_laggards(struct stable *s)
 {
-  neap_found_unref(s->laggards);
+  neap_member_list_unref(s->laggards);
   s->laggards = NULL;
 }
 
 /* The answer came. */
-void neap_stable_laggards(struct stable *s, struct neap_event *event)
+void neap_stable_laggards(struct stable *s, struct neap_get_laggards_event *event)
 {
   neap_stable_forget_laggards(s);
-  s->laggards = event->found;
-  event->found = NULL;
-  s->laggards_last = event->number;
+  s->laggards = event->members;
+  event->members = NULL;
+  s->laggards_last = event->highest_sent;
 }
 
 void neap_stable_ask_others(struct neap_layer *layer)
 {
-  neap_query_down(layer, &(struct neap_event){.kind = NEAP_EVENT_HELD_BACK});
+  neap_query_down(layer, &NEAP_EVENT(get_laggards));
 }
 
 int neap_stable_held_back_by(
@@ -1033,13 +1032,13 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   (void)up;
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
-    if (s->view != event->view) new_view(s, event->view);
+    if (s->view != event->view.view) new_view(s, event->view.view);
     return NEAP_PASS;
-  case NEAP_EVENT_DIGEST_GET:
+  case NEAP_EVENT_GET_DIGEST:
     if (!event->answered) return NEAP_PASS; /* Somebody else's. */
     neap_stable_digest(s, event);
     return NEAP_STOP;
-  case NEAP_EVENT_STABLE_WANTED:
+  case NEAP_EVENT_REQUEST_STABLE:
     neap_stable_want(s, ROOM);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
@@ -1048,15 +1047,16 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_RELEASE:
     neap_stable_release(s, event);
     return NEAP_PASS;
-  case NEAP_EVENT_STABLE_SUSPEND:
-    neap_stable_suspend(s, event->origin, event->number, event->time);
+  case NEAP_EVENT_SUSPEND_STABLE:
+    neap_stable_suspend(
+      s, event->origin, event->suspend_stable.suspension_id, event->suspend_stable.timeout);
     return NEAP_STOP;
-  case NEAP_EVENT_STABLE_RESUME:
-    neap_stable_resume(s, event->origin, event->number);
+  case NEAP_EVENT_RESUME_STABLE:
+    neap_stable_resume(s, event->origin, event->resume_stable.suspension_id);
     return NEAP_STOP;
-  case NEAP_EVENT_HELD_BACK:
+  case NEAP_EVENT_GET_LAGGARDS:
     if (!event->answered) return NEAP_PASS;
-    neap_stable_laggards(s, event);
+    neap_stable_laggards(s, &event->get_laggards);
     return NEAP_STOP;
   default:
     return NEAP_PASS;

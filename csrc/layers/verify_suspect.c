@@ -123,8 +123,8 @@ static bool clear(struct verify_suspect *v, const struct neap_peer *peer)
 /* It is dead: `more` says how that is known. */
 static void believe(struct verify_suspect *v, struct trial *t, const char *more)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_SUSPECT, .peer = neap_peer_ref(t->peer)};
-  snprintf(event.text, sizeof event.text, "%.100s%s", t->why, more);
+  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(t->peer));
+  snprintf(event.suspect.reason, sizeof event.suspect.reason, "%.100s%s", t->why, more);
   v->confirmed++;
   dismiss(v, t);
   neap_event_up(&v->layer, &event);
@@ -163,10 +163,10 @@ static int verify_suspect_open(struct neap_layer *layer, struct neap_error *trai
 static void unsuspect(struct verify_suspect *v, struct neap_peer *peer)
 {
   if (!clear(v, peer)) return;
-  struct neap_event up = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
-  struct neap_event down = {.kind = NEAP_EVENT_UNSUSPECT, .peer = neap_peer_ref(peer)};
-  snprintf(up.text, sizeof up.text, "it answered");
-  snprintf(down.text, sizeof down.text, "it answered");
+  struct neap_event up = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
+  struct neap_event down = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
+  snprintf(up.unsuspect.reason, sizeof up.unsuspect.reason, "it answered");
+  snprintf(down.unsuspect.reason, sizeof down.unsuspect.reason, "it answered");
   neap_event_up(&v->layer, &up);
   neap_event_down(&v->layer, &down);
 }
@@ -197,7 +197,7 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   neap_pass_up(layer, &out);
 }
 
-static void suspect(struct verify_suspect *v, struct neap_event *event)
+static void suspect(struct verify_suspect *v, struct neap_suspect_event *event)
 {
   struct neap_peer *peer = event->peer;
   if (peer->self || !neap_in_view(v->layer.view, peer)) return;
@@ -207,19 +207,18 @@ static void suspect(struct verify_suspect *v, struct neap_event *event)
   t->repeated = false;
   t->peer = peer;
   neap_peer_hold(&v->layer, peer);
-  snprintf(t->why, sizeof t->why, "%s", event->text);
+  snprintf(t->why, sizeof t->why, "%s", event->reason);
   v->pending_verifications++;
   ask(v, t);
   if (!v->window.armed) window_start(v);
-  struct neap_event vacant = {.kind = NEAP_EVENT_VACANT, .peer = neap_peer_ref(peer)};
-  neap_query_down(&v->layer, &vacant);
+  neap_query_down(&v->layer, &NEAP_EVENT(probe_port, .peer = neap_peer_ref(peer)));
 }
 
 /* Where its socket was is none any more: it cannot answer. */
 static void told_vacant(struct verify_suspect *v, const struct neap_event *event)
 {
-  struct trial *t = neap_peer_state_find(&v->layer, event->peer);
-  if (!t || !t->on || !event->flag || event->none) return;
+  struct trial *t = neap_peer_state_find(&v->layer, event->probe_port.peer);
+  if (!t || !t->on || !event->probe_port.is_closed || event->unhandled) return;
   v->confirmed_port_closed++;
   believe(v, t, ", and nobody listens at its port any more");
 }
@@ -228,19 +227,19 @@ static enum neap_verdict verify_suspect_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  if (event->kind == NEAP_EVENT_VACANT && event->answered) {
+  if (event->kind == NEAP_EVENT_PROBE_PORT && event->answered) {
     told_vacant(v, event);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
-    suspect(v, event);
+    suspect(v, &event->suspect);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_UNSUSPECT) clear(v, event->peer);
+  if (event->kind == NEAP_EVENT_UNSUSPECT) clear(v, event->unsuspect.peer);
   if (event->kind == NEAP_EVENT_VIEW && !up) {
     struct trial *t;
     neap_each_peer (layer, t)
-      if (t->on && !neap_in_view(event->view, t->peer)) dismiss(v, t);
+      if (t->on && !neap_in_view(event->view.view, t->peer)) dismiss(v, t);
   }
   return NEAP_PASS;
 }

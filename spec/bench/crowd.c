@@ -35,11 +35,11 @@ static void take(struct bench_crowd *c, unsigned i)
 {
   struct neap_row row;
   while (c->channels[i] && neap_channel_next(c->channels[i], &row)) {
-    if (!row.note) continue; /* Nobody sends. */
-    if (row.note->kind == NEAP_NOTE_VIEW) c->sizes[i] = row.note->view->count;
-    if (row.note->kind == NEAP_NOTE_DECISION && strstr(row.note->text, "suspected"))
+    if (!row.event) continue; /* Nobody sends. */
+    if (row.event->kind == NEAP_EVENT_VIEW) c->sizes[i] = row.event->view.view->count;
+    if (row.event->kind == NEAP_EVENT_DECISION && strstr(row.event->decision.text, "suspected"))
       c->accusers[i] = true;
-    neap_note_free(row.note);
+    neap_channel_free_event(row.event);
   }
 }
 

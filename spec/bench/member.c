@@ -84,18 +84,19 @@ const struct neap_stack_spec *bench_plan(const struct bench_load *load)
 
 /* ---- a member ---- */
 
-static void note(struct member *m, const struct neap_note *note)
+static void on_event(struct member *m, const struct neap_event *event)
 {
-  if (note->kind == NEAP_NOTE_VIEW) {
-    m->view = note->view->count;
-    for (uint32_t i = 0; i < note->view->count; i++)
-      if (!note->view->members[i]->self) m->other = note->view->members[i];
+  if (event->kind == NEAP_EVENT_VIEW) {
+    m->view = event->view.view->count;
+    for (uint32_t i = 0; i < event->view.view->count; i++)
+      if (!event->view.view->members[i]->self) m->other = event->view.view->members[i];
   }
-  if (note->kind == NEAP_NOTE_ROOM) m->room = true;
-  if (note->kind == NEAP_NOTE_DONE) m->done = true;
-  if (note->kind == NEAP_NOTE_FAILED) member_fail("join", note->text);
-  if (note->kind == NEAP_NOTE_TROUBLE) fprintf(stderr, "bench: trouble: %s\n", note->text);
-  if (m->heard) m->heard(m, note);
+  if (event->kind == NEAP_EVENT_WRITABLE) m->room = true;
+  if (event->kind == NEAP_EVENT_RSVP_DONE) m->done = true;
+  if (event->kind == NEAP_EVENT_CONNECT_FAILED) member_fail("join", event->connect_failed.reason);
+  if (event->kind == NEAP_EVENT_WARNING)
+    fprintf(stderr, "bench: trouble: %s\n", event->warning.text);
+  if (m->heard) m->heard(m, event);
 }
 
 /* False: there is no room now. */
@@ -136,9 +137,9 @@ static void take(struct member *m)
   struct neap_row row;
   uint64_t messages = 0, bytes = 0;
   while (neap_channel_next(m->channel, &row)) {
-    if (row.note) {
-      note(m, row.note);
-      neap_note_free(row.note);
+    if (row.event) {
+      on_event(m, row.event);
+      neap_channel_free_event(row.event);
       continue;
     }
     struct neap_msg *msg;

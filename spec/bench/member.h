@@ -25,8 +25,8 @@ struct member {
   bool waiting;                     /* late: the last one was late as well */
   const struct neap_attr *overflow; /* of the lowest layer: what its sockets had no room for */
   uint64_t taken;
-  void (*heard)(struct member *m, const struct neap_note *note); /* what else was told; or NULL */
-  void *more;                                                    /* of the workload */
+  void (*heard)(struct member *m, const struct neap_event *event); /* what else was told; or NULL */
+  void *more;                                                      /* of the workload */
 };
 
 /* Prints it, and ends the process. */

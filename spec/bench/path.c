@@ -153,10 +153,10 @@ static void take(struct side *side)
 {
   struct neap_row row;
   while (neap_channel_next(side->channel, &row)) {
-    if (row.note) {
-      if (row.note->kind == NEAP_NOTE_VIEW) side->view = row.note->view->count;
-      if (row.note->kind == NEAP_NOTE_ROOM) side->room = true;
-      neap_note_free(row.note);
+    if (row.event) {
+      if (row.event->kind == NEAP_EVENT_VIEW) side->view = row.event->view.view->count;
+      if (row.event->kind == NEAP_EVENT_WRITABLE) side->room = true;
+      neap_channel_free_event(row.event);
       continue;
     }
     struct neap_msg *msg;

@@ -32,9 +32,10 @@ static void take(struct group *g, unsigned member)
   struct neap_channel *channel = g->channels[member];
   struct neap_row row;
   while (neap_channel_next(channel, &row)) {
-    if (row.note) {
-      if (row.note->kind == NEAP_NOTE_VIEW && row.note->view->count == g->members) g->views++;
-      neap_note_free(row.note);
+    if (row.event) {
+      if (row.event->kind == NEAP_EVENT_VIEW && row.event->view.view->count == g->members)
+        g->views++;
+      neap_channel_free_event(row.event);
       continue;
     }
     struct neap_msg *msg;

@@ -30,7 +30,8 @@ struct transfer {
 
 static void tell(struct member *m, unsigned word, struct transfer *t, uint64_t time, uint32_t len)
 {
-  struct neap_state_do what = {.ticket = t->ticket, .bytes = t->part, .len = len, .time = time};
+  struct neap_state_args what = {
+    .request_id = t->ticket, .data = t->part, .len = len, .total_bytes = time};
   if (neap_channel_state(m->channel, word, &what) < 0) member_fail("state", "refused");
 }
 
@@ -41,22 +42,22 @@ static void give(struct member *m, struct transfer *t)
   uint64_t all = m->load->state;
   while (t->on && t->bytes < all && t->bytes + CHUNK <= t->room) {
     uint32_t len = all - t->bytes < CHUNK ? (uint32_t)(all - t->bytes) : CHUNK;
-    tell(m, NEAP_STATE_WRITE, t, all, len);
+    tell(m, NEAP_EVENT_STATE_WRITE, t, all, len);
     t->bytes += len;
   }
   if (!t->on || t->bytes < all) return;
-  tell(m, NEAP_STATE_DONE, t, 0, 0);
+  tell(m, NEAP_EVENT_STATE_WRITE_END, t, 0, 0);
   t->on = false;
 }
 
-static void asked(struct member *m, struct transfer *t, const struct neap_note *note)
+static void asked(struct member *m, struct transfer *t, const struct neap_event *event)
 {
-  t->ticket = note->ticket;
+  t->ticket = event->state_request.request_id;
   t->on = true;
   t->bytes = 0;
   t->room = (uint64_t)bench_told(m->channel, "state_transfer", "window_bytes");
-  tell(m, NEAP_STATE_READ, t, 0, 0);
-  tell(m, NEAP_STATE_WAS_READ, t, 0, 0);
+  tell(m, NEAP_EVENT_STATE_READ_BEGIN, t, 0, 0);
+  tell(m, NEAP_EVENT_STATE_READ_END, t, 0, 0);
   give(m, t);
 }
 
@@ -67,43 +68,42 @@ static void ask(struct member *m, struct transfer *t)
   t->ticket++;
   t->bytes = 0;
   t->begun = bench_now();
-  tell(m, NEAP_STATE_GET, t, 0, 0);
+  tell(m, NEAP_EVENT_GET_STATE, t, 0, 0);
 }
 
-static void heard(struct member *m, const struct neap_note *note)
+static void heard(struct member *m, const struct neap_event *event)
 {
   struct transfer *t = m->more;
-  if (note->kind == NEAP_NOTE_DRAIN) neap_channel_drained(m->channel, note->number, 0);
-  if (note->kind != NEAP_NOTE_STATE) return;
-  switch (note->number) {
-  case NEAP_STATE_ASKED:
-    asked(m, t, note);
+  if (event->kind == NEAP_EVENT_DRAIN) neap_channel_drained(m->channel, event->drain.barrier_id, 0);
+  switch (event->kind) {
+  case NEAP_EVENT_STATE_REQUEST:
+    asked(m, t, event);
     break;
-  case NEAP_STATE_ROOM:
-    t->room = note->time;
+  case NEAP_EVENT_STATE_CREDIT:
+    t->room = event->state_credit.max_bytes;
     give(m, t);
     break;
-  case NEAP_STATE_UNWANTED:
+  case NEAP_EVENT_STATE_STOP:
     t->on = false;
     break;
-  case NEAP_STATE_BEGIN:
-    tell(m, NEAP_STATE_READY, t, 0, 0);
+  case NEAP_EVENT_STATE_BEGIN:
+    tell(m, NEAP_EVENT_STATE_READY, t, 0, 0);
     break;
-  case NEAP_STATE_PIECE:
-    t->bytes += note->msg->len;
-    tell(m, NEAP_STATE_TOOK, t, t->bytes, 0);
+  case NEAP_EVENT_STATE_CHUNK:
+    t->bytes += event->state_chunk.msg->len;
+    tell(m, NEAP_EVENT_STATE_CONSUMED, t, t->bytes, 0);
     break;
-  case NEAP_STATE_BROKEN:
+  case NEAP_EVENT_STATE_ABORTED:
     t->bytes = 0;
     break;
-  case NEAP_STATE_WHOLE:
-    tell(m, NEAP_STATE_SET, t, 0, 0);
+  case NEAP_EVENT_STATE_END:
+    tell(m, NEAP_EVENT_STATE_INSTALLED, t, 0, 0);
     if (t->bytes != m->load->state) member_fail("state", "not whole");
     bench_time(m->shared, bench_now() - t->begun);
     t->on = false;
     break;
-  case NEAP_STATE_FAILED:
-    member_fail("state", note->text);
+  case NEAP_EVENT_STATE_FAILED:
+    member_fail("state", event->state_failed.reason);
   }
 }
 

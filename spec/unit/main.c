@@ -21,7 +21,7 @@ static enum neap_verdict hole_event(struct neap_layer *layer, struct neap_event 
   (void)up;
   if (event->kind != NEAP_EVENT_APPLIED || !hole->proof) return NEAP_PASS;
   hole->proof->applied++;
-  if (event->receipts == hole->proof->closes) neap_receipts_close(event->receipts);
+  if (event->applied.receipts == hole->proof->closes) neap_receipts_close(event->applied.receipts);
   return NEAP_PASS;
 }
 

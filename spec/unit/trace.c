@@ -40,7 +40,7 @@ void proof_trace(void)
 
 void proof_events(void)
 {
-  NEAP_ASSERT(!strcmp(neap_event_name(NEAP_EVENT_DIGEST_GET), "digest_get"));
+  NEAP_ASSERT(!strcmp(neap_event_name(NEAP_EVENT_GET_DIGEST), "get_digest"));
   for (unsigned kind = 0; kind < NEAP_EVENTS; kind++)
     NEAP_ASSERT(*neap_event_name(kind) && strlen(neap_event_name(kind)) < 23);
 
@@ -56,13 +56,18 @@ void proof_events(void)
   struct proof p; /* An event gives up what it holds. */
   proof_open(&p, 1);
   struct neap_peer *peer = proof_peer(&p, 1);
-  struct neap_found *found = neap_found_new(2);
-  neap_found_add(found, (struct neap_found_row){.peer = peer});
-  neap_found_add(found, (struct neap_found_row){.peer = peer});
-  struct neap_event event = {
-    .peer = neap_peer_ref(peer), .found = found, .msg = neap_msg_new(p.stack)};
+  struct neap_member_list *found = neap_member_list_new(2);
+  neap_member_list_add(found, (struct neap_member_info){.peer = peer});
+  neap_member_list_add(found, (struct neap_member_info){.peer = peer});
+  struct neap_event event =
+    NEAP_EVENT(sent, .peer = neap_peer_ref(peer), .msg = neap_msg_new(p.stack));
+  struct neap_event result = NEAP_EVENT(members_found, .members = found);
   NEAP_ASSERT(peer->refs == 3);
+  struct neap_event copy = neap_event_copy(&event);
+  NEAP_ASSERT(peer->refs == 4 && copy.sent.msg->refs == 2);
+  neap_event_drop(&copy);
   neap_event_drop(&event);
-  NEAP_ASSERT(!peer->refs && !event.peer && !event.found && !event.msg);
+  neap_event_drop(&result);
+  NEAP_ASSERT(!peer->refs && !event.sent.peer && !result.members_found.members && !event.sent.msg);
   proof_close(&p);
 }

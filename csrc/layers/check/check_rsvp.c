@@ -42,8 +42,8 @@ struct asked {
   uint32_t ticket;
   uint8_t ack_on;
   bool without_self;
-  bool ended;                 /* somebody's has to rise yet */
-  struct neap_found *excuses; /* counted; then: who was not waited for */
+  bool ended;                       /* somebody's has to rise yet */
+  struct neap_member_list *excuses; /* counted; then: who was not waited for */
 };
 
 struct check_rsvp {
@@ -96,7 +96,7 @@ static void asked_free(struct asked **at)
   *at = a->next;
   neap_view_unref(a->view);
   neap_peer_unref(a->to);
-  neap_found_unref(a->excuses);
+  neap_member_list_unref(a->excuses);
   free(a);
 }
 
@@ -115,21 +115,21 @@ static uint8_t usual(const struct neap_layer *layer)
   return NEAP_ACK_ON_RECEPTION;
 }
 
-static void asks(struct check_rsvp *c, const struct neap_event *event)
+static void asks(struct check_rsvp *c, const struct neap_rsvp_request_event *event)
 {
   struct asked *a = calloc(1, sizeof *a);
   NEAP_ASSERT(a);
   a->next = c->asked;
-  a->ticket = event->ticket;
-  a->ack_on = event->number > NEAP_ACK_ON_DELIVERY ? usual(&c->layer) : (uint8_t)event->number;
+  a->ticket = event->request_id;
+  a->ack_on = event->ack_on > NEAP_ACK_ON_DELIVERY ? usual(&c->layer) : (uint8_t)event->ack_on;
   a->view = neap_view_ref(c->layer.view);
   c->asked = a;
 }
 
-static bool excused(const struct neap_found *found, const struct neap_peer *peer)
+static bool excused(const struct neap_member_list *found, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; found && i < found->count; i++)
-    if (found->rows[i].peer == peer) return true; /* Or it has a setting of its own. */
+    if (found->entries[i].peer == peer) return true; /* Or it has a setting of its own. */
   return false;
 }
 
@@ -190,13 +190,13 @@ static bool look_at_all(struct check_rsvp *c, const struct asked *a)
   return all;
 }
 
-static void ends(struct check_rsvp *c, const struct neap_event *event)
+static void ends(struct check_rsvp *c, const struct neap_rsvp_done_event *event)
 {
-  struct asked **at = asked_at(c, event->ticket), *a = *at;
+  struct asked **at = asked_at(c, event->request_id), *a = *at;
   if (!a) return; /* Not a send: what was sent before is there. */
   if (event->code >= 0) {
     c->requests_checked++;
-    a->excuses = event->found;
+    a->excuses = event->members;
     if (a->excuses) a->excuses->refs++;
     if (!look_at_all(c, a)) {
       a->ended = true;
@@ -262,10 +262,10 @@ static struct seen *remember(struct check_rsvp *c, const struct neap_msg *m)
   return c->seen = s;
 }
 
-static void stored(struct check_rsvp *c, const struct neap_event *event)
+static void stored(struct check_rsvp *c, const struct neap_stored_event *event)
 {
-  struct seen *s = event->fresh ? remember(c, event->msg) : recall(c, event->msg);
-  if (s) s->whole |= event->flag;
+  struct seen *s = event->is_new ? remember(c, event->msg) : recall(c, event->msg);
+  if (s) s->whole |= event->in_order;
 }
 
 static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
@@ -284,16 +284,18 @@ static enum neap_verdict check_rsvp_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  if (event->kind == NEAP_EVENT_ASK && !up) {
-    asks(c, event);
-  } else if (event->kind == NEAP_EVENT_DONE && up) {
-    ends(c, event);
+  if (event->kind == NEAP_EVENT_RSVP_REQUEST && !up) {
+    asks(c, &event->rsvp_request);
+  } else if (event->kind == NEAP_EVENT_RSVP_DONE && up) {
+    ends(c, &event->rsvp_done);
   } else if (event->kind == NEAP_EVENT_STORED && up) {
-    stored(c, event);
-  } else if (event->kind == NEAP_EVENT_BARRIER_CLOSE || event->kind == NEAP_EVENT_BARRIER_OPEN) {
-    c->closed = event->kind == NEAP_EVENT_BARRIER_CLOSE && event->code >= 0 && !event->none;
-  } else if (event->kind == NEAP_EVENT_FINISHED) {
-    struct seen *s = *seen_at(c, &event->peer->addr, (uint32_t)event->number);
+    stored(c, &event->stored);
+  } else if (event->kind == NEAP_EVENT_CLOSE_BARRIER || event->kind == NEAP_EVENT_OPEN_BARRIER) {
+    c->closed = event->kind == NEAP_EVENT_CLOSE_BARRIER && event->close_barrier.code >= 0 &&
+                !event->unhandled;
+  } else if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
+    struct seen *s =
+      *seen_at(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
     if (s) s->done = true;
     return NEAP_STOP;
   }

@@ -37,20 +37,20 @@ static const struct neap_attr check_settings_attrs[] = {
   {NEAP_END},
 };
 
-static void look_table(struct check_settings *c, const struct neap_event *event)
+static void look_table(struct check_settings *c, const struct neap_settings_changed_event *event)
 {
   const struct neap_msg *m = event->msg;
   struct neap_layer *layer = &c->layer;
   char who[NEAP_ADDR_TEXT];
-  int order = event->number < c->epoch   ? -1
-              : event->number > c->epoch ? 1
-                                         : neap_addr_compare(&event->place, &c->creator);
+  int order = event->epoch < c->epoch   ? -1
+              : event->epoch > c->epoch ? 1
+                                        : neap_addr_compare(&event->creator, &c->creator);
   c->tables_checked++;
   if (order <= 0)
     neap_judge_complain(layer, "set what the group had set in epoch %llu, after epoch %llu",
-      (unsigned long long)event->number, (unsigned long long)c->epoch);
-  c->epoch = event->number;
-  c->creator = event->place;
+      (unsigned long long)event->epoch, (unsigned long long)c->epoch);
+  c->epoch = event->epoch;
+  c->creator = event->creator;
   memset(c->table, 0, sizeof c->table);
   if (m && m->len) memcpy(c->table, m->body, m->len < TABLE ? m->len : TABLE - 1);
   for (struct neap_judge *at = NULL; (at = neap_judge_next(layer, at));) {
@@ -63,22 +63,22 @@ static void look_table(struct check_settings *c, const struct neap_event *event)
 }
 
 /* A change is made, and all have it: who was there when it was asked for, and is in this view. */
-static void look_end(struct check_settings *c, const struct neap_event *event)
+static void look_end(struct check_settings *c, const struct neap_settings_done_event *event)
 {
   const struct neap_view *mine = c->layer.view;
   char who[NEAP_ADDR_TEXT];
   uint64_t asked = UINT64_MAX;
   for (unsigned i = 0; i < ASKED; i++)
-    if (c->asked[i].ticket == event->ticket) asked = c->asked[i].time;
+    if (c->asked[i].ticket == event->request_id) asked = c->asked[i].time;
   c->changes_checked++;
   for (struct neap_judge *at = NULL;
        asked != UINT64_MAX && (at = neap_judge_next(&c->layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
     const struct neap_view *view = at->layer->view;
-    if (!view || other->came >= asked || other->epoch >= event->number) continue;
+    if (!view || other->came >= asked || other->epoch >= event->epoch) continue;
     if (view->number != mine->number || !neap_addr_equal(&view->creator, &mine->creator)) continue;
     neap_judge_complain(&c->layer, "was told that epoch %llu is made, and %s has %llu",
-      (unsigned long long)event->number, neap_peer_text(neap_self(at->layer), who),
+      (unsigned long long)event->epoch, neap_peer_text(neap_self(at->layer), who),
       (unsigned long long)other->epoch);
   }
 }
@@ -96,11 +96,14 @@ static enum neap_verdict check_settings_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_settings *c = (struct check_settings *)layer;
-  if (event->kind == NEAP_EVENT_AGREE && !up)
-    c->asked[c->next++ % ASKED] = (struct asked){event->ticket, neap_now(layer)};
+  if (event->kind == NEAP_EVENT_SETTINGS_REQUEST && !up)
+    c->asked[c->next++ % ASKED] =
+      (struct asked){event->settings_request.request_id, neap_now(layer)};
   if (event->kind == NEAP_EVENT_VIEW && up && c->came == UINT64_MAX) c->came = neap_now(layer);
-  if (event->kind == NEAP_EVENT_SETTINGS && up) look_table(c, event);
-  if (event->kind == NEAP_EVENT_AGREED && up && !event->code && event->flag) look_end(c, event);
+  if (event->kind == NEAP_EVENT_SETTINGS_CHANGED && up) look_table(c, &event->settings_changed);
+  if (event->kind == NEAP_EVENT_SETTINGS_DONE && up && !event->settings_done.code &&
+      event->settings_done.all_applied)
+    look_end(c, &event->settings_done);
   return NEAP_PASS;
 }
 

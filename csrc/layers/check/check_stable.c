@@ -93,11 +93,11 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-static void done(struct check_stable *c, const struct neap_event *event)
+static void done(struct check_stable *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
   for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
-    if ((*at)->seqno != event->number) continue;
+    if ((*at)->seqno != event->tag) continue;
     struct busy *b = *at;
     *at = b->next;
     free(b);
@@ -156,10 +156,11 @@ static void drop_promise(struct check_stable *c, const struct neap_layer *by, ui
 /* It may not promise what is gone already, where it counts. */
 static void take_promise(struct check_stable *c, const struct neap_event *event)
 {
-  drop_promise(c, event->origin, event->number);
+  drop_promise(c, event->origin, event->hold.hold_id);
   struct promise *p = calloc(1, sizeof *p);
   NEAP_ASSERT(p);
-  *p = (struct promise){c->first, event->origin, event->number, neap_digest_ref(event->digest)};
+  *p = (struct promise){
+    c->first, event->origin, event->hold.hold_id, neap_digest_ref(event->hold.digest)};
   c->first = p;
   c->holds++;
   for (uint32_t r = 0; p->digest && r < p->digest->count; r++) {
@@ -203,20 +204,20 @@ static enum neap_verdict check_stable_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_stable *c = (struct check_stable *)layer;
-  if (event->kind == NEAP_EVENT_FINISHED) {
-    done(c, event);
+  if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
+    done(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_DIGEST_OVERWRITE && event->flag) awaits(c);
-  if (event->kind == NEAP_EVENT_DIGEST_COMMIT || event->kind == NEAP_EVENT_DIGEST_ABORT)
+  if (event->kind == NEAP_EVENT_OVERWRITE_DIGEST && event->overwrite_digest.replay) awaits(c);
+  if (event->kind == NEAP_EVENT_COMMIT_DIGEST || event->kind == NEAP_EVENT_ABORT_DIGEST)
     c->awaits = false;
   if (event->kind == NEAP_EVENT_HOLD) take_promise(c, event);
-  if (event->kind == NEAP_EVENT_RELEASE) drop_promise(c, event->origin, event->number);
+  if (event->kind == NEAP_EVENT_RELEASE) drop_promise(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct neap_judge *there = neap_judge_of(layer, &layer->view->members[i]->addr);
-    for (uint32_t r = 0; there && r < event->digest->count; r++)
-      look(c, there, &event->digest->entries[r]);
+    for (uint32_t r = 0; there && r < event->stable.digest->count; r++)
+      look(c, there, &event->stable.digest->entries[r]);
   }
   return NEAP_PASS;
 }

@@ -76,12 +76,12 @@ static void look(struct check_state *c, const struct neap_msg *m)
 
 static void told(struct check_state *c, const struct neap_event *event)
 {
-  if (event->number == NEAP_STATE_BEGIN) {
+  if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     c->fetching = true;
-    replace(&c->next_sure, event->digest);
-  } else if (event->number == NEAP_STATE_WHOLE) {
-    replace(&c->next_perhaps, event->digest);
-  } else if (event->number == NEAP_STATE_BROKEN || event->number == NEAP_STATE_FAILED) {
+    replace(&c->next_sure, event->state_begin.digest);
+  } else if (event->kind == NEAP_EVENT_STATE_END) {
+    replace(&c->next_perhaps, event->state_end.digest);
+  } else if (event->kind == NEAP_EVENT_STATE_ABORTED || event->kind == NEAP_EVENT_STATE_FAILED) {
     c->fetching = false;
   }
 }
@@ -109,9 +109,9 @@ static void given(struct check_state *c, const struct neap_digest *digest, bool 
 
 static void asked(struct check_state *c, const struct neap_event *event)
 {
-  if (event->number == NEAP_STATE_READ) given(c, event->digest, true);
-  if (event->number == NEAP_STATE_WAS_READ) given(c, event->digest, false);
-  if (event->number != NEAP_STATE_SET || !c->fetching) return;
+  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN) given(c, event->state_read_begin.digest, true);
+  if (event->kind == NEAP_EVENT_STATE_READ_END) given(c, event->state_read_end.digest, false);
+  if (event->kind != NEAP_EVENT_STATE_INSTALLED || !c->fetching) return;
   c->fetching = false;
   c->states_received++;
   replace(&c->sure, c->next_sure);
@@ -145,11 +145,11 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-static void done(struct check_state *c, const struct neap_event *event)
+static void done(struct check_state *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
   for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
-    if ((*at)->seqno != event->number) continue;
+    if ((*at)->seqno != event->tag) continue;
     struct busy *b = *at;
     *at = b->next;
     if (b->seqno > p->done) p->done = b->seqno;
@@ -164,12 +164,12 @@ static enum neap_verdict check_state_event(
 {
   struct check_state *c = (struct check_state *)layer;
   (void)up;
-  if (event->kind == NEAP_EVENT_FINISHED) {
-    done(c, event);
+  if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
+    done(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_STATE_DO) asked(c, event);
-  if (event->kind == NEAP_EVENT_STATE_TOLD) told(c, event);
+  asked(c, event);
+  told(c, event);
   return NEAP_PASS;
 }
 

@@ -81,7 +81,7 @@ static void check_view_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict check_view_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  if (event->kind == NEAP_EVENT_VIEW && up) look((struct check_view *)layer, event->view);
+  if (event->kind == NEAP_EVENT_VIEW && up) look((struct check_view *)layer, event->view.view);
   return NEAP_PASS;
 }
 

@@ -363,18 +363,19 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
   (void)up;
   if (event->kind == NEAP_EVENT_VIEW) {
     view(f);
-  } else if (event->kind == NEAP_EVENT_WANTED && !event->peer == f->multicast) {
+  } else if (event->kind == NEAP_EVENT_SEND_BLOCKED && !event->send_blocked.peer == f->multicast) {
     if (f->multicast)
       wanted(f, &f->all, f->limit);
-    else if (!event->peer->self && credit_of(f, event->peer)->member)
-      wanted(f, &credit_of(f, event->peer)->stream, credit_of(f, event->peer)->limit);
-  } else if (event->kind == NEAP_EVENT_TALLIED) {
-    struct neap_credit *c = credit_of(f, event->peer);
+    else if (!event->send_blocked.peer->self && credit_of(f, event->send_blocked.peer)->member)
+      wanted(f, &credit_of(f, event->send_blocked.peer)->stream,
+        credit_of(f, event->send_blocked.peer)->limit);
+  } else if (event->kind == NEAP_EVENT_BYTES_CONSUMED) {
+    struct neap_credit *c = credit_of(f, event->bytes_consumed.peer);
     f->unapplied_bytes -= c->tally->bytes - c->done;
     c->done = c->tally->bytes;
     replenish(f, c);
-  } else if (event->kind == NEAP_EVENT_BEHIND && f->multicast) {
-    waits_behind(f, credit_of(f, event->peer), event->number);
+  } else if (event->kind == NEAP_EVENT_BACKLOG && f->multicast) {
+    waits_behind(f, credit_of(f, event->backlog.peer), event->backlog.bytes);
     return NEAP_STOP;
   }
   return NEAP_PASS;

@@ -32,11 +32,10 @@ enum { SCRATCH = NEAP_SLAB_BYTES, NAMES_MAX = 16384 };
 
 /* ---- holds ---- */
 
-static void hold_event(struct gms *g, unsigned kind, uint64_t ticket, struct neap_digest *digest)
+static void send_hold(struct gms *g, struct neap_digest *digest)
 {
-  struct neap_event event = {
-    .kind = (uint8_t)kind, .number = ticket, .digest = neap_digest_ref(digest)};
-  neap_event_down(&g->layer, &event);
+  neap_event_down(
+    &g->layer, &NEAP_EVENT(hold, .hold_id = g->ticket, .digest = neap_digest_ref(digest)));
 }
 
 static struct gms_hold *hold_find(struct gms *g, uint64_t ticket)
@@ -48,7 +47,7 @@ static struct gms_hold *hold_find(struct gms *g, uint64_t ticket)
 
 static void hold_end(struct gms *g, struct gms_hold *hold)
 {
-  hold_event(g, NEAP_EVENT_RELEASE, hold->ticket, NULL);
+  neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = hold->ticket));
   if (hold->digest) neap_digest_unref(hold->digest);
   *hold = (struct gms_hold){0};
   g->holds_out--;
@@ -136,19 +135,17 @@ void gms_acks_check(struct gms *g)
 /* Asks whoever sends synchronously whether all have what was sent so far, the view too. */
 static void sync(struct gms *g)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_SYNC,
-    .number = gms_view(g)->number,
-    .time = g->ack_timeout,
-    .view = neap_view_ref(gms_view(g))};
-  g->sync = event.number;
+  struct neap_event event = NEAP_EVENT(sync, .sync_id = gms_view(g)->number,
+    .timeout = g->ack_timeout, .view = neap_view_ref(gms_view(g)));
+  g->sync = event.sync.sync_id;
   neap_event_up(&g->layer, &event);
 }
 
 /* That has ended, well or not.  Who has answered has got the view; whether it could use it (a delta
  * against one that it does not have it cannot) only its ack says. */
-void gms_synced(struct gms *g, const struct neap_event *event)
+void gms_synced(struct gms *g, const struct neap_synced_event *event)
 {
-  if (!g->sync || event->number != g->sync) return; /* There was another view since. */
+  if (!g->sync || event->sync_id != g->sync) return; /* There was another view since. */
   g->sync = 0;
   gms_acks_check(g);
 }
@@ -279,9 +276,8 @@ void gms_change(struct neap_layer *layer, struct neap_timer *timer)
   *hold = (struct gms_hold){.ticket = ++g->ticket, .view = PENDING, .until = UINT64_MAX};
   g->holds_out++;
   g->gathering = true;
-  hold_event(g, NEAP_EVENT_HOLD, g->ticket, NULL); /* Nothing moves between this and the digest. */
-  struct neap_event event = {.kind = NEAP_EVENT_DIGEST_GET, .number = g->ticket};
-  neap_query_down(layer, &event);
+  send_hold(g, NULL); /* Nothing moves between this and the digest. */
+  neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->ticket));
 }
 
 static bool lacks_nobody(const struct gms *g, const struct neap_digest *digest)
@@ -305,7 +301,7 @@ void gms_digest(struct gms *g, struct neap_digest *digest)
     gms_leave_ask(g);
     return;
   }
-  hold_event(g, NEAP_EVENT_HOLD, g->ticket, digest);
+  send_hold(g, digest);
   commit(g, digest);
 }
 
@@ -585,9 +581,8 @@ bool gms_policy_ask(struct gms *g, bool with_joiners)
   g->proposed =
     neap_view_new(g->layer.stack, &gms_self(g)->addr, g->seen + 1, members, count, gms_view(g));
   g->placed = false;
-  struct neap_event event = {
-    .kind = NEAP_EVENT_ORDER, .number = ++g->asks, .view = neap_view_ref(g->proposed)};
-  neap_event_up(&g->layer, &event);
+  neap_event_up(&g->layer,
+    &NEAP_EVENT(order_view, .proposal_id = ++g->asks, .view = neap_view_ref(g->proposed)));
   neap_timer_start(&g->layer, &g->policy_limit, g->policy_until - now);
   return true;
 }
@@ -600,12 +595,12 @@ static void go_on(struct gms *g)
   gms_change(&g->layer, &g->kick);
 }
 
-void gms_policy_ordered(struct gms *g, const struct neap_event *event)
+void gms_policy_ordered(struct gms *g, const struct neap_view_ordered_event *event)
 {
   const struct neap_view *view = g->proposed;
-  const struct neap_msg *m = event->msg;
+  const struct neap_msg *m = event->ranks;
   uint16_t place;
-  if (!view || g->placed || event->number != g->asks) return; /* Not asked any more. */
+  if (!view || g->placed || event->proposal_id != g->asks) return; /* Not asked any more. */
   bool good = m && m->len == view->count * sizeof place;
   for (uint32_t i = 0; good && i < view->count; i++) {
     memcpy(&place, m->body + i * sizeof place, sizeof place);
@@ -621,9 +616,9 @@ void gms_policy_ordered(struct gms *g, const struct neap_event *event)
 void gms_policy_step(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  struct neap_event event = {.kind = NEAP_EVENT_TROUBLE};
+  struct neap_event event = NEAP_EVENT(warning);
   (void)timer;
-  snprintf(event.text, sizeof event.text,
+  snprintf(event.warning.text, sizeof event.warning.text,
     "the membership policy has not answered within gms.policy_timeout; the order stays");
   g->policy_failures++;
   neap_event_up(layer, &event);

@@ -218,13 +218,13 @@ void gms_stop(struct gms *g)
 
 void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_DECISION, .peer = neap_peer_ref(peer)};
+  struct neap_event event = NEAP_EVENT(decision, .peer = neap_peer_ref(peer));
   struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_DECISIONS];
   char name[NEAP_ADDR_TEXT];
   snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
   snprintf(decision->reason, sizeof decision->reason, "%s", reason);
   decision->action = action;
-  snprintf(event.text, sizeof event.text, "%s: %s", action, reason);
+  snprintf(event.decision.text, sizeof event.decision.text, "%s: %s", action, reason);
   neap_event_up(&g->layer, &event);
 }
 
@@ -505,43 +505,43 @@ static void policy(struct gms *g, bool on)
 static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct gms *g = (struct gms *)layer;
-  if (event->kind == NEAP_EVENT_DIGEST_GET && event->answered) {
-    gms_digest(g, event->none ? NULL : event->digest);
+  if (event->kind == NEAP_EVENT_GET_DIGEST && event->answered) {
+    gms_digest(g, event->unhandled ? NULL : event->get_digest.digest);
     return NEAP_STOP;
   }
   if (!up) {
     if (event->kind == NEAP_EVENT_CONNECT) gms_connect(g);
-    if (event->kind == NEAP_EVENT_LEAVE) gms_leave(g);
-    if (event->kind == NEAP_EVENT_VIEW_WANTED) gms_ask_view(g, event->peer);
-    if (event->kind == NEAP_EVENT_POLICY) policy(g, event->flag);
-    if (event->kind == NEAP_EVENT_SYNCED) gms_synced(g, event);
-    if (event->kind == NEAP_EVENT_ORDERED) gms_policy_ordered(g, event);
-    bool ours = event->kind == NEAP_EVENT_SYNCED || event->kind == NEAP_EVENT_ORDERED ||
-                event->kind == NEAP_EVENT_POLICY;
+    if (event->kind == NEAP_EVENT_DISCONNECT) gms_leave(g);
+    if (event->kind == NEAP_EVENT_FETCH_VIEW) gms_ask_view(g, event->fetch_view.peer);
+    if (event->kind == NEAP_EVENT_SET_POLICY) policy(g, event->set_policy.enabled);
+    if (event->kind == NEAP_EVENT_SYNCED) gms_synced(g, &event->synced);
+    if (event->kind == NEAP_EVENT_VIEW_ORDERED) gms_policy_ordered(g, &event->view_ordered);
+    bool ours = event->kind == NEAP_EVENT_SYNCED || event->kind == NEAP_EVENT_VIEW_ORDERED ||
+                event->kind == NEAP_EVENT_SET_POLICY;
     return ours ? NEAP_STOP : NEAP_PASS;
   }
   if (gms_keep_word(g, event)) return NEAP_STOP;
   switch (event->kind) {
-  case NEAP_EVENT_FOUND:
-    gms_found(g, event->found);
+  case NEAP_EVENT_MEMBERS_FOUND:
+    gms_found(g, event->members_found.members);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
-    gms_suspect(g, event->peer, event->text);
+    gms_suspect(g, event->suspect.peer, event->suspect.reason);
     return NEAP_PASS;
   case NEAP_EVENT_UNSUSPECT:
-    unsuspect(g, event->peer, event->text);
+    unsuspect(g, event->unsuspect.peer, event->unsuspect.reason);
     return NEAP_PASS;
-  case NEAP_EVENT_NAMED:
-    gms_named(g, event->peer);
+  case NEAP_EVENT_PEER_RESOLVED:
+    gms_named(g, event->peer_resolved.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_RESET:
-    gms_say_again(g, event->peer);
+  case NEAP_EVENT_CONNECTION_RESET:
+    gms_say_again(g, event->connection_reset.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_BEGUN:
-    gms_names_begun(g, event->peer);
+  case NEAP_EVENT_CONNECTION_OPENED:
+    gms_names_begun(g, event->connection_opened.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_REWOUND:
-  case NEAP_EVENT_DIGEST_STORED:
+  case NEAP_EVENT_REPLAY_BEGIN:
+  case NEAP_EVENT_REPLAY_CAUGHT_UP:
   case NEAP_EVENT_REPLAY_END:
     gms_names_flush(g); /* What waits is of before. */
     return NEAP_PASS;

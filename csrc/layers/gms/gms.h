@@ -206,7 +206,7 @@ void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const
 /* ---- join.c ---- */
 
 void gms_connect(struct gms *g);
-void gms_found(struct gms *g, const struct neap_found *found);
+void gms_found(struct gms *g, const struct neap_member_list *found);
 void gms_join_step(struct neap_layer *layer, struct neap_timer *timer);
 void gms_join_rsp(struct gms *g, struct neap_msg *m);
 void gms_lone_step(struct neap_layer *layer, struct neap_timer *timer);
@@ -222,7 +222,7 @@ void gms_kick(struct gms *g);
 void gms_change(struct neap_layer *layer, struct neap_timer *timer);
 void gms_digest(struct gms *g, struct neap_digest *digest);
 void gms_acks_check(struct gms *g);
-void gms_synced(struct gms *g, const struct neap_event *event);
+void gms_synced(struct gms *g, const struct neap_synced_event *event);
 void gms_acks_timeout(struct neap_layer *layer, struct neap_timer *timer);
 void gms_holds_limit(struct neap_layer *layer, struct neap_timer *timer);
 void gms_holds_drop(struct gms *g);
@@ -235,7 +235,7 @@ void gms_joiners_forget(struct gms *g);
 uint32_t gms_next_members(struct gms *g, bool with_joiners, struct neap_peer **members);
 /* Asks the application for that order, if it has to be asked; true: its answer comes later. */
 bool gms_policy_ask(struct gms *g, bool with_joiners);
-void gms_policy_ordered(struct gms *g, const struct neap_event *event);
+void gms_policy_ordered(struct gms *g, const struct neap_view_ordered_event *event);
 void gms_policy_step(struct neap_layer *layer, struct neap_timer *timer);
 /* What was asked does not matter any more. */
 void gms_policy_drop(struct gms *g);

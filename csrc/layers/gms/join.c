@@ -16,12 +16,10 @@
 
 #include <stdio.h>
 
-enum { JOINED = 1, COORDINATOR = 2 };
-
 static void discover(struct gms *g, bool whole)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_DISCOVER, .time = g->join_timeout, .flag = whole};
-  neap_event_down(&g->layer, &event);
+  neap_event_down(
+    &g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout, .wait_for_all = whole));
 }
 
 static void search(struct gms *g)
@@ -77,20 +75,20 @@ void gms_join_step(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- choosing ---- */
 
-static bool better(const struct neap_found_row *a, const struct neap_found_row *b)
+static bool better(const struct neap_member_info *a, const struct neap_member_info *b)
 {
-  if (!b || a->members != b->members) return !b || a->members > b->members;
+  if (!b || a->view_size != b->view_size) return !b || a->view_size > b->view_size;
   return neap_addr_compare(&a->peer->addr, &b->peer->addr) < 0;
 }
 
 /* The coordinator to go to; `not` is taken only when there is no other. */
-static const struct neap_found_row *best(
-  const struct neap_found *found, const struct neap_peer * not )
+static const struct neap_member_info *best(
+  const struct neap_member_list *found, const struct neap_peer * not )
 {
-  const struct neap_found_row *best = NULL, *last = NULL;
+  const struct neap_member_info *best = NULL, *last = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
-    const struct neap_found_row *row = &found->rows[i];
-    if (!(row->bits & COORDINATOR)) continue;
+    const struct neap_member_info *row = &found->entries[i];
+    if (!row->is_coordinator) continue;
     if (row->peer == not )
       last = row;
     else if (better(row, best))
@@ -112,17 +110,17 @@ static void ask(struct gms *g, struct neap_peer *coordinator)
   neap_timer_start(&g->layer, &g->step, g->join_timeout);
 }
 
-static void found_joining(struct gms *g, const struct neap_found *found)
+static void found_joining(struct gms *g, const struct neap_member_list *found)
 {
-  const struct neap_found_row *coordinator = best(found, g->asked);
+  const struct neap_member_info *coordinator = best(found, g->asked);
   bool members = false, smallest = true;
   if (coordinator) {
     ask(g, coordinator->peer);
     return;
   }
   for (uint32_t i = 0; i < found->count; i++) {
-    const struct neap_found_row *row = &found->rows[i];
-    if (row->bits & JOINED)
+    const struct neap_member_info *row = &found->entries[i];
+    if (row->has_joined)
       members = true;
     else if (neap_addr_compare(&row->peer->addr, &gms_self(g)->addr) < 0)
       smallest = false;
@@ -159,20 +157,20 @@ void gms_lone_step(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* How many members a coordinator has, if only by what else was found. */
-static uint32_t weight(const struct neap_found *found, const struct neap_found_row *row)
+static uint32_t weight(const struct neap_member_list *found, const struct neap_member_info *row)
 {
   uint32_t coordinators = 0, others = 0;
-  if (row->members) return row->members;
+  if (row->view_size) return row->view_size;
   for (uint32_t i = 0; i < found->count; i++) {
-    coordinators += (found->rows[i].bits & COORDINATOR) != 0;
-    others += found->rows[i].bits == JOINED;
+    coordinators += found->entries[i].is_coordinator;
+    others += found->entries[i].has_joined && !found->entries[i].is_coordinator;
   }
   return coordinators == 1 && others ? others + 1 : 1;
 }
 
-static void found_alone(struct gms *g, const struct neap_found *found)
+static void found_alone(struct gms *g, const struct neap_member_list *found)
 {
-  const struct neap_found_row *row = best(found, NULL);
+  const struct neap_member_info *row = best(found, NULL);
   char name[NEAP_ADDR_TEXT];
   g->lone_search = false;
   if (row && !g->gathering && neap_list_empty(&g->joiners) &&
@@ -185,7 +183,7 @@ static void found_alone(struct gms *g, const struct neap_found *found)
   neap_timer_start(&g->layer, &g->lone, g->lone_pause);
 }
 
-void gms_found(struct gms *g, const struct neap_found *found)
+void gms_found(struct gms *g, const struct neap_member_list *found)
 {
   if (g->state == GMS_SEARCH)
     found_joining(g, found);
@@ -241,9 +239,10 @@ static void decline(struct gms *g, struct neap_msg *m)
 
 static void refused(struct gms *g, struct neap_slice why)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_FAILED, .code = NEAP_REFUSED};
+  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
   if (gms_view(g)) return;
-  snprintf(event.text, sizeof event.text, "%.*s", (int)why.len, (const char *)why.at);
+  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)why.len,
+    (const char *)why.at);
   g->state = GMS_GONE;
   neap_timer_stop(&g->step);
   neap_event_up(&g->layer, &event);

@@ -26,7 +26,7 @@ static void send_rsp(struct gms *g, struct neap_peer *to)
 
 void gms_left(struct gms *g)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_LEFT};
+  struct neap_event event = NEAP_EVENT(disconnected);
   if (g->state == GMS_GONE) return;
   gms_names_flush(g);
   g->state = GMS_GONE;

@@ -82,7 +82,7 @@ static void words_up(struct gms *g)
 
 static void over(struct gms *g)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_VIEW, .view = g->naming};
+  struct neap_event event = NEAP_EVENT(view, .view = g->naming);
   neap_timer_stop(&g->names);
   for (uint32_t i = 0; i < g->naming->joined_count; i++)
     g->name_timeouts += !g->naming->joined[i]->name[0];
@@ -104,9 +104,9 @@ void gms_names_step(struct neap_layer *layer, struct neap_timer *timer)
   }
   g->names_left--;
   for (uint32_t i = 0; i < g->naming->joined_count; i++) {
-    struct neap_event event = {.kind = NEAP_EVENT_LOCATE};
+    struct neap_event event = NEAP_EVENT(resolve_peer);
     if (is_known(g, g->naming->joined[i])) continue;
-    event.peer = neap_peer_ref(g->naming->joined[i]);
+    event.resolve_peer.peer = neap_peer_ref(g->naming->joined[i]);
     neap_event_down(layer, &event);
   }
   neap_timer_start(layer, timer, g->name_timeout / TRIES);

@@ -126,16 +126,16 @@ void gms_get_view(struct gms *g, struct neap_msg *m)
 
 void gms_rejoin(struct gms *g, const char *format, ...)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_REJOIN};
+  struct neap_event event = NEAP_EVENT(rejoin);
   va_list list;
   if (g->state == GMS_LEAVING) { /* It wanted to go anyway. */
     gms_left(g);
     return;
   }
   va_start(list, format);
-  vsnprintf(event.text, sizeof event.text, format, list);
+  vsnprintf(event.rejoin.reason, sizeof event.rejoin.reason, format, list);
   va_end(list);
-  gms_decide(g, gms_self(g), "rejoining", event.text);
+  gms_decide(g, gms_self(g), "rejoining", event.rejoin.reason);
   gms_names_flush(g);
   g->state = GMS_GONE;
   gms_stop(g);
@@ -432,8 +432,9 @@ void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *dige
   NEAP_ASSERT(neap_in_view(view, self));
   NEAP_ASSERT(!before || view->number > before->number);
   if (digest) {
-    struct neap_event set = {.digest = neap_digest_ref(digest),
-      .kind = view->merged ? NEAP_EVENT_DIGEST_MERGE : NEAP_EVENT_DIGEST_SET};
+    struct neap_event set = view->merged
+                              ? NEAP_EVENT(merge_digest, .digest = neap_digest_ref(digest))
+                              : NEAP_EVENT(set_digest, .digest = neap_digest_ref(digest));
     neap_event_down(&g->layer, &set);
   }
   gms_policy_drop(g);
@@ -453,8 +454,7 @@ void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *dige
     if (!gms_is_acting(g)) gms_joiners_forget(g);
   }
   remember(g, view);
-  struct neap_event event = {.kind = NEAP_EVENT_VIEW, .view = neap_view_ref(view)};
-  neap_event_down(&g->layer, &event);
+  neap_event_down(&g->layer, &NEAP_EVENT(view, .view = neap_view_ref(view)));
   gms_names_start(g, view);
   if (before) neap_view_unref(before);
   gms_acks_check(g);

@@ -116,7 +116,7 @@ static void set_row(
   struct nakack *n, const struct neap_digest_entry *row, unsigned kind, bool state)
 {
   struct stream *s = neap_peer_state(&n->layer, row->peer);
-  bool overwrite = kind == NEAP_EVENT_DIGEST_OVERWRITE;
+  bool overwrite = kind == NEAP_EVENT_OVERWRITE_DIGEST;
   if (state && s->known) nakack_replay(n, s, row->delivered);
   if (s == n->own) {
     if (overwrite && !state) rewind_own(n, row->delivered);
@@ -125,7 +125,7 @@ static void set_row(
   if (!s->known)
     nakack_start(n, row->peer, row->delivered);
   else if ((overwrite && !state) ||
-           (kind == NEAP_EVENT_DIGEST_MERGE && neap_seqno_after(row->delivered, s->win.hd)))
+           (kind == NEAP_EVENT_MERGE_DIGEST && neap_seqno_after(row->delivered, s->win.hd)))
     restart(n, s, row->delivered);
   if ((int32_t)(row->epoch - s->epoch) > 0) {
     s->epoch = row->epoch;
@@ -136,12 +136,11 @@ static void set_row(
   nakack_notice(n, s, neap_max(row->received, s->win.hd), false);
 }
 
-void nakack_digest_set(struct nakack *n, const struct neap_event *event)
+void nakack_digest_set(
+  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool state)
 {
-  const struct neap_digest *digest = event->digest;
-  bool state = event->kind == NEAP_EVENT_DIGEST_OVERWRITE && event->flag;
-  if (state) neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_REWOUND});
-  for (uint32_t i = 0; i < digest->count; i++) set_row(n, &digest->entries[i], event->kind, state);
+  if (state) neap_event_up(&n->layer, &NEAP_EVENT(replay_begin));
+  for (uint32_t i = 0; i < digest->count; i++) set_row(n, &digest->entries[i], kind, state);
   if (!state) return;
   n->awaits = true;
   n->caught = false;
@@ -160,7 +159,7 @@ void nakack_catch(struct nakack *n)
   neap_each_peer (&n->layer, s)
     if (s->known && s->replay && nakack_lacks(s->replay)) return;
   n->caught = true;
-  neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_DIGEST_STORED});
+  neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up));
 }
 
 /* Something rose while a state is awaited: it is reported as stored. */
@@ -186,7 +185,7 @@ void nakack_await_over(struct nakack *n, bool aborted)
     if (s != n->own) nakack_watch(n, s, false);
     nakack_applied(n, s);
   }
-  neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_REPLAY_END});
+  neap_event_up(&n->layer, &NEAP_EVENT(replay_end));
 }
 
 /* ---- holds ---- */

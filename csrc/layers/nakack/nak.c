@@ -466,8 +466,7 @@ void nakack_gone(struct nakack *n, struct stream *s, uint64_t low)
 {
   n->purge_notices_received++;
   if (s->replay && nakack_lacks(s->replay) && stop(s->replay, low)) /* Not held any more. */
-    neap_event_up(
-      &n->layer, &(struct neap_event){.kind = NEAP_EVENT_DIGEST_STORED, .code = NEAP_RESET});
+    neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up, .code = NEAP_RESET));
   if (!stop(s, low)) return;
   if (n->awaits) return; /* Another state may bring it. */
   char name[NEAP_ADDR_TEXT];

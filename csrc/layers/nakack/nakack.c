@@ -337,24 +337,24 @@ void nakack_view(struct nakack *n, const struct neap_view *view)
  * Invariant: turn is set exactly while somebody in the view has not reported so far. */
 
 /* The names of those who have not followed; NULL when all have. */
-static struct neap_found *missing(const struct nakack *n)
+static struct neap_member_list *missing(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
-  struct neap_found *found = neap_found_new(view ? view->count : 0);
+  struct neap_member_list *found = neap_member_list_new(view ? view->count : 0);
   for (uint32_t i = 0; view && n->turn && i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
     const struct stream *s = neap_peer_state_find(&n->layer, peer);
     if (peer->self || !neap_seqno_after(n->turn, s->have)) continue;
-    neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(peer)});
+    neap_member_list_add(found, (struct neap_member_info){.peer = neap_peer_ref(peer)});
   }
   return found;
 }
 
 static void settle(struct nakack *n, int code)
 {
-  struct neap_event event = {
-    .kind = NEAP_EVENT_SETTLED, .code = code, .ticket = n->epoch, .found = missing(n)};
-  snprintf(event.text, sizeof event.text, "%.64s.retransmission", n->layer.name);
+  struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = missing(n));
+  snprintf(event.reconfig_done.attribute, sizeof event.reconfig_done.attribute,
+    "%.64s.retransmission", n->layer.name);
   n->waited = false;
   n->mode_changes_completed++;
   neap_timer_stop(&n->mode_timer);
@@ -406,8 +406,7 @@ void nakack_toggle(struct nakack *n)
     n->mode_changes++;
     n->mode_due = true;
     nakack_mode_due(n);
-    neap_event_up(&n->layer,
-      &(struct neap_event){.kind = NEAP_EVENT_MODE_CHANGED, .flag = n->mode == NAKACK_ACK});
+    neap_event_up(&n->layer, &NEAP_EVENT(xmit_mode_changed, .uses_acks = n->mode == NAKACK_ACK));
   }
   if (n->waited && n->mode_timeout) neap_timer_start(&n->layer, &n->mode_timer, n->mode_timeout);
   nakack_follow(n);
@@ -475,23 +474,24 @@ int nakack_windows(struct neap_layer *layer, const char *argument, struct neap_r
 
 /* A member that has not all of our stream, and since when it has not moved.  Where nobody is asked
  * for reports only what all have is known. */
-static void laggard(const struct nakack *n, struct neap_event *event, const struct stream *s)
+static void laggard(
+  const struct nakack *n, struct neap_get_laggards_event *event, const struct stream *s)
 {
   bool own = s == n->own;
   uint64_t position = own ? nakack_done(s) : s->have;
-  if (!neap_seqno_after(event->number, position)) return;
+  if (!neap_seqno_after(event->highest_sent, position)) return;
   uint64_t since = neap_max(s->have_at, n->owing_at);
-  neap_found_add(event->found, (struct neap_found_row){.peer = neap_peer_ref(s->peer),
-                                 .bits = own || nakack_wants_report(n),
-                                 .number = position,
-                                 .time = neap_now(&n->layer) - since});
+  neap_member_list_add(event->members, (struct neap_member_info){.peer = neap_peer_ref(s->peer),
+                                         .is_exact = own || nakack_wants_report(n),
+                                         .seqno = position,
+                                         .stalled_for = neap_now(&n->layer) - since});
 }
 
-void nakack_held_back(const struct nakack *n, struct neap_event *event)
+void nakack_held_back(const struct nakack *n, struct neap_get_laggards_event *event)
 {
   const struct neap_view *view = n->layer.view;
-  event->number = n->own->win.high;
-  event->found = neap_found_new(view ? view->count : 0);
+  event->highest_sent = n->own->win.high;
+  event->members = neap_member_list_new(view ? view->count : 0);
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s && s->known) laggard(n, event, s);
@@ -609,42 +609,47 @@ static void nakack_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct neap_digest *digest = event->digest;
   switch (event->kind) {
   case NEAP_EVENT_APPLIED:
-    nakack_applied(n, neap_peer_state(layer, event->receipts->completion.peer));
+    nakack_applied(n, neap_peer_state(layer, event->applied.receipts->completion.peer));
     return NEAP_STOP;
   case NEAP_EVENT_VIEW:
-    if (!up) nakack_view(n, event->view);
+    if (!up) nakack_view(n, event->view.view);
     return NEAP_PASS;
-  case NEAP_EVENT_DIGEST_GET:
-    event->digest = nakack_digest(n, event->peer);
-    event->flag = nakack_whole(n);
+  case NEAP_EVENT_GET_DIGEST:
+    event->get_digest.digest = nakack_digest(n, event->get_digest.peer);
+    event->get_digest.can_provide_state = nakack_whole(n);
     return NEAP_ANSWER;
-  case NEAP_EVENT_DIGEST_SET:
-  case NEAP_EVENT_DIGEST_MERGE:
-  case NEAP_EVENT_DIGEST_OVERWRITE:
-    nakack_digest_set(n, event);
+  case NEAP_EVENT_SET_DIGEST:
+    nakack_digest_set(n, event->kind, event->set_digest.digest, false);
     return NEAP_STOP;
-  case NEAP_EVENT_DIGEST_COMMIT:
-  case NEAP_EVENT_DIGEST_ABORT:
-    nakack_await_over(n, event->kind == NEAP_EVENT_DIGEST_ABORT);
+  case NEAP_EVENT_MERGE_DIGEST:
+    nakack_digest_set(n, event->kind, event->merge_digest.digest, false);
+    return NEAP_STOP;
+  case NEAP_EVENT_OVERWRITE_DIGEST:
+    nakack_digest_set(
+      n, event->kind, event->overwrite_digest.digest, event->overwrite_digest.replay);
+    return NEAP_STOP;
+  case NEAP_EVENT_COMMIT_DIGEST:
+  case NEAP_EVENT_ABORT_DIGEST:
+    nakack_await_over(n, event->kind == NEAP_EVENT_ABORT_DIGEST);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    nakack_hold(n, event->number, digest ? neap_digest_ref(digest) : nakack_digest(n, NULL));
+    nakack_hold(n, event->hold.hold_id,
+      event->hold.digest ? neap_digest_ref(event->hold.digest) : nakack_digest(n, NULL));
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
-    nakack_release(n, event->number);
+    nakack_release(n, event->release.hold_id);
     return NEAP_PASS;
   case NEAP_EVENT_STABLE:
-    nakack_stable(n, digest);
+    nakack_stable(n, event->stable.digest);
     return NEAP_PASS;
-  case NEAP_EVENT_HELD_BACK:
-    nakack_held_back(n, event);
+  case NEAP_EVENT_GET_LAGGARDS:
+    nakack_held_back(n, &event->get_laggards);
     return NEAP_ANSWER;
-  case NEAP_EVENT_TAIL:
-    if (event->peer) return NEAP_PASS;
-    event->flag = n->mode == NAKACK_ACK;
+  case NEAP_EVENT_GET_XMIT_MODE:
+    if (event->get_xmit_mode.peer) return NEAP_PASS;
+    event->get_xmit_mode.uses_acks = n->mode == NAKACK_ACK;
     return NEAP_ANSWER;
   default: /* Not ours. */
     return NEAP_PASS;

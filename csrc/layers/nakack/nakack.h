@@ -242,7 +242,8 @@ void nakack_size(struct nakack *n);
 bool nakack_full(const struct nakack *n);
 bool nakack_pressed(const struct nakack *n);
 /* Says of a tagged message that it was SENT or is STORED. */
-void nakack_tell(struct nakack *n, struct neap_msg *m, struct neap_event event);
+void nakack_notify_stored(
+  struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
 
 /* pace.c */
 /* Bytes that are on their way to somebody, and how far the gate may open for their sake. */
@@ -328,7 +329,8 @@ neap_timer_fn nakack_mode_fire;
 
 /* digest.c */
 struct neap_digest *nakack_digest(struct nakack *n, struct neap_peer *one);
-void nakack_digest_set(struct nakack *n, const struct neap_event *event);
+void nakack_digest_set(
+  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool state);
 /* Is everything applied that was reported? */
 bool nakack_whole(const struct nakack *n);
 void nakack_hold(struct nakack *n, uint64_t number, struct neap_digest *digest);
@@ -359,7 +361,7 @@ void nakack_forget(struct nakack *n, struct stream *s);
 /* show.c */
 int nakack_windows(struct neap_layer *layer, const char *argument, struct neap_result *result);
 /* Answers HELD_BACK: who does not have all of our stream, as far as we know. */
-void nakack_held_back(const struct nakack *n, struct neap_event *event);
+void nakack_held_back(const struct nakack *n, struct neap_get_laggards_event *event);
 void nakack_check(const struct neap_layer *layer);
 
 #endif

@@ -78,13 +78,7 @@ void nakack_caught_up(struct nakack *n)
 static void stored(struct nakack *n, struct neap_msg *m, bool whole, bool fresh)
 {
   if (!(m->flags & NEAP_RSVP)) return;
-  nakack_tell(n, m,
-    (struct neap_event){
-      .kind = NEAP_EVENT_STORED,
-      .number = neap_nak_hdr_get(m, &n->layer)->seqno,
-      .flag = whole,
-      .fresh = fresh,
-    });
+  nakack_notify_stored(n, m, neap_nak_hdr_get(m, &n->layer)->seqno, whole, fresh);
 }
 
 /* Hands up what is next; the receipt comes back when everything made from it is done. */
@@ -188,8 +182,7 @@ static void tell_behind(struct nakack *n, struct stream *s)
   uint64_t now = waits(s);
   if (now == s->behind) return;
   s->behind = now;
-  neap_event_up(&n->layer,
-    &(struct neap_event){.kind = NEAP_EVENT_BEHIND, .peer = neap_peer_ref(s->peer), .number = now});
+  neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = now));
 }
 
 /* Far beyond what its sender may have out: twice the bound.  The next in order never is. */

@@ -54,12 +54,12 @@ bool nakack_pressed(const struct nakack *n)
   return nakack_full(n) || nakack_pace_pressed(n);
 }
 
-void nakack_tell(struct nakack *n, struct neap_msg *m, struct neap_event event)
+void nakack_notify_stored(
+  struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
 {
-  event.msg = m;
   m->refs++;
-  if (event.kind == NEAP_EVENT_STORED) event.peer = neap_peer_ref(m->from);
-  neap_event_up(&n->layer, &event);
+  neap_event_up(&n->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(m->from),
+                             .seqno = seqno, .in_order = in_order, .is_new = is_new));
 }
 
 /* The clone that goes back up, or the receipt of one that does not. */
@@ -72,9 +72,7 @@ static inline __attribute__((always_inline)) void loop_back(
   }
   struct neap_msg *copy = neap_msg_clone(m);
   neap_receipt_attach(n->own->run, copy, seqno);
-  if (m->flags & NEAP_RSVP)
-    nakack_tell(n, copy,
-      (struct neap_event){.kind = NEAP_EVENT_STORED, .number = seqno, .flag = true, .fresh = true});
+  if (m->flags & NEAP_RSVP) nakack_notify_stored(n, copy, seqno, true, true);
   neap_batch_push(loop, copy);
 }
 
@@ -92,8 +90,10 @@ static inline __attribute__((always_inline)) void number(
   n->retained_bytes += m->charge;
   n->retained++;
   n->sent++;
-  if (m->flags & NEAP_RSVP)
-    nakack_tell(n, m, (struct neap_event){.kind = NEAP_EVENT_SENT, .number = seqno});
+  if (m->flags & NEAP_RSVP) {
+    m->refs++;
+    neap_event_up(&n->layer, &NEAP_EVENT(sent, .msg = m, .seqno = seqno));
+  }
   loop_back(n, m, seqno, loop);
 }
 
@@ -370,7 +370,7 @@ void nakack_announce(struct nakack *n)
   neap_pass_down_msg(&n->layer, m);
   if (n->mode == NAKACK_ACK || !nakack_full(n)) return;
   n->stability_requests++;
-  neap_event_up(&n->layer, &(struct neap_event){.kind = NEAP_EVENT_STABLE_WANTED});
+  neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
 }
 
 void nakack_tail_fire(struct neap_layer *layer, struct neap_timer *timer)

@@ -121,20 +121,20 @@ static void answer_position(struct rsvp *r, struct neap_peer *peer, const struct
     answer(r, peer, a);
 }
 
-void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_stored(struct rsvp *r, const struct neap_stored_event *event)
 {
   struct neap_msg *m = event->msg;
   struct asked a;
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
   if (m && asked(r, m, NEAP_RSVP_BEACON, &a)) {
-    if (!event->flag && find(p, a.id, a.number, TOLD) && !find(p, a.id, a.number, LATE))
+    if (!event->in_order && find(p, a.id, a.number, TOLD) && !find(p, a.id, a.number, LATE))
       answer_position(r, m->from, &a);
     return;
   }
   if (!m || !asked(r, m, NEAP_RSVP_REQUEST, &a) || a.ack_on >= NEAP_ACK_ON_DELIVERY) return;
   if (a.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return; /* It rises in this very turn. */
-  if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag) {
-    if (neap_oob(m) && event->fresh) keep(r, m->from, &a, HERE);
+  if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
+    if (neap_oob(m) && event->is_new) keep(r, m->from, &a, HERE);
     return;
   }
   if (find(p, a.id, a.number, TOLD)) return;
@@ -145,7 +145,7 @@ void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event)
     p->told++;
   } else if (waits) {
     drop(r, p, waits);
-  } else if (event->fresh || !neap_oob(m)) { /* Else it rose, and was forgotten with its sender. */
+  } else if (event->is_new || !neap_oob(m)) { /* Else it rose, and was forgotten with its sender. */
     keep(r, m->from, &a, TOLD);
   }
 }
@@ -175,11 +175,11 @@ void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m)
   }
 }
 
-void neap_rsvp_finished(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_finished(struct rsvp *r, const struct neap_msg_consumed_event *event)
 {
-  struct asked a = {.id = (uint16_t)event->number,
-    .number = event->time,
-    .own = event->number & DONE_OWN,
+  struct asked a = {.id = (uint16_t)event->tag,
+    .number = event->seqno,
+    .own = event->tag & DONE_OWN,
     .ack_on = NEAP_ACK_ON_DELIVERY};
   struct peer *p = neap_peer_state_find(&r->layer, event->peer);
   struct owed *o = find(p, a.id, a.number, HANDED);

@@ -154,10 +154,7 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
 /* It goes first: who hears that a send ended must see before why it did. */
 static void pass_first(struct neap_layer *layer, const struct neap_event *event)
 {
-  struct neap_event on = *event;
-  if (on.view) neap_view_ref(on.view);
-  if (on.msg) on.msg->refs++;
-  neap_peer_ref(on.peer);
+  struct neap_event on = neap_event_copy(event);
   neap_event_up(layer, &on);
 }
 
@@ -166,26 +163,26 @@ static enum neap_verdict rising(struct rsvp *r, struct neap_event *event)
   switch (event->kind) {
   case NEAP_EVENT_STORED:
     pass_first(&r->layer, event);
-    neap_rsvp_stored(r, event);
+    neap_rsvp_stored(r, &event->stored);
     return NEAP_STOP;
   case NEAP_EVENT_SENT:
-    neap_rsvp_placed(r, event);
+    neap_rsvp_placed(r, &event->sent);
     return NEAP_STOP;
-  case NEAP_EVENT_FINISHED:
-    neap_rsvp_finished(r, event);
+  case NEAP_EVENT_MSG_CONSUMED:
+    neap_rsvp_finished(r, &event->msg_consumed);
     return NEAP_STOP;
-  case NEAP_EVENT_TAIL:
+  case NEAP_EVENT_GET_XMIT_MODE:
     if (!event->answered) return NEAP_PASS; /* Somebody else asks. */
     neap_rsvp_tail(r, event);
     return NEAP_STOP;
   case NEAP_EVENT_SYNC:
-    neap_rsvp_sync(r, event);
+    neap_rsvp_sync(r, &event->sync);
     return NEAP_STOP;
-  case NEAP_EVENT_MODE_CHANGED:
-    neap_rsvp_mode(r, event->peer);
+  case NEAP_EVENT_XMIT_MODE_CHANGED:
+    neap_rsvp_mode(r, event->xmit_mode_changed.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_RESET:
-    neap_rsvp_reset(r, event->peer);
+  case NEAP_EVENT_CONNECTION_RESET:
+    neap_rsvp_reset(r, event->connection_reset.peer);
     return NEAP_PASS;
   case NEAP_EVENT_VIEW:
     pass_first(&r->layer, event);
@@ -193,7 +190,7 @@ static enum neap_verdict rising(struct rsvp *r, struct neap_event *event)
     neap_rsvp_departed(r);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
-    if (r->release_on_suspect) neap_rsvp_release(r, event->peer, LEFT);
+    if (r->release_on_suspect) neap_rsvp_release(r, event->suspect.peer, LEFT);
     return NEAP_PASS;
   default:
     return NEAP_PASS;
@@ -203,17 +200,17 @@ static enum neap_verdict rising(struct rsvp *r, struct neap_event *event)
 static enum neap_verdict falling(struct rsvp *r, struct neap_event *event)
 {
   switch (event->kind) {
-  case NEAP_EVENT_ASK:
-    neap_rsvp_ask(r, event);
+  case NEAP_EVENT_RSVP_REQUEST:
+    neap_rsvp_ask(r, &event->rsvp_request);
     return NEAP_STOP;
   case NEAP_EVENT_FLUSH_SENT:
-    neap_rsvp_flush(r, event);
+    neap_rsvp_flush(r, &event->flush_sent);
     return NEAP_STOP;
-  case NEAP_EVENT_DIGEST_OVERWRITE:
-    if (event->flag) neap_rsvp_taking(r, true);
+  case NEAP_EVENT_OVERWRITE_DIGEST:
+    if (event->overwrite_digest.replay) neap_rsvp_taking(r, true);
     return NEAP_PASS;
-  case NEAP_EVENT_DIGEST_COMMIT:
-  case NEAP_EVENT_DIGEST_ABORT:
+  case NEAP_EVENT_COMMIT_DIGEST:
+  case NEAP_EVENT_ABORT_DIGEST:
     neap_rsvp_taking(r, false);
     return NEAP_PASS;
   default:

@@ -89,13 +89,13 @@ struct rsvp {
 
 /* ---- requests.c ---- */
 
-void neap_rsvp_ask(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_ask(struct rsvp *r, const struct neap_rsvp_request_event *event);
 /* The message of a request is about to leave. */
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
 /* A request that is only a beacon: what was sent before it has come when that has. */
-void neap_rsvp_flush(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
 /* The same for all members of a view, for who made it. */
-void neap_rsvp_sync(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
 /* `peer` has answered. */
 void neap_rsvp_credit(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, bool own, uint64_t number);
@@ -111,7 +111,7 @@ void neap_rsvp_reset(struct rsvp *r, struct neap_peer *peer);
 void neap_rsvp_publish(struct rsvp *r);
 void neap_rsvp_close(struct rsvp *r);
 /* Its message got its number. */
-void neap_rsvp_placed(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_placed(struct rsvp *r, const struct neap_sent_event *event);
 /* Implements the `list_pending` operation. Always returns 0. */
 int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, struct neap_result *result);
 
@@ -139,9 +139,9 @@ neap_timer_fn neap_rsvp_tick;
 
 /* ---- answers.c ---- */
 
-void neap_rsvp_stored(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_stored(struct rsvp *r, const struct neap_stored_event *event);
 void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m);
-void neap_rsvp_finished(struct rsvp *r, const struct neap_event *event);
+void neap_rsvp_finished(struct rsvp *r, const struct neap_msg_consumed_event *event);
 void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m);
 /* A view went by: of those that left only what the application has is waited for. */
 void neap_rsvp_departed(struct rsvp *r);

@@ -75,45 +75,31 @@ static void request_free(struct rsvp *r, struct request *q)
   free(q);
 }
 
-static uint8_t bits_of(const struct request *q, const struct target *t)
+/* Lists the destinations that did not acknowledge as requested, with the reason for each. */
+static struct neap_member_list *outcome(const struct request *q)
 {
-  switch ((enum target_state)t->state) {
-  case WAITING:
-    return 0;
-  case LEFT:
-    return 1;
-  case SPLIT:
-    return 2;
-  case ACKED:
-    return q->plain && !t->peer->self ? 4 : UINT8_MAX;
-  }
-  return 0;
-}
-
-/* Who is missing (bits 0), went (1 left, 2 split), or answered by its own setting (4). */
-static struct neap_found *outcome(const struct request *q)
-{
-  struct neap_found *found = neap_found_new(q->count);
+  struct neap_member_list *found = neap_member_list_new(q->count);
   for (uint32_t i = 0; i < q->count; i++) {
-    uint8_t bits = bits_of(q, &q->targets[i]);
-    if (bits != UINT8_MAX)
-      neap_found_add(found, (struct neap_found_row){.peer = q->targets[i].peer, .bits = bits});
+    const struct target *t = &q->targets[i];
+    bool ignored_ack_on = t->state == ACKED && q->plain && !t->peer->self;
+    if (t->state == ACKED && !ignored_ack_on) continue;
+    neap_member_list_add(found, (struct neap_member_info){.peer = t->peer,
+                                  .left = t->state == LEFT,
+                                  .split = t->state == SPLIT,
+                                  .ignored_ack_on = ignored_ack_on});
   }
   return found;
 }
 
 void neap_rsvp_finish(struct rsvp *r, struct request *q, int code)
 {
-  struct neap_event event = {.code = code, .found = outcome(q)};
-  if (q->sync) {
-    event.kind = NEAP_EVENT_SYNCED;
-    event.number = q->sync;
-    neap_event_down(&r->layer, &event);
-  } else {
-    event.kind = NEAP_EVENT_DONE;
-    event.ticket = q->ticket;
-    neap_event_up(&r->layer, &event);
-  }
+  struct neap_member_list *members = outcome(q);
+  if (q->sync)
+    neap_event_down(
+      &r->layer, &NEAP_EVENT(synced, .sync_id = q->sync, .code = code, .members = members));
+  else
+    neap_event_up(
+      &r->layer, &NEAP_EVENT(rsvp_done, .request_id = q->ticket, .code = code, .members = members));
   r->completed++;
   r->pending--;
   r->lingering++;
@@ -130,11 +116,9 @@ static void settle(struct rsvp *r, struct request *q, struct target *t, unsigned
   t->state = (uint8_t)state;
   q->waiting--;
   if (state == ACKED && !q->over && !q->sync) {
-    struct neap_event acked = {.kind = NEAP_EVENT_ACKED,
-      .ticket = q->ticket,
-      .peer = neap_peer_ref(t->peer),
-      .time = neap_now(&r->layer) - q->sent};
-    neap_event_up(&r->layer, &acked);
+    neap_event_up(
+      &r->layer, &NEAP_EVENT(rsvp_ack, .request_id = q->ticket, .peer = neap_peer_ref(t->peer),
+                   .elapsed = neap_now(&r->layer) - q->sent));
   }
   if (q->waiting) return;
   if (q->over) {
@@ -210,16 +194,16 @@ static bool take_id(struct rsvp *r, struct request *q)
   return false;
 }
 
-static struct request *request_new(struct rsvp *r, const struct neap_event *event)
+static struct request *request_new(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
   struct request *q = calloc(1, sizeof *q);
   NEAP_ASSERT(q);
-  uint64_t timeout = event->time == UINT64_MAX ? r->timeout : event->time;
+  uint64_t timeout = event->timeout == UINT64_MAX ? r->timeout : event->timeout;
   q->number = ++r->next_number;
-  q->ticket = event->ticket;
+  q->ticket = event->request_id;
   q->sent = neap_now(&r->layer);
   q->deadline = timeout ? q->sent + timeout : 0;
-  q->ack_on = (uint8_t)(event->number > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->number);
+  q->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
   neap_link_insert_before(&r->requests, &q->link);
   r->pending++;
   return q;
@@ -264,7 +248,7 @@ static void refuse(struct rsvp *r, struct request *q)
   neap_rsvp_finish(r, q, NEAP_REFUSED);
 }
 
-void neap_rsvp_ask(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_ask(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
   r->begun++;
   request_new(r, event);
@@ -297,20 +281,22 @@ static void launch_bare(struct rsvp *r, struct request *q)
   if (anybody) neap_rsvp_beacon_now(r, q);
 }
 
-void neap_rsvp_flush(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
   r->begun++;
-  struct request *q = request_new(r, event);
-  q->ack_on = NEAP_ACK_ON_COMPLETION;
+  struct neap_rsvp_request_event request = {
+    .request_id = event->request_id, .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
+  struct request *q = request_new(r, &request);
   aim(r, q, r->layer.view, event->peer, true);
   launch_bare(r, q);
 }
 
-void neap_rsvp_sync(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)
 {
-  struct neap_event ask = {.time = event->time, .number = NEAP_ACK_ON_COMPLETION};
-  struct request *q = request_new(r, &ask);
-  q->sync = event->number;
+  struct neap_rsvp_request_event request = {
+    .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
+  struct request *q = request_new(r, &request);
+  q->sync = event->sync_id;
   aim(r, q, event->view, NULL, true);
   launch_bare(r, q);
 }
@@ -344,11 +330,11 @@ void neap_rsvp_close(struct rsvp *r)
 
 /* ---- for the prompt ---- */
 
-void neap_rsvp_placed(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_placed(struct rsvp *r, const struct neap_sent_event *event)
 {
   struct request *q =
     event->msg->request_id ? neap_rsvp_by_ticket(r, event->msg->request_id) : NULL;
-  if (q) q->place = event->number;
+  if (q) q->place = event->seqno;
 }
 
 static void describe_request(struct rsvp *r, const struct request *q, struct neap_result *result)
@@ -508,11 +494,8 @@ void neap_rsvp_tick(struct neap_layer *layer, struct neap_timer *timer)
 
 static void ask_tail(struct rsvp *r, const struct request *q)
 {
-  struct neap_event tail = {.kind = NEAP_EVENT_TAIL,
-    .ticket = q->ticket,
-    .number = q->number,
-    .peer = neap_peer_ref(q->to)};
-  neap_query_down(&r->layer, &tail);
+  neap_query_down(
+    &r->layer, &NEAP_EVENT(get_xmit_mode, .query_id = q->number, .peer = neap_peer_ref(q->to)));
 }
 
 void neap_rsvp_watch(struct rsvp *r, struct request *q)
@@ -532,10 +515,10 @@ static struct request *by_number(struct rsvp *r, uint64_t number)
 
 void neap_rsvp_tail(struct rsvp *r, const struct neap_event *event)
 {
-  struct request *q = by_number(r, event->number);
+  struct request *q = by_number(r, event->get_xmit_mode.query_id);
   if (!q || !q->flies || q->over) return;
   bool before = q->sender_finds;
-  q->sender_finds = !event->none && event->flag;
+  q->sender_finds = !event->unhandled && event->get_xmit_mode.uses_acks;
   if (q->sender_finds != before) schedule(r, q);
 }
 

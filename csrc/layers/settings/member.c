@@ -23,15 +23,18 @@ static struct neap_slice slice_of(const char *text)
 
 /* ---- asking ---- */
 
-static void say(struct settings *s, const struct neap_event *asked, int code, const char *text)
+static void say(
+  struct settings *s, const struct neap_settings_request_event *asked, int code, const char *text)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_AGREED, .ticket = asked->ticket, .code = code};
-  if (*text) event.msg = neap_msg_new_bytes(s->layer.stack, text, (uint32_t)strlen(text));
+  struct neap_event event =
+    NEAP_EVENT(settings_done, .request_id = asked->request_id, .code = code);
+  if (*text)
+    event.settings_done.detail = neap_msg_new_bytes(s->layer.stack, text, (uint32_t)strlen(text));
   neap_event_up(&s->layer, &event);
 }
 
 /* Is there a reason not even to ask?  It is said, then. */
-static bool refused_at_once(struct settings *s, const struct neap_event *event)
+static bool refused_at_once(struct settings *s, const struct neap_settings_request_event *event)
 {
   char text[SETTINGS_REASON], name[NEAP_ADDR_TEXT];
   struct neap_text why = neap_text_of(text, sizeof text);
@@ -54,19 +57,19 @@ static bool refused_at_once(struct settings *s, const struct neap_event *event)
   return code < 0;
 }
 
-void settings_agree(struct settings *s, struct neap_event *event)
+void settings_agree(struct settings *s, struct neap_settings_request_event *event)
 {
   if (refused_at_once(s, event)) return;
   struct neap_peer *coordinator = s->layer.view->members[0];
-  uint64_t timeout = event->time ? event->time : s->timeout;
+  uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
   struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ASK,
-    .ticket = event->ticket,
-    .bits = event->flag ? NEAP_SETTINGS_UNDO : 0,
+    .ticket = event->request_id,
+    .bits = event->is_undo ? NEAP_SETTINGS_UNDO : 0,
     .time = timeout};
   unsigned free_at = 0;
   while (s->mine[free_at].ticket) free_at++;
-  s->mine[free_at] = (struct mine){.ticket = event->ticket,
+  s->mine[free_at] = (struct mine){.ticket = event->request_id,
     .asked = coordinator->addr,
     .due = neap_now(&s->layer) + 2 * timeout + GRACE};
   s->pending++;
@@ -87,13 +90,11 @@ void settings_agreed(struct settings *s, const struct ended *ended)
   }
   *mine = (struct mine){0};
   s->pending--;
-  struct neap_event event = {.kind = NEAP_EVENT_AGREED,
-    .ticket = ended->ticket,
-    .code = ended->code,
-    .flag = ended->all,
-    .number = ended->epoch};
+  struct neap_event event = NEAP_EVENT(settings_done, .request_id = ended->ticket,
+    .code = ended->code, .all_applied = ended->all, .epoch = ended->epoch);
   if (ended->text.len)
-    event.msg = neap_msg_new_bytes(s->layer.stack, ended->text.at, ended->text.len);
+    event.settings_done.detail =
+      neap_msg_new_bytes(s->layer.stack, ended->text.at, ended->text.len);
   neap_event_up(&s->layer, &event);
 }
 

@@ -314,8 +314,7 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
 /* The view goes first: who hears of an end must see who left. */
 static void pass_view(struct neap_layer *layer, const struct neap_event *event)
 {
-  struct neap_event on = *event;
-  neap_view_ref(on.view);
+  struct neap_event on = neap_event_copy(event);
   neap_event_up(layer, &on);
 }
 
@@ -330,12 +329,12 @@ static void say_again(struct settings *s, struct neap_peer *peer)
 static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct settings *s = (struct settings *)layer;
-  if (event->kind == NEAP_EVENT_AGREE) {
-    settings_agree(s, event);
+  if (event->kind == NEAP_EVENT_SETTINGS_REQUEST) {
+    settings_agree(s, &event->settings_request);
     settings_clock(s);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_RESET) say_again(s, event->peer);
+  if (event->kind == NEAP_EVENT_CONNECTION_RESET) say_again(s, event->connection_reset.peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
   pass_view(layer, event);
   settings_lead_view(s);

@@ -142,7 +142,7 @@ void settings_adopt(struct settings *s, const struct table *table);
 
 /* ---- member.c ---- */
 
-void settings_agree(struct settings *s, struct neap_event *event);
+void settings_agree(struct settings *s, struct neap_settings_request_event *event);
 /* An own change ended. */
 struct ended {
   uint32_t ticket;

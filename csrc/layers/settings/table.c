@@ -266,9 +266,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);
   s->adopted++;
-  struct neap_event event = {.kind = NEAP_EVENT_SETTINGS,
-    .number = table->epoch,
-    .place = table->creator,
-    .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)};
-  neap_event_up(&s->layer, &event);
+  neap_event_up(
+    &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,
+                 .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)));
 }

@@ -25,15 +25,14 @@ static void next(struct state_transfer *s);
 
 static void hold(struct state_transfer *s, struct neap_digest *digest)
 {
-  struct neap_event event = {
-    .kind = NEAP_EVENT_HOLD, .number = s->hold, .digest = neap_digest_ref(digest)};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(hold, .hold_id = s->hold, .digest = neap_digest_ref(digest)));
 }
 
 static void release(struct state_transfer *s)
 {
   if (!s->hold) return;
-  struct neap_event event = {.kind = NEAP_EVENT_RELEASE, .number = s->hold};
+  struct neap_event event = NEAP_EVENT(release, .hold_id = s->hold);
   s->hold = 0;
   neap_timer_stop(&s->patience);
   neap_event_down(&s->layer, &event);
@@ -43,7 +42,7 @@ static void release(struct state_transfer *s)
 
 static void barrier_open(struct state_transfer *s)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_BARRIER_OPEN, .number = s->give_ticket};
+  struct neap_event event = NEAP_EVENT(open_barrier, .barrier_id = s->give_ticket);
   if (s->now.mode == STATE_BARRIER) neap_event_down(&s->layer, &event);
 }
 
@@ -76,7 +75,7 @@ void state_give_stop(struct state_transfer *s)
   if (!s->give) return;
   if (s->give == GIVE_CLOSING || s->give == GIVE_TOLD) barrier_open(s);
   if (s->give == GIVE_TOLD || s->give == GIVE_READING)
-    state_tell(s, (struct neap_event){.number = NEAP_STATE_UNWANTED, .ticket = s->give_ticket});
+    state_tell(s, NEAP_EVENT(state_stop, .request_id = s->give_ticket));
   over(s);
 }
 
@@ -119,8 +118,7 @@ static void told(struct state_transfer *s)
   hold(s, NULL);
   neap_timer_start(&s->layer, &s->patience, s->hold_timeout);
   state_tell(
-    s, (struct neap_event){
-         .number = NEAP_STATE_ASKED, .ticket = s->give_ticket, .peer = neap_peer_ref(s->now.peer)});
+    s, NEAP_EVENT(state_request, .request_id = s->give_ticket, .peer = neap_peer_ref(s->now.peer)));
 }
 
 static void start(struct state_transfer *s)
@@ -132,12 +130,9 @@ static void start(struct state_transfer *s)
     s->give = GIVE_VIEW;
   } else if (s->now.mode == STATE_BARRIER) {
     s->give = GIVE_CLOSING;
-    struct neap_event event = {.kind = NEAP_EVENT_BARRIER_CLOSE,
-      .number = s->give_ticket,
-      .peer = neap_peer_ref(s->now.peer),
-      .time = s->drain_timeout,
-      .flag = true};
-    neap_query_down(&s->layer, &event);
+    neap_query_down(&s->layer,
+      &NEAP_EVENT(close_barrier, .barrier_id = s->give_ticket, .peer = neap_peer_ref(s->now.peer),
+        .timeout = s->drain_timeout, .suspend_delivery = true));
   } else {
     told(s);
   }
@@ -267,8 +262,7 @@ static void begin(struct state_transfer *s, struct neap_digest *digest)
   s->give = GIVE_READING;
   barrier_open(s);
   s->allowed = s->ahead = s->window_bytes;
-  state_tell(s,
-    (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
+  state_tell(s, NEAP_EVENT(state_credit, .request_id = s->give_ticket, .max_bytes = s->allowed));
 }
 
 /* Of members that left since reading began nobody knows how much is in the state: perhaps all. */
@@ -288,7 +282,7 @@ static void was_read(struct state_transfer *s, const struct neap_digest *seen)
   s->given_digest = perhaps;
 }
 
-static void write_part(struct state_transfer *s, struct neap_event *event)
+static void write_part(struct state_transfer *s, struct neap_state_write_event *event)
 {
   struct neap_msg *m = event->msg;
   event->msg = NULL;
@@ -296,7 +290,7 @@ static void write_part(struct state_transfer *s, struct neap_event *event)
   m->flags = NEAP_NO_FC | NEAP_SKIP_BARRIER;
   m->marks |= NEAP_INTERNAL;
   *neap_state_ext_hdr_put(m, &s->layer) = (struct neap_state_ext_hdr){
-    .type = NEAP_STATE_PART, .number = s->now.number, .total = event->time};
+    .type = NEAP_STATE_PART, .number = s->now.number, .total = event->total_bytes};
   s->sent += m->len;
   s->bytes_sent += m->len;
   neap_pass_down_msg(&s->layer, m);
@@ -316,18 +310,18 @@ static void end(struct state_transfer *s)
 /* What the application's driver does. */
 void state_give_do(struct state_transfer *s, struct neap_event *event)
 {
-  if (!s->give || event->ticket != s->give_ticket) return;
-  if (event->number == NEAP_STATE_READ && s->give == GIVE_TOLD) {
-    begin(s, event->digest);
-  } else if (event->number == NEAP_STATE_REFUSE) {
-    give_up(s, NEAP_REFUSED, event->text);
+  if (!s->give || neap_event_key(event) != s->give_ticket) return;
+  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && s->give == GIVE_TOLD) {
+    begin(s, event->state_read_begin.digest);
+  } else if (event->kind == NEAP_EVENT_STATE_REFUSE) {
+    give_up(s, NEAP_REFUSED, event->state_refuse.reason);
   } else if (s->give != GIVE_READING) {
     return;
-  } else if (event->number == NEAP_STATE_WAS_READ) {
-    if (event->digest) was_read(s, event->digest);
-  } else if (event->number == NEAP_STATE_WRITE) {
-    write_part(s, event);
-  } else if (event->number == NEAP_STATE_DONE) {
+  } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
+    if (event->state_read_end.digest) was_read(s, event->state_read_end.digest);
+  } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
+    write_part(s, &event->state_write);
+  } else if (event->kind == NEAP_EVENT_STATE_WRITE_END) {
     end(s);
   }
 }
@@ -350,7 +344,6 @@ void state_give_msg(
     if (head->bytes > s->sent || head->bytes + s->ahead <= s->allowed) return;
     s->allowed = head->bytes + s->ahead;
     neap_timer_stop(&s->stall);
-    state_tell(s,
-      (struct neap_event){.number = NEAP_STATE_ROOM, .ticket = s->give_ticket, .time = s->allowed});
+    state_tell(s, NEAP_EVENT(state_credit, .request_id = s->give_ticket, .max_bytes = s->allowed));
   }
 }

@@ -31,8 +31,7 @@ static void ask(struct state_transfer *s);
 static void barrier_open(struct state_transfer *s)
 {
   if (s->fetch_mode != STATE_BARRIER || s->step < FETCH_CLOSING) return;
-  struct neap_event event = {.kind = NEAP_EVENT_BARRIER_OPEN, .number = STATE_TAKER | s->number};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(&s->layer, &NEAP_EVENT(open_barrier, .barrier_id = STATE_TAKER | s->number));
 }
 
 static void clear(struct state_transfer *s)
@@ -60,8 +59,8 @@ static void break_off(struct state_transfer *s, const char *why)
 {
   if (s->provider && neap_in_view(s->layer.view, s->provider)) say_over(s, s->provider, s->number);
   if (s->begun) {
-    struct neap_event told = {.number = NEAP_STATE_BROKEN, .ticket = s->ticket};
-    snprintf(told.text, sizeof told.text, "%s", why);
+    struct neap_event told = NEAP_EVENT(state_aborted, .request_id = s->ticket);
+    snprintf(told.state_aborted.reason, sizeof told.state_aborted.reason, "%s", why);
     s->aborts++;
     state_tell(s, told);
   }
@@ -72,8 +71,8 @@ static void break_off(struct state_transfer *s, const char *why)
 
 static void fail(struct state_transfer *s, int code, const char *why)
 {
-  struct neap_event told = {.number = NEAP_STATE_FAILED, .ticket = s->ticket, .code = code};
-  snprintf(told.text, sizeof told.text, "%s", why);
+  struct neap_event told = NEAP_EVENT(state_failed, .request_id = s->ticket, .code = code);
+  snprintf(told.state_failed.reason, sizeof told.state_failed.reason, "%s", why);
   if (state_taking(s)) break_off(s, why);
   state_tell(s, told);
 }
@@ -151,7 +150,7 @@ void state_silence_fire(struct neap_layer *layer, struct neap_timer *timer)
     s->provider->name);
 }
 
-void state_get(struct state_transfer *s, const struct neap_event *event)
+void state_get(struct state_transfer *s, const struct neap_get_state_event *event)
 {
   const char *why = state_taking(s)  ? "a state is on its way already"
                     : s->give        ? "this member gives a state right now"
@@ -159,13 +158,13 @@ void state_get(struct state_transfer *s, const struct neap_event *event)
                     : event->peer && !event->peer->generation ? "it is not a Neap member"
                                                               : NULL;
   if (why) {
-    struct neap_event told = {
-      .number = NEAP_STATE_FAILED, .ticket = event->ticket, .code = NEAP_REFUSED};
-    snprintf(told.text, sizeof told.text, "%s", why);
+    struct neap_event told =
+      NEAP_EVENT(state_failed, .request_id = event->request_id, .code = NEAP_REFUSED);
+    snprintf(told.state_failed.reason, sizeof told.state_failed.reason, "%s", why);
     state_tell(s, told);
     return;
   }
-  s->ticket = event->ticket;
+  s->ticket = event->request_id;
   s->chosen = event->peer != NULL;
   s->breaks = 0;
   forgive(s);
@@ -187,9 +186,8 @@ static void rewind_streams(struct state_transfer *s)
 {
   s->step = FETCH_REWIND;
   s->replays = true;
-  struct neap_event event = {
-    .kind = NEAP_EVENT_DIGEST_OVERWRITE, .digest = neap_digest_ref(s->sure), .flag = true};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->sure), .replay = true));
 }
 
 /* The digest is here, and perhaps its view: what stands between it and the streams? */
@@ -200,15 +198,11 @@ static void go_on(struct state_transfer *s)
     start_over(s, "the view changed", NEAP_RESET);
   } else if (mine < s->provider_view) {
     s->step = FETCH_VIEW;
-    struct neap_event event = {.kind = NEAP_EVENT_VIEW_WANTED, .peer = neap_peer_ref(s->provider)};
-    neap_event_down(&s->layer, &event);
+    neap_event_down(&s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->provider)));
   } else if (s->fetch_mode == STATE_BARRIER) {
     s->step = FETCH_CLOSING;
-    struct neap_event event = {.kind = NEAP_EVENT_BARRIER_CLOSE,
-      .number = STATE_TAKER | s->number,
-      .peer = neap_peer_ref(s->provider),
-      .time = s->drain_timeout};
-    neap_query_down(&s->layer, &event);
+    neap_query_down(&s->layer, &NEAP_EVENT(close_barrier, .barrier_id = STATE_TAKER | s->number,
+                                 .peer = neap_peer_ref(s->provider), .timeout = s->drain_timeout));
   } else {
     rewind_streams(s);
   }
@@ -249,8 +243,8 @@ static void piece(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr *head = neap_state_ext_hdr_get(m, &s->layer);
   s->bytes_received += m->len;
-  state_tell(s, (struct neap_event){
-                  .number = NEAP_STATE_PIECE, .ticket = s->ticket, .time = head->total, .msg = m});
+  state_tell(
+    s, NEAP_EVENT(state_chunk, .request_id = s->ticket, .total_bytes = head->total, .msg = m));
 }
 
 /* Is all there?  Then it is the application's turn. */
@@ -260,8 +254,7 @@ static void whole(struct state_transfer *s)
   if (!s->stored) return;
   s->step = FETCH_SETTING;
   state_tell(
-    s, (struct neap_event){
-         .number = NEAP_STATE_WHOLE, .ticket = s->ticket, .digest = neap_digest_ref(s->perhaps)});
+    s, NEAP_EVENT(state_end, .request_id = s->ticket, .digest = neap_digest_ref(s->perhaps)));
 }
 
 void state_fetch_rewound(struct state_transfer *s)
@@ -274,10 +267,8 @@ void state_fetch_rewound(struct state_transfer *s)
   }
   s->rewound = s->begun = true;
   s->step = FETCH_READING;
-  state_tell(s, (struct neap_event){.number = NEAP_STATE_BEGIN,
-                  .ticket = s->ticket,
-                  .peer = neap_peer_ref(s->provider),
-                  .digest = neap_digest_ref(s->sure)});
+  state_tell(s, NEAP_EVENT(state_begin, .request_id = s->ticket, .peer = neap_peer_ref(s->provider),
+                  .digest = neap_digest_ref(s->sure)));
   while ((m = neap_batch_pop(&s->parts))) piece(s, m);
   whole(s);
 }
@@ -303,10 +294,10 @@ void state_ready(struct state_transfer *s, uint32_t ticket)
   whole(s);
 }
 
-void state_took(struct state_transfer *s, const struct neap_event *event)
+void state_took(struct state_transfer *s, const struct neap_state_consumed_event *event)
 {
-  if (!s->begun || event->ticket != s->ticket || event->time <= s->taken) return;
-  s->taken = event->time;
+  if (!s->begun || event->request_id != s->ticket || event->bytes <= s->taken) return;
+  s->taken = event->bytes;
   neap_pass_down_msg(
     &s->layer, state_message(s, s->provider,
                  (struct neap_state_ext_hdr){
@@ -319,9 +310,8 @@ void state_set(struct state_transfer *s, uint32_t ticket)
   s->states_received++;
   state_commit(s);
   barrier_open(s);
-  struct neap_event event = {
-    .kind = NEAP_EVENT_VIEW_WANTED, .peer = neap_peer_ref(s->layer.view->members[0])};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->layer.view->members[0])));
   clear(s);
 }
 
@@ -489,8 +479,8 @@ static void push_back(struct state_transfer *s, bool full)
   if (s->full == full) return;
   s->full = full;
   s->backpressure_events += full;
-  struct neap_event event = {
-    .kind = full ? NEAP_EVENT_HOLD : NEAP_EVENT_RELEASE, .number = STATE_PUSH};
+  struct neap_event event =
+    full ? NEAP_EVENT(hold, .hold_id = STATE_PUSH) : NEAP_EVENT(release, .hold_id = STATE_PUSH);
   neap_event_down(&s->layer, &event);
 }
 
@@ -556,14 +546,12 @@ void state_commit(struct state_transfer *s)
 {
   learn(s);
   let_go(s);
-  struct neap_event event = {.kind = NEAP_EVENT_DIGEST_COMMIT};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
 }
 
 void state_abort(struct state_transfer *s)
 {
   s->aborted = true;
   let_go(s);
-  struct neap_event event = {.kind = NEAP_EVENT_DIGEST_ABORT};
-  neap_event_down(&s->layer, &event);
+  neap_event_down(&s->layer, &NEAP_EVENT(abort_digest));
 }

@@ -109,7 +109,6 @@ static const struct neap_attr state_transfer_attrs[] = {
 
 void state_tell(struct state_transfer *s, struct neap_event event)
 {
-  event.kind = NEAP_EVENT_STATE_TOLD;
   neap_event_up(&s->layer, &event);
 }
 
@@ -227,23 +226,6 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
   update(s);
 }
 
-/* Words from above. */
-static void state_do(struct state_transfer *s, struct neap_event *event)
-{
-  if (event->number == NEAP_STATE_GET)
-    state_get(s, event);
-  else if (event->number == NEAP_STATE_DROP)
-    state_drop(s, event->ticket);
-  else if (event->number == NEAP_STATE_READY)
-    state_ready(s, event->ticket);
-  else if (event->number == NEAP_STATE_TOOK)
-    state_took(s, event);
-  else if (event->number == NEAP_STATE_SET)
-    state_set(s, event->ticket);
-  else
-    state_give_do(s, event);
-}
-
 static void closed(struct state_transfer *s, uint64_t number, int code)
 {
   if (number == (STATE_TAKER | s->number)) state_fetch_closed(s, code);
@@ -256,38 +238,58 @@ static enum neap_verdict state_transfer_event(
   struct state_transfer *s = (struct state_transfer *)layer;
   enum neap_verdict verdict = NEAP_STOP;
   switch (event->kind) {
-  case NEAP_EVENT_STATE_DO:
-    state_do(s, event);
+  case NEAP_EVENT_GET_STATE:
+    state_get(s, &event->get_state);
+    break;
+  case NEAP_EVENT_STATE_CANCEL:
+    state_drop(s, event->state_cancel.request_id);
+    break;
+  case NEAP_EVENT_STATE_READY:
+    state_ready(s, event->state_ready.request_id);
+    break;
+  case NEAP_EVENT_STATE_CONSUMED:
+    state_took(s, &event->state_consumed);
+    break;
+  case NEAP_EVENT_STATE_INSTALLED:
+    state_set(s, event->state_installed.request_id);
+    break;
+  case NEAP_EVENT_STATE_READ_BEGIN:
+  case NEAP_EVENT_STATE_READ_END:
+  case NEAP_EVENT_STATE_WRITE:
+  case NEAP_EVENT_STATE_WRITE_END:
+  case NEAP_EVENT_STATE_REFUSE:
+    state_give_do(s, event);
     break;
   case NEAP_EVENT_VIEW:
     if (up) state_fetch_view(s);
     if (up) state_give_view(s);
     verdict = NEAP_PASS;
     break;
-  case NEAP_EVENT_RESET:
-    if (!neap_in_view(layer->view, event->peer)) return NEAP_PASS;
-    state_fetch_reset(s, event->peer);
-    state_give_reset(s, event->peer);
+  case NEAP_EVENT_CONNECTION_RESET:
+    if (!neap_in_view(layer->view, event->connection_reset.peer)) return NEAP_PASS;
+    state_fetch_reset(s, event->connection_reset.peer);
+    state_give_reset(s, event->connection_reset.peer);
     verdict = NEAP_PASS;
     break;
-  case NEAP_EVENT_BEGUN:
-    state_fetch_begun(s, event->peer);
+  case NEAP_EVENT_CONNECTION_OPENED:
+    state_fetch_begun(s, event->connection_opened.peer);
     verdict = NEAP_PASS;
     break;
-  case NEAP_EVENT_REWOUND:
+  case NEAP_EVENT_REPLAY_BEGIN:
     state_fetch_rewound(s);
     break;
   case NEAP_EVENT_REPLAY_END:
     s->replays = s->aborted = false;
     break;
-  case NEAP_EVENT_DIGEST_STORED:
-    state_fetch_stored(s, event->code);
+  case NEAP_EVENT_REPLAY_CAUGHT_UP:
+    state_fetch_stored(s, event->replay_caught_up.code);
     break;
-  case NEAP_EVENT_BARRIER_CLOSE:
-    if (event->none || event->code < 0) closed(s, event->number, NEAP_REFUSED);
+  case NEAP_EVENT_CLOSE_BARRIER:
+    if (event->unhandled || event->close_barrier.code < 0)
+      closed(s, event->close_barrier.barrier_id, NEAP_REFUSED);
     break;
   case NEAP_EVENT_BARRIER_CLOSED:
-    closed(s, event->number, event->code);
+    closed(s, event->barrier_closed.barrier_id, event->barrier_closed.code);
     break;
   default: /* Not ours. */
     return NEAP_PASS;

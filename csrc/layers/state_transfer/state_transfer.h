@@ -139,10 +139,10 @@ void state_commit(struct state_transfer *s);
 void state_abort(struct state_transfer *s);
 
 /* fetch.c */
-void state_get(struct state_transfer *s, const struct neap_event *event);
+void state_get(struct state_transfer *s, const struct neap_get_state_event *event);
 void state_drop(struct state_transfer *s, uint32_t ticket);
 void state_ready(struct state_transfer *s, uint32_t ticket);
-void state_took(struct state_transfer *s, const struct neap_event *event);
+void state_took(struct state_transfer *s, const struct neap_state_consumed_event *event);
 void state_set(struct state_transfer *s, uint32_t ticket);
 void state_fetch_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);

@@ -47,7 +47,7 @@ struct neap_place *neap_transport_place(struct neap_transport *t, struct neap_pe
     return p;
   }
   if (!p->asked || now - p->asked >= t->ask_pause) {
-    struct neap_event event = {.kind = NEAP_EVENT_LOCATE, .peer = neap_peer_ref(to)};
+    struct neap_event event = NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(to));
     p->asked = now;
     t->address_lookups++;
     neap_event_up(&t->layer, &event);
@@ -94,14 +94,15 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_PLACE) {
-    if (!event->peer->self) learn(t, event->peer, &event->place);
+  if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
+    if (!event->add_physical_addr.peer->self)
+      learn(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
     while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       forget_oldest(t);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_SELF_PLACE && event->query) {
-    event->place = t->place;
+  if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->query) {
+    event->get_physical_addr.addr = t->place;
     return NEAP_ANSWER;
   }
   return NEAP_PASS;

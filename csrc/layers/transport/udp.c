@@ -256,9 +256,10 @@ static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *
 {
   struct udp *u = (struct udp *)layer;
   const struct neap_world_class *world = neap_world_of(layer)->class;
-  if (up || event->kind != NEAP_EVENT_VACANT) return neap_transport_event(layer, event, up);
-  const struct neap_place *p = neap_peer_state_find(layer, event->peer);
-  event->flag = world->port_vacant && p && p->known && world->port_vacant(u->port, &p->at);
+  if (up || event->kind != NEAP_EVENT_PROBE_PORT) return neap_transport_event(layer, event, up);
+  const struct neap_place *p = neap_peer_state_find(layer, event->probe_port.peer);
+  event->probe_port.is_closed =
+    world->port_vacant && p && p->known && world->port_vacant(u->port, &p->at);
   return NEAP_ANSWER;
 }
 

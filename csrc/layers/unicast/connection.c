@@ -112,8 +112,7 @@ void neap_unicast_close_out(struct unicast *u, struct peer *p, bool tell)
   }
   if (lost) {
     u->resets++;
-    neap_event_up(
-      &u->layer, &(struct neap_event){.kind = NEAP_EVENT_RESET, .peer = neap_peer_ref(p->peer)});
+    neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
   }
   neap_unicast_publish(u, p);
   neap_unicast_follow(u);
@@ -201,8 +200,7 @@ void neap_unicast_begin(
     fresh = true;
     open_in(u, p, &start);
     neap_pass_up(&u->layer, up);
-    neap_event_up(
-      &u->layer, &(struct neap_event){.kind = NEAP_EVENT_BEGUN, .peer = neap_peer_ref(p->peer)});
+    neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
   }
   neap_unicast_adopt(u, p, start.epoch, start.mode);
   /* A sender in nak mode wants to be sure that somebody is there. */

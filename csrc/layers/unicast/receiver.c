@@ -13,13 +13,9 @@ static void tell_stored(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, bool all, bool fresh)
 {
   m->refs++;
-  neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_STORED,
-                             .msg = m,
-                             .peer = neap_peer_ref(p->peer),
-                             .number = seqno,
-                             .code = p->in.base,
-                             .flag = all,
-                             .fresh = fresh});
+  neap_event_up(
+    &u->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(p->peer), .seqno = seqno,
+                 .conn_id = p->in.base, .in_order = all, .is_new = fresh));
 }
 
 /* ---- messages ---- */

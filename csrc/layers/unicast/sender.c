@@ -46,11 +46,8 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
 static void tell_sent(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
   m->refs++;
-  neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_SENT,
-                             .msg = m,
-                             .peer = neap_peer_ref(p->peer),
-                             .number = seqno,
-                             .code = p->out.base});
+  neap_event_up(&u->layer, &NEAP_EVENT(sent, .msg = m, .peer = neap_peer_ref(p->peer),
+                             .seqno = seqno, .conn_id = p->out.base));
 }
 
 /* Keeps it under the next number. */
@@ -107,13 +104,9 @@ void neap_unicast_loop(struct unicast *u, struct peer *p, struct neap_msg *m, st
   neap_receipt_attach(p->in.run, copy, seqno);
   if (neap_tagged(m)) {
     m->refs++;
-    neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_STORED,
-                               .msg = m,
-                               .peer = neap_peer_ref(p->peer),
-                               .number = seqno,
-                               .code = p->out.base,
-                               .flag = true,
-                               .fresh = true});
+    neap_event_up(
+      &u->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(p->peer), .seqno = seqno,
+                   .conn_id = p->out.base, .in_order = true, .is_new = true));
   }
   neap_batch_push(up, copy);
 }

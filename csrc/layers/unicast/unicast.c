@@ -230,22 +230,23 @@ static bool behind(const struct peer *p)
   return p->peer && p->member && p->out.open && p->out.turn;
 }
 
-static struct neap_found *missing(const struct unicast *u)
+static struct neap_member_list *missing(const struct unicast *u)
 {
   const struct neap_view *view = u->layer.view;
-  struct neap_found *found = neap_found_new(view ? view->count : 0);
+  struct neap_member_list *found = neap_member_list_new(view ? view->count : 0);
   const struct peer *p;
   neap_each_peer (&u->layer, p) {
     if (!behind(p)) continue;
-    neap_found_add(found, (struct neap_found_row){.peer = neap_peer_ref(p->peer)});
+    neap_member_list_add(found, (struct neap_member_info){.peer = neap_peer_ref(p->peer)});
   }
   return found;
 }
 
 static void settle(struct unicast *u, int code)
 {
-  struct neap_event event = {.kind = NEAP_EVENT_SETTLED, .code = code, .found = missing(u)};
-  snprintf(event.text, sizeof event.text, "%.64s.retransmission", u->layer.name);
+  struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = missing(u));
+  snprintf(event.reconfig_done.attribute, sizeof event.reconfig_done.attribute,
+    "%.64s.retransmission", u->layer.name);
   u->waited = false;
   u->mode_changes_completed++;
   neap_timer_stop(&u->mode_timer);
@@ -300,9 +301,8 @@ void neap_unicast_toggle(struct unicast *u, struct peer *p, enum neap_uni_mode m
     o->pause = 0;
     neap_unicast_watch_tail(u, p);
   }
-  neap_event_up(&u->layer, &(struct neap_event){.kind = NEAP_EVENT_MODE_CHANGED,
-                             .peer = neap_peer_ref(p->peer),
-                             .flag = mode == NEAP_UNI_ACK_MODE});
+  neap_event_up(&u->layer, &NEAP_EVENT(xmit_mode_changed, .peer = neap_peer_ref(p->peer),
+                             .uses_acks = mode == NEAP_UNI_ACK_MODE));
 }
 
 void neap_unicast_toggle_all(struct unicast *u)
@@ -794,15 +794,16 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
   if (event->kind == NEAP_EVENT_VIEW) {
     neap_unicast_view(u);
   } else if (event->kind == NEAP_EVENT_APPLIED) {
-    struct peer *p = neap_unicast_peer(u, event->peer);
-    if (event->peer->self) {
+    struct peer *p = neap_unicast_peer(u, event->applied.peer);
+    if (event->applied.peer->self) {
       neap_unicast_purge(u, p, p->in.run->applied);
       neap_unicast_publish(u, p);
     } else {
       neap_unicast_applied(u, p);
     }
-  } else if (event->kind == NEAP_EVENT_TAIL && event->peer) {
-    event->flag = neap_unicast_mode(neap_unicast_peer(u, event->peer)) == NEAP_UNI_ACK_MODE;
+  } else if (event->kind == NEAP_EVENT_GET_XMIT_MODE && event->get_xmit_mode.peer) {
+    event->get_xmit_mode.uses_acks =
+      neap_unicast_mode(neap_unicast_peer(u, event->get_xmit_mode.peer)) == NEAP_UNI_ACK_MODE;
     return NEAP_ANSWER;
   }
   return NEAP_PASS;

@@ -17,6 +17,7 @@ local aliases = require "neap.base.aliases"
 local changes = require "neap.channel.reconfig"
 local State = require "neap.channel.state"
 local core = require "neap.core"
+local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
@@ -27,11 +28,6 @@ local view_of = require "neap.runtime.view"
 
 local Channel = {}
 
-local NOTE = {
-  VIEW = 0, FAILED = 1, LEFT = 2, CLOSED = 3, ACKED = 4, DONE = 5, SETTLED = 6, TROUBLE = 7,
-  ROOM = 8, REJOIN = 9, AGREED = 10, STATE = 11, DRAIN = 12, THAW = 13,
-  ORDER = 14, DECISION = 15, RESET = 16,
-}
 
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
@@ -271,16 +267,17 @@ local function learn_peers(channel, pointer)
   end
 end
 
-local notes = {}
+-- By event name: function(channel, payload, event). A handler returns true if it keeps the event.
+local on_event = {}
 
-notes[NOTE.VIEW] = function(channel, note)
+function on_event.view(channel, payload, event)
   local inside = channel[PRIVATE]
-  inside.view = view_of(note.view)
-  learn_peers(channel, note.view)
-  C.neap_bind_view_keep(inside.pointer, note)
+  inside.view = view_of(payload.view)
+  learn_peers(channel, payload.view)
+  C.neap_bind_view_keep(inside.pointer, event)
   -- Its own address in this view: the stack may have started over since the view rose.
-  for index = 1, note.view.count do
-    local peer = note.view.members[index - 1]
+  for index = 1, payload.view.count do
+    local peer = payload.view.members[index - 1]
     if peer.self then channel.address = message.address(peer) end
   end
   wake_all(inside.joiners, true)
@@ -292,48 +289,49 @@ notes[NOTE.VIEW] = function(channel, note)
   return true
 end
 
-notes[NOTE.FAILED] = function(channel, note)
+function on_event.connect_failed(channel, payload)
   local inside = channel[PRIVATE]
-  inside.failure = { code_text(note.code), ffi.string(note.text) }
+  inside.failure = { code_text(payload.code), ffi.string(payload.reason) }
   wake_all(inside.joiners, nil, inside.failure[1], inside.failure[2])
 end
 
-notes[NOTE.LEFT] = function(channel)
+function on_event.disconnected(channel)
   wake_all(channel[PRIVATE].leavers, true)
 end
 
-notes[NOTE.CLOSED] = function(channel)
+function on_event.closed(channel)
   Channel.shut(channel)
 end
 
-notes[NOTE.ACKED] = function(channel, note)
-  local handle = channel[PRIVATE].tickets[note.ticket]
-  if handle then handle:on_acked(message.name(note.peer), tonumber(note.time)) end
+function on_event.rsvp_ack(channel, payload)
+  local handle = channel[PRIVATE].tickets[payload.request_id]
+  if handle then handle:on_acked(message.name(payload.peer), tonumber(payload.elapsed)) end
 end
 
-notes[NOTE.DONE] = function(channel, note)
+function on_event.rsvp_done(channel, payload)
   local tickets = channel[PRIVATE].tickets
-  local handle = tickets[note.ticket]
-  tickets[note.ticket] = nil
+  local handle = tickets[payload.request_id]
+  tickets[payload.request_id] = nil
   if not handle then return end
-  handle:on_done(note.code, Handle.found(note.found))
+  handle:on_done(payload.code, Handle.found(payload.members))
   if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
     channel[PRIVATE].sending:warn_no_handler "a synchronous send timed out"
   end
 end
 
-notes[NOTE.SETTLED] = function(channel, note)
-  changes.settled(channel, ffi.string(note.text), note.code, Handle.found(note.found))
+function on_event.reconfig_done(channel, payload)
+  changes.settled(channel, ffi.string(payload.attribute), payload.code,
+    Handle.found(payload.missing))
 end
 
-notes[NOTE.AGREED] = function(channel, note)
-  changes.agreed(channel, note)
+function on_event.settings_done(channel, payload)
+  changes.agreed(channel, payload)
 end
 
-notes[NOTE.TROUBLE] = function(channel, note)
+function on_event.warning(channel, payload)
   local inside = channel[PRIVATE]
-  local warning = { text = ffi.string(note.text) }
-  if note.peer ~= nil then warning.peer = message.name(note.peer) end
+  local warning = { text = ffi.string(payload.text) }
+  if payload.peer ~= nil then warning.peer = message.name(payload.peer) end
   inside.last_warning = warning
   if inside.world.collector then inside.world.collector:warning(channel, warning.text) end
   if inside.world.repl_server then inside.world.repl_server:warning(channel, warning.text) end
@@ -342,48 +340,48 @@ notes[NOTE.TROUBLE] = function(channel, note)
 end
 
 -- Who is in the group, and why.
-notes[NOTE.DECISION] = function(channel, note)
+function on_event.decision(channel, payload)
   local inside = channel[PRIVATE]
   local handler = inside.handlers.decision
   if not handler then return end
-  local decision = { text = ffi.string(note.text), peer = message.name(note.peer) }
+  local decision = { text = ffi.string(payload.text), peer = message.name(payload.peer) }
   inside.world:start(function() inside.receiving:call(handler, decision) end)
 end
 
-notes[NOTE.ORDER] = function(channel, note)
+function on_event.order_view(channel, payload)
   local inside = channel[PRIVATE]
   local handler = inside.handlers.membership
   if not handler then return end -- C has been told that there is none.
-  local places = policy.answer(note, handler, function(text) inside.receiving:report(text) end)
-  local number = tonumber(note.number)
+  local places = policy.answer(payload, handler, function(text) inside.receiving:report(text) end)
+  local number = tonumber(payload.proposal_id)
   if inside.world.tracks_input then
     inside.world:input { "ordered", inside.label, number, places }
   end
   policy.order(inside.pointer, number, places)
 end
 
-notes[NOTE.ROOM] = function(channel, note)
-  channel[PRIVATE].sending:on_room(note.peer)
+function on_event.writable(channel, payload)
+  channel[PRIVATE].sending:on_room(payload.peer)
 end
 
-notes[NOTE.RESET] = function(channel, note)
-  if note.peer ~= nil then channel[PRIVATE].calls:on_reset(message.address(note.peer)) end
+function on_event.connection_reset(channel, payload)
+  if payload.peer ~= nil then channel[PRIVATE].calls:on_reset(message.address(payload.peer)) end
 end
 
-notes[NOTE.STATE] = function(channel, note)
-  channel[PRIVATE].state:on_note(note)
+for _, name in ipairs(State.EVENTS) do
+  on_event[name] = function(channel, payload) channel[PRIVATE].state:on_event(name, payload) end
 end
 
-notes[NOTE.DRAIN] = function(channel, note)
-  channel[PRIVATE].state:on_drain(note.number)
+function on_event.drain(channel, payload)
+  channel[PRIVATE].state:on_drain(payload.barrier_id)
 end
 
-notes[NOTE.THAW] = function(channel)
+function on_event.resume_delivery(channel)
   channel[PRIVATE].receiving:deliver_waiting()
 end
 
 -- Excluded: the stack starts over under a new address, and so do the senders' workers.
-notes[NOTE.REJOIN] = function(channel)
+function on_event.rejoin(channel)
   channel[PRIVATE].receiving:retire()
   C.neap_bind_view_keep(channel[PRIVATE].pointer, nil)
   channel[PRIVATE].peers, channel[PRIVATE].by_address = {}, {}
@@ -398,9 +396,10 @@ function Channel:on_messages(slot)
   self[PRIVATE].receiving:on_messages(slot)
 end
 
-function Channel:on_note(note)
-  local kept = notes[note.kind](self, note)
-  if not kept then C.neap_bind_note_free(note) end
+function Channel:on_event(event)
+  local payload, definition = events.payload(event)
+  local kept = on_event[definition.name](self, payload, event)
+  if not kept then C.neap_bind_free_event(event) end
 end
 
 -- A layer in Lua raised: the stack stands still, so that one can look at it.  Nobody waits for it

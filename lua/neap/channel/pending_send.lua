@@ -5,8 +5,6 @@ local quantity = require "neap.base.quantity"
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 
-local LEFT, SPLIT, BY_OWN_SETTING = 1, 2, 4
-
 --- The details of a finished synchronous send. All lists contain member names.
 ---@class neap.SendResult
 ---@field left string[] Targets that left the view before they acknowledged.
@@ -38,12 +36,12 @@ function Handle.found(found)
   local outcomes = {}
   if found == nil then return outcomes end
   for index = 1, found.count do
-    local outcome = found.rows[index - 1]
+    local outcome = found.entries[index - 1]
     outcomes[index] = {
       name = message.name(outcome.peer),
-      left = bit.band(outcome.bits, LEFT) ~= 0,
-      split = bit.band(outcome.bits, SPLIT) ~= 0,
-      by_own_setting = bit.band(outcome.bits, BY_OWN_SETTING) ~= 0,
+      left = outcome.left,
+      split = outcome.split,
+      by_own_setting = outcome.ignored_ack_on,
     }
   end
   return outcomes

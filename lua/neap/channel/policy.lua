@@ -57,8 +57,8 @@ end
 ---@param handler function the policy
 ---@param report function called with a message if the policy raises or its result is invalid
 ---@return integer[] ranks empty for the default order
-function policy.answer(note, handler, report)
-  local change = view_of(note.view)
+function policy.answer(payload, handler, report)
+  local change = view_of(payload.view)
   local members, addresses = {}, {} -- Copies, because the handler may modify `change`.
   for index = 1, #change.members do
     members[index], addresses[index] = change.members[index], change.addresses[index]

@@ -319,13 +319,13 @@ local function finish(channel, asked, code, epoch, text)
 end
 
 --- Completes a group-wide change with the result that the settings layer reported.
-function changes.agreed(channel, note)
+function changes.agreed(channel, payload)
   local asked = inside_of(channel).asked
-  local one = asked[note.ticket]
-  asked[note.ticket] = nil
-  local m = note.msg
+  local one = asked[payload.request_id]
+  asked[payload.request_id] = nil
+  local m = payload.detail
   local text = m ~= nil and m.len > 0 and ffi.string(m.body, m.len) or ""
-  if one then finish(channel, one, note.code, tonumber(note.number), text) end
+  if one then finish(channel, one, payload.code, tonumber(payload.epoch), text) end
 end
 
 --- Fails all pending changes, because the stack has closed or restarted.

@@ -12,6 +12,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
+local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
 local errors = require "neap.base.errors"
@@ -20,10 +21,9 @@ local quantity = require "neap.base.quantity"
 local State = {}
 State.__index = State
 
--- enum neap_state_word
-local GET, DROP, TOOK, SET, BEGIN, PIECE, WHOLE, BROKEN, FAILED = 1, 2, 3, 4, 5, 6, 7, 8, 9
-local ASKED, READ, WAS_READ, WRITE, DONE, REFUSE, ROOM, UNWANTED = 10, 11, 12, 13, 14, 15, 16, 17
-local READY = 18
+-- The events that the channel passes to State:on_event.
+State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "state_failed",
+  "state_request", "state_credit", "state_stop" }
 local TIMEOUT, REFUSED = -1, -7 -- enum neap_code
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
@@ -33,7 +33,7 @@ function State.new(channel)
   return setmetatable({
     channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world, tickets = 0,
     rows = {}, busy = false, -- what was told of a state, and not worked off yet
-    word = ffi.new "struct neap_state_do",
+    word = ffi.new "struct neap_state_args",
   }, State)
 end
 
@@ -43,16 +43,16 @@ function State.check_handler(handler)
 end
 
 -- Tells C; 0 or a negative code.
-function State:tell(number, ticket, bytes, time, peer)
+function State:tell(name, ticket, bytes, time, peer)
   if self.inside.closed then return REFUSED end
   if self.world.tracks_input then
-    self.world:input { "state", self.inside.label, number, ticket, bytes = bytes,
+    self.world:input { "state", self.inside.label, name, ticket, bytes = bytes,
       time = time and tonumber(time), to = peer and message.address(peer) }
   end
   local word = self.word
-  word.ticket, word.peer, word.time = ticket, peer, time or 0
-  word.bytes, word.len = bytes, bytes and #bytes or 0
-  return C.neap_bind_state(self.inside.pointer, number, word)
+  word.request_id, word.provider, word.total_bytes = ticket, peer, time or 0
+  word.data, word.len = bytes, bytes and #bytes or 0
+  return C.neap_bind_state(self.inside.pointer, events.describe(name).kind, word)
 end
 
 -- ---- giving -------------------------------------------------------------------------------------
@@ -66,7 +66,7 @@ local function write_piece(self, session, piece)
   end
   if session.stopped then return nil, "closed" end
   session.written = session.written + #piece
-  self:tell(WRITE, session.ticket, piece, session.total)
+  self:tell("state_write", session.ticket, piece, session.total)
   return true
 end
 
@@ -100,57 +100,57 @@ end
 
 local function digest(self, word, ticket)
   if self.world.tracks_input then self.world:input { "digest", self.inside.label, word, ticket } end
-  return core.state_digest(self.world.handle, self.inside.id, word, ticket)
+  return core.state_digest(self.world.handle, self.inside.id, events.describe(word).kind, ticket)
 end
 
 local function serve(self, session, handler)
-  if digest(self, READ, session.ticket) < 0 then return end
+  if digest(self, "state_read_begin", session.ticket) < 0 then return end
   local ok, result = xpcall(handler, errors.traceback, out_of(self, session))
   if self.inside.closed or session.stopped then return end
   if not ok then
     self.inside.receiving:report(result)
-    self:tell(REFUSE, session.ticket, "its handler for the state failed")
+    self:tell("state_refuse", session.ticket, "its handler for the state failed")
     return
   end
   if result ~= nil and type(result) ~= "string" then
     self.inside.receiving:report(
       ("a handler for \"state_request\" returns a string, not a %s"):format(type(result)))
-    self:tell(REFUSE, session.ticket, "its handler gave no state")
+    self:tell("state_refuse", session.ticket, "its handler gave no state")
     return
   end
-  digest(self, WAS_READ, session.ticket)
+  digest(self, "state_read_end", session.ticket)
   if result then
     session.total = #result
     write(self, session, result)
   end
-  if not session.stopped then self:tell(DONE, session.ticket) end
+  if not session.stopped then self:tell("state_write_end", session.ticket) end
 end
 
-local function asked(self, note)
+local function asked(self, payload)
   local handler = self.inside.handlers.state_request
   if not handler then
-    self:tell(REFUSE, note.ticket, "it has no handler for \"state_request\"")
+    self:tell("state_refuse", payload.request_id, "it has no handler for \"state_request\"")
     return
   end
   local window = self.channel.state_transfer.window_bytes.bytes
-  local session = { ticket = note.ticket, written = 0, taken = 0, total = 0,
+  local session = { ticket = payload.request_id, written = 0, taken = 0, total = 0,
     room = tonumber(window) }
   self.session = session
   self.world:start(serve, self, session, handler)
 end
 
-local function room(self, note)
+local function room(self, payload)
   local session = self.session
-  if not session or session.ticket ~= note.ticket then return end
-  session.room = tonumber(note.time)
+  if not session or session.ticket ~= payload.request_id then return end
+  session.room = tonumber(payload.max_bytes)
   session.window = session.window or session.room -- The first is told before anything is taken.
   session.taken = session.room - session.window
   if session.waiter then session.waiter.wake(true) end
 end
 
-local function unwanted(self, note)
+local function unwanted(self, payload)
   local session = self.session
-  if not session or session.ticket ~= note.ticket then return end
+  if not session or session.ticket ~= payload.request_id then return end
   session.stopped = true
   if session.waiter then session.waiter.wake(true) end
 end
@@ -178,7 +178,7 @@ end
 
 local steps = {}
 
-steps[BEGIN] = function(self, fetch, row)
+function steps.state_begin(self, fetch, row)
   fetch.from, fetch.bytes, fetch.list = row.from, 0, {}
   local drained = self.inside.receiving:drained()
   -- Given up while callbacks were waited for, or begun anew.
@@ -186,12 +186,12 @@ steps[BEGIN] = function(self, fetch, row)
   if not drained then
     return give_up(fetch, "messages wait for a handler: set one before the state")
   end
-  self:tell(READY, fetch.ticket)
+  self:tell("state_ready", fetch.ticket)
   fetch.begun = true
   if not call(self, "begin", row.from) then give_up(fetch) end
 end
 
-steps[PIECE] = function(self, fetch, row)
+function steps.state_chunk(self, fetch, row)
   fetch.bytes = fetch.bytes + #row.body
   if type(self.inside.handlers.state) == "function" then
     fetch.list[#fetch.list + 1] = row.body
@@ -199,7 +199,7 @@ steps[PIECE] = function(self, fetch, row)
     return give_up(fetch)
   end
   if not try(self, fetch.progress, fetch.bytes, row.total) then fetch.progress = nil end
-  if row.round == fetch.round then self:tell(TOOK, fetch.ticket, nil, fetch.bytes) end
+  if row.round == fetch.round then self:tell("state_consumed", fetch.ticket, nil, fetch.bytes) end
 end
 
 local function commit(self, fetch)
@@ -208,20 +208,20 @@ local function commit(self, fetch)
   return call(self, "commit")
 end
 
-steps[WHOLE] = function(self, fetch)
+function steps.state_end(self, fetch)
   if not commit(self, fetch) then return give_up(fetch) end
   if fetch.over then return end -- The stack went meanwhile; another state may be on its way.
-  self:tell(SET, fetch.ticket)
+  self:tell("state_installed", fetch.ticket)
   self.fetch = nil
   fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
 end
 
-steps[BROKEN] = function(self, fetch, row)
+function steps.state_aborted(self, fetch, row)
   if fetch.begun then call(self, "abort", row.text) end
   fetch.begun, fetch.list = false, {}
 end
 
-steps[FAILED] = function(self, fetch, row)
+function steps.state_failed(self, fetch, row)
   self.fetch = nil
   fetch.waiter.wake(nil, row.code, row.text)
 end
@@ -231,7 +231,7 @@ end
 local function work(self)
   while #self.rows > 0 do
     local row = table.remove(self.rows, 1)
-    local useless = self.inside.closed or row.fetch.over and row.word ~= BROKEN
+    local useless = self.inside.closed or row.fetch.over and row.word ~= "state_aborted"
     if not useless then steps[row.word](self, row.fetch, row) end
   end
   self.busy = false
@@ -239,11 +239,11 @@ end
 
 local function line_up(self, fetch, row)
   row.fetch, row.round = fetch, fetch.round
-  if row.word == BROKEN then -- What was not looked at yet is of no use.
+  if row.word == "state_aborted" then -- What was not looked at yet is of no use.
     fetch.round = fetch.round + 1
     for index = #self.rows, 1, -1 do
       local other = self.rows[index]
-      if other.fetch == fetch and (other.word == BEGIN or other.word == PIECE) then
+      if other.fetch == fetch and (other.word == "state_begin" or other.word == "state_chunk") then
         table.remove(self.rows, index)
       end
     end
@@ -254,30 +254,30 @@ local function line_up(self, fetch, row)
   self.world:start(work, self)
 end
 
-local function told(self, note, word)
+local function told(self, payload, word)
   local fetch = self.fetch
-  if not fetch or fetch.ticket ~= note.ticket then return end
+  if not fetch or fetch.ticket ~= payload.request_id then return end
   local row = { word = word }
-  fetch.whole = fetch.whole or word == WHOLE -- From here on it is not given up.
-  if word == BEGIN then
-    row.from = message.name(note.peer)
-  elseif word == PIECE then
-    row.body, row.total = ffi.string(note.msg.body, note.msg.len), tonumber(note.time)
-  elseif word == BROKEN or word == FAILED then
-    row.text = ffi.string(note.text)
-    if note.code < 0 then row.code = ffi.string(C.neap_bind_code_text(note.code)) end
+  fetch.whole = fetch.whole or word == "state_end" -- From here on it is not given up.
+  if word == "state_begin" then
+    row.from = message.name(payload.peer)
+  elseif word == "state_chunk" then
+    row.body = ffi.string(payload.msg.body, payload.msg.len)
+    row.total = tonumber(payload.total_bytes)
+  elseif word == "state_aborted" or word == "state_failed" then
+    row.text = ffi.string(payload.reason)
+    if word == "state_failed" then row.code = ffi.string(C.neap_bind_code_text(payload.code)) end
   end
   line_up(self, fetch, row)
 end
 
-local words = { [ASKED] = asked, [ROOM] = room, [UNWANTED] = unwanted }
+local words = { state_request = asked, state_credit = room, state_stop = unwanted }
 
-function State:on_note(note)
+function State:on_event(word, payload)
   if self.world.player then return end -- Whose entries say it all.
-  local word = tonumber(note.number)
   local f = words[word]
-  if f then return f(self, note) end
-  told(self, note, word)
+  if f then return f(self, payload) end
+  told(self, payload, word)
 end
 
 -- The barrier below wants to know when callbacks are done with what they have.
@@ -329,7 +329,7 @@ function State:get(options)
   local fetch = { ticket = self.tickets, list = {}, bytes = 0, round = 1,
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
-  self:tell(GET, fetch.ticket, nil, 0, peer)
+  self:tell("get_state", fetch.ticket, nil, 0, peer)
   return self:finish(fetch, limit > 0 and limit or nil)
 end
 
@@ -341,10 +341,10 @@ function State:finish(fetch, limit)
     result = { self.world:wait(fetch.waiter) }
   end
   if self.fetch == fetch then
-    self:tell(DROP, fetch.ticket)
+    self:tell("state_cancel", fetch.ticket)
     self.fetch, fetch.over = nil, true
     local why = fetch.broken or "it took too long"
-    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = why }) end
+    if fetch.begun then line_up(self, fetch, { word = "state_aborted", text = why }) end
   end
   if fetch.broken then return nil, "refused", fetch.broken end
   return result[1], result[2], result[3]
@@ -374,7 +374,7 @@ function State:reset(code, detail)
   end
   if fetch then
     fetch.over = true
-    if fetch.begun then line_up(self, fetch, { word = BROKEN, text = code }) end
+    if fetch.begun then line_up(self, fetch, { word = "state_aborted", text = code }) end
     fetch.waiter.wake(nil, code, detail)
   end
 end

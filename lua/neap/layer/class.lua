@@ -3,6 +3,7 @@
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
+local event = require "neap.layer.event"
 local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
@@ -16,14 +17,15 @@ local ATTRS_MAX = C.NEAP_BIND_ATTRS
 
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
-  "attrs", "ops", "open", "down", "up", "each_down", "each_up", "event", "prepare_op", "end_turn",
+  "attrs", "ops",
+  "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op", "end_turn",
   "validate", "changed", "close", "check", "bypass",
 }
 local WORDS = { doc = true, requires = true, requires_above = true, provides = true,
   breaks = true, bypass = true }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
-local TABLES = { headers = true, attrs = true, ops = true }
+local TABLES = { headers = true, attrs = true, ops = true, events = true }
 
 -- ---- attributes ---------------------------------------------------------------------------------
 
@@ -223,5 +225,6 @@ return function(name, definition, methods)
     c.readonly = class.readonly
   end
   functions(c, definition)
+  event.register(name, definition.events or {})
   return class
 end

@@ -1,193 +1,392 @@
--- event: what layers say to each other, as layers in Lua see it: a table.
+-- Events in Lua layers: conversion between struct neap_event and tables, and registration of the
+-- events that a layer declares. Both directions are driven by the event's field descriptors.
 --
---     e.kind, e.query, e.answered, e.none        "view"; a question; its answer; nobody answered
---     e.flag e.fresh e.code e.ticket e.number e.time e.text
---     e.peer, e.address                          a member's name, and its address
---     e.place                                    where a member is
---     e.view                                     as of ann:view()
---     e.digest, e.found                          rows: { name, address, delivered, received },
---                                                { name, address, bits, number, time }
---     e.msg                                      the event's: to be looked at, not passed on
---     e.run                                      receipts or a tally of this layer
---     e.by, e.own                                the layer that has sent it, or asked: is it this?
---
--- csrc/core/events.def says which of them an event has.
+-- Invariant: all fields are validated before the first reference is taken, so an error leaks none.
+
+--- An event as a layer's `event` handler receives it. It also has the fields that its kind
+--- declares; csrc/core/EVENTS.md lists them. A peer is given as the member's name, a duration in
+--- nanoseconds, and a digest as a list of `{ name, address, delivered, received }`. An empty text
+--- is nil. A message belongs to the event: clone it to keep it or pass it on.
+---@class neap.LayerEvent
+---@field kind string the event's name, such as "view" or "suspect"
+---@field address? string the address of `peer`; for another peer field `x` the key is `x_address`
+---@field origin? string the name of the layer that sent the event; nil if the channel sent it
+---@field own boolean true if this layer sent the event
+---@field query boolean true for a query; to answer it, set its results and return "answer"
+---@field answered boolean true if this is the layer's own query coming back
+---@field unhandled boolean true if no layer answered the query
+
+--- Declares a new kind of event, as an entry of `events` in a layer definition. Any layer can then
+--- send and receive it. Several layers may declare the same event if the declarations agree; a
+--- declaration cannot be changed while the process runs.
+---
+---     events = {
+---       congested = { doc = "A link is congested.", direction = "up", fields = {
+---         { "peer", "peer", doc = "The member at the other end." },
+---         { "backlog", "u64", doc = "Bytes waiting to be sent." },
+---       } },
+---     }
+---@class neap.EventDeclaration
+---@field doc string what the event means
+---@field direction? string "up", "down" or "both" (the default); for documentation only
+---@field query? boolean true if the event is a query
+---@field fields? table[] each `{ name, type, doc = "..." }`, with `optional = true` for a reference
+---  that may be nil, `result = true` for a query's result, or `key = true` for the number shown in
+---  traces. Types: boolean, int, u32, u64, duration, text, address, peer, digest, members, message.
 
 local C = require "neap.base.cdef"
-local ffi = require "ffi"
-local message = require "neap.runtime.message"
+local Options = require "neap.base.options"
+local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
+local events = require "neap.runtime.events"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
+local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
 local event = {}
 
-local NO_MODE, TEXT_MAX = 0, 159
+-- Marks a message handle whose message is owned by an event.
+event.IN_EVENT = -2
 
--- What may be missing: the word is for all, or says that there is none.
-local OPTIONAL = {}
-for kind, words in next, { -- any order: a set
-  hold = "digest", tail = "peer", mode_changed = "peer", sent = "peer", wanted = "peer",
-  flush_sent = "peer", trouble = "peer", ordered = "msg", agreed = "msg", done = "found",
-  settled = "found", synced = "found", held_back = "found", state_do = "peer msg digest",
-  state_told = "peer msg digest", barrier_close = "peer", digest_get = "digest",
-} do
-  for word in words:gmatch "%S+" do OPTIONAL[kind .. " " .. word] = true end
+-- The plain fields of struct neap_member_info.
+local MEMBER_FLAGS = { "has_joined", "is_coordinator", "left", "split", "ignored_ack_on",
+  "is_exact" }
+local MEMBER_NUMBERS = { "view_size", "seqno", "stalled_for" }
+
+local function address_key(field)
+  return field.name == "peer" and "address" or field.name .. "_address"
 end
-local IN_EVENT = -2 -- place of a box whose message is the event's
-event.IN_EVENT = IN_EVENT
 
--- ---- reading ------------------------------------------------------------------------------------
+-- ---- From C to Lua ------------------------------------------------------------------------------
 
-local function digest_of(digest)
+-- By field type: function(value, instance) that converts a C value other than NULL.
+local readers = {
+  int = tonumber, u32 = tonumber, u64 = quantity.exact, duration = quantity.exact,
+  peer = message.name, view = view_of,
+}
+
+function readers.boolean(value) return value end
+function readers.text(text) return text[0] ~= 0 and ffi.string(text) or nil end
+function readers.message(m) return message.box(m, event.IN_EVENT) end
+function readers.receipts(pointer, instance) return instance.runs[tostring(pointer)] end
+readers.counter = readers.receipts
+
+local address_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
+
+function readers.address(addr)
+  if addr.kind == C.NEAP_ADDR_NONE then return nil end
+  C.neap_bind_addr_text(addr, address_buffer)
+  return ffi.string(address_buffer)
+end
+
+function readers.digest(digest)
   local list = {}
   for index = 1, digest.count do
-    local row = digest.entries[index - 1]
-    list[index] = { name = message.name(row.peer), address = message.address(row.peer),
-      delivered = quantity.exact(row.delivered), received = quantity.exact(row.received) }
+    local entry = digest.entries[index - 1]
+    list[index] = { name = message.name(entry.peer), address = message.address(entry.peer),
+      delivered = quantity.exact(entry.delivered), received = quantity.exact(entry.received) }
   end
   return list
 end
 
-local function found_of(found)
+function readers.members(members)
   local list = {}
-  for index = 1, found.count do
-    local row = found.rows[index - 1]
-    list[index] = { bits = row.bits, number = quantity.exact(row.number),
-      time = quantity.exact(row.time) }
-    if row.peer ~= nil then
-      list[index].name, list[index].address = message.name(row.peer), message.address(row.peer)
-    end
+  for index = 1, members.count do
+    local entry = members.entries[index - 1]
+    local member = { name = message.name(entry.peer), address = message.address(entry.peer),
+      physical_addr = readers.address(entry.physical_addr) }
+    for _, key in ipairs(MEMBER_FLAGS) do member[key] = entry[key] end
+    for _, key in ipairs(MEMBER_NUMBERS) do member[key] = quantity.exact(entry[key]) end
+    list[index] = aliases.install(aliases.event_member_fields, member)
   end
   return list
 end
 
-local place = ffi.new "char[64]"
+local function current_field_name(kind, key)
+  return aliases.resolve(aliases.event_fields[kind], aliases.resolve(aliases.event_fields.all, key))
+end
 
--- From C; `instance`: whose handler gets it.  The second result is to be emptied when it returned.
+local DEPRECATED_FIELDS = {
+  __index = function(e, key) return rawget(e, current_field_name(rawget(e, "kind"), key)) end,
+  __newindex = function(e, key, value) rawset(e, current_field_name(e.kind, key), value) end,
+}
+
+--- Converts an event for a layer's handler.
+---@param instance table the receiving layer instance
+---@param c ffi.cdata* a borrowed struct neap_event
+---@return neap.LayerEvent e
+---@return table[] handles the event's message handles; invalidate them when the handler returns
 function event.read(instance, c)
-  local box
+  local payload, definition = events.payload(c)
   local e = {
-    kind = ffi.string(C.neap_bind_event_name(c.kind)):lower(),
-    query = c.query, answered = c.answered, none = c.none, flag = c.flag, fresh = c.fresh,
-    code = c.code, ticket = c.ticket,
-    number = quantity.exact(c.number), time = quantity.exact(c.time),
-    text = c.text[0] ~= 0 and ffi.string(c.text) or nil,
-    view = c.view ~= nil and view_of(c.view) or nil,
-    digest = c.digest ~= nil and digest_of(c.digest) or nil,
-    found = c.found ~= nil and found_of(c.found) or nil,
-    run = c.receipts ~= nil and instance.runs[tostring(c.receipts)]
-      or c.tally ~= nil and instance.runs[tostring(c.tally)] or nil,
-    by = c.origin ~= nil and ffi.string(c.origin.name) or nil,
-    own = c.origin ~= nil and ffi.cast("void *", c.origin) == ffi.cast("void *", instance.c),
+    kind = definition.name, query = c.query, answered = c.answered, unhandled = c.unhandled,
+    origin = c.origin ~= nil and ffi.string(c.origin.name) or nil,
+    own = ffi.cast("void *", c.origin) == ffi.cast("void *", instance.c),
   }
-  if c.peer ~= nil then e.peer, e.address = message.name(c.peer), message.address(c.peer) end
-  if c.place.kind ~= 0 then
-    C.neap_bind_addr_text(c.place, place)
-    e.place = ffi.string(place)
-  end
-  if c.msg ~= nil then
-    box = message.box(c.msg, IN_EVENT)
-    e.msg = box
-  end
-  return e, box
-end
-
--- ---- writing ------------------------------------------------------------------------------------
-
-local kinds
-local function kind_of(name)
-  if not kinds then
-    kinds = {}
-    local number = 0
-    local text = C.neap_bind_event_name(number)
-    while text ~= nil do
-      kinds[ffi.string(text):lower()] = number
-      number = number + 1
-      text = C.neap_bind_event_name(number)
+  local handles = {}
+  for _, field in ipairs(definition.fields) do
+    local value = payload[field.name]
+    if value ~= nil then
+      e[field.name] = readers[field.type](value, instance)
+      if field.type == "peer" then e[address_key(field)] = message.address(value) end
+      if field.type == "message" then handles[#handles + 1] = e[field.name] end
     end
   end
-  return kinds[name] or errors.raise("there is no event called '%s'", tostring(name))
+  return setmetatable(e, DEPRECATED_FIELDS), handles
 end
 
-local function digest_from(rows, peer_of)
-  local peers = {}
-  for index, row in ipairs(rows) do
-    peers[index] = peer_of(row.address or row.name)
-    if not peers[index] or not row.delivered or row.delivered > (row.received or row.delivered) then
-      errors.raise("a digest has rows { address =, delivered =, received = }, received not below")
+-- ---- From Lua to C ------------------------------------------------------------------------------
+
+-- By field type: function(value, find_peer) that returns the converted value, or nil and a
+-- description of what it expects. Lua cannot create the types that are missing here.
+local parsers = {}
+
+local function integer_parser(min, limit, expected)
+  return function(value)
+    local is_64_bit = ffi.istype("uint64_t", value) or ffi.istype("int64_t", value)
+    local number = (is_64_bit or type(value) == "number") and tonumber(value)
+    if number and number % 1 == 0 and number >= min and number <= limit then return value end
+    return nil, expected
+  end
+end
+
+parsers.int = integer_parser(-2 ^ 31, 2 ^ 31 - 1, "a 32-bit integer")
+parsers.u32 = integer_parser(0, 2 ^ 32 - 1, "an unsigned 32-bit integer")
+parsers.u64 = integer_parser(0, 2 ^ 64, "an unsigned integer")
+
+function parsers.duration(value)
+  if type(value) == "string" or quantity.is(value) then return quantity.ns(value) end
+  return parsers.u64(value), "a duration"
+end
+
+function parsers.boolean(value)
+  if type(value) == "boolean" then return value end
+  return nil, "a boolean"
+end
+
+function parsers.text(value)
+  if type(value) == "string" then return value:sub(1, C.NEAP_EVENT_TEXT - 1) end
+  return nil, "a string"
+end
+
+function parsers.address(value)
+  local addr = ffi.new "struct neap_addr"
+  if type(value) == "string" and C.neap_bind_addr_parse(value, addr) then return addr end
+  return nil, "an address such as 127.0.0.1:7800"
+end
+
+function parsers.peer(value, find_peer) return find_peer(value), "a member" end
+
+function parsers.message(handle)
+  if type(handle) == "cdata" and handle.m ~= nil then return handle.m end
+  return nil, "a message that has not been passed on or freed"
+end
+
+-- Converts a list of per-member tables with convert(item, peer). Returns nil if any is invalid.
+local function parse_entries(list, find_peer, convert)
+  if type(list) ~= "table" then return nil end
+  local entries = {}
+  for index, item in ipairs(list) do
+    local peer = type(item) == "table" and find_peer(item.address or item.name)
+    entries[index] = peer and convert(item, peer)
+    if not entries[index] then return nil end
+  end
+  return entries
+end
+
+function parsers.digest(list, find_peer)
+  return parse_entries(list, find_peer, function(item, peer)
+    local delivered = parsers.u64(item.delivered)
+    local received = parsers.u64(item.received or delivered)
+    return delivered and received and delivered <= received and { peer, delivered, received }
+  end), "a list of { address, delivered, received } with delivered <= received"
+end
+
+function parsers.members(list, find_peer)
+  return parse_entries(list, find_peer, function(item, peer)
+    local entry = ffi.new("struct neap_member_info", { peer = peer })
+    for _, key in ipairs(MEMBER_FLAGS) do entry[key] = item[key] == true end
+    for _, key in ipairs(MEMBER_NUMBERS) do entry[key] = item[key] or 0 end
+    if item.physical_addr then
+      local addr = parsers.address(item.physical_addr)
+      if not addr then return nil end
+      entry.physical_addr = addr
     end
-  end
-  local digest = C.neap_bind_digest(#rows)
-  for index, row in ipairs(rows) do
-    C.neap_bind_digest_add(digest, peers[index], row.delivered, row.received or row.delivered)
-  end
+    return entry
+  end), "a list of members, each a table with a name or an address"
+end
+
+-- For the types that an event owns: turns a parsed value into a new reference. These cannot fail.
+local acquire = { peer = C.neap_bind_peer_ref, message = C.neap_bind_msg_ref }
+
+function acquire.digest(entries)
+  local digest = C.neap_bind_digest(#entries)
+  for _, entry in ipairs(entries) do C.neap_bind_digest_add(digest, unpack(entry)) end
   return digest
 end
 
-local function found_from(rows, peer_of)
-  local found = C.neap_bind_found(#rows)
-  for _, row in ipairs(rows) do
-    C.neap_bind_found_add(found, peer_of(row.address or row.name), row.bits or NO_MODE)
-  end
-  return found
+function acquire.members(entries)
+  local list = C.neap_bind_member_list(#entries)
+  for _, entry in ipairs(entries) do C.neap_bind_member_list_add(list, entry) end
+  return list
 end
 
--- What both an event and an answer can be given.
-local function fill(c, fields, peer_of)
-  c.flag, c.fresh = fields.flag == true, fields.fresh == true
-  c.number, c.code = fields.number or 0, fields.code or 0
-  c.time = quantity.is(fields.time) and quantity.ns(fields.time)
-    or type(fields.time) == "string" and quantity.ns(fields.time) or fields.time or 0
-  if fields.text then ffi.copy(c.text, fields.text:sub(1, TEXT_MAX)) end
-  if fields.digest then c.digest = digest_from(fields.digest, peer_of) end
-  if fields.found then c.found = found_from(fields.found, peer_of) end
-  if fields.place and not C.neap_bind_addr_parse(fields.place, c.place) then
-    errors.raise("place: '%s' is no address", tostring(fields.place))
+local function parse_field(definition, field, given, find_peer)
+  local parser = parsers[field.type]
+  local value = field.type == "peer" and given[address_key(field)] or given[field.name]
+  if value == nil and field.optional then return nil end
+  if not parser then
+    errors.raise("event '%s': a Lua layer cannot create a field of type %s", definition.name,
+      field.type)
   end
+  if value == nil then
+    if not acquire[field.type] then return nil end
+    errors.raise("event '%s': field '%s' is required", definition.name, field.name)
+  end
+  local parsed, expected = parser(value, find_peer)
+  if parsed == nil then
+    errors.raise("event '%s': field '%s' must be %s, got %s", definition.name, field.name, expected,
+      type(value) == "table" and "an invalid table" or ("'%s'"):format(tostring(value)))
+  end
+  return parsed
 end
 
--- What those who get it rely on has to be there; a question has to say about whom it asks.
-local function check(kind, number, fields)
-  local payload = " " .. ffi.string(C.neap_bind_event_payload(number)) .. " "
-  local asks = payload:find(" ask ", 1, true)
-  if asks and not fields.query then
-    errors.raise("the event '%s' is a question: { query = true }", kind)
-  end
-  for _, word in ipairs { "view", "receipts", "tally" } do
-    if payload:find(" " .. word .. " ", 1, true) then
-      errors.raise("the event '%s' is for those who make a %s: a layer in Lua cannot", kind,
-        word == "view" and word or "run of " .. word)
+-- Stores either the result fields or all other fields of `given` in the C event.
+local function store_fields(c, given, results, find_peer)
+  local payload, definition = events.payload(c)
+  local values = {}
+  for index, field in ipairs(definition.fields) do
+    if field.result == results then
+      values[index] = parse_field(definition, field, given, find_peer)
     end
   end
-  for _, word in ipairs(asks and { "peer" } or { "digest", "msg", "peer", "found" }) do
-    if payload:find(" " .. word .. " ", 1, true) and not OPTIONAL[kind .. " " .. word]
-      and fields[word] == nil and not (word == "peer" and fields.address) then
-      errors.raise("the event '%s' has to have: %s", kind, word)
+  for index, field in ipairs(definition.fields) do
+    local value, take_reference = values[index], acquire[field.type]
+    if value ~= nil and not take_reference then
+      payload[field.name] = value
+    elseif value ~= nil and payload[field.name] == nil then
+      payload[field.name] = take_reference(value)
     end
   end
 end
 
--- For C; `peer_of(who)` finds a member.
-function event.write(kind, fields, peer_of)
+local function definition_named(name)
+  local definition = events.describe(tostring(aliases.resolve(aliases.layer_events, name)))
+  if definition then return definition end
+  local names = {}
+  for index, known in ipairs(events.list()) do names[index] = known.name end
+  errors.raise("unknown event '%s'%s", tostring(name), suggest.nearest(name, names))
+end
+
+-- Keys that describe the event itself. They are accepted so that a received event can be resent.
+local COMMON_KEYS = keys.set { "kind", "query", "answered", "unhandled", "origin", "own" }
+
+-- Returns a copy of `fields` with deprecated names replaced. Raises on an unknown name.
+local function check_names(definition, fields)
+  if type(fields) ~= "table" then
+    errors.raise("event '%s': fields must be a table, got %s", definition.name, type(fields))
+  end
+  local names, given = {}, {}
+  for _, field in ipairs(definition.fields) do
+    names[#names + 1] = field.name
+    if field.type == "peer" then names[#names + 1] = address_key(field) end
+  end
+  local declared = keys.set(names)
+  for _, key in ipairs(keys.sorted(fields)) do
+    local name = declared[key] and key or current_field_name(definition.name, key)
+    if not declared[name] and not COMMON_KEYS[name] then
+      errors.raise("event '%s': unknown field '%s'%s", definition.name, tostring(key),
+        names[1] and suggest.choices(key, names) or "; it has no fields")
+    end
+    given[name] = fields[key]
+  end
+  return given
+end
+
+--- Builds a C event from a table. Raises a usage error if the name or a field is invalid.
+---@param name string the event's name
+---@param fields table its fields, and `query = true` for a query
+---@param find_peer function maps a member's name or address to a borrowed peer
+---@return ffi.cdata* c a struct neap_event that owns its references; the caller must send it
+function event.write(name, fields, find_peer)
+  local definition = definition_named(name)
+  local given = check_names(definition, fields)
+  if definition.direction == "local" then
+    errors.raise("event '%s' is generated by Neap and cannot be sent by a layer", definition.name)
+  elseif definition.query and given.query ~= true then
+    errors.raise("event '%s' is a query: send it with { query = true }", definition.name)
+  end
   local c = ffi.new "struct neap_event"
-  c.kind, c.query = kind_of(kind), fields.query == true
-  check(kind, c.kind, fields)
-  c.ticket = fields.ticket or 0
-  c.peer = peer_of(fields.address or fields.peer)
-  if fields.msg ~= nil then
-    if fields.msg.m == nil then errors.raise("this message was passed on, freed or not held") end
-    c.msg = fields.msg.m
-  end
-  fill(c, fields, peer_of)
+  c.kind, c.query = definition.kind, given.query == true
+  store_fields(c, given, false, find_peer)
   return c
 end
 
--- The answer to a question goes into the event that asked.  What it carried stays with it.
-function event.answer(c, e, peer_of)
-  if e.digest and c.digest ~= nil then e.digest = nil end
-  if e.found and c.found ~= nil then e.found = nil end
-  fill(c, e, peer_of)
+--- Copies the results that a handler has set into the query. Raises a usage error if the event is
+--- not a query or a result is invalid.
+---@param c ffi.cdata* the struct neap_event being answered
+---@param e neap.LayerEvent the table that the handler received
+---@param find_peer function maps a member's name or address to a borrowed peer
+function event.answer(c, e, find_peer)
+  if not c.query then errors.raise("event '%s' is not a query and cannot be answered", e.kind) end
+  store_fields(c, check_names(events.describe(c.kind), e), true, find_peer)
+end
+
+-- ---- Registration -------------------------------------------------------------------------------
+
+local DECLARATION_KEYS = { doc = "string", direction = "string", query = "boolean",
+  fields = "table" }
+local FIELD_KEYS = { "string", "string", doc = "string", optional = "boolean", result = "boolean",
+  key = "boolean" }
+local DIRECTIONS = { up = C.NEAP_EVF_UP, down = C.NEAP_EVF_DOWN,
+  both = C.NEAP_EVF_UP + C.NEAP_EVF_DOWN }
+
+-- Lays the fields out as a C compiler would, so that a plug-in can declare the same event.
+local function describe_fields(context, fields)
+  local list, size = ffi.new("struct neap_event_field[?]", #fields + 1), 0
+  for _, index in ipairs(keys.sorted(fields)) do
+    local field = fields[index]
+    local in_list = type(index) == "number" and index >= 1 and index <= #fields
+    if not in_list or type(field) ~= "table" or #field ~= 2 then
+      errors.raise('%s: fields must be a list of { name, type, doc = "..." }', context)
+    end
+    Options.check(("%s: field '%s'"):format(context, tostring(field[1])), field, FIELD_KEYS)
+    local info = events.types[field[2]] or errors.raise("%s: field '%s' has unknown type '%s'%s",
+      context, field[1], field[2], suggest.choices(field[2], keys.sorted(parsers)))
+    local c, alignment = list[index - 1], ffi.alignof(info.ctype)
+    c.name, c.type, c.doc = field[1], info.id, field.doc
+    c.optional, c.is_result = field.optional == true, field.result == true
+    c.is_key = field.key == true
+    c.offset = math.ceil(size / alignment) * alignment
+    size = c.offset + ffi.sizeof(info.ctype)
+  end
+  return list
+end
+
+--- Registers the events of a layer definition. Raises a usage error if a declaration is invalid or
+--- conflicts with an existing event.
+---@param layer string the layer's name, for error messages
+---@param declarations table<string,neap.EventDeclaration>
+function event.register(layer, declarations)
+  for _, name in ipairs(keys.sorted(declarations)) do
+    if type(name) ~= "string" then
+      errors.raise("%s: 'events' must map event names to declarations", layer)
+    end
+    local context = ("%s: event '%s'"):format(layer, name)
+    if aliases.layer_events[name] then
+      errors.raise("%s is the deprecated name of a built-in event; choose another name", context)
+    end
+    local declaration = Options.check(context, declarations[name], DECLARATION_KEYS)
+    local flags = DIRECTIONS[declaration.direction or "both"] or errors.raise(
+      "%s: direction must be 'up', 'down' or 'both', got '%s'", context, declaration.direction)
+    if declaration.query then flags = flags + C.NEAP_EVF_QUERY end
+    local fields = describe_fields(context, declaration.fields or {})
+    local problem = C.neap_bind_event_register(name, flags, declaration.doc, fields)
+    if problem ~= nil then errors.raise("%s: %s", layer, ffi.string(problem)) end
+  end
 end
 
 return event

@@ -185,12 +185,12 @@ end
 
 errands[C.NEAP_ERRAND_EVENT] = function(instance)
   local c = instance.c.event
-  local e, box = event.read(instance, c)
+  local e, handles = event.read(instance, c)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
-  if box then box.m = nil end
   if verdict == "answer" then
     event.answer(c, e, function(who) return peer_named(instance, who) end)
   end
+  for _, handle in ipairs(handles) do handle.m = nil end
   settle(instance)
   return VERDICTS[verdict or 0] or
     errors.raise("an event handler says \"stop\", \"answer\" or nothing, not %s",

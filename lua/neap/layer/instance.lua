@@ -444,7 +444,7 @@ local function send_event(self, kind, fields, up)
   C.neap_bind_event_send(instance.c, c, up)
 end
 
--- self:event_up("trouble", { text = "..." }); with query = true the answer comes to `event`.
+-- self:event_up("warning", { text = "..." }); with query = true the answer comes to `event`.
 function Object:event_up(kind, fields) send_event(self, kind, fields, true) end
 function Object:event_down(kind, fields) send_event(self, kind, fields, false) end
 
@@ -509,7 +509,7 @@ end
 -- Something that will not mend itself, about a member or nobody: for the application.
 function Object:warn(what, who)
   local name = ffi.string(self[inside].c.layer.name)
-  self:event_up("trouble", { peer = who, text = name .. ": " .. what })
+  self:event_up("warning", { peer = who, text = name .. ": " .. what })
 end
 
 -- ---- when messages are done with --------------------------------------------------------------

@@ -271,8 +271,8 @@ function World:drain()
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
-    if self.row.note ~= nil then
-      channel:on_note(self.row.note)
+    if self.row.event ~= nil then
+      channel:on_event(self.row.event)
     else
       channel:on_messages(self.row.inbox.peer.slot)
     end

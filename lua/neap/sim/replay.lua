@@ -18,6 +18,7 @@ local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
+local events = require "neap.runtime.events"
 local files = require "neap.sim.recording"
 local errors = require "neap.base.errors"
 local stacks = require "neap.stack"
@@ -167,12 +168,14 @@ end
 
 function acts.state(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.state:tell(entry[3], entry[4], entry.bytes, entry.time, peer_of(self, inside, entry.to))
+  inside.state:tell(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
+    entry.bytes, entry.time, peer_of(self, inside, entry.to))
 end
 
 function acts.digest(self, entry)
   local _, inside = channel_of(self, entry)
-  core.state_digest(inside.world.handle, inside.id, entry[3], entry[4])
+  local event = events.describe(aliases.resolve(aliases.state_opcodes, entry[3]))
+  core.state_digest(inside.world.handle, inside.id, event.kind, entry[4])
 end
 
 function acts.drained(self, entry)

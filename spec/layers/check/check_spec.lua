@@ -56,7 +56,7 @@ local function deaf(name, some)
   return neap.layer(name) {
     doc = "Keeps to itself what is stored.", attrs = {}, each_up = nth("lost", function() end),
     event = function(_, event)
-      if event.kind == "stored" and (event.flag or not some) then return "stop" end
+      if event.kind == "stored" and (event.in_order or not some) then return "stop" end
     end,
   }
 end

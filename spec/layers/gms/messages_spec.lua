@@ -11,9 +11,10 @@ describe("gms", function()
     local probe = neap.layer "probe" {
       doc = "Writes down what goes by.",
       event = function(_, event, up)
-        local kinds = { hold = true, release = true, digest_get = true, view = true }
+        local kinds = { hold = true, release = true, get_digest = true, view = true }
         if up or not kinds[event.kind] then return end
-        seen[#seen + 1] = event.kind .. (event.number > 0 and " " .. event.number or "")
+        local id = event.hold_id or event.query_id
+        seen[#seen + 1] = event.kind .. (id and " " .. id or "")
       end,
     }
     local group = membership.group {
@@ -23,7 +24,7 @@ describe("gms", function()
     seen = {}
     group:join "bob":run "1030ms"
     -- ann's, then bob's; the two holds of number 1 are the freeze and the digest.
-    assert.equal("hold 1, digest_get 1, hold 1, view, view, release 1", table.concat(seen, ", "))
+    assert.equal("hold 1, get_digest 1, hold 1, view, view, release 1", table.concat(seen, ", "))
     group:close()
   end)
 

@@ -15,10 +15,10 @@ neap.layer "suspender" {
   attrs = {},
   ops = {
     begin = { doc = "Begins, for a time, or without a limit of its own.", run = function(self, time)
-      self:event_down("stable_suspend", { number = 7, time = time ~= "" and time or nil })
+      self:event_down("suspend_stable", { suspension_id = 7, timeout = time ~= "" and time or nil })
     end },
     done = { doc = "Ends it.", run = function(self)
-      self:event_down("stable_resume", { number = 7 })
+      self:event_down("resume_stable", { suspension_id = 7 })
     end },
   },
 }

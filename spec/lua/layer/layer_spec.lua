@@ -318,7 +318,7 @@ describe("a layer in Lua", function()
       doc = "Raises trouble.",
       up = function(self, batch)
         for m in batch:each() do
-          self:event_up("trouble", { text = "it burns" })
+          self:event_up("warning", { text = "it burns" })
           self:pass_up(m)
         end
       end,
