@@ -63,7 +63,7 @@ return {
   },
   ["csrc/core/engine.c"] = {
     { id = 702, specs = { "lua/debug/breakpoint_spec" },
-      from = "return false; stack->resumes = false;",
+      from = "return false; stack->resuming = false;",
       to = "return false;" },
   },
   ["csrc/core/gate.c"] = {
@@ -73,7 +73,7 @@ return {
   },
   ["csrc/core/msg.c"] = {
     { id = 725, specs = { "lua/layer/header_spec" },
-      from = "if (slab->under) neap_slab_free(world, slab->under);",
+      from = "if (slab->parent) neap_slab_free(world, slab->parent);",
       to = "" },
   },
   ["csrc/core/view.c"] = {
@@ -143,8 +143,8 @@ return {
   },
   ["csrc/debug/trace.c"] = {
     { id = 707, specs = { "lua/debug/trace_spec" },
-      from = "if (tap->seen < tap->most) return world->told = true; tap->suppressed++;",
-      to = "if (tap->seen < tap->most) return world->told = true;" },
+      from = "if (tap->seen < tap->most) return world->tap_pending = true; tap->suppressed++;",
+      to = "if (tap->seen < tap->most) return world->tap_pending = true;" },
     { id = 710, specs = { "lua/debug/trace_spec" },
       from = "if (world->now > tap->until) {",
       to = "if (world->now > tap->until && false) {" },

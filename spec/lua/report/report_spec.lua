@@ -64,8 +64,8 @@ describe("a witness", function()
   end)
 
   it("samples the attributes that it was asked for, and says what nobody has", function()
-    local sim, members = group(options { report = { "nakack.sent", "nakack.buffered", "udp.homeless",
-      "nakack.bufered", "nope.x" } })
+    local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
+      "udp.homeless", "nakack.bufered", "nope.x" } })
     for _ = 1, 20 do
       members.ann:send "x"
       sim:run "1ms"
