@@ -135,7 +135,7 @@ static int place(lua_State *L)
   bool inside = halt && halt->on && halt->inside;
   lua_pushnumber(L, (lua_Number)world->steps);
   lua_Number items = 0;
-  if (inside && halt->stack) items = (lua_Number)halt->stack->sweep.done + 1;
+  if (inside && halt->stack) items = (lua_Number)halt->stack->sweep.processed + 1;
   if (halt && halt->on && halt->timer) items = NEAP_BEFORE_TIMER;
   lua_pushnumber(L, items);
   return 2;

@@ -173,7 +173,6 @@ static const struct shape shapes[] = {
   FIELD(neap_world, direct, "bool direct")
   FIELD(neap_world, slab_count, "uint32_t slab_count")
   FIELD(neap_world, slab_out, "uint32_t slab_out")
-  FIELD(neap_world, fail_at, "uint64_t fail_at")
 
   BEGIN(neap_value)
   FIELD(neap_value, type, "uint8_t type")

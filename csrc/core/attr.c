@@ -1,8 +1,10 @@
+/* Lookup, parsing, range checking and formatting of attribute values. */
+
 #include "core/attr.h"
 
 #include "base/assert.h"
-#include "base/text.h"
 #include "base/error.h"
+#include "base/text.h"
 #include "core/layer.h"
 
 #include <math.h>
@@ -11,8 +13,9 @@
 #include <string.h>
 #include <strings.h>
 
-/* The next word of a list separated by spaces; NULL at its end. */
-static const char *next_word(const char **list, size_t *len)
+/* Returns the next token of a space-separated list and advances *list, or returns NULL at the end.
+ * The token is not NUL-terminated; its length is stored in *len. */
+static const char *next_token(const char **list, size_t *len)
 {
   if (!*list) return NULL;
   const char *word = *list + strspn(*list, " ");
@@ -21,16 +24,17 @@ static const char *next_word(const char **list, size_t *len)
   return *len ? word : NULL;
 }
 
-static const char *real_text(double real, char *text, size_t size)
+/* Formats `real` with just enough digits to parse back to the same value. */
+static const char *format_real(double real, char *text, size_t size)
 {
-  for (int digits = 6; digits <= 17; digits++) { /* 17 always read back exactly. */
+  for (int digits = 6; digits <= 17; digits++) { /* 17 digits suffice for any double. */
     snprintf(text, size, "%.*g", digits, real);
     if (strtod(text, NULL) == real) break;
   }
   return text;
 }
 
-/* ---- rows ---- */
+/* ---- Lookup ---- */
 
 const struct neap_attr *neap_attr_find(const struct neap_class *class, const char *name)
 {
@@ -39,10 +43,10 @@ const struct neap_attr *neap_attr_find(const struct neap_class *class, const cha
   return NULL;
 }
 
-/* What the field calls some attributes that have a better name here. */
+/* JGroups properties that have a different name in Neap. Used only for suggestions. */
 static const struct {
-  const char *old, *name;
-} old_names[] = {
+  const char *property, *name;
+} jgroups_names[] = {
   {"desired_avg_gossip", "interval"},
   {"ack_on_delivery", "ack_on"},
   {"mcast_addr", "group"},
@@ -51,9 +55,9 @@ static const struct {
 
 const char *neap_attr_nearest(const struct neap_class *class, const char *name)
 {
-  for (size_t i = 0; i < sizeof old_names / sizeof *old_names; i++)
-    if (!strcmp(old_names[i].old, name) && neap_attr_find(class, old_names[i].name))
-      return old_names[i].name;
+  for (size_t i = 0; i < sizeof jgroups_names / sizeof *jgroups_names; i++)
+    if (!strcmp(jgroups_names[i].property, name) && neap_attr_find(class, jgroups_names[i].name))
+      return jgroups_names[i].name;
   struct neap_suggestion nearest = neap_suggestion_for(name);
   for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
     if (a->kind == NEAP_PARAM) neap_suggestion_consider(&nearest, a->name);
@@ -61,185 +65,189 @@ const char *neap_attr_nearest(const struct neap_class *class, const char *name)
 }
 
 void neap_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *why, size_t size)
+  const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size)
 {
   const char *nearest = neap_attr_nearest(class, name);
   if (neap_attr_find(class, name))
-    snprintf(why, size, "%s.%s can be read, not set", layer, name);
+    snprintf(reason, size, "%s.%s can be read, not set", layer, name);
   else if (nearest)
-    snprintf(why, size, "%s has no parameter '%s' (did you mean '%s'?)", layer, name, nearest);
+    snprintf(reason, size, "%s has no parameter '%s' (did you mean '%s'?)", layer, name, nearest);
   else
-    snprintf(why, size, "%s has no parameter '%s'", layer, name);
+    snprintf(reason, size, "%s has no parameter '%s'", layer, name);
 }
 
 struct neap_value neap_attr_default(const struct neap_attr *attr)
 {
   struct neap_value value = {.type = attr->type, .number = attr->value, .text = attr->text};
-  if (attr->type == NEAP_REAL) value.real = (double)attr->value / 1e6; /* Rows have millionths. */
+  /* Attribute tables store real numbers in millionths. */
+  if (attr->type == NEAP_REAL) value.real = (double)attr->value / 1e6;
   return value;
 }
 
-/* The number that a special word stands for; `word` NULL: is `number` such a one? */
-static const char *special(
+/* ---- Parsing and formatting ---- */
+
+/* Searches attr->words for the name `word`, or for the value *number if `word` is NULL. Returns the
+ * matching "name=value" entry and stores its value in *number, or returns NULL. */
+static const char *find_named_value(
   const struct neap_attr *attr, const char *word, size_t len, uint64_t *number)
 {
-  const char *list = attr->words, *row;
-  size_t row_len;
-  while ((row = next_word(&list, &row_len))) {
-    size_t name = strcspn(row, "=");
-    NEAP_ASSERT(name < row_len);
-    uint64_t value = strtoull(row + name + 1, NULL, 10);
-    if (word ? len == name && !strncasecmp(row, word, name) : value == *number) {
+  const char *list = attr->words, *entry;
+  size_t entry_len;
+  while ((entry = next_token(&list, &entry_len))) {
+    size_t name = strcspn(entry, "=");
+    NEAP_ASSERT(name < entry_len);
+    uint64_t value = strtoull(entry + name + 1, NULL, 10);
+    if (word ? len == name && !strncasecmp(entry, word, name) : value == *number) {
       *number = value;
-      return row;
+      return entry;
     }
   }
   return NULL;
 }
 
-static void add_specials(struct neap_text *text, const struct neap_attr *attr)
+static void append_named_values(struct neap_text *text, const struct neap_attr *attr)
 {
-  const char *list = attr->words, *row;
+  const char *list = attr->words, *entry;
   size_t len;
-  while ((row = next_word(&list, &len)))
-    neap_text_add(text, " (or \"%.*s\")", (int)strcspn(row, "="), row);
+  while ((entry = next_token(&list, &len)))
+    neap_text_add(text, " (or \"%.*s\")", (int)strcspn(entry, "="), entry);
 }
 
-static int in_range(const struct neap_attr *attr, uint64_t number, char *why, size_t size)
+static int check_range(const struct neap_attr *attr, uint64_t number, char *reason, size_t size)
 {
   uint64_t max = attr->max ? attr->max : UINT64_MAX;
-  if ((number >= attr->min && number <= max) || special(attr, NULL, 0, &number)) return 0;
+  if ((number >= attr->min && number <= max) || find_named_value(attr, NULL, 0, &number)) return 0;
   if (attr->or_zero && !number) return 0;
-  char is[48], low[48], high[48];
-  struct neap_text text = neap_text_of(why, size);
-  neap_quantity_text(number, attr->unit, is, sizeof is);
+  char actual[48], low[48], high[48];
+  struct neap_text text = neap_text_of(reason, size);
+  neap_quantity_text(number, attr->unit, actual, sizeof actual);
   neap_quantity_text(attr->min, attr->unit, low, sizeof low);
   if (attr->max)
-    neap_text_add(&text, "%s is outside %s .. %s", is, low,
+    neap_text_add(&text, "%s is outside %s .. %s", actual, low,
       neap_quantity_text(attr->max, attr->unit, high, sizeof high));
   else
-    neap_text_add(&text, "%s is below %s", is, low);
+    neap_text_add(&text, "%s is below %s", actual, low);
   if (attr->or_zero) neap_text_add(&text, ", and not 0");
   return NEAP_CONFIG;
 }
 
-static int real_in_range(const struct neap_attr *attr, double real, char *why, size_t size)
+static int check_real_range(const struct neap_attr *attr, double real, char *reason, size_t size)
 {
   double min = (double)attr->min / 1e6, max = attr->max ? (double)attr->max / 1e6 : INFINITY;
   if (isfinite(real) && real >= min && real <= max) return 0;
-  snprintf(why, size, "%g is outside %g .. %g", real, min, max);
+  snprintf(reason, size, "%g is outside %g .. %g", real, min, max);
   return NEAP_CONFIG;
 }
 
 static int parse_number(
-  const struct neap_attr *attr, const char *text, uint64_t *number, char *why, size_t size)
+  const struct neap_attr *attr, const char *text, uint64_t *number, char *reason, size_t size)
 {
-  if (special(attr, text, strlen(text), number)) return 0;
-  int code = neap_quantity_parse(text, attr->unit, number, why, size);
-  if (!code) return in_range(attr, *number, why, size);
-  struct neap_text more = {.at = why, .size = size, .len = strlen(why)};
-  add_specials(&more, attr);
+  if (find_named_value(attr, text, strlen(text), number)) return 0;
+  int code = neap_quantity_parse(text, attr->unit, number, reason, size);
+  if (!code) return check_range(attr, *number, reason, size);
+  struct neap_text more = {.at = reason, .size = size, .len = strlen(reason)};
+  append_named_values(&more, attr);
   return code;
 }
 
 static int parse_choice(
-  const struct neap_attr *attr, const char *text, uint64_t *number, char *why, size_t size)
+  const struct neap_attr *attr, const char *text, uint64_t *number, char *reason, size_t size)
 {
   struct neap_suggestion nearest = neap_suggestion_for(text);
-  char offered[16][24]; /* at most sixteen choices of 23 letters */
+  char candidates[16][24]; /* NUL-terminated copies of the choices, for the suggestion. */
   const char *list = attr->choices, *word;
   size_t len, count = 0;
-  while ((word = next_word(&list, &len))) {
+  while ((word = next_token(&list, &len))) {
     if (strlen(text) == len && !strncasecmp(text, word, len)) {
       *number = count;
       return 0;
     }
-    NEAP_ASSERT(count < 16 && len < sizeof offered[0]);
-    memcpy(offered[count], word, len);
-    offered[count][len] = 0;
-    neap_suggestion_consider(&nearest, offered[count++]);
+    NEAP_ASSERT(count < 16 && len < sizeof candidates[0]);
+    memcpy(candidates[count], word, len);
+    candidates[count][len] = 0;
+    neap_suggestion_consider(&nearest, candidates[count++]);
   }
-  struct neap_text sentence = neap_text_of(why, size);
-  neap_text_add(&sentence, "\"%.40s\" is none of: %s", text, attr->choices);
-  neap_suggestion_append(&sentence, &nearest);
+  struct neap_text message = neap_text_of(reason, size);
+  neap_text_add(&message, "\"%.40s\" is none of: %s", text, attr->choices);
+  neap_suggestion_append(&message, &nearest);
   return NEAP_CONFIG;
 }
 
-static int parse_bool(const char *text, uint64_t *number, char *why, size_t size)
+static int parse_bool(const char *text, uint64_t *number, char *reason, size_t size)
 {
   bool on = !strcasecmp(text, "true") || !strcasecmp(text, "on");
   bool off = !strcasecmp(text, "false") || !strcasecmp(text, "off");
   *number = on;
   if (on || off) return 0;
-  snprintf(why, size, "cannot read \"%.40s\" as true or false (or on, off)", text);
+  snprintf(reason, size, "cannot read \"%.40s\" as true or false (or on, off)", text);
   return NEAP_CONFIG;
 }
 
 static int parse_real(
-  const struct neap_attr *attr, const char *text, double *real, char *why, size_t size)
+  const struct neap_attr *attr, const char *text, double *real, char *reason, size_t size)
 {
   char *end;
   *real = strtod(text, &end);
-  if (end != text && !end[strspn(end, " ")]) return real_in_range(attr, *real, why, size);
-  snprintf(why, size, "cannot read \"%.40s\" as a number such as 0.5", text);
+  if (end != text && !end[strspn(end, " ")]) return check_real_range(attr, *real, reason, size);
+  snprintf(reason, size, "cannot read \"%.40s\" as a number such as 0.5", text);
   return NEAP_CONFIG;
 }
 
-static int check_text(const struct neap_attr *attr, const char *text, char *why, size_t size)
+static int check_text(const struct neap_attr *attr, const char *text, char *reason, size_t size)
 {
-  const char *wanted = attr->validate_text ? attr->validate_text(text) : NULL;
+  const char *expected = attr->validate_text ? attr->validate_text(text) : NULL;
   if (strstr(text, "${"))
-    snprintf(why, size,
+    snprintf(reason, size,
       "nothing is put in for ${} in \"%.40s\"; write env(\"NAME\", default) instead", text);
-  else if (wanted)
-    snprintf(why, size, "cannot read \"%.40s\" as %s", text, wanted);
+  else if (expected)
+    snprintf(reason, size, "cannot read \"%.40s\" as %s", text, expected);
   else
     return 0;
   return NEAP_CONFIG;
 }
 
-int neap_attr_parse(
-  const struct neap_attr *attr, const char *text, struct neap_value *value, char *why, size_t size)
+int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
+  char *reason, size_t size)
 {
   *value = (struct neap_value){.type = attr->type};
   switch ((enum neap_attr_type)attr->type) {
   case NEAP_NUMBER:
-    return parse_number(attr, text, &value->number, why, size);
+    return parse_number(attr, text, &value->number, reason, size);
   case NEAP_BOOL:
-    return parse_bool(text, &value->number, why, size);
+    return parse_bool(text, &value->number, reason, size);
   case NEAP_CHOICE:
-    return parse_choice(attr, text, &value->number, why, size);
+    return parse_choice(attr, text, &value->number, reason, size);
   case NEAP_TEXT:
     value->text = text;
-    return check_text(attr, text, why, size);
+    return check_text(attr, text, reason, size);
   case NEAP_REAL:
-    return parse_real(attr, text, &value->real, why, size);
+    return parse_real(attr, text, &value->real, reason, size);
   }
-  NEAP_ASSERT(!"a row has one of these types");
+  NEAP_ASSERT(!"unknown attribute type");
   return NEAP_CONFIG;
 }
 
 int neap_attr_number(
-  const struct neap_attr *attr, double number, struct neap_value *value, char *why, size_t size)
+  const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size)
 {
   *value = (struct neap_value){.type = attr->type};
   if (attr->type == NEAP_REAL) {
     value->real = number;
-    return real_in_range(attr, number, why, size);
+    return check_real_range(attr, number, reason, size);
   }
   char text[32];
-  real_text(number, text, sizeof text);
+  format_real(number, text, sizeof text);
   if (attr->type == NEAP_TEXT) {
-    snprintf(why, size, "%s is a number, where a text is expected", text);
+    snprintf(reason, size, "%s is a number, where a text is expected", text);
     return NEAP_CONFIG;
   }
   if (attr->type == NEAP_BOOL && number == 0) return 0;
-  if (attr->type != NEAP_NUMBER) return neap_attr_parse(attr, text, value, why, size);
-  bool bare = number == 0 || (strcmp(attr->unit, "ns") && strcmp(attr->unit, "bytes"));
-  if (!bare || !(number >= 0) || number >= 0x1p64 || number != floor(number))
-    return neap_attr_parse(attr, text, value, why, size); /* It knows what is wrong. */
+  if (attr->type != NEAP_NUMBER) return neap_attr_parse(attr, text, value, reason, size);
+  bool unitless = number == 0 || (strcmp(attr->unit, "ns") && strcmp(attr->unit, "bytes"));
+  if (!unitless || !(number >= 0) || number >= 0x1p64 || number != floor(number))
+    return neap_attr_parse(attr, text, value, reason, size); /* Produces the error message. */
   value->number = (uint64_t)number;
-  return in_range(attr, value->number, why, size);
+  return check_range(attr, value->number, reason, size);
 }
 
 const char *neap_attr_text(
@@ -250,12 +258,12 @@ const char *neap_attr_text(
   size_t len = 0;
   switch ((enum neap_attr_type)attr->type) {
   case NEAP_NUMBER:
-    word = special(attr, NULL, 0, &number);
+    word = find_named_value(attr, NULL, 0, &number);
     if (!word) return neap_quantity_text(number, attr->unit, text, size);
     len = strcspn(word, "=");
     break;
   case NEAP_CHOICE:
-    for (uint64_t i = 0; i <= number && (word = next_word(&list, &len)); i++) continue;
+    for (uint64_t i = 0; i <= number && (word = next_token(&list, &len)); i++) continue;
     NEAP_ASSERT(word);
     break;
   case NEAP_BOOL:
@@ -267,13 +275,13 @@ const char *neap_attr_text(
     len = strlen(word);
     break;
   case NEAP_REAL:
-    return real_text(value->real, text, size);
+    return format_real(value->real, text, size);
   }
   snprintf(text, size, "%.*s", (int)len, word);
   return text;
 }
 
-/* ---- layers ---- */
+/* ---- Access to the values in a layer ---- */
 
 struct neap_value neap_attr_get(const struct neap_layer *layer, const struct neap_attr *attr)
 {
@@ -311,7 +319,8 @@ void neap_attr_put(
     *(bool *)at = value->number != 0;
     break;
   case NEAP_TEXT: {
-    char *copy = strdup(value->text ? value->text : ""); /* It may be the old one. */
+    /* Copy before freeing: the new value may point to the old string. */
+    char *copy = strdup(value->text ? value->text : "");
     NEAP_ASSERT(copy);
     memcpy(&text, at, sizeof text);
     free(text);
@@ -326,7 +335,8 @@ void neap_attr_put(
 
 const char *neap_live_text(unsigned live)
 {
-  static const char *const text[] = {"no", "now", "tick", "timer"};
+  static const char *const text[] = {
+    [NEAP_NO] = "no", [NEAP_NOW] = "now", [NEAP_TICK] = "tick", [NEAP_TIMER] = "timer"};
   NEAP_ASSERT(live < sizeof text / sizeof *text);
   return text[live];
 }

@@ -1,13 +1,15 @@
-/* attr: one row per thing that can be set or read.
+/* Attributes: the parameters and metrics of a layer.
  *
- * The row serves stack validation, help, the generated reference, the prompt, metrics and run-time
- * change.  Numbers are uint64_t in the layer's struct (times in nanoseconds, sizes in bytes),
- * REAL is double, BOOL is bool, CHOICE is uint64_t (index into the words of `choices`), TEXT is
- * char * owned by the stack (malloc'ed by neap_attr_put).  A max of 0 is no upper bound; special
- * words may lie outside the range.  `words` names special numbers:
- * "auto=0 tick=18446744073709551615".
+ * A layer declares its attributes in one table, from which validation, help, the reference pages,
+ * metrics and run-time changes are derived. The values are fields of the layer's instance struct:
  *
- * Text forms are the same at load and at run time: "500ms", "4MB", "on", "nak". */
+ *   NEAP_NUMBER   uint64_t; durations are in nanoseconds and sizes in bytes
+ *   NEAP_BOOL     bool
+ *   NEAP_CHOICE   uint64_t, an index into `choices`
+ *   NEAP_TEXT     char *; for a parameter, the core allocates and frees the string
+ *   NEAP_REAL     double
+ *
+ * Stack files and run-time changes use the same syntax: "500ms", "4MB", "on", "nak". */
 
 #ifndef NEAP_CORE_ATTR_H
 #define NEAP_CORE_ATTR_H
@@ -24,68 +26,78 @@ struct neap_class;
 enum neap_attr_kind { NEAP_END, NEAP_PARAM, NEAP_GAUGE, NEAP_COUNTER };
 enum neap_attr_type { NEAP_NUMBER, NEAP_BOOL, NEAP_CHOICE, NEAP_TEXT, NEAP_REAL };
 
-/* When a set takes effect.  ORDER: neap_live_text. */
+/* When a run-time change to a parameter takes effect. */
 enum neap_live {
-  NEAP_NO,    /* with the stack file only */
-  NEAP_NOW,   /* at the next use */
-  NEAP_TICK,  /* at the next round */
-  NEAP_TIMER, /* reschedules its timer at once */
+  NEAP_NO,    /* Never: the parameter can be set only in the stack file. */
+  NEAP_NOW,   /* The next time the layer uses the value. */
+  NEAP_TICK,  /* In the layer's next periodic round. */
+  NEAP_TIMER, /* Immediately: the layer reschedules its timer. */
 };
 
 struct neap_attr {
-  uint8_t kind; /* enum neap_attr_kind; a row of kind NEAP_END ends the table */
+  uint8_t kind; /* enum neap_attr_kind; NEAP_END terminates the table. */
   const char *name;
-  uint16_t at;                        /* offset in the layer's struct */
-  const char *unit;                   /* "ns", "bytes", "messages", "members", "packets", "" ... */
-  uint64_t value, min, max;           /* default and range; for REAL in millionths */
-  uint8_t type;                       /* enum neap_attr_type */
-  uint8_t live;                       /* enum neap_live */
-  const char *choices, *words, *text; /* text: default of a TEXT */
-  const char *doc; /* what, when a set takes effect on pending work, what 0 means */
-  /* TEXT: what such a text should have been ("an address such as 127.0.0.1"); NULL: it is good. */
+  uint16_t at;      /* Offset of the value in the instance struct. */
+  const char *unit; /* "ns", "bytes", a label such as "messages", or "". */
+  /* The default and the inclusive range, in millionths for NEAP_REAL. A max of 0 is unlimited. */
+  uint64_t value, min, max;
+  uint8_t type;        /* enum neap_attr_type */
+  uint8_t live;        /* enum neap_live */
+  const char *choices; /* NEAP_CHOICE: space-separated names of the alternatives. */
+  const char *words;   /* NEAP_NUMBER: named values such as "auto=0", exempt from the range. */
+  const char *text;    /* NEAP_TEXT: the default. */
+  const char *doc;     /* States what it controls, what 0 means and when a change applies. */
+  /* NEAP_TEXT, optional: returns NULL if `text` is valid, otherwise a description of the expected
+   * value, for example "an address such as 127.0.0.1". */
   const char *(*validate_text)(const char *text);
-  bool or_zero; /* 0, for off, besides min .. max: a period of nearly nothing is a busy loop */
+  /* Also accept 0, meaning disabled. For intervals that need a minimum to avoid a busy loop. */
+  bool or_zero;
 };
 
-/* A value on its way in or out. */
+/* The value of an attribute. `type` selects the field that is valid. */
 struct neap_value {
   uint8_t type;    /* enum neap_attr_type */
-  uint64_t number; /* NUMBER, CHOICE, BOOL */
+  uint64_t number; /* For NEAP_NUMBER, NEAP_CHOICE and NEAP_BOOL. */
   double real;
-  const char *text;
+  const char *text; /* Borrowed. */
 };
 
-/* The row of this name, or NULL. */
+/* Returns the attribute with the given name, or NULL. */
 const struct neap_attr *neap_attr_find(const struct neap_class *class, const char *name);
 
-/* The parameter that was meant: the row that the field calls `name`, else the nearest; or NULL. */
+/* Suggests a parameter for an unknown name: the equivalent of a JGroups property, or else one with
+ * a similar spelling. Returns NULL if there is no good candidate. */
 const char *neap_attr_nearest(const struct neap_class *class, const char *name);
 
-/* Says that the layer has no such parameter, with the nearest name or that it can only be read. */
+/* Writes to `reason` the error for an attempt to set `name`, which is unknown or is a metric. */
 void neap_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *why, size_t size);
+  const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size);
 
-/* The row's default. */
+/* Returns the attribute's default value. */
 struct neap_value neap_attr_default(const struct neap_attr *attr);
 
-/* Reads text as this row's kind of value: type, unit, range, words, choices.  0, or negative and
- * `why` holds what was expected: `cannot read "20 parsecs" as a time such as "50ms"`. */
-int neap_attr_parse(
-  const struct neap_attr *attr, const char *text, struct neap_value *value, char *why, size_t size);
+/* Parses `text` as a value of `attr` and checks its range. A NEAP_TEXT value points into `text`.
+ * Returns 0, or a negative error code with an explanation in `reason`. */
+int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
+  char *reason, size_t size);
 
-/* The same for a bare number: only counts (no unit of time or size), and 0 for anything. */
+/* Like neap_attr_parse(), but for a number. Durations and sizes other than 0 are refused, because
+ * they need a unit. */
 int neap_attr_number(
-  const struct neap_attr *attr, double number, struct neap_value *value, char *why, size_t size);
+  const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size);
 
-/* What it is set to, as text that neap_attr_parse reads. */
+/* Formats `value` in the syntax that neap_attr_parse() accepts. Returns `text`. */
 const char *neap_attr_text(
   const struct neap_attr *attr, const struct neap_value *value, char *text, size_t size);
 
-/* Reads from and writes to a layer, without calling `changed`. */
+/* Returns the attribute's current value. A string is valid until the attribute changes. */
 struct neap_value neap_attr_get(const struct neap_layer *layer, const struct neap_attr *attr);
+
+/* Stores a value, copying a string. Does not validate it or call the `changed` callback. */
 void neap_attr_put(
   struct neap_layer *layer, const struct neap_attr *attr, const struct neap_value *value);
 
+/* Returns the name of an enum neap_live value: "no", "now", "tick" or "timer". */
 const char *neap_live_text(unsigned live);
 
 #endif

@@ -1,3 +1,5 @@
+/* Construction of digests, and their encoding in the JGroups wire format. */
+
 #include "core/digest.h"
 
 #include "base/assert.h"
@@ -5,12 +7,12 @@
 
 #include <stdlib.h>
 
-struct neap_digest *neap_digest_new(uint32_t room)
+struct neap_digest *neap_digest_new(uint32_t capacity)
 {
-  struct neap_digest *digest = calloc(1, sizeof *digest + room * sizeof digest->entries[0]);
+  struct neap_digest *digest = calloc(1, sizeof *digest + capacity * sizeof digest->entries[0]);
   NEAP_ASSERT(digest);
   digest->refs = 1;
-  digest->capacity = room;
+  digest->capacity = capacity;
   return digest;
 }
 
@@ -29,12 +31,12 @@ void neap_digest_unref(struct neap_digest *digest)
   free(digest);
 }
 
-void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry row)
+void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry entry)
 {
   NEAP_ASSERT(digest->count < digest->capacity);
-  NEAP_ASSERT((int64_t)(row.received - row.delivered) >= 0);
-  neap_peer_ref(row.peer);
-  digest->entries[digest->count++] = row;
+  NEAP_ASSERT((int64_t)(entry.received - entry.delivered) >= 0);
+  neap_peer_ref(entry.peer);
+  digest->entries[digest->count++] = entry;
 }
 
 const struct neap_digest_entry *neap_digest_find(
@@ -45,7 +47,7 @@ const struct neap_digest_entry *neap_digest_find(
   return NULL;
 }
 
-/* ---- on the wire ---- */
+/* ---- Wire format ---- */
 
 static void write_pairs(struct neap_writer *w, const struct neap_digest *digest)
 {
@@ -66,13 +68,13 @@ void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *di
   write_pairs(w, digest);
 }
 
-/* The count of a list of which each element takes `least` bytes or more; a fault when the rest
- * cannot hold so many, so that no allocation is sized by a number alone. */
-static uint32_t read_count(struct neap_reader *r, size_t least)
+/* Reads the length of a list whose elements take at least `min_bytes` each. Fails if the remaining
+ * input is too short for that many, so a forged length cannot cause a large allocation. */
+static uint32_t read_count(struct neap_reader *r, size_t min_bytes)
 {
   int16_t count = (int16_t)neap_read_u16(r);
-  if (count <= 0) return 0; /* -1: no list */
-  if ((size_t)count * least > neap_reader_remaining(r)) {
+  if (count <= 0) return 0; /* A length of -1 encodes a null list. */
+  if ((size_t)count * min_bytes > neap_reader_remaining(r)) {
     neap_fault(r, NEAP_FAULT_LENGTH);
     return 0;
   }
@@ -93,7 +95,7 @@ static struct neap_digest *read_pairs(struct neap_reader *r, struct neap_digest 
 
 struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *stack)
 {
-  uint32_t count = read_count(r, 2); /* a kind byte and a pair of zeros */
+  uint32_t count = read_count(r, 2); /* An address and a seqno pair take at least a byte each. */
   if (r->fault) return NULL;
   struct neap_digest *digest = neap_digest_new(count);
   for (uint32_t i = 0; i < count; i++) {

@@ -1,6 +1,7 @@
-/* digest: per member the highest delivered (applied) and the highest received seqno, and between
- * Neap members the (epoch, mode) of its stream as consumed by the giver.  Counted.
- * "Delivered" is always *applied*, never merely removed or received (protocols 1). */
+/* Digests: for each sender, the highest delivered and the highest received multicast seqno.
+ *
+ * A message counts as delivered only when the application has finished with it ("applied" in
+ * core/receipt.h), not when it leaves the receive window. Digests are reference-counted. */
 
 #ifndef NEAP_CORE_DIGEST_H
 #define NEAP_CORE_DIGEST_H
@@ -8,10 +9,12 @@
 #include "core/view.h"
 
 struct neap_digest_entry {
-  struct neap_peer *peer; /* counted */
+  struct neap_peer *peer; /* Owned; the sender. */
   uint64_t delivered, received;
+  /* Version and value (0 nak, 1 ack) of the sender's retransmission mode, as known to the member
+   * that made the digest. They are Neap extensions, which neap_write_digest() does not encode. */
   uint32_t epoch;
-  uint8_t mode; /* as in nakack.retransmission: 0 nak, 1 ack */
+  uint8_t mode;
 };
 
 struct neap_digest {
@@ -20,22 +23,35 @@ struct neap_digest {
   struct neap_digest_entry entries[];
 };
 
-struct neap_digest *neap_digest_new(uint32_t room);
+/* Creates an empty digest with one reference and space for `capacity` entries. */
+struct neap_digest *neap_digest_new(uint32_t capacity);
+
+/* Adds a reference and returns `digest`, which may be NULL. */
 struct neap_digest *neap_digest_ref(struct neap_digest *digest);
+
+/* Releases a reference, and frees the digest if it was the last one. Accepts NULL. */
 void neap_digest_unref(struct neap_digest *digest);
 
-/* Adds a row; asserts that there is room and that delivered <= received. */
-void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry row);
+/* Appends an entry and adds a reference to its peer. Asserts that the digest is not full and that
+ * delivered <= received. */
+void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry entry);
+
+/* Returns the entry for `peer`, or NULL if there is none or `digest` is NULL. */
 const struct neap_digest_entry *neap_digest_find(
   const struct neap_digest *digest, const struct neap_peer *peer);
 
-/* With members (a digest), or only the pairs, for members of a view written before it. */
+/* Writes the list of senders followed by their seqno pairs. */
 void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest);
+
+/* Writes only the count and the seqno pairs, for use after a view that lists the same members. */
 void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *digest);
 
-/* Reads what neap_write_digest wrote; interns the members.  NULL on a fault (in `r`). */
+/* Reads the output of neap_write_digest() and interns the senders. Returns a new digest, or NULL
+ * with r->fault set if the input is malformed or a sender cannot be interned. */
 struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *stack);
-/* Reads the pairs, for these members. */
+
+/* Reads the output of neap_write_digest_pairs(). Returns a new digest, or NULL with r->fault set if
+ * the input is malformed or does not have one pair for each of `members`. */
 struct neap_digest *neap_read_digest_pairs(
   struct neap_reader *r, struct neap_peer *const *members, uint32_t count);
 

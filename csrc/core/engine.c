@@ -106,10 +106,10 @@ static bool enters(
  * it stands. */
 static bool drain(struct neap_stack *stack, struct neap_sweep *s)
 {
-  struct neap_layer *layer = stack->layers[s->at / 2];
-  struct neap_mailbox *box = &stack->boxes[s->at];
+  struct neap_layer *layer = stack->layers[s->box / 2];
+  struct neap_mailbox *box = &stack->boxes[s->box];
   bool up = s->phase == RISES;
-  for (; s->n; s->n--, s->done++) {
+  for (; s->remaining; s->remaining--, s->processed++) {
     if (NEAP_OBSERVED(stack->world) && !enters(stack, layer, box, up)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, box);
     if (item->is_event)
@@ -123,7 +123,7 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
 
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 {
-  for (; s->n; s->n--, s->done++) {
+  for (; s->remaining; s->remaining--, s->processed++) {
     if (NEAP_OBSERVED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, &stack->top);
     if (item->is_event) {
@@ -149,8 +149,8 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 static void visit(struct neap_stack *stack, struct neap_sweep *s, unsigned at)
 {
   uint32_t count = stack->boxes[at].count;
-  s->at = (uint8_t)at;
-  s->n = count < SWEEP_ITEMS ? count : SWEEP_ITEMS;
+  s->box = (uint8_t)at;
+  s->remaining = count < SWEEP_ITEMS ? count : SWEEP_ITEMS;
 }
 
 /* Goes on with a sweep; where it is done the next one begins.  False: it stands. */
@@ -158,28 +158,28 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
 {
   uint64_t full;
   if (s->phase == RISES) {
-    if (s->n && !drain(stack, s)) return false;
-    while ((full = stack->nonempty_mask & RISING & s->left)) {
+    if (s->remaining && !drain(stack, s)) return false;
+    while ((full = stack->nonempty_mask & RISING & s->unvisited)) {
       visit(stack, s, 63 - (unsigned)__builtin_clzll(full));
-      s->left = ((uint64_t)1 << s->at) - 1;
+      s->unvisited = ((uint64_t)1 << s->box) - 1;
       if (!drain(stack, s)) return false;
     }
     s->phase = TOP;
-    s->n = stack->top.count;
+    s->remaining = stack->top.count;
   }
   if (s->phase == TOP) {
     if (!drain_top(stack, s)) return false;
     s->phase = FALLS;
-    s->left = UINT64_MAX;
+    s->unvisited = UINT64_MAX;
   }
-  if (s->n && !drain(stack, s)) return false;
-  while ((full = stack->nonempty_mask & ~RISING & s->left)) {
+  if (s->remaining && !drain(stack, s)) return false;
+  while ((full = stack->nonempty_mask & ~RISING & s->unvisited)) {
     visit(stack, s, (unsigned)__builtin_ctzll(full));
-    s->left = s->at == 63 ? 0 : UINT64_MAX << (s->at + 1);
+    s->unvisited = s->box == 63 ? 0 : UINT64_MAX << (s->box + 1);
     if (!drain(stack, s)) return false;
   }
   s->phase = RISES;
-  s->left = UINT64_MAX;
+  s->unvisited = UINT64_MAX;
   return true;
 }
 
@@ -198,7 +198,7 @@ static void begin(struct neap_stack *stack)
     world->turn++;
     world->background = !stack->foreground;
     stack->foreground = false;
-    *s = (struct neap_sweep){.left = UINT64_MAX, .phase = RISES};
+    *s = (struct neap_sweep){.unvisited = UINT64_MAX, .phase = RISES};
   }
 }
 
@@ -227,7 +227,7 @@ bool neap_stack_turn(struct neap_stack *stack)
   stack->suspended = false;
   /* Until it was seen to be still: what is collected leaves only then.  A sweep comes to its end,
    * whatever it was stopped at. */
-  while (stands || (left && s->done < TURN_BUDGET && !stack->closing)) {
+  while (stands || (left && s->processed < TURN_BUDGET && !stack->closing)) {
     if (stack->completions && !stands) neap_completions_notify(stack);
     if (!stack->pending && !stands) {
       for (uint32_t left_still = stack->end_turn_mask; left_still; left_still &= left_still - 1) {
@@ -277,13 +277,6 @@ void neap_stack_resume(struct neap_stack *stack)
     if (!timer->background_now) stack->world->timers.foreground--;
     neap_timers_start(&stack->world->timers, timer, stack->world->now);
   }
-  neap_stack_ready(stack);
-}
-
-void neap_stack_down(struct neap_stack *stack, struct neap_batch *batch)
-{
-  stack->foreground = true;
-  neap_mailbox_push_batch(stack, stack->layers[0]->down_box, batch);
   neap_stack_ready(stack);
 }
 

@@ -1,21 +1,23 @@
-/* gate: admission, once, at the top of the channel (protocols 3).
+/* The send gate: the single point at which application messages are subject to backpressure.
  *
- * Layers never refuse a batch.  A send reserves whole-message bytes in its traffic class (the
- * multicast stream, or one unicast peer); the layers that own the room publish how far the class
- * may go, as an absolute position, so nothing is counted twice and nothing drifts:
+ * Layers never reject a batch. Instead, the channel asks the gate to admit each message before it
+ * enters the stack. The gate keeps separate accounts for each traffic class: one for multicasts and
+ * one for each unicast destination. A layer that bounds a class (an "owner") publishes a limit.
+ * Limits are cumulative, like the right edge of a TCP window, so messages that are admitted but
+ * still in a mailbox need no special accounting:
  *
- *     position    bytes (and messages) admitted so far, since the channel began
- *     horizon     per owner: position may go this far
- *     room      = min over owners of horizon - position
+ *     admitted    bytes and messages admitted so far
+ *     limit       per owner, the value that `admitted` may reach
+ *     space       the lowest limit minus `admitted`
  *
- *     nakack: horizon = charges purged so far + window     (m->charge tells what a message took)
- *     mfc:    horizon = min over members of what they have let through + credits
+ * For example, nakack's limit is its window size plus the sum of m->charge over all messages that
+ * it has purged.
  *
- * Messages made by layers (NEAP_INTERNAL) bypass the gate and carry no charge, so a full window can
- * never hold up the view that would free it.
+ * Protocol messages (NEAP_INTERNAL) bypass the gate, so a full window cannot block the view change
+ * that would free it. RSVP sends have an additional cumulative limit, which bounds the number of
+ * outstanding requests even if the application does not wait for them.
  *
- * Synchronous sends take a place besides, until they have ended: whoever gives `rsvp` says how many
- * may have begun since the channel did, so those that nobody waits for are bounded as well. */
+ * In all functions, a NULL peer selects the multicast class. */
 
 #ifndef NEAP_CORE_GATE_H
 #define NEAP_CORE_GATE_H
@@ -24,57 +26,67 @@
 
 struct neap_msg;
 
+/* Maximum number of layers in a stack that can set limits. */
 enum { NEAP_GATE_OWNERS = 8 };
 
 struct neap_gate_position {
   uint64_t bytes, messages;
 };
 
+/* The accounts of one traffic class. The arrays are indexed like stack->gate_owners. */
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
-  uint64_t max_space[NEAP_GATE_OWNERS]; /* most bytes of room an owner has published */
-  bool owned[NEAP_GATE_OWNERS];
-  struct neap_gate_position limit; /* the nearest horizon: up to it nobody need be asked */
-  bool wanted;                     /* somebody was turned away: say so when there is room */
+  /* The most free bytes that each owner has offered: an estimate of its window size. */
+  uint64_t max_space[NEAP_GATE_OWNERS];
+  bool owned[NEAP_GATE_OWNERS];    /* Whether each owner currently has a limit. */
+  struct neap_gate_position limit; /* Cached minimum of the owners' limits. */
+  bool wanted;                     /* A send was refused; notify the channel when there is space. */
 };
 
-/* Publishes this layer's horizon for multicasts (`peer` NULL) or for one peer. */
+/* Sets this layer's cumulative limit for a class. Wakes a refused sender once every owner has at
+ * least half of its window free. */
 void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
-/* This layer no longer bounds the class (it closes, or was told to). */
+/* Removes this layer's limit for a class. */
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Where the class stands now: what a fresh owner starts its own sums from. */
+/* Returns the totals admitted so far. A new owner uses them as the base of its limit. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Somebody was turned away and waits; owners hear of it by the event WANTED. */
+/* Returns true if a sender is waiting for space. NEAP_EVENT_WANTED is sent down the stack when this
+ * becomes true. */
 bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer);
 
-/* So many synchronous sends may have begun since the channel did; who was turned away is told. */
-void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon);
+/* Sets the cumulative limit on RSVP sends, and wakes a refused sender if the limit allows it. */
+void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
 
-/* ---- for the channel ---- */
+/* ---- Admission ---- */
 
-/* Is there no doubt that so many bytes have room?  Near its end the gate takes a closer look. */
+/* Returns true if a message of `len` bytes is within all limits. This is the fast path of
+ * neap_gate_admit(), which may admit the message even if the result is false. */
 static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t len)
 {
   return class->admitted.bytes + len <= class->limit.bytes &&
          class->admitted.messages < class->limit.messages;
 }
 
-/* Reserves room for a message to `to` (NULL: all) with so many bytes, which then carries that
- * charge; false: would block.  A message larger than the room is admitted once half of the best
- * room is free again, so that one larger than the whole window can never wait for ever; the caller
- * refuses what is over the channel's limit. */
+/* Accounts for a message of `len` bytes, or returns false if the send would block. On success the
+ * caller must set m->charge and m->charges.
+ *
+ * A message that exceeds the free space is admitted when every owner has at least half of its
+ * window free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
-/* Is there a place for one more synchronous send?  neap_gate_admit_rsvp takes it. */
+/* Returns true if one more RSVP send is allowed. If not, the owner of the stack gets a `writable`
+ * callback when the limit increases. */
 bool neap_gate_rsvp_available(struct neap_stack *stack);
+
+/* Accounts for an RSVP send after neap_gate_rsvp_available() returned true. */
 void neap_gate_admit_rsvp(struct neap_stack *stack);
 
-/* Bytes and messages that could be admitted now. */
+/* Returns the bytes and messages that can be admitted now; UINT64_MAX if there is no limit. */
 struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer);
 
 #endif

@@ -1,46 +1,47 @@
-/* promise: words that layers give and need.
+/* Guarantees: named properties, such as "mcast_fifo", that are used to validate a stack.
  *
- * A class lists words, separated by spaces.  A word may depend on attributes of the same layer:
- * "stable(retransmission=nak,force!=on)" counts only while all of that is so; a word that is listed
- * twice counts if one of the two does.
+ * A layer class has four space-separated lists of guarantees:
  *
- *   needs   must hold below me: given by a layer below and not broken in between
- *   hears   must be given by some layer above me (or be me)
- *   gives   holds above me
- *   breaks  no longer holds above me
- */
+ *   requires         A layer below must provide them, and no layer in between may break them.
+ *   requires_above   This layer or a layer above it must provide them.
+ *   provides         They hold above this layer.
+ *   breaks           They no longer hold above this layer.
+ *
+ * A term can depend on the layer's parameters: "stable(retransmission=nak,force!=on)" applies only
+ * while both conditions are true. To express alternatives, list the guarantee more than once. */
 
 #ifndef NEAP_CORE_GUARANTEE_H
 #define NEAP_CORE_GUARANTEE_H
 
 #include "core/stack.h"
 
-/* Every word there is, ended by NULL, and what it says. */
 struct neap_guarantee {
   const char *name, *doc;
 };
+
+/* All guarantees, terminated by an entry with a NULL name. */
 extern const struct neap_guarantee neap_guarantees[];
 
-/* A layer with the value its attributes will have. */
+/* A layer and its current or proposed parameter values. Arrays of these start at the top layer. */
 struct neap_layer_config {
   const struct neap_class *class;
   const char *name;
-  const char *where; /* "stacks/mine.lua:7", or "" at run time */
-  /* Value of an attribute as text; used for conditions. */
+  const char *where; /* Source location such as "stacks/mine.lua:7"; empty at run time. */
+  /* Returns an attribute's value as text, valid until the next call, or NULL if it is unknown. */
   const char *(*value)(const void *context, const char *attr);
   const void *context;
 };
 
-/* Checks layers, top first; tells each problem, with what holds there and which layer would
- * help. */
+/* Calls `problem` for each unmet requirement and unknown guarantee, and returns their number.
+ * `known_classes` is an optional NULL-terminated list from which providers are suggested. */
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* True if `word` holds above layer `position` (0: at the application). */
+/* Returns true if `guarantee` holds just above the layer at `position` (0: at the application). */
 bool neap_guarantee_holds(
-  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *word);
+  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee);
 
-/* The same of a running stack. */
-bool neap_stack_provides(const struct neap_stack *stack, const char *word);
+/* Returns true if a running stack currently provides `guarantee` to the application. */
+bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);
 
 #endif

@@ -1,25 +1,33 @@
-/* layer: the contract (what a C layer includes, and all it needs to know).
+/* The API for protocol layers written in C. See layers/fifo.c for a short, complete layer.
  *
- * A layer is a C file ending in one constant, `const struct neap_class neap_<name>`.  It knows two
- * neighbours and no names.  It gets batches from above (`down`) and below (`up`) and passes them
- * on; passing puts them into the neighbour's mailbox, nothing is called through.  It never blocks,
- * never refuses, never reads a clock. */
+ * A layer is defined by one constant, `const struct neap_class neap_<name>`. Its handlers receive
+ * batches of messages from the layer above (`down`) and from the layer below (`up`). Passing a
+ * batch on only queues it in the next layer's mailbox, so handlers are never re-entered.
+ *
+ * Every layer follows these rules:
+ *   - It communicates with other layers only through messages and events.
+ *   - It never blocks and never rejects a batch. Backpressure is applied by core/gate.h.
+ *   - It gets time, random numbers and I/O from the world, so that a seed reproduces a run. */
 
 #ifndef NEAP_CORE_LAYER_H
 #define NEAP_CORE_LAYER_H
 
-#include "core/attr.h"
 #include "base/error.h"
+#include "core/attr.h"
 #include "core/event.h"
 #include "core/gate.h"
-#include "core/result.h"
 #include "core/receipt.h"
 #include "core/registry.h"
+#include "core/result.h"
 #include "core/stack.h"
 #include "core/timer.h"
 #include "core/world.h"
 
-enum { NEAP_ABI = 3, NEAP_LAYER_HEADERS = 6 };
+/* Version of the plug-in interface. Increment it on every incompatible change. */
+enum { NEAP_ABI = 3 };
+
+/* Maximum number of headers per layer. The variants of one header count once. */
+enum { NEAP_LAYER_HEADERS = 6 };
 
 /* Size of the longest argument that C callers build for an operation, including the NUL. */
 enum { NEAP_OP_MAX_ARGUMENT = 4096 };
@@ -32,129 +40,182 @@ struct neap_op {
   int (*run)(struct neap_layer *layer, const char *argument, struct neap_result *result);
 };
 
-/* Runs it: 0, or a negative code.  If the class has `ask` that comes first, and a turn that brings
- * the answers; not while a turn is running or the member is paused: then what was known counts. */
+/* Runs an operation. Returns 0 or a negative error code.
+ *
+ * If the class has `prepare_op`, calls it first and runs one turn so that its queries are answered;
+ * the result is NEAP_CLOSED if that turn closes the stack. The preparation is skipped during a turn
+ * and while the stack is paused or suspended, so the operation then works with older data. */
 int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
   struct neap_result *result);
 
-/* Batches that a layer has nothing to do with pass it unseen: they go straight into the next
- * mailbox, if its own is empty, so the order stays.  Rising ones only if they carry none of its
- * headers, and it does not attend.  While moves are traced every batch stops everywhere. */
+/* Kinds of batch that may skip a layer, which saves a mailbox hop.
+ *
+ * A batch skips a layer only if the layer's mailbox is empty, so order is preserved. An upward
+ * batch must also carry none of the layer's headers, and layer->bypass_disabled must be false.
+ * While tracing is on, no layer is skipped unless world->direct is set. Bypass is an optimization:
+ * handlers must still accept these batches. A class without `down` implies both DOWN flags. */
 enum neap_bypass {
-  NEAP_BYPASS_UP_MCAST = 1,   /* multicasts */
-  NEAP_BYPASS_UP_UCAST = 2,   /* unicasts */
-  NEAP_BYPASS_DOWN_MCAST = 4, /* both also if the class has no `down` */
+  NEAP_BYPASS_UP_MCAST = 1,
+  NEAP_BYPASS_UP_UCAST = 2,
+  NEAP_BYPASS_DOWN_MCAST = 4,
   NEAP_BYPASS_DOWN_UCAST = 8,
 };
 
+/* The definition of a layer. All tables and callbacks are optional. */
 struct neap_class {
-  const char *name, *doc; /* what is it called, what does it promise */
-  const char *requires, *requires_above, *provides, *breaks; /* words; see core/guarantee.h */
-  uint32_t abi;                                              /* plug-ins: NEAP_ABI */
-  size_t size, peer_size; /* of one instance; of per-member state, zeroed */
+  const char *name; /* The name used in stack files. */
+  const char *doc;  /* A one-sentence description, shown by `neap help`. */
+  /* Space-separated lists of guarantees; see core/guarantee.h. */
+  const char *requires, *requires_above, *provides, *breaks;
+  uint32_t abi;     /* Informational; the plug-in loader checks neap_plugin.abi. */
+  size_t size;      /* Size of the instance struct, which is zeroed before parameters are set. */
+  size_t peer_size; /* Size of the state returned by neap_peer_state(); 0 if unused. */
+
+  /* Releases the resources in the per-peer `state`, which the core then frees. Called when the
+   * peer has left all views, and for every remaining peer after `close`. */
   void (*peer_gone)(struct neap_layer *layer, struct neap_peer *peer, void *state);
-  const struct neap_header *headers; /* ended by a row without a name */
+
+  /* Each of these tables ends with a zeroed entry. */
+  const struct neap_header *headers;
   const struct neap_attr *attrs;
-  const struct neap_op *ops; /* ended by a row without a name */
-  const char *readonly;      /* names of those that change nothing */
-  int (*open)(struct neap_layer *layer, struct neap_error *trail); /* 0, or negative */
+  const struct neap_op *ops;
+  const char *readonly; /* Space-separated names of the operations without side effects. */
+
+  /* Initializes the instance. Its parameters are set and the layers below are open. Returns 0, or
+   * a negative error code with a message in `err`; `close` is not called after a failure. */
+  int (*open)(struct neap_layer *layer, struct neap_error *err);
+
+  /* Handle a batch from above (`down`) or from below (`up`). The handler owns the messages: it
+   * must pass, store or free each one and leave the batch empty. NULL passes every batch on. */
   void (*down)(struct neap_layer *layer, struct neap_batch *batch);
   void (*up)(struct neap_layer *layer, struct neap_batch *batch);
+
+  /* Handles an event, which is borrowed for the call. `up` is its direction of travel. The verdict
+   * tells the engine to forward it, discard it or return it as an answer; see core/event.h. */
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
-  /* This operation is about to run: asks others, by queries, what it needs for it. */
+
+  /* Sends the queries whose answers `op` needs; see neap_op_run(). */
   void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
-  /* The end of a turn, mailboxes empty: what was collected (a datagram) leaves now. */
+
+  /* Flushes buffered output. Called when all mailboxes are empty, which can happen more than once
+   * in a turn if flushing queues more work. */
   void (*end_turn)(struct neap_layer *layer);
-  /* May this set be?  0, or negative and `why`; changes nothing.  For rules a row cannot say. */
+
+  /* Checks a run-time parameter change against constraints that the attribute table cannot
+   * express. Has no side effects. Returns 0, or a negative error code with text in `reason`. */
   int (*validate)(const struct neap_layer *layer, const struct neap_attr *attr,
-    const struct neap_value *value, char *why, size_t size);
+    const struct neap_value *value, char *reason, size_t size);
+
+  /* Called for each parameter of a run-time change, after all the new values are stored. */
   void (*changed)(struct neap_layer *layer, const struct neap_attr *attr);
+
+  /* Stops timers and releases the instance's resources. The layers above are already closed. */
   void (*close)(struct neap_layer *layer);
+
+  /* Asserts the layer's invariants, without side effects. While world->checking is set, it runs
+   * after every turn that leaves the stack idle. */
   void (*check)(const struct neap_layer *layer);
-  uint8_t bypass;                  /* enum neap_bypass, or'ed */
-  const struct neap_class *sealed; /* reserved; NULL */
+
+  uint8_t bypass; /* Bitwise OR of enum neap_bypass. */
 };
 
-/* First member of every instance. */
+/* The common part of a layer instance. It must be the first member of the instance struct. The
+ * core maintains all fields except bypass_disabled. */
 struct neap_layer {
   const struct neap_class *class;
   struct neap_stack *stack;
-  const char *name;       /* as it stands in the stack: the class's, or `as` */
-  struct neap_view *view; /* the last one that passed here; NULL before the first */
-  uint64_t hdr_mask;      /* bit per slot of its headers */
-  uint8_t position;       /* 0 is the top */
-  uint8_t gate_owner;     /* row in the gate, +1; 0 none */
+  const char *name;       /* Owned; the class name, or the `as` name from the stack file. */
+  struct neap_view *view; /* Owned; the latest view that reached this layer, or NULL. */
+  uint64_t hdr_mask;      /* One bit for each registry slot that belongs to this layer. */
+  uint8_t position;       /* Index in stack->layers; 0 is the top. */
+  uint8_t gate_owner;     /* Index in stack->gate_owners plus 1; 0 if it never set a limit. */
   bool open;
-  bool bypass_disabled; /* for now it wants to see all that rises, whatever its class says */
-  uint8_t slots[NEAP_LAYER_HEADERS];      /* slot of each header */
-  uint32_t at[NEAP_LAYER_HEADERS];        /* its offset in a message */
-  struct neap_mailbox *up_box, *down_box; /* from below, from above */
-  void **peers;                           /* state by slot; NULL until asked for */
-  uint64_t *held;                         /* bit per slot: neap_peer_hold */
+  bool bypass_disabled; /* Set by the layer to receive all upward batches despite `bypass`. */
+
+  uint8_t slots[NEAP_LAYER_HEADERS];      /* Registry slot of each of the layer's headers. */
+  uint32_t at[NEAP_LAYER_HEADERS];        /* Byte offset of each header in a message. */
+  struct neap_mailbox *up_box, *down_box; /* Input queues of `up` and `down`. */
+
+  void **peers;   /* Owned; per-peer state by peer slot, allocated on first use. */
+  uint64_t *held; /* Owned; bitmap of the peer slots retained by neap_peer_hold(). */
   uint32_t peers_capacity;
-  void *host; /* for layers written in Lua */
 };
 
-/* ---- passing: the batch or event is empty afterwards ---- */
+/* ---- Passing messages and events ---- */
 
+/* Queue the messages of `batch`, if any, for the layer above or below. Both take ownership of the
+ * messages and leave the batch empty. The bottom layer must not pass messages down. */
 void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch);
 void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
+
+/* Queue a single message for the layer above or below. Both take ownership of `m`. */
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
 void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
-/* Frees a message that was meant to go on: traces, stops and reports say who dropped it. */
+
+/* Frees `m` and, if tracing is on, records that this layer dropped it. For a message that the
+ * layer consumed in the normal course of its protocol, use neap_msg_free(). */
 void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 
+/* Queue a copy of `event` for the layer above or below. The references in it move to the copy. */
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
-/* Asks: the answer comes to this layer's `event`, with answered or none set, in this turn. */
+
+/* Send `event` as a query. It returns to this layer's `event` handler, normally in the same turn,
+ * with `answered` set, and also with `none` set if no layer answered it. */
 void neap_query_up(struct neap_layer *layer, struct neap_event *event);
 void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 
-/* Raises TROUBLE: for the application and the prompt. */
+/* Sends a warning to the application. The text is prefixed with the layer's name and truncated to
+ * NEAP_EVENT_TEXT bytes. `peer` is the member concerned (borrowed), or NULL. */
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
-/* ---- the world, as a layer sees it ---- */
+/* ---- Environment ---- */
 
+/* Returns the world that the layer runs in. */
 static inline struct neap_world *neap_world_of(const struct neap_layer *layer)
 {
   return layer->stack->world;
 }
 
+/* Returns the world's monotonic time in nanoseconds. It does not advance during a turn. */
 static inline uint64_t neap_now(const struct neap_layer *layer)
 {
   return layer->stack->world->now;
 }
 
-/* Evenly in 0 .. bound-1, from the stack's own stream. */
+/* Returns a uniformly distributed number in [0, bound) from the stack's seeded generator. */
 static inline uint64_t neap_layer_random(struct neap_layer *layer, uint64_t bound)
 {
   return neap_random_below(&layer->stack->random, bound);
 }
 
-/* Bytes that still fit into the application's inboxes: who orders messages asks before it stores
- * one, drops and counts what would not fit, and asks for it again later (protocols 4). */
+/* Returns the free space, in bytes, in the application's receive queues. A reliable layer checks
+ * it before accepting a message. If there is no space, the layer drops and counts the message and
+ * recovers it later by retransmission. */
 static inline uint64_t neap_rx_space(const struct neap_layer *layer)
 {
   return layer->stack->rx_space;
 }
 
-/* For `may`: the number that the attribute at `at` will be, `now` unless it is set as well. */
-uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t now);
+/* For `validate` callbacks that compare parameters. Returns the value that the change being
+ * validated gives to the parameter at offset `at`, or `current` if the change does not set it. */
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current);
 
-/* Bytes of a window that is sized by itself.  4 MB: two to four were best on fast networks; flow
- * control paces to what applications can take.  Less where the system grants small buffers:
- * everybody's are taken to be like this member's, and only 60 % of one counts, since the kernel
- * charges for more than the bytes. */
+/* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
+ * from the local socket receive buffer, assuming that other members have buffers of that size. */
 uint64_t neap_window_auto(const struct neap_layer *layer);
 
+/* Returns the local member (borrowed). */
 static inline struct neap_peer *neap_self(const struct neap_layer *layer)
 {
   return layer->stack->self;
 }
 
-/* ---- per-member state ---- */
+/* ---- Per-peer state ---- */
 
+/* Returns the layer's state for `peer`, allocating `peer_size` zeroed bytes on first use. The
+ * pointer remains valid until `peer_gone` returns. */
 static inline void *neap_peer_state(struct neap_layer *layer, struct neap_peer *peer)
 {
   if (peer->slot < layer->peers_capacity && layer->peers[peer->slot])
@@ -162,58 +223,68 @@ static inline void *neap_peer_state(struct neap_layer *layer, struct neap_peer *
   return neap_peer_state_create(layer, peer);
 }
 
-/* The state only if there is some. */
+/* Returns the layer's state for `peer`, or NULL if it has none. */
 static inline void *neap_peer_state_find(
   const struct neap_layer *layer, const struct neap_peer *peer)
 {
   return peer->slot < layer->peers_capacity ? layer->peers[peer->slot] : NULL;
 }
 
-/* Walks the states that exist, in slot order:  neap_each_peer (layer, p) { ... }  with `p` a
- * pointer to the layer's own per-member struct. */
+/* Advances *slot to the first peer slot, at or after *slot, for which the layer has state. Returns
+ * that state, or NULL at the end. */
 void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
+
+/* Iterates over the layer's per-peer states in slot order:
+ *
+ *     struct peer *p;
+ *     neap_each_peer (layer, p) { ... } */
 #define neap_each_peer(layer, p)                                                                   \
   for (uint32_t each_##p = 0; (p = neap_peer_next(layer, &each_##p)) != NULL; each_##p++)
 
-/* ---- headers ---- */
+/* ---- Headers ---- */
 
-/* False: no message of this rising batch carries the layer's header number `n`.  (Headers put on
- * falling messages are not counted.) */
+/* Returns false if no message in an upward batch carries the layer's header number `n`; true means
+ * that one may. Headers added to a message after it was pushed into the batch are not detected. */
 static inline bool neap_batch_has(
   const struct neap_batch *batch, const struct neap_layer *layer, unsigned n)
 {
   return batch->hdr_mask >> layer->slots[n] & 1;
 }
 
-/* Gives head_put and head_get for the layer's header number `n` (0-based; rows with the same fields
- * count once).  put marks the header present in its first form and leaves its fields to the caller;
- * head_put_form says which form. */
-#define NEAP_HEADER_ACCESSORS(head, n)                                                             \
-  static inline struct head *head##_put_variant(                                                   \
-    struct neap_msg *m, const struct neap_layer *layer, uint8_t form)                              \
+/* Defines accessors for `struct hdr`, the layer's header number `n`. Headers are numbered from 0 in
+ * the order of class->headers, and the variants of one header share a number.
+ *
+ *   hdr_put(m, layer)             Adds the header as variant 0 and returns it uninitialized.
+ *   hdr_put_variant(m, layer, v)  Adds the header as variant `v` and returns it uninitialized.
+ *   hdr_get(m, layer)             Returns the header, or NULL if `m` does not carry it.
+ *   hdr_variant(m, layer)         Returns the variant of a header that is present.
+ *   hdr_drop(m, layer)            Removes the header. */
+#define NEAP_HEADER_ACCESSORS(hdr, n)                                                              \
+  static inline struct hdr *hdr##_put_variant(                                                     \
+    struct neap_msg *m, const struct neap_layer *layer, uint8_t variant)                           \
   {                                                                                                \
     m->present |= (uint64_t)1 << layer->slots[n];                                                  \
-    *((uint8_t *)m + layer->at[n] - 8) = form;                                                     \
-    return (struct head *)(void *)((uint8_t *)m + layer->at[n]);                                   \
+    *((uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX) = variant;                                   \
+    return (struct hdr *)(void *)((uint8_t *)m + layer->at[n]);                                    \
   }                                                                                                \
-  static inline struct head *head##_put(struct neap_msg *m, const struct neap_layer *layer)        \
+  static inline struct hdr *hdr##_put(struct neap_msg *m, const struct neap_layer *layer)          \
   {                                                                                                \
-    return head##_put_variant(m, layer, 0);                                                        \
+    return hdr##_put_variant(m, layer, 0);                                                         \
   }                                                                                                \
-  static inline const struct head *head##_get(                                                     \
+  static inline const struct hdr *hdr##_get(                                                       \
     const struct neap_msg *m, const struct neap_layer *layer)                                      \
   {                                                                                                \
     if (!(m->present >> layer->slots[n] & 1)) return NULL;                                         \
-    return (const struct head *)(const void *)((const uint8_t *)m + layer->at[n]);                 \
+    return (const struct hdr *)(const void *)((const uint8_t *)m + layer->at[n]);                  \
   }                                                                                                \
-  static inline uint8_t head##_variant(const struct neap_msg *m, const struct neap_layer *layer)   \
+  static inline uint8_t hdr##_variant(const struct neap_msg *m, const struct neap_layer *layer)    \
   {                                                                                                \
-    return *((const uint8_t *)m + layer->at[n] - 8);                                               \
+    return *((const uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX);                                \
   }                                                                                                \
-  static inline void head##_drop(struct neap_msg *m, const struct neap_layer *layer)               \
+  static inline void hdr##_drop(struct neap_msg *m, const struct neap_layer *layer)                \
   {                                                                                                \
     m->present &= ~((uint64_t)1 << layer->slots[n]);                                               \
   }                                                                                                \
-  struct head /* so that a semicolon may follow */
+  struct hdr /* This declaration consumes the semicolon after the macro call. */
 
 #endif

@@ -1,26 +1,21 @@
+/* Allocation of messages and slabs. Descriptors are pooled per stack, because their size depends on
+ * the stack's headers. Slabs are pooled per world, and small bodies are packed into shared ones. */
+
 #include "core/msg.h"
 
 #include "core/layer.h"
 
 #include <stdlib.h>
 
-/* Free descriptors and slabs kept for reuse; what is beyond goes back to the system, so a burst
- * does not stay in memory. */
-enum { MSGS_KEPT = 16384, SLABS_KEPT = 128 };
+/* Limits on the free lists, so that memory is released after a burst. The values are estimates that
+ * keep each pool at several megabytes. */
+enum { MSG_POOL_MAX = 16384, SLAB_POOL_MAX = 128 };
 
-/* For specs: the n-th allocation of a world fails.  Only paths that start at the application or at
- * the wire ask; what a layer makes for itself has a reserve. */
-static bool may_allocate(struct neap_world *world)
-{
-  return ++world->allocations != world->fail_at;
-}
-
-/* ---- slabs ---- */
+/* ---- Slabs ---- */
 
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size)
 {
   struct neap_slab *slab = NULL;
-  may_allocate(world);
   if (size <= NEAP_SLAB_BYTES) {
     size = NEAP_SLAB_BYTES;
     if ((slab = world->slabs)) {
@@ -46,7 +41,7 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
   NEAP_ASSERT(world->slab_out);
   world->slab_out--;
   if (slab->parent) neap_slab_free(world, slab->parent);
-  if (slab->size != NEAP_SLAB_BYTES || world->slab_count >= SLABS_KEPT) {
+  if (slab->size != NEAP_SLAB_BYTES || world->slab_count >= SLAB_POOL_MAX) {
     free(slab);
     return;
   }
@@ -55,17 +50,17 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
   world->slab_count++;
 }
 
-/* ---- descriptors ---- */
+/* ---- Descriptors ---- */
 
-/* A descriptor with nothing in it that could be believed. */
-static struct neap_msg *fresh(struct neap_stack *stack)
+/* Returns an uninitialized descriptor, from the pool if possible. */
+static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 {
   struct neap_msg *m = stack->msgs;
   stack->msgs_out++;
   if (m) {
     stack->msgs = m->next;
     stack->msgs_pooled--;
-    __builtin_prefetch(m->next, 1); /* The next one will be wanted soon, and it lies anywhere. */
+    __builtin_prefetch(m->next, 1); /* Pooled descriptors are scattered in memory. */
   } else {
     m = malloc(stack->registry.size);
     NEAP_ASSERT(m);
@@ -73,10 +68,11 @@ static struct neap_msg *fresh(struct neap_stack *stack)
   return m;
 }
 
-/* The same, empty but for who sent it.  Member by member: clearing it as a block costs more. */
-static inline struct neap_msg *blank(struct neap_stack *stack)
+/* Returns an empty descriptor whose `from` the caller must set. Assigning the fields one by one is
+ * cheaper than clearing the whole struct. */
+static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
 {
-  struct neap_msg *m = fresh(stack);
+  struct neap_msg *m = alloc_descriptor(stack);
   m->next = NULL;
   m->present = 0;
   m->to = NULL;
@@ -100,7 +96,7 @@ static inline struct neap_msg *blank(struct neap_stack *stack)
 
 struct neap_msg *neap_msg_new(struct neap_stack *stack)
 {
-  struct neap_msg *m = blank(stack);
+  struct neap_msg *m = alloc_empty(stack);
   m->from = neap_peer_ref(stack->self);
   return m;
 }
@@ -108,7 +104,7 @@ struct neap_msg *neap_msg_new(struct neap_stack *stack)
 struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab)
 {
-  struct neap_msg *m = blank(from->stack);
+  struct neap_msg *m = alloc_empty(from->stack);
   m->from = neap_peer_ref(from);
   m->to = neap_peer_ref(to);
   m->slab = neap_slab_ref(slab);
@@ -126,8 +122,8 @@ struct neap_msg *neap_msg_new_internal(
   return m;
 }
 
-/* Not the last one, mostly. */
-static inline void slab_drop(struct neap_world *world, struct neap_slab *slab)
+/* Equivalent to neap_slab_free(), but avoids the call unless this is the last reference. */
+static inline void unref_slab(struct neap_world *world, struct neap_slab *slab)
 {
   if (slab->refs > 1)
     slab->refs--;
@@ -135,23 +131,24 @@ static inline void slab_drop(struct neap_world *world, struct neap_slab *slab)
     neap_slab_free(world, slab);
 }
 
-static inline void peer_drop(struct neap_stack *stack, struct neap_peer *peer)
+static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
 {
   NEAP_ASSERT(peer->refs);
   if (!--peer->refs) stack->collect_due = true;
 }
 
-static inline void give_back(struct neap_msg *m)
+/* Releases everything that `m` references, except its origin, and recycles the descriptor. */
+static inline void free_descriptor(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if ((uintptr_t)m->receipts | (uintptr_t)m->byte_counter | (uintptr_t)m->done)
     neap_receipts_release(m);
-  if (m->slab) slab_drop(stack->world, m->slab);
-  peer_drop(stack, m->from);
-  if (m->to) peer_drop(stack, m->to);
+  if (m->slab) unref_slab(stack->world, m->slab);
+  unref_peer(stack, m->from);
+  if (m->to) unref_peer(stack, m->to);
   NEAP_ASSERT(stack->msgs_out);
   stack->msgs_out--;
-  if (stack->msgs_pooled < MSGS_KEPT && !stack->closed) {
+  if (stack->msgs_pooled < MSG_POOL_MAX && !stack->closed) {
     m->next = stack->msgs;
     stack->msgs = m;
     stack->msgs_pooled++;
@@ -164,16 +161,16 @@ void neap_msg_destroy(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if (!m->origin) {
-    give_back(m);
+    free_descriptor(m);
     m = NULL;
   }
-  while (m) { /* What it was made from goes with it; those are linked by `next`. */
+  while (m) { /* A reassembled message also frees its fragments, which are linked by `next`. */
     struct neap_msg *origin = m->origin;
-    give_back(m);
+    free_descriptor(m);
     while (origin && origin->next) {
       struct neap_msg *next = origin->next;
       NEAP_ASSERT(origin->refs == 1 && !origin->origin);
-      give_back(origin);
+      free_descriptor(origin);
       origin = next;
     }
     m = origin;
@@ -184,11 +181,12 @@ void neap_msg_destroy(struct neap_msg *m)
 struct neap_msg *neap_msg_clone(const struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  struct neap_msg *copy = fresh(stack);
+  struct neap_msg *copy = alloc_descriptor(stack);
   memcpy(copy, m, sizeof *copy);
-  for (uint64_t left = m->present; left; left &= left - 1) { /* The head is mostly empty. */
-    const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
-    memcpy((char *)copy + slot->at - 8, (const char *)m + slot->at - 8, slot->size + 8u);
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) { /* Copy only the headers present. */
+    const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(mask)];
+    size_t offset = slot->at - NEAP_SLOT_PREFIX;
+    memcpy((char *)copy + offset, (const char *)m + offset, (size_t)slot->size + NEAP_SLOT_PREFIX);
   }
   copy->next = NULL;
   copy->refs = 1;
@@ -210,11 +208,11 @@ struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m)
   return m;
 }
 
-static inline void slice(
+static inline void set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {
   neap_slab_ref(slab);
-  if (m->slab) slab_drop(m->stack->world, m->slab);
+  if (m->slab) unref_slab(m->stack->world, m->slab);
   m->slab = slab;
   m->body = at;
   m->len = len;
@@ -224,49 +222,51 @@ static inline void slice(
 
 void neap_msg_set_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {
-  slice(m, slab, at, len);
+  set_slice(m, slab, at, len);
 }
 
-static inline void fill(struct neap_msg *m, struct neap_slab *slab, const void *bytes, uint32_t len)
+static inline void copy_body(
+  struct neap_msg *m, struct neap_slab *slab, const void *bytes, uint32_t len)
 {
   uint8_t *at = slab->at + slab->used;
   if (len) memcpy(at, bytes, len);
   slab->used += len;
-  slice(m, slab, at, len);
+  set_slice(m, slab, at, len);
 }
 
-/* A large body gets a slab of its own, and what is left of the one in use is still good. */
-static __attribute__((noinline)) void fill_another(
+/* Stores a body that does not fit in the stack's current slab. A large body gets a dedicated slab,
+ * so that the space left in the current one is not wasted. */
+static __attribute__((noinline)) void copy_body_to_new_slab(
   struct neap_msg *m, const void *bytes, uint32_t len)
 {
   struct neap_stack *stack = m->stack;
   if (len > NEAP_SLAB_BYTES / 4) {
     struct neap_slab *slab = neap_slab_new(stack->world, len);
-    fill(m, slab, bytes, len);
-    neap_slab_free(stack->world, slab); /* The message holds it now. */
+    copy_body(m, slab, bytes, len);
+    neap_slab_free(stack->world, slab); /* The message has taken its own reference. */
     return;
   }
   if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
   stack->body_slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
-  fill(m, stack->body_slab, bytes, len);
+  copy_body(m, stack->body_slab, bytes, len);
 }
 
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   struct neap_slab *slab = m->stack->body_slab;
   if (!slab || slab->size - slab->used < len)
-    fill_another(m, bytes, len);
+    copy_body_to_new_slab(m, bytes, len);
   else
-    fill(m, slab, bytes, len);
+    copy_body(m, slab, bytes, len);
 }
 
 struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len)
 {
-  struct neap_msg *m = blank(stack);
+  struct neap_msg *m = alloc_empty(stack);
   struct neap_slab *slab = stack->body_slab;
   m->from = neap_peer_ref(stack->self);
   if (!slab || slab->size - slab->used < len) {
-    fill_another(m, bytes, len);
+    copy_body_to_new_slab(m, bytes, len);
     return m;
   }
   uint8_t *at = slab->at + slab->used;
@@ -294,7 +294,7 @@ void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to)
   m->to = to;
 }
 
-/* ---- batches ---- */
+/* ---- Batches ---- */
 
 void neap_batch_append(struct neap_batch *batch, struct neap_batch *more)
 {

@@ -1,18 +1,18 @@
-/* msg: messages, their bodies, and batches of them.
+/* Messages, the buffers (slabs) that hold their bodies, and batches of messages.
  *
- * Whoever holds a message owns it; passing it gives it away; the head is yours, the body is
- * everyone's and nobody writes to it.
- *
- *   struct neap_msg   head: a slot per header of the stack, and a bit that says it is there
+ *   struct neap_msg    descriptor: addresses, flags and one slot per header type of the stack
  *        | slab
  *        v
- *   struct neap_slab  64 kB of bytes, counted; bodies are slices of it, received packets too
+ *   struct neap_slab   reference-counted buffer; bodies and received packets are slices of it
  *
- * A descriptor is counted because a retransmission window and whoever is below it can hold the same
- * one: a first send copies nothing.  A descriptor can be in one list at a time, so one that
- * somebody else still holds is not passed again but cloned (neap_msg_ref_or_clone).
+ * A handler owns the messages that it receives. On every path it must pass, store or free each one
+ * exactly once. The owner may change the headers. Bodies are shared and immutable.
  *
- * Each branch over a message ends in exactly one of pass, keep, free. */
+ * Descriptors are also reference-counted, so that a retransmission window can share one with the
+ * layers below and the first transmission copies nothing. A descriptor can be linked into only one
+ * list at a time; use neap_msg_ref_or_clone() to send a stored message.
+ *
+ * The constructors in this file never return NULL. They abort if memory is exhausted. */
 
 #ifndef NEAP_CORE_MSG_H
 #define NEAP_CORE_MSG_H
@@ -20,14 +20,15 @@
 #include "base/assert.h"
 #include "base/bytes.h"
 
+struct neap_byte_counter;
 struct neap_done;
 struct neap_layer;
 struct neap_peer;
 struct neap_receipts;
 struct neap_stack;
-struct neap_byte_counter;
+struct neap_world;
 
-/* Flags that travel (i16 on the wire). */
+/* Message flags. They are sent on the wire and have the values of JGroups' Message.Flag. */
 enum neap_flag {
   NEAP_OOB = 1,
   NEAP_DONT_BUNDLE = 2,
@@ -41,19 +42,19 @@ enum neap_flag {
   NEAP_SERIALIZED = 2048,
 };
 
-/* Marks that stay here. */
+/* Local flags, which are not part of the flags field on the wire. */
 enum neap_mark {
-  NEAP_NULL_BODY = 1,   /* no body at all, which is not an empty one */
-  NEAP_DIRECT_BODY = 2, /* type NIO: the sender wants direct memory */
-  NEAP_NO_LOOPBACK = 4, /* not to be delivered to its own sender */
-  NEAP_BACKGROUND = 8,  /* heartbeats, votes and their like: the simulator settles without them */
-  NEAP_STRAY = 16,      /* carries a header whose layer is not in this stack */
-  NEAP_INTERNAL = 32,   /* made by a layer: bypasses the gate, never reaches the application */
-  NEAP_SENT = 64,       /* has been on the wire before: this is a retransmission */
-  NEAP_REPLAYED = 128,  /* may be in the state already (protocols 7) */
+  NEAP_NULL_BODY = 1,   /* The body is null, as opposed to empty. */
+  NEAP_DIRECT_BODY = 2, /* NEAP_TYPE_NIO only: the Java sender requested a direct buffer. */
+  NEAP_NO_LOOPBACK = 4, /* The multicast is not delivered to its sender. */
+  NEAP_BACKGROUND = 8,  /* Sent by background work such as a heartbeat; see core/world.h. */
+  NEAP_STRAY = 16,      /* Carries the header of a protocol that is not in this stack. */
+  NEAP_INTERNAL = 32,   /* Protocol message: bypasses the gate, never reaches the application. */
+  NEAP_SENT = 64,       /* The message was transmitted before; this is a retransmission. */
+  NEAP_REPLAYED = 128,  /* Replayed for a state transfer; the state may already include it. */
 };
 
-/* Payload types of the wire. */
+/* Payload types, numbered as on the JGroups wire. */
 enum neap_msg_type {
   NEAP_TYPE_BYTES = 0,
   NEAP_TYPE_NIO = 1,
@@ -73,131 +74,145 @@ enum neap_ack_on {
   NEAP_ACK_ON_DEFAULT = 255, /* In a send request only: use the rsvp layer's setting. */
 };
 
-/* 64 kB: the largest datagram and its descriptor.  Larger bodies get a slab of their own size. */
+/* Size of a pooled slab, enough for the largest UDP datagram. Larger slabs are not pooled. */
 enum { NEAP_SLAB_BYTES = 65536 };
 
 struct neap_slab {
   uint32_t refs;
-  uint32_t size;            /* bytes at `at` */
-  uint32_t used;            /* bytes handed out; nobody writes below */
-  bool background;          /* received bytes: sent by background work only */
-  struct neap_slab *next;   /* in the pool */
-  struct neap_slab *parent; /* NULL, or one that lives as long as this; counted */
+  uint32_t size;            /* Capacity of `at` in bytes. */
+  uint32_t used;            /* Bytes allocated so far; these must not be modified. */
+  bool background;          /* For a received packet: it contains only background traffic. */
+  struct neap_slab *next;   /* Link in the world's free list. */
+  struct neap_slab *parent; /* Owned; another slab that this one keeps alive, or NULL. */
   uint8_t at[];
 };
 
 struct neap_msg {
-  struct neap_msg *next;  /* in a batch, a mailbox, an inbox or the pool */
-  uint64_t present;       /* bit per header slot */
-  struct neap_peer *from; /* counted; the sender, this member itself for what it sends */
-  struct neap_peer *to;   /* counted; NULL: a multicast */
-  const uint8_t *body;    /* a slice of `slab`; for types other than bytes, NIO and fragment the
-                             * payload as encoded, which the decoder has checked */
+  struct neap_msg *next;  /* Link in a batch, an inbox or the free list. */
+  uint64_t present;       /* One bit for each header slot that is in use. */
+  struct neap_peer *from; /* Owned; the sender, which is stack->self for outgoing messages. */
+  struct neap_peer *to;   /* Owned; the destination, or NULL for a multicast. */
+  /* `len` bytes kept alive by `slab`. For types other than BYTES, NIO and FRAGMENT this is the
+   * payload in its wire encoding, already validated by the decoder. */
+  const uint8_t *body;
   uint32_t len;
-  uint32_t charge;          /* bytes reserved at the gate, given back when the window purges it */
-  struct neap_slab *slab;   /* counted; NULL when there are no bytes */
-  struct neap_stack *stack; /* whose pool it comes from */
-  struct neap_receipts *receipts; /* NULL, or whose run `seqno` belongs to: see core/receipt.h */
-  uint64_t seqno;                 /* in that run; for the application msg.seqno */
-  struct neap_byte_counter
-    *byte_counter;         /* NULL, or who counts the bytes the application is done with */
-  struct neap_done *done;  /* NULL, or who wants to know that this very message is done with */
-  struct neap_msg *origin; /* what it was made from (fragments): freed with it, receipts and all */
+  uint32_t charge;          /* Bytes reserved at the gate; returned when the window frees it. */
+  struct neap_slab *slab;   /* Owned; may be NULL if there is no body. */
+  struct neap_stack *stack; /* The stack that allocated this descriptor. */
+
+  /* Optional trackers that are updated when the message is freed; see core/receipt.h. */
+  struct neap_receipts *receipts;
+  uint64_t seqno; /* Seqno in the stream that `receipts` tracks. */
+  struct neap_byte_counter *byte_counter;
+  struct neap_done *done;
+
+  /* Owned; the fragments that this message was reassembled from, linked by `next`, or NULL. They
+   * are freed with the message, which releases their receipts. */
+  struct neap_msg *origin;
   uint32_t refs;
-  uint32_t request_id; /* 0, or the synchronous send that the application waits for */
-  uint16_t flags;      /* enum neap_flag */
+  uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
+  uint16_t flags;      /* Bitwise OR of enum neap_flag. */
   uint8_t type;        /* enum neap_msg_type */
-  uint8_t marks;       /* enum neap_mark */
-  uint8_t charges;     /* 1 if it was counted at the gate as a message, even with no bytes */
-  uint8_t stray_below; /* NEAP_STRAY: layers above this position must not see it */
-  uint64_t hdrs[];     /* the slots; see core/registry.h for offsets */
+  uint8_t marks;       /* Bitwise OR of enum neap_mark. */
+  uint8_t charges;     /* 1 if the message counts against the gate's message limit, else 0. */
+  uint8_t stray_below; /* With NEAP_STRAY: position of the highest layer that may receive it. */
+  uint64_t hdrs[];     /* Header slots, laid out by core/registry.h. */
 };
 
-/* Messages of one sender, to one kind of destination, in one mode (regular or out-of-band).  What
- * neap_batch_push finds to be otherwise is split into such runs when the batch is passed on. */
+/* A list of messages. A zeroed struct is an empty batch.
+ *
+ * A "run" is a sequence of messages that have the same sender, are all multicasts or all unicasts,
+ * and are all regular or all OOB. A handler always receives a single run. A layer may push any
+ * messages into a batch; the core splits it into runs when it is passed on. */
 struct neap_batch {
   struct neap_msg *first, *last;
   uint32_t count;
-  uint32_t bytes; /* of bodies */
-  uint64_t
-    hdr_mask; /* what its messages carried when they were put in: a bit set for each slot that
-                   * may be there, so a rising batch with nothing for a layer passes it whole */
-  bool mixed; /* more than one run */
-  bool stray; /* holds at least one stray */
+  uint32_t bytes; /* Total length of the bodies. */
+  /* Union of the `present` masks that the messages had when they were pushed. It lets a batch skip
+   * a layer without a scan of its messages. */
+  uint64_t hdr_mask;
+  bool mixed; /* The batch may contain more than one run. */
+  bool stray; /* The batch may contain a message marked NEAP_STRAY. */
 };
 
-/* ---- messages: csrc/core/msg.c ---- */
+/* ---- Messages ---- */
 
-/* An empty message from this member: type EMPTY, no body, to everybody.  `mark_own` messages are
- * made by layers.  Never NULL: the pool grows to its bound, see NEAP_MSGS_MAX, and beyond that the
- * belief that the gate bounds everything is broken. */
+/* Creates a multicast from the local member, with no body and no headers. The caller owns it. */
 struct neap_msg *neap_msg_new(struct neap_stack *stack);
 
-/* A new message of a layer: NEAP_INTERNAL is set, to `to` (NULL: all), with these wire flags. */
+/* Creates a protocol message, marked NEAP_INTERNAL, with no body. `to` is the destination, or NULL
+ * to multicast. `flags` is a bitwise OR of enum neap_flag. */
 struct neap_msg *neap_msg_new_internal(
   struct neap_layer *layer, struct neap_peer *to, unsigned flags);
 
-/* A new one with this body, of type bytes. */
+/* Creates a multicast from the local member whose body is a copy of `bytes`. */
 struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len);
 
-/* One that came from the wire: from this peer, to this member (NULL: to all), with the slab it lies
- * in.  Its type, flags, body and head are the decoder's. */
+/* Creates a descriptor for a message received in `slab`, adding references to all three arguments.
+ * `to` is NULL for a multicast. The decoder then fills in the type, flags, body and headers. */
 struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab);
 
-/* Nobody holds it any more; for neap_msg_free only. */
+/* Destroys a message that has no references left. Only neap_msg_free() calls this. */
 void neap_msg_destroy(struct neap_msg *m);
 
+/* Releases one reference. The last one frees the message and releases its receipts. */
 static inline void neap_msg_free(struct neap_msg *m)
 {
   NEAP_ASSERT(m->refs);
   if (!--m->refs) neap_msg_destroy(m);
 }
 
-/* A new descriptor with the same body and a copy of the head; no charge, receipt or origin. */
+/* Returns a new descriptor that shares the body of `m` and has a copy of its headers. The clone
+ * has no gate charge, completion trackers or origin. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
-/* For a window that sends what it holds: `m` itself, counted once more, if nobody else holds it,
- * else a clone.  Either way what comes back is the caller's to pass. */
+/* Returns a message that the caller can pass on while it continues to store `m`: a new reference to
+ * `m` if the caller holds the only one, otherwise a clone. */
 struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
-/* Copies `len` bytes into a slab of the stack and makes them the body (type bytes). */
+/* Replaces the body with a copy of `bytes` and sets the type to NEAP_TYPE_BYTES. */
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
-/* Makes a slice of somebody's slab the body. */
+/* Replaces the body with `len` bytes at `at` in `slab`, without copying, and sets the type to
+ * NEAP_TYPE_BYTES. Adds a reference to the slab. */
 void neap_msg_set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len);
 
+/* Replace the sender or the destination (NULL to multicast). Both add a reference to the peer. */
 void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from);
 void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to);
 
+/* Returns true if the message is out-of-band, that is, exempt from ordering. */
 static inline bool neap_oob(const struct neap_msg *m)
 {
   return (m->flags & NEAP_OOB) != 0;
 }
 
-/* ---- slabs ---- */
+/* ---- Slabs ---- */
 
-/* A slab with room for `size` bytes, refs 1.  Slabs of the usual size come from the world's
- * pool. */
-struct neap_world;
+/* Returns an empty slab of at least `size` bytes, with one reference. */
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
+
+/* Releases one reference. The last one frees the slab or returns it to the world's pool. */
 void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
 
+/* Adds a reference and returns `slab`. */
 static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)
 {
   slab->refs++;
   return slab;
 }
 
-/* ---- batches ---- */
+/* ---- Batches ---- */
 
+/* Returns true if two messages can be part of the same run; see struct neap_batch. */
 static inline bool neap_same_run(const struct neap_msg *a, const struct neap_msg *b)
 {
   return a->from == b->from && !a->to == !b->to && !((a->flags ^ b->flags) & NEAP_OOB);
 }
 
-/* Appends a message that the caller owns. */
+/* Appends `m` to the batch, which takes ownership of it. */
 static inline void neap_batch_push(struct neap_batch *batch, struct neap_msg *m)
 {
   m->next = NULL;
@@ -214,7 +229,8 @@ static inline void neap_batch_push(struct neap_batch *batch, struct neap_msg *m)
   batch->stray |= (m->marks & NEAP_STRAY) != 0;
 }
 
-/* Takes the first message out; NULL, and a batch as good as new, when there is none. */
+/* Removes the first message and returns it; the caller owns it. If the batch is empty, resets its
+ * flags and returns NULL. */
 static inline struct neap_msg *neap_batch_pop(struct neap_batch *batch)
 {
   struct neap_msg *m = batch->first;
@@ -230,7 +246,7 @@ static inline struct neap_msg *neap_batch_pop(struct neap_batch *batch)
   return m;
 }
 
-/* Frees the first `count` messages. */
+/* Removes and frees the first `count` messages. The batch must have at least that many. */
 static inline void neap_batch_free_first(struct neap_batch *batch, uint32_t count)
 {
   struct neap_msg *m = batch->first, *next;
@@ -246,8 +262,8 @@ static inline void neap_batch_free_first(struct neap_batch *batch, uint32_t coun
   if (!m) *batch = (struct neap_batch){0};
 }
 
-/* Moves the first `count` messages, the last of which is `last` and which have `bytes` of bodies,
- * behind `to`: a run costs as much as a message. */
+/* Moves the first `count` messages of `batch` to the end of `to` in constant time. The caller
+ * supplies the last of these messages and the total length of their bodies. */
 static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_msg *last,
   uint32_t count, uint32_t bytes, struct neap_batch *to)
 {
@@ -269,8 +285,10 @@ static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_m
   if (!batch->first) *batch = (struct neap_batch){0};
 }
 
-/* Moves all of `more` behind `batch` and empties it. */
+/* Moves all messages of `more` to the end of `batch`, leaving `more` empty. */
 void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
+
+/* Frees all messages in the batch and leaves it empty. */
 void neap_batch_free(struct neap_batch *batch);
 
 #endif

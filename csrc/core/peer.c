@@ -1,3 +1,6 @@
+/* The peer table of a stack, the per-peer state of its layers, and the collection of both.
+ * Collection runs only at the end of a turn, so a peer never disappears during a handler. */
+
 #include "core/peer.h"
 
 #include "core/layer.h"
@@ -5,23 +8,25 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* A stranger nobody holds keeps its slot this long after its last packet: long enough to join. */
-#define STRANGER_TIME NEAP_S(30)
+/* How long a peer that never was a member is retained after it was last seen. This must be longer
+ * than a join takes. */
+#define NONMEMBER_TIMEOUT NEAP_S(30)
 
 enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
 struct entry {
   struct neap_peer peer;
-  uint64_t seen; /* world time of the last intern */
-  bool listed;   /* has been in a view: goes at once when it is in none */
+  uint64_t last_seen; /* World time of the last neap_peer_intern() for this address. */
+  bool was_member;    /* The peer has been in a view, so it expires as soon as it leaves. */
 };
 
-/* Slots in order of coming; an open index by address, at most half full. */
+/* Peers by slot, with a hash index by address (linear probing, at most half full). */
 struct neap_peers {
   struct entry *slots[PEERS_MAX];
-  uint32_t used, count; /* slots ever used; peers now */
-  uint32_t *index;      /* slot + 1; 0 empty */
-  uint32_t index_size;  /* a power of two */
+  uint32_t used;       /* Highest slot ever used, plus 1. */
+  uint32_t count;      /* Number of peers in the table. */
+  uint32_t *index;     /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
+  uint32_t index_size; /* Number of buckets; a power of two. */
 };
 
 static uint32_t hash(const struct neap_addr *addr)
@@ -31,12 +36,14 @@ static uint32_t hash(const struct neap_addr *addr)
   return (uint32_t)(h >> 32);
 }
 
-static uint32_t *index_at(struct neap_peers *peers, const struct neap_addr *addr)
+/* Returns the bucket that holds `addr`, or the empty bucket in which it would be inserted. */
+static uint32_t *find_bucket(struct neap_peers *peers, const struct neap_addr *addr)
 {
-  uint32_t at = hash(addr) & (peers->index_size - 1);
-  while (peers->index[at] && !neap_addr_equal(&peers->slots[peers->index[at] - 1]->peer.addr, addr))
-    at = (at + 1) & (peers->index_size - 1);
-  return &peers->index[at];
+  uint32_t bucket = hash(addr) & (peers->index_size - 1);
+  while (peers->index[bucket] &&
+         !neap_addr_equal(&peers->slots[peers->index[bucket] - 1]->peer.addr, addr))
+    bucket = (bucket + 1) & (peers->index_size - 1);
+  return &peers->index[bucket];
 }
 
 static void index_build(struct neap_peers *peers, uint32_t size)
@@ -46,31 +53,32 @@ static void index_build(struct neap_peers *peers, uint32_t size)
   NEAP_ASSERT(peers->index);
   peers->index_size = size;
   for (uint32_t s = 0; s < peers->used; s++)
-    if (peers->slots[s]) *index_at(peers, &peers->slots[s]->peer.addr) = s + 1;
+    if (peers->slots[s]) *find_bucket(peers, &peers->slots[s]->peer.addr) = s + 1;
 }
 
 struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_addr *addr)
 {
-  uint32_t found = *index_at(stack->peers, addr);
+  uint32_t found = *find_bucket(stack->peers, addr);
   return found ? &stack->peers->slots[found - 1]->peer : NULL;
 }
 
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr)
 {
   struct neap_peers *peers = stack->peers;
-  uint32_t *at = index_at(peers, addr);
-  if (*at) {
-    peers->slots[*at - 1]->seen = stack->world->now;
-    return &peers->slots[*at - 1]->peer;
+  uint32_t *bucket = find_bucket(peers, addr);
+  if (*bucket) {
+    peers->slots[*bucket - 1]->last_seen = stack->world->now;
+    return &peers->slots[*bucket - 1]->peer;
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
-  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) stack->collect_due = true; /* Make room soon. */
+  /* Start collecting expired peers well before the table is full. */
+  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) stack->collect_due = true;
   uint32_t slot = 0;
   while (slot < peers->used && peers->slots[slot]) slot++;
   if (slot == PEERS_MAX) return NULL;
   struct entry *entry = calloc(1, sizeof *entry);
   NEAP_ASSERT(entry);
-  entry->seen = stack->world->now;
+  entry->last_seen = stack->world->now;
   entry->peer.addr = *addr;
   entry->peer.stack = stack;
   entry->peer.slot = slot;
@@ -80,7 +88,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   if (++peers->count * 2 > peers->index_size)
     index_build(peers, peers->index_size * 2);
   else
-    *at = slot + 1;
+    *bucket = slot + 1;
   return &entry->peer;
 }
 
@@ -102,27 +110,27 @@ void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len)
 {
   if (len >= NEAP_NAME_MAX) {
     len = NEAP_NAME_MAX - 1;
-    while (len && ((uint8_t)name[len] & 0xc0) == 0x80) len--; /* Not inside a character. */
+    while (len && ((uint8_t)name[len] & 0xc0) == 0x80) len--; /* Do not split a UTF-8 sequence. */
   }
   memcpy(peer->name, name, len);
   peer->name[len] = 0;
 }
 
-/* ---- per-member state ---- */
+/* ---- Per-peer layer state ---- */
 
 void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer)
 {
   NEAP_ASSERT(layer->class->peer_size);
   if (peer->slot >= layer->peers_capacity) {
-    uint32_t room = layer->peers_capacity ? layer->peers_capacity : 8;
-    while (room <= peer->slot) room *= 2;
-    layer->peers = realloc(layer->peers, room * sizeof *layer->peers);
-    layer->held = realloc(layer->held, (room + 63) / 64 * sizeof *layer->held);
+    uint32_t capacity = layer->peers_capacity ? layer->peers_capacity : 8;
+    while (capacity <= peer->slot) capacity *= 2;
+    layer->peers = realloc(layer->peers, capacity * sizeof *layer->peers);
+    layer->held = realloc(layer->held, (capacity + 63) / 64 * sizeof *layer->held);
     NEAP_ASSERT(layer->peers && layer->held);
-    for (uint32_t s = layer->peers_capacity; s < room; s++) layer->peers[s] = NULL;
-    for (uint32_t w = (layer->peers_capacity + 63) / 64; w < (room + 63) / 64; w++)
+    for (uint32_t s = layer->peers_capacity; s < capacity; s++) layer->peers[s] = NULL;
+    for (uint32_t w = (layer->peers_capacity + 63) / 64; w < (capacity + 63) / 64; w++)
       layer->held[w] = 0;
-    layer->peers_capacity = room;
+    layer->peers_capacity = capacity;
   }
   if (!layer->peers[peer->slot]) {
     layer->peers[peer->slot] = calloc(1, layer->class->peer_size);
@@ -137,7 +145,7 @@ void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot)
   return *slot < layer->peers_capacity ? layer->peers[*slot] : NULL;
 }
 
-static bool held(const struct neap_layer *layer, uint32_t slot)
+static bool is_held(const struct neap_layer *layer, uint32_t slot)
 {
   return slot < layer->peers_capacity && (layer->held[slot / 64] >> (slot % 64) & 1);
 }
@@ -150,13 +158,13 @@ void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer)
 
 void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer)
 {
-  if (!held(layer, peer->slot)) return;
+  if (!is_held(layer, peer->slot)) return;
   layer->held[peer->slot / 64] &= ~((uint64_t)1 << (peer->slot % 64));
   layer->stack->collect_due = true;
   neap_stack_ready(layer->stack);
 }
 
-/* ---- coming and going ---- */
+/* ---- Lifecycle ---- */
 
 void neap_peers_open(struct neap_stack *stack)
 {
@@ -167,11 +175,11 @@ void neap_peers_open(struct neap_stack *stack)
 
 static bool in_some_view(const struct neap_stack *stack, const struct neap_peer *peer)
 {
-  const struct neap_view *seen = NULL;
+  const struct neap_view *checked = NULL;
   for (uint32_t i = 0; i < stack->count; i++) {
     const struct neap_view *view = stack->layers[i]->view;
-    if (view == seen) continue; /* Nearly always they all have the same one. */
-    seen = view;
+    if (view == checked) continue; /* Adjacent layers usually have the same view. */
+    checked = view;
     if (neap_in_view(view, peer)) return true;
   }
   return neap_in_view(stack->view, peer);
@@ -192,10 +200,10 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
   struct neap_peers *peers = stack->peers;
   peers->slots[entry->peer.slot] = NULL;
   peers->count--;
-  for (uint32_t i = 0; i < stack->gates_capacity; i++) {
-    if (i != entry->peer.slot + 1) continue;
-    free(stack->gates[i]);
-    stack->gates[i] = NULL;
+  uint32_t gate = entry->peer.slot + 1;
+  if (gate < stack->gates_capacity) {
+    free(stack->gates[gate]);
+    stack->gates[gate] = NULL;
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
   free(entry);
@@ -211,13 +219,13 @@ void neap_peers_collect(struct neap_stack *stack)
     struct entry *entry = peers->slots[s];
     if (!entry || entry->peer.self) continue;
     if (in_some_view(stack, &entry->peer)) {
-      entry->listed = true;
+      entry->was_member = true;
       continue;
     }
-    if (!entry->listed && now - entry->seen < STRANGER_TIME) continue;
+    if (!entry->was_member && now - entry->last_seen < NONMEMBER_TIMEOUT) continue;
     bool keep = false;
     for (uint32_t i = 0; i < stack->count; i++) {
-      if (held(stack->layers[i], s))
+      if (is_held(stack->layers[i], s))
         keep = true;
       else
         state_free(stack->layers[i], &entry->peer);

@@ -1,21 +1,23 @@
-/* peer: one member as one stack sees it.
+/* Peers: a stack's records of the member addresses that it has encountered, including its own.
  *
- * Interned by address: equal address, equal pointer.  The slot number stays the same as long as
- * anyone holds the peer, so per-member state is an array by slot and needs no remapping when views
- * change.  A peer outside the layer's view has no rank (NEAP_NO_RANK).
+ * Peers are interned, so within a stack equal addresses have equal pointers. Each peer has a small
+ * integer, its slot, which does not change with the view. Layers index per-peer state by slot.
  *
- * Life: a peer appears with its first message or view.  When it is in no view, each layer that does
- * not hold it (neap_peer_hold) is told by `peer_gone` and its state is zeroed; when the last
- * message and the last hold are gone too, the slot is used again.  Members number at most
- * NEAP_MEMBERS_MAX; strangers at most NEAP_NONMEMBERS_MAX, beyond that their packets are counted and
- * dropped. */
+ * A peer is created when its address first appears, for example in a message or a view. It expires
+ * when it has left the views of all layers or, if it never was a member, after a period of silence.
+ * Each layer that has state for it then gets `peer_gone`, unless it called neap_peer_hold(). The
+ * peer is freed and its slot reused once no hold and no reference remains. */
 
 #ifndef NEAP_CORE_PEER_H
 #define NEAP_CORE_PEER_H
 
 #include "base/addr.h"
 
+/* A view has at most NEAP_MEMBERS_MAX members, and the peer table has NEAP_NONMEMBERS_MAX more
+ * slots than that. NEAP_NAME_MAX is the size of a name including the NUL. */
 enum { NEAP_MEMBERS_MAX = 1024, NEAP_NONMEMBERS_MAX = 1024, NEAP_NAME_MAX = 64 };
+
+/* The rank of a peer that is not in the view. */
 enum { NEAP_NO_RANK = -1 };
 
 struct neap_layer;
@@ -24,40 +26,44 @@ struct neap_stack;
 struct neap_peer {
   struct neap_addr addr;
   struct neap_stack *stack;
-  char name[NEAP_NAME_MAX]; /* "" until known */
+  char name[NEAP_NAME_MAX]; /* Logical name; empty until it is known. */
   uint32_t slot;
-  uint32_t refs;      /* messages, views, digests, holds */
-  uint32_t views;     /* installed views of layers that list it */
-  uint8_t generation; /* 0: not a Neap member */
-  bool self;
+  uint32_t refs;      /* References from messages, events, views, digests and layers. */
+  uint8_t generation; /* Neap protocol generation from the address; 0 for a JGroups member. */
+  bool self;          /* True for the local member. */
 };
 
-/* The peer with this address, made if need be; NULL when there are too many. */
+/* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
+ * or the address is not a UUID. Take a reference to use the peer beyond the current turn. */
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr);
 
-/* The same, but only if it exists. */
+/* Returns the peer with this address (borrowed), or NULL if there is none. */
 struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_addr *addr);
 
+/* Adds a reference and returns `peer`, which may be NULL. */
 static inline struct neap_peer *neap_peer_ref(struct neap_peer *peer)
 {
   if (peer) peer->refs++;
   return peer;
 }
 
+/* Releases a reference. Accepts NULL. Peers are freed only at the end of a turn. */
 void neap_peer_unref(struct neap_peer *peer);
 
-/* This layer's state for `peer`, zeroed when new; also for one outside the view. */
+/* The slow path of neap_peer_state(): allocates the layer's zeroed state if it does not exist. */
 void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Keeps this layer's state (and the slot) over the peer's departure; not counted: twice is once. */
+/* Retains the peer and this layer's state for it after it leaves the view. Holds do not nest. */
 void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer);
-/* Ends the hold; if the peer is in no view, peer_gone follows before the turn ends. */
+
+/* Undoes neap_peer_hold(). If the peer has expired, `peer_gone` follows at the end of the turn. */
 void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer);
 
-/* The name, or the address where there is none. */
+/* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The
+ * buffer must hold NEAP_ADDR_TEXT bytes. */
 const char *neap_peer_text(const struct neap_peer *peer, char *text);
 
-/* Gives it a name: what discovery said.  Longer ones are cut at a character. */
+/* Sets the logical name. A name that is too long is truncated at a UTF-8 character boundary. */
 void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len);
 
 #endif

@@ -1,45 +1,47 @@
-/* receipt: what "delivered", "applied" and "drained" mean.
+/* Completion tracking: how a layer learns that the application has finished with a message.
  *
- * With mailboxes "the up call returned" says nothing.  So each message that a reliable layer hands
- * up carries a receipt: (run, seqno), in the message itself.  Freeing the message, and everything
- * made from it, releases the receipt.  The run of one stream knows how far all receipts without a
- * gap have been released:
+ * In JGroups a message has been processed when up() returns. In Neap, passing a message up only
+ * queues it. A layer therefore attaches a tracker to the message, and gets an event after the
+ * message is freed. There are three kinds of tracker: receipts, byte counters and done markers.
  *
- *     applied = 7      released:  8? no   9 yes   10 yes        then 8 is released: applied = 10
+ * Receipts track one stream of seqnos. Freeing a message releases its seqno, and `applied` is the
+ * highest seqno up to which all have been released. OOB messages can be released out of order:
  *
- * Out-of-band messages are released out of order and count when the run reaches them.  A layer that
- * owns runs gets an APPLIED event for each run that moved, at the end of the sweep.
+ *     applied = 7;  release 9 and 10: applied = 7;  release 8: applied = 10
  *
- * Invariant: applied <= handed up; bit (s mod size) is set exactly for released s > applied. */
+ * Invariant: bit (s mod size) is set exactly for the released seqnos s > applied. */
 
 #ifndef NEAP_CORE_RECEIPT_H
 #define NEAP_CORE_RECEIPT_H
 
 #include "core/msg.h"
 
-/* What freed messages moved: queued at the stack until the owner's `event` is called for it, at the
- * next pause between two sweeps.  First member of the three kinds below. */
+/* The first member of every tracker. A tracker that has changed is queued in the stack, and the
+ * engine notifies its layer between two sweeps, once for any number of changes. */
 struct neap_completion {
   struct neap_completion *next;
-  struct neap_layer *layer; /* the owner */
-  struct neap_peer *peer;   /* whose stream this is, for the owner's use; not counted */
-  uint32_t outstanding;     /* handed out with messages that are not freed yet */
-  uint8_t event;            /* APPLIED, TALLIED or FINISHED */
+  struct neap_layer *layer; /* The layer that owns the tracker. */
+  struct neap_peer *peer;   /* Reported in the event; owned by done markers, otherwise borrowed. */
+  uint32_t outstanding;     /* Number of messages that the tracker is attached to. */
+  uint8_t event;            /* Kind of event to send, which also identifies the tracker's type. */
   bool queued;
-  bool notifying; /* the owner's `event` is running for it */
-  bool closed;    /* the owner no longer cares; the last one that comes back frees this */
+  bool notifying; /* The layer's event handler is running for this tracker. */
+  bool closed;    /* Closed by the layer; freed as soon as it is no longer referenced. */
 };
 
+/* ---- Receipts ---- */
+
+/* The layer gets NEAP_EVENT_APPLIED when `applied` advances. */
 struct neap_receipts {
   struct neap_completion completion;
-  uint64_t start;   /* where it was at first: this member has nothing up to here */
-  uint64_t applied; /* everything up to here is done */
-  uint64_t highest; /* highest released */
-  uint64_t *bits;   /* released beyond `applied`; NULL until something is out of order */
-  uint32_t size;    /* of `bits`, in seqnos; a power of two */
+  uint64_t start;   /* Initial value of `applied`; seqnos up to it were not tracked. */
+  uint64_t applied; /* All seqnos up to and including this one are released. */
+  uint64_t highest; /* Highest released seqno. */
+  uint64_t *bits;   /* Owned; bitmap of seqnos released out of order, or NULL. */
+  uint32_t size;    /* Capacity of `bits` in seqnos; a power of two. */
 };
 
-/* A run whose next seqno is applied + 1. */
+/* Creates a tracker for a stream from `peer` whose next seqno is applied + 1. */
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
@@ -53,68 +55,75 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
   return seqno - receipts->applied < NEAP_RECEIPTS_SPAN;
 }
 
-/* The stream is gone.  What is still out comes back without effect. */
-void neap_receipts_close(struct neap_receipts *run);
+/* Gives up the tracker. No further event is sent, and it is freed with its last message. */
+void neap_receipts_close(struct neap_receipts *receipts);
 
-/* Starts over at `applied` (a digest was set, possibly lower).  Allowed only while nothing is out;
- * otherwise close it and make a new one. */
-void neap_receipts_reset(struct neap_receipts *run, uint64_t applied);
+/* Restarts the stream at `applied`, which may be lower than before. No receipt may be outstanding;
+ * if any is, close the tracker and create a new one instead. */
+void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
-/* Hands out the receipt for `seqno` with `m`, which must not carry one. */
+/* Arranges for `seqno` to be released when `m` is freed. `m` must not already have a receipt. */
 static inline void neap_receipt_attach(
-  struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
+  struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
-  NEAP_ASSERT(!m->receipts && !run->completion.closed);
-  m->receipts = run;
+  NEAP_ASSERT(!m->receipts && !receipts->completion.closed);
+  m->receipts = receipts;
   m->seqno = seqno;
-  run->completion.outstanding++;
+  receipts->completion.outstanding++;
 }
 
-/* Marks `seqno` done without a message: own messages that are not looped back, headers that ended
- * in the layer itself.  Also what freeing a message with a receipt does. */
-void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno);
+/* Releases a seqno for which no message is passed up, such as a protocol message that the layer
+ * consumed. `seqno` must be after `applied` and satisfy neap_receipts_can_track(). */
+void neap_receipt_mark(struct neap_receipts *receipts, uint64_t seqno);
 
-static inline void neap_receipt_done(struct neap_receipts *run, uint64_t seqno)
+/* Equivalent to neap_receipt_mark(), with an inline fast path for consecutive seqnos. */
+static inline void neap_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
 {
-  bool next = seqno == run->applied + 1 && run->applied == run->highest;
-  if (next && run->completion.queued) /* The owner hears of it anyway. */
-    run->applied = run->highest = seqno;
+  bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;
+  if (in_order && receipts->completion.queued) /* A notification is already pending. */
+    receipts->applied = receipts->highest = seqno;
   else
-    neap_receipt_mark(run, seqno);
+    neap_receipt_mark(receipts, seqno);
 }
 
-/* ---- tally: bytes the application is done with, for flow control ---- */
+/* ---- Byte counters ---- */
 
-/* Each message that carries it adds its body's length when it is freed; the owner gets TALLIED. */
+/* Sums the body lengths of freed messages, for flow control. The layer gets
+ * NEAP_EVENT_TALLIED after messages have been added. */
 struct neap_byte_counter {
   struct neap_completion completion;
-  uint64_t bytes; /* since the beginning */
+  uint64_t bytes; /* Total since the counter was created. */
 };
 
+/* Creates a counter, starting at zero, for messages from `peer`. */
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer);
-void neap_byte_counter_close(struct neap_byte_counter *tally);
 
-static inline void neap_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
+/* Gives up the counter. No further event is sent, and it is freed with its last message. */
+void neap_byte_counter_close(struct neap_byte_counter *counter);
+
+/* Arranges for m->len to be counted when `m` is freed. `m` must not already have a counter. */
+static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, struct neap_msg *m)
 {
-  NEAP_ASSERT(!m->byte_counter && !tally->completion.closed);
-  m->byte_counter = tally;
-  tally->completion.outstanding++;
+  NEAP_ASSERT(!m->byte_counter && !counter->completion.closed);
+  m->byte_counter = counter;
+  counter->completion.outstanding++;
 }
 
-/* ---- done: one message, for synchronous sends ---- */
+/* ---- Done markers ---- */
 
-/* Rides on one message; when that is freed the owner gets FINISHED with its peer and number, and it
- * is gone.  A message can carry several. */
+/* Tracks a single message, for example to acknowledge an RSVP request after delivery. */
 struct neap_done {
   struct neap_completion completion;
-  uint64_t number, seqno; /* the owner's; FINISHED brings them as number and time */
-  struct neap_done *next; /* on the same message */
+  uint64_t number, seqno; /* Chosen by the layer and returned in the event. */
+  struct neap_done *next; /* The next marker on the same message. */
 };
 
+/* Arranges for `layer` to get NEAP_EVENT_FINISHED, with the sender of `m`, `number` and `seqno`,
+ * after `m` is freed. A message can have several markers. The core frees them. */
 void neap_done_attach(
   struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);
 
-/* Releases whatever `m` carries; called by neap_msg_free. */
+/* Updates all trackers attached to `m`. Called when the message is destroyed. */
 void neap_receipts_release(struct neap_msg *m);
 
 #endif

@@ -1,43 +1,86 @@
-/* journal: what was set while a member runs, and by whom.
+/* Changing the parameters of a running stack, and the journal that records the changes.
  *
- * The last NEAP_JOURNAL_SIZE changes; older ones go.  It belongs to the channel, so it outlives a stack
- * that starts over. */
+ * The journal belongs to the owner of the stack, so it survives when a member rejoins the group
+ * with a new stack. */
 
 #ifndef NEAP_CORE_RECONFIG_H
 #define NEAP_CORE_RECONFIG_H
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "core/attr.h"
 
+struct neap_stack;
+
+/* A new value for one parameter. */
+struct neap_change {
+  struct neap_layer *layer;
+  const struct neap_attr *attr;
+  struct neap_value value;
+  /* For group-wide changes only. In a request to the group: stop managing the parameter group-wide.
+   * In neap_stack_set(): the parameter was not managed group-wide before this change. */
+  bool is_local;
+};
+
+/* A change set: parameter changes that are applied atomically. All pointers are borrowed. */
+struct neap_set {
+  const struct neap_change *changes;
+  unsigned count;
+  const char *by;   /* Name of the requester, or NULL for the local application. */
+  bool mine;        /* The local member is the requester, even though `by` is set. */
+  bool undo;        /* This change set reverts an earlier one. */
+  uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
+  uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
+};
+
+/* Checks that every parameter in `set` can be changed at run time, that the layers accept the new
+ * values and that all required guarantees would still hold. Returns 0, or a negative error code
+ * with one line per problem in `reason`. */
+int neap_stack_validate_set(
+  struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
+
+/* Validates `set`, then applies all of it and records it in the journal. Returns the result of
+ * neap_stack_validate_set(); nothing changes on failure. */
+int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
+
+/* Reapplies the member's local changes from the journal to a newly opened stack. Sends a warning
+ * to the application if they are refused. */
+void neap_stack_restore_settings(struct neap_stack *stack);
+
+/* ---- Journal ---- */
+
+/* Number of entries retained. A new entry overwrites the oldest one. */
 enum { NEAP_JOURNAL_SIZE = 256 };
 
 struct neap_journal_entry {
-  uint64_t set; /* number of the set, from 1; rows that were set together have the same */
-  uint64_t time;
-  uint64_t epoch; /* of the group's settings that it belongs to; 0: of this member only */
-  const char *by; /* name of who asked for it */
+  uint64_t set;   /* Number of the change set that this entry is part of, from 1. */
+  uint64_t time;  /* World time of the change in ns. */
+  uint64_t epoch; /* Version of the group-wide settings, or 0 for a local change. */
+  const char *by; /* Name of the requester. */
+  /* The names of the layer and the parameter, and the old and new values as text. */
   const char *layer, *attr, *from, *to;
-  uint8_t live;   /* enum neap_live: when it took effect */
-  bool mine;      /* asked for here */
-  bool was_local; /* before, it was up to each member */
-  bool undo;      /* it took something back */
-  bool undone;    /* it was taken back */
+  uint8_t live;   /* enum neap_live: when the change takes effect. */
+  bool mine;      /* The local member requested the change. */
+  bool was_local; /* The parameter was not managed group-wide before the change. */
+  bool undo;      /* The change reverts an earlier one. */
+  bool undone;    /* The change has been reverted. */
 };
 
+/* A ring buffer of the most recent changes. A zeroed struct is an empty journal. */
 struct neap_journal {
-  uint64_t written, sets;
-  struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE]; /* the n-th at n % NEAP_JOURNAL_SIZE */
+  uint64_t written, sets; /* Total numbers of entries and change sets ever recorded. */
+  /* Owned; entry n is at index n % NEAP_JOURNAL_SIZE. */
+  struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE];
 };
 
-/* Copies the row, texts and all. */
-void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *row);
+/* Appends a copy of `entry`, including its strings. */
+void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
-/* The n-th row ever written, from 0; NULL: it is gone, or not written yet. */
+/* Returns entry number `n`, counting from 0, or NULL if it was overwritten or does not exist. */
 struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n);
 
-/* All rows of this set were taken back. */
+/* Marks all entries of change set number `set` as reverted. */
 void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set);
 
+/* Frees all entries and leaves the journal empty. */
 void neap_journal_free(struct neap_journal *journal);
 
 #endif

@@ -1,67 +1,76 @@
-/* registry: which headers a stack can put on its messages, and where in the head they stand.
+/* The header registry: maps the wire ids of a stack's headers to slots in a message descriptor.
  *
- * A registry only grows, so layers can come and go while messages wait in windows.  Each slot is a
- * struct in the head of every message of this stack, behind one byte that remembers the form it
- * came in:
+ * Every descriptor has one slot per header type, at a fixed offset. Headers with the same fields
+ * but different ids (such as those of NAKACK2 and NAKACK3) are variants of one header and share a
+ * slot. The first byte of the slot's prefix records the variant:
  *
- *      head   [form|.......|struct nak_head][form|.......|struct rsvp_head] ...
- *             8 bytes       ^ at            8 bytes       ^ at
+ *     m->hdrs:  [variant, padding][struct neap_nak_hdr][variant, padding][struct neap_rsvp_hdr]
+ *                                 ^ slots[0].at                          ^ slots[1].at
  *
- * The inspector (decode, simulator rules, ladder) has a registry with every known header. */
+ * Slots are never removed or moved. Tools that decode arbitrary packets use a separate registry
+ * that contains every known header. */
 
 #ifndef NEAP_CORE_REGISTRY_H
 #define NEAP_CORE_REGISTRY_H
 
-#include "schema/header.h"
 #include "core/msg.h"
+#include "schema/header.h"
 
-enum { NEAP_SLOTS_MAX = 64, NEAP_VARIANTS_MAX = 8, NEAP_HDR_RESERVE = 128 };
+enum {
+  NEAP_SLOTS_MAX = 64,
+  NEAP_VARIANTS_MAX = 8,  /* Maximum number of variants in one slot. */
+  NEAP_SLOT_PREFIX = 8,   /* Bytes before each header struct; 8 keeps the struct aligned. */
+  NEAP_HDR_RESERVE = 128, /* Spare bytes in a descriptor, for layers added at run time. */
+};
 
 struct neap_slot {
-  uint32_t at;          /* bytes from the start of struct neap_msg to the header's struct */
-  uint8_t count;        /* forms */
-  uint8_t owner;        /* position of the owning layer, 0 the top; orders the encoding */
-  uint16_t owner_index; /* which of the owner's headers: those of one layer keep their order */
-  uint16_t field_count, size; /* the same for all forms */
-  uint8_t seqno, type;        /* which field is called that, from 1; 0 none */
+  uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
+  uint8_t count;              /* Number of variants. */
+  uint8_t owner;              /* Position of the owning layer; 0 is the top. */
+  uint16_t owner_index;       /* Index among the headers of the owning layer. */
+  uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
+  uint8_t seqno, type;        /* 1-based indexes of the fields with these names; 0 if absent. */
   const struct neap_field *fields;
   const struct neap_header *variants[NEAP_VARIANTS_MAX];
 };
 
 struct neap_registry {
   uint32_t count;
-  uint32_t size; /* bytes of a whole message: the head and NEAP_HDR_RESERVE for layers to come */
+  uint32_t size; /* Bytes to allocate for a descriptor, including slots and reserve. */
   struct neap_slot slots[NEAP_SLOTS_MAX];
-  uint8_t order[NEAP_SLOTS_MAX]; /* slots as they are encoded: upper layers first */
-  uint64_t seqno_mask;           /* bit per slot that has a seqno */
-  uint32_t variant_count;        /* in the index, at most half of it */
-  uint16_t index[256];           /* hash of (protocol, class): (slot << 8 | form) + 1; 0 empty */
+  uint8_t order[NEAP_SLOTS_MAX]; /* Slot numbers in encoding order: upper layers first. */
+  uint64_t seqno_mask;           /* One bit for each slot that has a "seqno" field. */
+  uint32_t variant_count;        /* Entries used in `index`, which is at most half full. */
+  /* Hash table from (protocol, class) to (slot << 8 | variant) + 1; 0 marks an empty entry. */
+  uint16_t index[256];
 };
 
+/* Initializes an empty registry. A registry owns no memory. */
 void neap_registry_init(struct neap_registry *registry);
 
-/* Adds the header rows of the layer at `owner` (ended by a row without a name) and writes each
- * header's slot number to `slots`, which may be NULL (rows with the same fields share one).
- * Negative, and `why` says what, when ids clash with another layer's or there is no room. */
-int neap_registry_add(struct neap_registry *registry, const struct neap_header *rows,
-  unsigned owner, uint8_t *slots, char *why, size_t why_size);
+/* Registers the headers of the layer at position `owner`. `defs` ends with a zeroed entry and must
+ * outlive the registry. Consecutive definitions with the same fields share a slot. Stores the slot
+ * numbers in `slots` unless it is NULL.
+ *
+ * Returns 0. If an id is in use or a limit is exceeded, adds nothing and returns -1 with text in
+ * `reason`. */
+int neap_registry_add(struct neap_registry *registry, const struct neap_header *defs,
+  unsigned owner, uint8_t *slots, char *reason, size_t size);
 
-/* A layer moved: its slots are encoded at the place of `owner` from now on. */
-void neap_registry_move(
-  struct neap_registry *registry, const uint8_t *slots, unsigned count, unsigned owner);
-
-/* Slot and form of an id pair, or false. */
+/* Looks up a header by its wire ids. Sets *slot and *variant, or returns false if it is unknown. */
 bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol, uint16_t class,
-  unsigned *slot, unsigned *form);
+  unsigned *slot, unsigned *variant);
 
+/* Returns the address of the slot's header struct in `m`, whether or not the header is present. */
 static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (char *)m + slot->at;
 }
 
+/* Returns the address of the slot's variant byte in `m`. */
 static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
-  return (uint8_t *)m + slot->at - 8;
+  return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
 }
 
 #endif

@@ -1,28 +1,33 @@
-/* stack: layers in order, turned by the engine.
+/* A protocol stack: the layers of one group member and the mailboxes between them.
  *
- *      channel            position -1: what the application holds
+ *      owner              normally a channel
  *        |  ^
- *      layers[0]          the top
+ *      layers[0]          top layer
  *        ...
- *      layers[count-1]    the transport
+ *      layers[count-1]    transport
  *
- * A turn: sweep from the wire up, sweep from the application down, until still or until the budget
- * of mailbox items is used up; the rest goes on in the next turn, so timers and sockets never
- * starve.  No recursion, no re-entry, and between any two layers a mailbox where one can look. */
+ * Each layer has two mailboxes, one for each direction. The engine (engine.c) feeds their contents
+ * to the layers in bounded turns, so layers never call each other and a busy stack cannot starve
+ * timers or sockets.
+ *
+ * Lifecycle: neap_stack_check() validates a specification, neap_stack_open() instantiates it and
+ * neap_stack_close() shuts it down. The memory of a closed stack remains valid until its last
+ * message is freed and `holders` is zero. */
 
 #ifndef NEAP_CORE_STACK_H
 #define NEAP_CORE_STACK_H
 
+#include "base/error.h"
 #include "base/list.h"
 #include "core/attr.h"
 #include "core/digest.h"
-#include "base/error.h"
 #include "core/event.h"
 #include "core/gate.h"
 #include "core/reconfig.h"
 #include "core/registry.h"
 #include "core/world.h"
 
+/* Each layer uses two of the 64 bits of nonempty_mask. */
 enum { NEAP_LAYERS_MAX = 32 };
 
 /* Layer names are zero-padded to at least this size, so tracing can copy a fixed length. */
@@ -32,7 +37,7 @@ struct neap_class;
 struct neap_layer;
 struct neap_peers;
 
-/* What lies in a mailbox: a batch or an event. */
+/* An element of a mailbox. It owns either a batch or an event. */
 struct neap_item {
   struct neap_item *next;
   bool is_event;
@@ -42,50 +47,57 @@ struct neap_item {
   };
 };
 
+/* A FIFO queue of items waiting for a layer or for the owner of the stack. */
 struct neap_mailbox {
   struct neap_item *first, *last;
-  uint32_t count; /* items */
+  uint32_t count; /* Number of items, not of messages. */
 };
 
-/* ---- building ---- */
+/* ---- Stack specifications ---- */
 
+/* A parameter assignment as written in a stack file. */
 struct neap_setting {
-  const char *attr, *text; /* text form, or NULL with a bare number */
+  const char *attr, *text; /* The parameter's name and, unless is_number, its value. */
   double number;
   bool is_number;
-  uint32_t line; /* in the stack file; 0 unknown */
+  uint32_t line; /* Line in the stack file, or 0 if unknown. */
 };
 
 struct neap_layer_spec {
   const struct neap_class *class;
-  const char *as; /* NULL: the class's name */
+  const char *as; /* Instance name, or NULL to use the class name. */
   uint32_t line;
   const struct neap_setting *settings;
   uint32_t setting_count;
 };
 
 struct neap_stack_spec {
-  const char *name;                     /* of the stack, for messages */
-  const char *file;                     /* "stacks/lan.lua" */
-  const struct neap_layer_spec *layers; /* top first */
+  const char *name;                     /* Name of the stack, such as "lan"; may be NULL. */
+  const char *file;                     /* File name to use in error messages. */
+  const struct neap_layer_spec *layers; /* Ordered from top to bottom. */
   uint32_t count;
-  bool partial; /* some layers could not be read: what is left promises nothing */
+  bool partial; /* Some layers failed to load, so guarantees cannot be checked. */
 };
 
-/* With all its texts; and what frees them. */
+/* Makes a deep copy of a specification. The layer classes are shared, not copied. */
 void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from);
+
+/* Frees the contents of a specification filled in by neap_stack_spec_copy(). */
 void neap_stack_spec_free(struct neap_stack_spec *spec);
 
-/* Takes one problem, a full sentence with file and line. */
+/* Receives one validation error. `text` is valid only during the call. */
 typedef void neap_problem_fn(void *context, const char *text);
 
-/* Checks a description: attributes, promises, header ids.  Opens nothing.  Returns the number of
- * problems, each of which was told to `problem`. */
+/* Validates the layer names, parameters, header ids and guarantees of a specification. Calls
+ * `problem` for each error and returns their number. `known_classes` is an optional
+ * NULL-terminated list that is used to suggest a provider for a missing guarantee. */
 unsigned neap_stack_check(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* Does this word hold above a description that passed neap_stack_check? */
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *word);
+/* Returns true if a valid specification provides `guarantee` to the application. */
+bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee);
+
+/* ---- Running stacks ---- */
 
 /* The object above the top layer, normally a channel, which embeds this struct. It must remain
  * valid until its `closed` callback has run. */
@@ -112,150 +124,151 @@ struct neap_stack_owner_ops {
   void (*check)(const struct neap_stack_owner *owner);
 };
 
-/* How far a turn has come, so that it can stand still in the middle and go on. */
+/* The progress of a turn. It is stored in the stack so that a breakpoint can suspend the turn. */
 struct neap_sweep {
-  uint64_t left;               /* bit per mailbox that this sweep has not come by */
-  uint32_t n;                  /* items that it takes out of the present one */
-  uint32_t done;               /* items of this turn so far */
-  uint8_t at;                  /* the present mailbox */
-  uint8_t phase;               /* rising, the application's, falling */
-  bool background, foreground; /* what it began as; what it has made of the next one */
+  uint64_t unvisited; /* One bit for each mailbox that this phase has not reached yet. */
+  uint32_t remaining; /* Items still to be taken from the current mailbox. */
+  uint32_t processed; /* Items processed so far in this turn. */
+  uint8_t box;        /* Index of the current mailbox in stack->boxes. */
+  uint8_t phase;      /* enum sweep_phase in engine.c */
+  /* The values of world->background and stack->foreground when the turn was suspended. */
+  bool background, foreground;
 };
 
 struct neap_stack {
-  struct neap_link link;  /* in world->stacks */
-  struct neap_link ready; /* in world->ready */
+  struct neap_link link;  /* Link in world->stacks. */
+  struct neap_link ready; /* Link in world->ready while a turn is scheduled. */
   struct neap_world *world;
-  struct neap_stack_owner *owner;
-  struct neap_random random; /* own stream, from the world's seed and the number of the stack */
+  struct neap_stack_owner *owner; /* Borrowed; NULL once the stack is closed. */
+  struct neap_random random;      /* Seeded from the world's generator when the stack opens. */
   struct neap_layer *layers[NEAP_LAYERS_MAX];
-  uint32_t count;
-  char name[NEAP_NAME_MAX]; /* of the stack description */
+  uint32_t count;           /* Number of layers. */
+  char name[NEAP_NAME_MAX]; /* Name of the stack specification. */
   char cluster[NEAP_NAME_MAX];
   struct neap_peer *self;
   struct neap_peers *peers;
   struct neap_registry registry;
-  struct neap_mailbox top; /* rising, for the channel */
+  struct neap_mailbox top; /* Items on their way from the top layer to the owner. */
+  /* Layer i has its up_box at index 2i and its down_box at index 2i + 1. */
   struct neap_mailbox boxes[2 * NEAP_LAYERS_MAX];
-  struct neap_view *view; /* the last that reached the channel */
-  /* multicast, then by peer slot; pointers, so that they stay put */
+  struct neap_view *view; /* Owned; the latest view that reached the owner, or NULL. */
+
+  /* The send gate. gates[0] is for multicasts, gates[slot + 1] for unicasts to that peer. */
   struct neap_gate_class **gates;
   uint32_t gates_capacity;
   struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
-  uint64_t rsvp_count, rsvp_limit; /* synchronous sends admitted; so many may be, if it is bound */
-  bool rsvp_limited, rsvp_wanted;  /* wanted: somebody was turned away */
-  struct neap_completion *completions,
-    *completions_last;         /* receipts and their like, for their owners */
-  struct neap_slab *body_slab; /* bodies of this member's small messages go here */
-  struct neap_msg *msgs;       /* pool of descriptors */
-  struct neap_item *items;     /* pool of mailbox items */
-  struct neap_event *events;   /* pool of events */
+  uint64_t rsvp_count; /* RSVP sends admitted since the stack opened. */
+  uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
+  bool rsvp_limited;
+  bool rsvp_wanted; /* An RSVP send was refused; notify the owner when the limit increases. */
+
+  /* Queue of completion trackers whose layers must be notified; see core/receipt.h. */
+  struct neap_completion *completions, *completions_last;
+
+  struct neap_slab *body_slab; /* Owned; the slab that new message bodies are copied into. */
+  struct neap_msg *msgs;       /* Free list of msgs_pooled message descriptors. */
+  struct neap_item *items;     /* Free list of mailbox items. */
+  struct neap_event *events;   /* Free list of events. */
+  /* Each *_out field counts the objects of one type that are in use, to detect leaks. */
   uint32_t msgs_out, msgs_pooled, items_out, events_out, completions_out;
-  uint32_t end_turn_mask;    /* bit per layer whose class has `still` */
-  uint64_t nonempty_mask;    /* bit per mailbox in `boxes` that is not empty */
-  uint32_t pending;          /* items in mailboxes */
-  bool foreground;           /* what waits was started by more than background work */
-  bool paused;               /* the simulator stopped this member: no turns, no timers */
-  struct neap_timer *parked; /* timers that came due meanwhile */
-  bool turning, closing, closed;
-  bool suspended; /* a turn was stopped in the middle: `sweep` says where */
-  bool resuming;  /* what it stopped before is not stopped at again */
+
+  uint32_t end_turn_mask;    /* One bit for each layer that has an end_turn callback. */
+  uint64_t nonempty_mask;    /* One bit for each non-empty mailbox in `boxes`. */
+  uint32_t pending;          /* Total number of items in all mailboxes. */
+  bool foreground;           /* The next turn includes foreground work; see core/world.h. */
+  bool paused;               /* Set by neap_stack_pause(): no turns run and no timers fire. */
+  struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
+  bool turning;              /* A turn is executing. */
+  bool closing;              /* neap_stack_close() was called, possibly during the current turn. */
+  bool closed;
+  bool suspended; /* A breakpoint interrupted the turn at the position stored in `sweep`. */
+  bool resuming;  /* The next item is the one that hit the breakpoint; do not break again. */
   struct neap_sweep sweep;
-  struct neap_delayed_msg *delayed; /* messages that were taken out of a mailbox for a while */
-  bool collect_due;                 /* peers wait for peer_gone */
-  uint64_t strays;                  /* messages dropped for a header whose layer is not here */
+  struct neap_delayed_msg *delayed; /* Messages that the user delayed at a breakpoint. */
+
+  bool collect_due; /* neap_peers_collect() must run at the end of the turn. */
+  uint64_t strays;  /* Number of messages dropped because they were marked NEAP_STRAY. */
   uint64_t turns;
-  uint64_t rx_buffer; /* bytes the wire holds for this member until it reads them, granted;
-                               * 0: not known.  Transports set it in `open`; windows follow it */
-  uint64_t rx_space;  /* bytes the application still takes; 0: full (protocols 4) */
-  uint64_t max_body;  /* largest body a send may have: the transport's, or what frag makes
-                               * of it; layers set it in `open`, lower ones first */
-  const struct neap_set *validating; /* while `may` is asked: all that is to be set with it */
-  const struct neap_set *prepared;   /* NULL, or what this member said it would set when it is told:
-                               * until then no other set may stand in its way */
-  uint32_t holders;                  /* notes that point into the stack: it is buried after them */
-  void *host;                        /* the simulated host, for its world */
+  uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
+  uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the owner. */
+  /* Largest body that the application may send. The transport sets it in `open`, and layers above
+   * it, such as frag, may then adjust it. */
+  uint64_t max_body;
+
+  const struct neap_set *validating; /* Borrowed; set while `validate` callbacks run. */
+  /* Borrowed; a group-wide change that this member has voted for but not yet committed, or NULL.
+   * Other changes are refused if they would violate a guarantee in combination with it. */
+  const struct neap_set *prepared;
+  uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
+  void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
 };
 
-/* Builds and opens, bottom first.  NULL, with everything undone and the trail told, when a layer
- * cannot open.  The description must have passed neap_stack_check.  `address` NULL: a new one. */
+/* Creates a stack for the member `name` of `cluster`, with a new random address, and opens its
+ * layers from bottom to top. `spec` must have passed neap_stack_check(). If a layer fails to open,
+ * closes the stack and returns NULL with a message in `err`. */
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *trail);
+  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *err);
 
-/* Closes the layers, top first, drops what is in the mailboxes and frees everything.  Inside a turn
- * it happens at the end of that turn. */
+/* Closes the layers from top to bottom, discards queued items and notifies the owner. The stack is
+ * freed unless messages or holders remain. During a turn, this is deferred until the turn ends. */
 void neap_stack_close(struct neap_stack *stack);
 
-/* Runs one turn, or what is left of one that was stopped; true if something is left to do. */
+/* Runs one turn, or resumes a suspended one. Returns true if work remains. If it returns false,
+ * the stack may have been closed and freed. */
 bool neap_stack_turn(struct neap_stack *stack);
 
-/* Stops and starts a member without its knowing: no turns and no timers meanwhile. */
+/* Freeze and unfreeze a stack, as SIGSTOP and SIGCONT do to a process. Timers that expire in
+ * between fire after neap_stack_resume(). */
 void neap_stack_pause(struct neap_stack *stack);
 void neap_stack_resume(struct neap_stack *stack);
 
-/* There is something to do: the world runs a turn soon. */
+/* Schedules a turn. Does nothing if the stack is already scheduled, running, paused or closed. */
 void neap_stack_ready(struct neap_stack *stack);
 
-/* From the channel into layers[0]. */
-void neap_stack_down(struct neap_stack *stack, struct neap_batch *batch);
-/* One message, mostly right behind the last one. */
+/* Queues a message from the owner for the top layer and schedules a turn. Takes ownership of m. */
 void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m);
+
+/* Queues a copy of `event` for the top layer. The references in it move to the copy. */
 void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event);
 
-/* The layer of this name, or NULL. */
+/* Returns the layer with the given instance name, or NULL. */
 struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name);
 
-/* Attributes that are set together. */
-struct neap_change {
-  struct neap_layer *layer;
-  const struct neap_attr *attr;
-  struct neap_value value;
-  bool
-    is_local; /* of the group's settings: asked for, it is up to each member again; written down, it
-             * was so before */
-};
-
-struct neap_set {
-  const struct neap_change *changes;
-  unsigned count;
-  const char *by;   /* name of who asked; NULL: this member's own program */
-  bool mine;        /* this member asked, though `by` says who */
-  bool undo;        /* it takes back another */
-  uint64_t epoch;   /* of the group's settings that it is part of; 0: of this member only */
-  uint64_t timeout; /* of one for the whole group: ns; 0 as the stack says */
-};
-
-/* Sets all or nothing, checked as at load (live, `may`, promises across the stack), and writes it
- * into the channel's journal.  0, or negative and `why`: every problem, one a line. */
-int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *why, size_t size);
-/* Sets what this member last set for itself, by its journal: for a stack that starts over.  Raises
- * trouble if that cannot be. */
-void neap_stack_restore_settings(struct neap_stack *stack);
-/* Could it be set? */
-int neap_stack_validate_set(
-  struct neap_stack *stack, const struct neap_set *set, char *why, size_t size);
-
-/* Frees what is left of a closed stack, when its last message has come back. */
+/* Frees a closed stack that has no messages and no holders left. */
 void neap_stack_destroy(struct neap_stack *stack);
 
-/* Tells the owners of receipts, tallies and done marks what moved (core/receipt.h). */
+/* Asserts the invariants of every layer, of the engine and of the owner. */
+void neap_stack_check_invariants(const struct neap_stack *stack);
+
+/* ---- Engine internals; not for use by layers ---- */
+
+/* Calls the `event` handler of the owning layer for each queued completion tracker. */
 void neap_completions_notify(struct neap_stack *stack);
 
-/* Peers: made with the stack; peer_gone for those that left; freed with it (core/peer.h). */
+/* Allocates the stack's peer table. */
 void neap_peers_open(struct neap_stack *stack);
+
+/* Frees the layer state of departed and expired peers, and the peers themselves if unreferenced. */
 void neap_peers_collect(struct neap_stack *stack);
+
+/* Frees the layer state of all peers, calling `peer_gone` for each. */
 void neap_peers_close(struct neap_stack *stack);
+
+/* Frees all peers and the peer table. */
 void neap_peers_free(struct neap_stack *stack);
 
-/* Mailboxes (csrc/core/layer.c). */
+/* Moves a non-empty, single-run batch into `box`, merging it with the last item if possible. */
 void neap_mailbox_push_batch(
   struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch);
+
+/* Appends a copy of `event` to `box`. The references in it move to the copy. */
 void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event);
-struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box);
-void neap_item_free(struct neap_stack *stack, struct neap_item *item);
 
-/* Runs every layer's check, and the frame's own. */
-void neap_stack_check_invariants(const struct neap_stack *stack);
+/* Removes and returns the first item, or NULL if `box` is empty. The caller owns the item. */
+struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box);
+
+/* Returns an item to the pool. Its messages or event references must already be disposed of. */
+void neap_item_free(struct neap_stack *stack, struct neap_item *item);
 
 #endif

@@ -1,3 +1,6 @@
+/* The timer queue: a binary min-heap ordered by (expiry time, id). Each timer stores its heap
+ * index, so starting and stopping both take logarithmic time. */
+
 #include "core/timer.h"
 
 #include "base/array.h"
@@ -5,39 +8,40 @@
 
 #include <stdlib.h>
 
-static bool before(const struct neap_timer *a, const struct neap_timer *b)
+static bool expires_before(const struct neap_timer *a, const struct neap_timer *b)
 {
   return a->at < b->at || (a->at == b->at && a->id < b->id);
 }
 
-static void set(struct neap_timers *timers, uint32_t place, struct neap_timer *timer)
+static void heap_store(struct neap_timers *timers, uint32_t index, struct neap_timer *timer)
 {
-  timers->heap[place] = timer;
-  timer->heap_index = place;
+  timers->heap[index] = timer;
+  timer->heap_index = index;
 }
 
-static void rise(struct neap_timers *timers, struct neap_timer *timer)
+static void sift_up(struct neap_timers *timers, struct neap_timer *timer)
 {
-  uint32_t place = timer->heap_index;
-  while (place > 1 && before(timer, timers->heap[place / 2])) {
-    set(timers, place, timers->heap[place / 2]);
-    place /= 2;
+  uint32_t index = timer->heap_index;
+  while (index > 1 && expires_before(timer, timers->heap[index / 2])) {
+    heap_store(timers, index, timers->heap[index / 2]);
+    index /= 2;
   }
-  set(timers, place, timer);
+  heap_store(timers, index, timer);
 }
 
-static void sink(struct neap_timers *timers, struct neap_timer *timer)
+static void sift_down(struct neap_timers *timers, struct neap_timer *timer)
 {
-  uint32_t place = timer->heap_index;
+  uint32_t index = timer->heap_index;
   for (;;) {
-    uint32_t child = 2 * place;
+    uint32_t child = 2 * index;
     if (child > timers->count) break;
-    if (child < timers->count && before(timers->heap[child + 1], timers->heap[child])) child++;
-    if (!before(timers->heap[child], timer)) break;
-    set(timers, place, timers->heap[child]);
-    place = child;
+    if (child < timers->count && expires_before(timers->heap[child + 1], timers->heap[child]))
+      child++;
+    if (!expires_before(timers->heap[child], timer)) break;
+    heap_store(timers, index, timers->heap[child]);
+    index = child;
   }
-  set(timers, place, timer);
+  heap_store(timers, index, timer);
 }
 
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
@@ -48,11 +52,11 @@ void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uin
   timer->id = ++timers->next_id;
   timer->armed = true;
   if (!timer->background_now) timers->foreground++;
-  set(timers, ++timers->count, timer);
-  rise(timers, timer);
+  heap_store(timers, ++timers->count, timer);
+  sift_up(timers, timer);
 }
 
-/* Takes a timer off the list of those that wait for a paused member. */
+/* Removes a timer from the list of timers that expired while its stack was paused. */
 static void unpark(struct neap_timer *timer)
 {
   struct neap_timer **at = &timer->layer->stack->parked;
@@ -65,17 +69,17 @@ void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer)
   if (!timer->armed) return;
   timer->armed = false;
   if (!timer->background_now) timers->foreground--;
-  uint32_t place = timer->heap_index;
+  uint32_t index = timer->heap_index;
   timer->heap_index = 0;
-  if (!place) {
+  if (!index) {
     unpark(timer);
     return;
   }
   struct neap_timer *last = timers->heap[timers->count--];
   if (last == timer) return;
-  set(timers, place, last);
-  rise(timers, last);
-  sink(timers, last);
+  heap_store(timers, index, last);
+  sift_up(timers, last);
+  sift_down(timers, last);
 }
 
 struct neap_timer *neap_timers_first(const struct neap_timers *timers)

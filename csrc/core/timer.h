@@ -1,4 +1,7 @@
-/* timer: one heap per world, ordered by (time, id), so ties fall the same way on every run. */
+/* One-shot timers. A layer embeds them in its state and must stop them before that is freed.
+ *
+ * Timers with the same expiry time fire in the order in which they were started, which keeps
+ * simulations deterministic. */
 
 #ifndef NEAP_CORE_TIMER_H
 #define NEAP_CORE_TIMER_H
@@ -6,6 +9,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+/* Conversions to nanoseconds, the unit of all times and durations. */
 #define NEAP_US(n) ((uint64_t)(n)*1000u)
 #define NEAP_MS(n) ((uint64_t)(n)*1000000u)
 #define NEAP_S(n) ((uint64_t)(n)*1000000000u)
@@ -14,42 +18,54 @@ struct neap_layer;
 struct neap_world;
 struct neap_timer;
 
-/* What a timer does when it is due; it may start itself again. */
+/* Called when a timer expires. The timer is no longer armed, and the callback may restart it. */
 typedef void neap_timer_fn(struct neap_layer *layer, struct neap_timer *timer);
 
 struct neap_timer {
-  uint64_t at; /* due, on the world's clock */
-  uint64_t id; /* breaks ties: in the order of starting */
+  uint64_t at; /* Expiry time on the world's clock. */
+  uint64_t id; /* Assigned in start order; breaks ties between equal expiry times. */
   struct neap_world *world;
-  struct neap_layer *layer; /* NULL for a world's own timers */
+  struct neap_layer *layer; /* NULL if the timer does not belong to a layer. */
   neap_timer_fn *fire;
-  struct neap_timer *parked; /* the next one that waits for a paused member */
-  uint32_t heap_index;       /* in the heap, from 1; 0 while parked or not armed */
+  struct neap_timer *parked; /* Link in stack->parked, if it expired while the stack was paused. */
+  uint32_t heap_index;       /* Starts at 1; 0 while the timer is parked or stopped. */
   bool armed;
-  bool background;     /* heartbeats, votes, periodic checks: the simulator settles without */
-  bool background_now; /* this start: also what background work starts */
+  bool background;     /* The timer always counts as background work; see core/world.h. */
+  bool background_now; /* `background` is set, or background work last started the timer. */
 };
 
+/* Initializes a timer, which must be zeroed or stopped. */
 void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
+
+/* Initializes a timer for background work, such as heartbeats, which the simulator does not wait
+ * for when it runs a group until it is idle. */
 void neap_timer_init_background(
   struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
-/* Due `delay` nanoseconds from now; started again it moves.  A delay of 0 is the next turn. */
+/* Starts or restarts the timer to expire in `delay` ns. It never fires within the current turn. */
 void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
-/* Starts it, or moves it earlier; never later. */
+
+/* Like neap_timer_start(), but does not postpone a timer that is already running. */
 void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+
+/* Stops the timer if it is running. */
 void neap_timer_stop(struct neap_timer *timer);
 
-/* For the world itself. */
+/* The timer queue of a world. Layers do not use it directly. */
 struct neap_timers {
-  struct neap_timer **heap; /* from 1 */
+  struct neap_timer **heap; /* Binary min-heap; index 0 is unused. */
   uint32_t count, capacity;
-  uint32_t foreground; /* armed timers that are not background */
+  uint32_t foreground; /* Number of armed timers that count as foreground work. */
   uint64_t next_id;
 };
 
+/* Starts or restarts `timer` to expire at the absolute time `at`. */
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at);
+
+/* Removes `timer` from the queue if it is armed. */
 void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer);
+
+/* Returns the timer that expires first, or NULL if the queue is empty. */
 struct neap_timer *neap_timers_first(const struct neap_timers *timers);
 
 #endif

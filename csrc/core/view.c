@@ -1,3 +1,5 @@
+/* Construction and encoding of views. A table indexed by peer slot makes rank lookup O(1). */
+
 #include "core/view.h"
 
 #include "base/assert.h"
@@ -5,7 +7,7 @@
 
 #include <stdlib.h>
 
-/* Slots that the peers' ranks need. */
+/* Returns the length of a rank table for `members`: their highest slot plus 1. */
 static uint32_t slots_for(struct neap_peer *const *members, uint32_t count)
 {
   uint32_t slots = 0;
@@ -15,13 +17,14 @@ static uint32_t slots_for(struct neap_peer *const *members, uint32_t count)
 }
 
 struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr *creator,
-  uint64_t number, struct neap_peer *const *members, uint32_t count, const struct neap_view *before)
+  uint64_t number, struct neap_peer *const *members, uint32_t count,
+  const struct neap_view *previous)
 {
   NEAP_ASSERT(count <= NEAP_MEMBERS_MAX);
-  uint32_t slots = slots_for(members, count), gone = before ? before->count : 0;
-  /* One piece: the view, three lists of peers, ranks. */
+  uint32_t slots = slots_for(members, count), previous_count = previous ? previous->count : 0;
+  /* A single allocation holds the view and its members, joined, left and ranks arrays. */
   struct neap_view *view =
-    calloc(1, sizeof *view + (2 * (size_t)count + gone) * sizeof view->members[0] +
+    calloc(1, sizeof *view + (2 * (size_t)count + previous_count) * sizeof view->members[0] +
                 slots * sizeof view->ranks[0]);
   NEAP_ASSERT(view);
   view->refs = 1;
@@ -33,18 +36,18 @@ struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr
   view->members = (struct neap_peer **)(void *)(view + 1);
   view->joined = view->members + count;
   view->left = view->joined + count;
-  view->ranks = (int32_t *)(void *)(view->left + gone);
+  view->ranks = (int32_t *)(void *)(view->left + previous_count);
 
   for (uint32_t i = 0; i < slots; i++) view->ranks[i] = NEAP_NO_RANK;
   for (uint32_t i = 0; i < count; i++) {
-    NEAP_ASSERT(view->ranks[members[i]->slot] == NEAP_NO_RANK); /* nobody twice */
+    NEAP_ASSERT(view->ranks[members[i]->slot] == NEAP_NO_RANK); /* Members must be distinct. */
     view->members[i] = neap_peer_ref(members[i]);
     view->ranks[members[i]->slot] = (int32_t)i;
-    if (!neap_in_view(before, members[i])) view->joined[view->joined_count++] = members[i];
+    if (!neap_in_view(previous, members[i])) view->joined[view->joined_count++] = members[i];
   }
-  for (uint32_t i = 0; i < gone; i++)
-    if (!neap_in_view(view, before->members[i]))
-      view->left[view->left_count++] = neap_peer_ref(before->members[i]);
+  for (uint32_t i = 0; i < previous_count; i++)
+    if (!neap_in_view(view, previous->members[i]))
+      view->left[view->left_count++] = neap_peer_ref(previous->members[i]);
   return view;
 }
 
@@ -87,7 +90,7 @@ const char *neap_view_text(const struct neap_view *view, char *text, size_t size
   return text;
 }
 
-/* ---- on the wire ---- */
+/* ---- Wire format ---- */
 
 struct neap_addrs neap_addrs_of(struct neap_slice slice)
 {

@@ -1,69 +1,87 @@
-/* view: who is in the group, in order, the coordinator first.  Counted, never changed once made.
- * Also the iterators over address lists and views as they stand on the wire. */
+/* Views: ordered lists of the members of a group, with the coordinator first.
+ *
+ * A view is immutable and reference-counted. Its id is the pair (creator, number). This file also
+ * has the functions that read and write views and address lists in the JGroups wire format. */
 
 #ifndef NEAP_CORE_VIEW_H
 #define NEAP_CORE_VIEW_H
 
-#include "schema/header.h"
 #include "core/peer.h"
+#include "schema/header.h"
 
 struct neap_view {
   uint32_t refs;
   uint32_t count;
   uint64_t number;
-  struct neap_addr creator; /* always a member address */
+  struct neap_addr creator; /* Address of the member that created the view. */
   struct neap_stack *stack;
-  struct neap_peer **members;        /* in order, each counted; [0] is the coordinator */
-  struct neap_peer **joined, **left; /* against the view before it */
+  struct neap_peer **members;        /* `count` owned references; [0] is the coordinator. */
+  struct neap_peer **joined, **left; /* Differences from the previous view. */
   uint32_t joined_count, left_count;
-  uint32_t slots; /* size of `ranks` */
-  int32_t *ranks; /* by slot; NEAP_NO_RANK outside */
-  bool merged;
+  uint32_t slots; /* Length of `ranks`. */
+  int32_t *ranks; /* Maps a peer slot to an index in `members`, or to NEAP_NO_RANK. */
+  bool merged;    /* The view is the result of a merge. */
 };
 
-/* A view of these peers; `before` (may be NULL) gives joined and left.  refs 1. */
+/* Creates a view with one reference. `members` must be distinct and number at most
+ * NEAP_MEMBERS_MAX; the view adds its own references to them. `joined` and `left` are computed
+ * against `previous`, which may be NULL. */
 struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr *creator,
   uint64_t number, struct neap_peer *const *members, uint32_t count,
-  const struct neap_view *before);
+  const struct neap_view *previous);
+
+/* Adds a reference and returns `view`, which may be NULL. */
 struct neap_view *neap_view_ref(struct neap_view *view);
+
+/* Releases a reference, and frees the view if it was the last one. Accepts NULL. */
 void neap_view_unref(struct neap_view *view);
 
-/* Place in the view, from 0; NEAP_NO_RANK outside it or when there is no view. */
+/* Returns the peer's index in the view, or NEAP_NO_RANK if it is absent or `view` is NULL. */
 static inline int neap_rank(const struct neap_view *view, const struct neap_peer *peer)
 {
   return view && peer->slot < view->slots ? view->ranks[peer->slot] : NEAP_NO_RANK;
 }
 
+/* Returns true if the peer is a member of `view`, which may be NULL. */
 static inline bool neap_in_view(const struct neap_view *view, const struct neap_peer *peer)
 {
   return neap_rank(view, peer) >= 0;
 }
 
-/* By number, then by creator. */
+/* Compares the id of `a` with another view id, first by number and then by creator. Returns a
+ * negative value, zero or a positive value, like strcmp(). */
 int neap_view_compare(const struct neap_view *a, uint64_t number, const struct neap_addr *creator);
 
-/* All members are Neap's, so own headers may be multicast. */
+/* Returns true if every member runs Neap, so that multicasts may carry Neap's extension headers. */
 bool neap_view_all_neap(const struct neap_view *view);
 
-/* "ann|3": the coordinator's name, or its address, and the number. */
+/* Formats the coordinator and the view number, as in "ann|3". Returns `text`. */
 const char *neap_view_text(const struct neap_view *view, char *text, size_t size);
 
-/* ---- on the wire ---- */
+/* ---- Wire format ---- */
 
-/* An address list: for (it = neap_addrs(slice); neap_addrs_next(&it, &addr);) */
+/* An iterator over an encoded address list: an i16 count followed by the addresses. */
 struct neap_addrs {
   struct neap_reader r;
   uint32_t left;
 };
 
-struct neap_addrs neap_addrs_of(struct neap_slice slice); /* i16 count; none counts as empty */
+/* Returns an iterator over the list in `slice`. A null list is treated as empty. */
+struct neap_addrs neap_addrs_of(struct neap_slice slice);
+
+/* Reads the next address. Returns false at the end of the list or if the address is malformed. */
 bool neap_addrs_next(struct neap_addrs *it, struct neap_addr *addr);
 
-/* The parts of a view id and a view slice (already checked by the decoder). */
+/* Reads the view id at the start of an encoded view or view id that the decoder has validated. */
 void neap_view_id_of(struct neap_slice slice, struct neap_addr *creator, uint64_t *number);
 
+/* Writes a view id: the creator's address followed by the number. */
 void neap_write_view_id(struct neap_writer *w, const struct neap_addr *creator, uint64_t number);
+
+/* Writes the addresses of `peers` as an address list. */
 void neap_write_peers(struct neap_writer *w, struct neap_peer *const *peers, uint32_t count);
+
+/* Writes the view id followed by the list of members. */
 void neap_write_view(struct neap_writer *w, const struct neap_view *view);
 
 #endif

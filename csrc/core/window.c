@@ -1,13 +1,16 @@
+/* The ring buffer behind struct neap_window. Seqno s is stored at index s mod size, and every ring
+ * entry outside (low, high] is NULL. */
+
 #include "core/window.h"
 
 #include "base/seqno.h"
 
 #include <stdlib.h>
 
-/* 32: half a kilobyte of pointers, enough for a stream that is talked on now and then. */
-enum { RING_LEAST = 32 };
+/* Initial ring size. It is small because a member has a window per peer, and most are idle. */
+enum { RING_MIN = 32 };
 
-static struct neap_msg **place(const struct neap_window *w, uint64_t seqno)
+static struct neap_msg **ring_entry(const struct neap_window *w, uint64_t seqno)
 {
   return &w->ring[seqno & (w->size - 1)];
 }
@@ -27,14 +30,14 @@ void neap_window_deinit(struct neap_window *w)
   w->size = 0;
 }
 
-/* Moves what is stored into a ring of `size`, which has room for low .. high. */
+/* Moves the messages to a new ring of `size` entries, which must be at least high - low. */
 static void resize(struct neap_window *w, uint32_t size)
 {
   NEAP_ASSERT(w->high - w->low <= size);
   struct neap_msg **ring = calloc(size, sizeof *ring);
   NEAP_ASSERT(ring);
   for (uint64_t s = w->low + 1; w->size && !neap_seqno_after(s, w->high); s++)
-    ring[s & (size - 1)] = *place(w, s);
+    ring[s & (size - 1)] = *ring_entry(w, s);
   free(w->ring);
   w->ring = ring;
   w->size = size;
@@ -42,25 +45,25 @@ static void resize(struct neap_window *w, uint32_t size)
 
 static void grow(struct neap_window *w, uint64_t distance)
 {
-  uint32_t size = w->size ? w->size : RING_LEAST;
+  uint32_t size = w->size ? w->size : RING_MIN;
   while (size < distance) size *= 2;
-  if (size > w->max) size = w->max; /* a power of two, and the distance is not above it */
+  if (size > w->max) size = w->max; /* Callers ensure that distance <= max. */
   resize(w, size);
 }
 
-/* Called when low moved.  A ring of which less than an eighth was used for as many steps as it has
- * places is made smaller: a burst does not keep its memory, and steady traffic does not flap. */
-static void calm_down(struct neap_window *w, uint64_t steps)
+/* Called after `low` advanced by `steps`. Shrinks the ring once it has been at most 1/8 used for a
+ * full revolution. This frees the memory of a burst without resizing under steady traffic. */
+static void maybe_shrink(struct neap_window *w, uint64_t steps)
 {
   if (w->high - w->low > w->size / 8) {
     w->sparse_steps = 0;
     return;
   }
-  uint64_t calm = w->sparse_steps + steps;
-  w->sparse_steps = calm < w->size ? (uint32_t)calm : w->size;
-  if (w->sparse_steps < w->size || w->size <= RING_LEAST) return;
+  uint64_t total = w->sparse_steps + steps;
+  w->sparse_steps = total < w->size ? (uint32_t)total : w->size;
+  if (w->sparse_steps < w->size || w->size <= RING_MIN) return;
   w->sparse_steps = 0;
-  resize(w, w->size / 4 > RING_LEAST ? w->size / 4 : RING_LEAST);
+  resize(w, w->size / 4 > RING_MIN ? w->size / 4 : RING_MIN);
 }
 
 enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
@@ -71,7 +74,7 @@ enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, stru
   if (distance > w->max) return NEAP_OUT_OF_WINDOW;
   if (distance > w->size) grow(w, distance);
 
-  struct neap_msg **at = place(w, seqno);
+  struct neap_msg **at = ring_entry(w, seqno);
   if (*at) return NEAP_DUPLICATE;
   *at = m;
   w->stored++;
@@ -82,10 +85,10 @@ enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, stru
   return NEAP_ADDED;
 }
 
-/* Takes the message out of its place, if there is one. */
-static struct neap_msg *take(struct neap_window *w, uint64_t seqno)
+/* Removes and returns the message stored under `seqno`, or returns NULL if there is none. */
+static struct neap_msg *remove_message(struct neap_window *w, uint64_t seqno)
 {
-  struct neap_msg **at = place(w, seqno), *m = *at;
+  struct neap_msg **at = ring_entry(w, seqno), *m = *at;
   if (!m) return NULL;
   *at = NULL;
   w->stored--;
@@ -103,16 +106,16 @@ struct neap_msg *neap_window_next(struct neap_window *w, bool keep)
     w->waiting--;
     return m;
   }
-  NEAP_ASSERT(w->low == w->hd); /* Nothing that was kept may fall below low unfreed. */
-  take(w, w->hd + 1);
+  NEAP_ASSERT(w->low == w->hd); /* Advancing low past a retained message would leak it. */
+  remove_message(w, w->hd + 1);
   w->low = ++w->hd;
-  calm_down(w, 1);
+  maybe_shrink(w, 1);
   return m;
 }
 
 void neap_window_end_pop(struct neap_window *w, uint64_t count)
 {
-  calm_down(w, count);
+  maybe_shrink(w, count);
 }
 
 void neap_window_extend(struct neap_window *w, uint64_t last)
@@ -128,30 +131,30 @@ void neap_window_skip(struct neap_window *w, uint64_t count)
   NEAP_ASSERT(!w->stored);
   w->high += count;
   w->low = w->hd = w->high;
-  calm_down(w, count);
+  maybe_shrink(w, count);
 }
 
 void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages)
 {
-  uint64_t steps = seqno - w->low, charged = 0, counted = 0, held = 0;
+  uint64_t steps = seqno - w->low, charged_bytes = 0, charged_messages = 0, body_bytes = 0;
   uint32_t mask = w->size - 1;
   NEAP_ASSERT(!neap_seqno_after(seqno, w->hd) && !neap_seqno_after(w->low, seqno));
   for (uint64_t s = w->low + 1; s != seqno + 1; s++) {
     struct neap_msg *m = w->ring[s & mask];
     NEAP_ASSERT(m);
-    __builtin_prefetch(w->ring[(s + 8) & mask]); /* They lie anywhere. */
+    __builtin_prefetch(w->ring[(s + 8) & mask]); /* Descriptors are scattered in memory. */
     w->ring[s & mask] = NULL;
-    charged += m->charge;
-    counted += m->charges;
-    held += m->len;
+    charged_bytes += m->charge;
+    charged_messages += m->charges;
+    body_bytes += m->len;
     neap_msg_free(m);
   }
   w->stored -= (uint32_t)steps;
-  w->bytes -= held;
+  w->bytes -= body_bytes;
   w->low = seqno;
-  *bytes += charged;
-  *messages += counted;
-  calm_down(w, steps);
+  *bytes += charged_bytes;
+  *messages += charged_messages;
+  maybe_shrink(w, steps);
 }
 
 void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
@@ -160,20 +163,20 @@ void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
   if (!neap_seqno_after(seqno, w->low)) return;
   uint64_t last = neap_seqno_after(seqno, w->high) ? w->high : seqno;
   for (uint64_t s = w->low + 1; !neap_seqno_after(s, last); s++) {
-    struct neap_msg *m = take(w, s);
+    struct neap_msg *m = remove_message(w, s);
     if (m) neap_msg_free(m);
   }
   uint64_t steps = seqno - w->low;
   w->low = seqno;
   if (neap_seqno_after(seqno, w->hd)) w->hd = seqno;
   if (neap_seqno_after(seqno, w->high)) w->high = seqno;
-  calm_down(w, steps);
+  maybe_shrink(w, steps);
 }
 
 uint64_t neap_window_contiguous(const struct neap_window *w)
 {
   uint64_t end = w->hd;
-  while (end != w->high && *place(w, end + 1)) end++;
+  while (end != w->high && *ring_entry(w, end + 1)) end++;
   return end;
 }
 
@@ -181,7 +184,7 @@ uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_
 {
   if (!neap_seqno_after(from, w->hd)) from = w->hd + 1;
   for (uint64_t s = from; !neap_seqno_after(s, to); s++)
-    if (neap_seqno_after(s, w->high) || !*place(w, s)) return s;
+    if (neap_seqno_after(s, w->high) || !*ring_entry(w, s)) return s;
   return 0;
 }
 
@@ -192,14 +195,14 @@ void neap_window_check(const struct neap_window *w)
   uint32_t stored = 0, waiting = 0;
   uint64_t bytes = 0;
   for (uint64_t s = w->low + 1; !neap_seqno_after(s, w->high); s++) {
-    const struct neap_msg *m = *place(w, s);
+    const struct neap_msg *m = *ring_entry(w, s);
     if (!m) continue;
     stored++;
     waiting += neap_seqno_after(s, w->hd);
     bytes += m->len;
   }
   NEAP_ASSERT(stored == w->stored && waiting == w->waiting && bytes == w->bytes);
-  /* Places outside the window are empty. */
+  /* Ring entries outside (low, high] must be empty. */
   for (uint32_t i = 0, used = 0; i < w->size; i++) {
     used += w->ring[i] != NULL;
     NEAP_ASSERT(used <= stored);

@@ -1,18 +1,16 @@
-/* window: the messages of one stream between low and high, by seqno.
+/* A sliding window of messages indexed by seqno, the counterpart of JGroups' Table.
  *
- *     offset           next                    high
- *       |  applied or   |  waiting, with gaps   |
- *       low             v                       v
- *     --[5][6][7][8]----[9][ ][11][12][ ][ ][15]
+ *     low          hd                      high
+ *      v           v                        v
+ *      4 [5][6][7][8]  [9][ ][11][12][ ][ ][15]
+ *        delivered,    waiting for delivery,
+ *        retained      possibly with gaps
  *
- *   low    everything up to here is gone from the window
- *   hd     "highest delivered": everything up to here was taken out by neap_window_next
- *   high   highest stored
+ * The window owns the messages in it. They are stored in a ring whose size is a power of two. The
+ * ring grows with high - low, up to `max`, and shrinks again when it stays mostly empty.
  *
- * Invariant: low <= hd <= high; stored = messages in (low, high]; missing = high - hd - waiting.
- * A ring of pointers, a power of two, that grows with the distance high - low up to `max` and
- * shrinks again when little of it is used.  Comparisons are by signed difference.  The window owns
- * what is stored in it. */
+ * Invariants: low <= hd <= high, compared as in base/seqno.h; all stored messages are in
+ * (low, high]; the number of missing messages is high - hd - waiting. */
 
 #ifndef NEAP_CORE_WINDOW_H
 #define NEAP_CORE_WINDOW_H
@@ -21,44 +19,52 @@
 #include "core/msg.h"
 
 struct neap_window {
-  uint64_t low, hd, high;
-  uint32_t size;         /* of the ring; 0 until the first message */
-  uint32_t max;          /* seqnos between low and high, at most; a power of two */
-  uint32_t stored;       /* messages held */
-  uint32_t waiting;      /* of these, beyond hd */
-  uint64_t bytes;        /* of bodies held */
-  uint32_t sparse_steps; /* steps since an eighth of the ring was in use: when to shrink */
+  uint64_t low;          /* All seqnos up to this one have been removed. */
+  uint64_t hd;           /* Highest delivered seqno. */
+  uint64_t high;         /* Highest seqno added so far. */
+  uint32_t size;         /* Capacity of the ring; 0 until the first message is added. */
+  uint32_t max;          /* Upper bound on high - low; a power of two. */
+  uint32_t stored;       /* Number of messages in the window. */
+  uint32_t waiting;      /* Number of stored messages after hd. */
+  uint64_t bytes;        /* Total body length of the stored messages. */
+  uint32_t sparse_steps; /* How far `low` has advanced with the ring at most 1/8 used. */
   struct neap_msg **ring;
 };
 
-enum neap_add_result { NEAP_ADDED, NEAP_TOO_OLD, NEAP_DUPLICATE, NEAP_OUT_OF_WINDOW };
+enum neap_add_result {
+  NEAP_ADDED,
+  NEAP_TOO_OLD,       /* The seqno is not after hd. */
+  NEAP_DUPLICATE,     /* A message with this seqno is already waiting. */
+  NEAP_OUT_OF_WINDOW, /* The seqno is more than `max` after low. */
+};
 
-/* low = hd = high = at: the first message accepted is at + 1. */
+/* Initializes an empty window whose first seqno is at + 1. `max` must be a power of two. */
 void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max);
-/* Frees all messages and the ring. */
+
+/* Frees the stored messages and the ring. */
 void neap_window_deinit(struct neap_window *w);
 
-/* Stores `m`; on anything but NEAP_ADDED the message stays the caller's. */
+/* Stores `m` under `seqno`. Takes ownership of `m` only if the result is NEAP_ADDED. */
 enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m);
 
-/* The message, or NULL outside (low, high] and in gaps. */
+/* Returns the message stored under `seqno` (borrowed), or NULL if there is none. */
 static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint64_t seqno)
 {
   if (!neap_seqno_after(seqno, w->low) || neap_seqno_after(seqno, w->high)) return NULL;
   return w->ring[seqno & (w->size - 1)];
 }
 
-/* Moves hd over the next message and returns it, NULL at a gap or at the end.  `keep`: it stays
- * stored (a sender's own), else it is the caller's and low follows. */
+/* Returns the message at hd + 1 and advances hd, or returns NULL if that message is missing. With
+ * `keep`, the window retains the message for retransmission. Otherwise the caller owns it and `low`
+ * advances too, which requires low == hd. */
 struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
 
-/* The same for a run that rises: takes out what is next, NULL at a gap.  When the run has ended
- * neap_window_end_pop is told how long it was. */
+/* An inline neap_window_next(w, false) for loops. Call neap_window_end_pop() after the loop. */
 static inline struct neap_msg *neap_window_pop(struct neap_window *w)
 {
   struct neap_msg *m = neap_window_get(w, w->hd + 1);
   if (!m) return NULL;
-  NEAP_ASSERT(w->low == w->hd); /* Nothing that was kept may fall below low unfreed. */
+  NEAP_ASSERT(w->low == w->hd); /* Advancing low past a retained message would leak it. */
   w->low = ++w->hd;
   w->ring[w->hd & (w->size - 1)] = NULL;
   w->stored--;
@@ -66,11 +72,14 @@ static inline struct neap_msg *neap_window_pop(struct neap_window *w)
   w->bytes -= m->len;
   return m;
 }
+
+/* Gives the ring the opportunity to shrink after `count` messages were popped. */
 void neap_window_end_pop(struct neap_window *w, uint64_t count);
 
-/* Stores a run beyond everything that is here: makes places up to `last`, then takes the messages
- * one after the other. */
+/* Grows the ring to hold the seqnos up to `last`, which must be in (high, low + max]. */
 void neap_window_extend(struct neap_window *w, uint64_t last);
+
+/* Stores `m` after `high`, in space reserved by neap_window_extend(). Takes ownership of `m`. */
 static inline void neap_window_put(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, w->high) && seqno - w->low <= w->size);
@@ -81,12 +90,13 @@ static inline void neap_window_put(struct neap_window *w, uint64_t seqno, struct
   w->bytes += m->len;
 }
 
-/* A sender's own next message: stored at high + 1, taken out at once, and kept. */
+/* For send windows: stores `m` at high + 1 as delivered and retained. Takes ownership of `m`. The
+ * window must not be full, and no message may be waiting. */
 static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
 {
   uint64_t seqno = w->high + 1, distance = seqno - w->low;
   NEAP_ASSERT(w->hd == w->high);
-  if (distance > w->size) { /* The ring has to grow. */
+  if (distance > w->size) { /* Take the general path, which grows the ring. */
     enum neap_add_result added = neap_window_add(w, seqno, m);
     NEAP_ASSERT(added == NEAP_ADDED);
     neap_window_next(w, true);
@@ -99,25 +109,26 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
   w->bytes += m->len;
 }
 
-/* `count` messages after hd passed by without being stored: only while nothing is stored. */
+/* Advances an empty window past `count` messages that were delivered without being stored. */
 void neap_window_skip(struct neap_window *w, uint64_t count);
 
-/* Frees everything up to `seqno` (not beyond hd, unless `force`, which also raises hd, and high
- * where `seqno` is above it: the window starts over there). */
+/* Frees the messages up to and including `seqno`, but not past hd. With `force`, also frees
+ * undelivered messages and raises hd and high to at least `seqno`. */
 void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
 
-/* Frees a sender's own up to `seqno`, which lies between low and hd without gaps, and adds up what
- * they took at the gate. */
+/* For send windows: frees the messages in (low, seqno], which must all be present and delivered,
+ * and adds their gate charges to *bytes and *messages. */
 void neap_window_release(
   struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages);
 
-/* End of the run without gaps that begins at hd; hd when there is none. */
+/* Returns the highest seqno that can be delivered without crossing a gap, or hd if none can. */
 uint64_t neap_window_contiguous(const struct neap_window *w);
 
-/* The first missing seqno at or above `from`, not beyond `to`; 0 when there is none.  What is above
- * `high` is missing: with `to` an announced end the tail counts too. */
+/* Returns the first seqno in [from, to] that is after hd and not stored, or 0 if there is none.
+ * Seqnos after `high` count as missing, which detects the loss of the last messages of a burst. */
 uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to);
 
+/* Asserts the window's invariants. Takes time proportional to the size of the ring. */
 void neap_window_check(const struct neap_window *w);
 
 #endif

@@ -1,152 +1,171 @@
-/* world: the one door to time, chance and the network.
+/* The world: the source of time, random numbers and network I/O for a set of stacks.
  *
- * csrc/real opens it on libuv, csrc/sim in virtual time.  Layers do not see it: they call
- * neap_now, neap_random and timers (core/layer.h), and a transport opens a port.  The programs
- * above drive it: neap_world_step runs until there is something for the application. */
+ * There are two implementations: real/ uses libuv and sim/ simulates a network in virtual time.
+ * Most layers use the world only through core/layer.h and core/timer.h; a transport also opens a
+ * port. The application drives the world by calling its `step` method, from a single thread.
+ *
+ * Periodic activity that never ends, such as heartbeats, is called background work. Everything else
+ * is foreground work. Timers and messages inherit the classification of the work that created them,
+ * which lets the simulator run until only background work is left. */
 
 #ifndef NEAP_CORE_WORLD_H
 #define NEAP_CORE_WORLD_H
 
+#include "base/addr.h"
 #include "base/list.h"
 #include "base/random.h"
-#include "base/addr.h"
 #include "core/msg.h"
 #include "core/observer.h"
 #include "core/timer.h"
 
 struct neap_capture;
 struct neap_class;
+struct neap_error;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
 struct neap_stack;
 struct neap_stops;
 struct neap_taps;
-struct neap_error;
 struct neap_trace;
 struct neap_world;
 
-/* ---- ports: datagrams ---- */
+/* ---- Datagram ports ---- */
 
 struct neap_port_spec {
-  struct neap_addr bind;  /* size 0: any interface; port 0: any port */
-  struct neap_addr group; /* kind none: no multicast */
-  char interface[32];     /* name of the interface for the group; "": by `bind` */
+  struct neap_addr bind;  /* Local address; size 0 means any address, port 0 any port. */
+  struct neap_addr group; /* Multicast group to join; kind NONE disables IP multicast. */
+  char interface[32];     /* Interface for multicasts; if empty, it is derived from `bind`. */
   uint8_t ttl;
-  bool loop;                            /* members on this host hear the group too */
-  uint32_t receive_buffer, send_buffer; /* bytes to ask the kernel for; 0: its default */
-  bool offload;                         /* use segmentation offload where there is some */
-  uint16_t segment;                     /* largest datagram when offload cuts: bytes */
+  bool loop;                            /* Loop multicasts back to this host. */
+  uint32_t receive_buffer, send_buffer; /* Socket buffer sizes in bytes; 0 for the default. */
+  bool offload;                         /* Use UDP segmentation offload if available. */
+  uint16_t segment;                     /* Maximum segment size for offload, in bytes. */
 };
 
-/* A datagram came in: `slab` is the port's, hold it to keep the bytes.  With receive offload one
- * call may bring several datagrams; each comes by a call of its own. */
+/* Called once for each received datagram, which is `len` bytes at `at` in `slab`. The slab is
+ * borrowed; call neap_slab_ref() to use the bytes after the callback returns. */
 typedef void neap_port_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 
-/* Counters that a transport shows as its own. */
+/* Port statistics, which the transport layer exposes as metrics. */
 struct neap_port_counts {
   uint64_t packets_sent, packets_received, bytes_sent, bytes_received;
-  uint64_t send_blocked; /* EAGAIN: what is in the queue waits for room */
-  uint64_t send_dropped; /* ENOBUFS, or the queue was full: counted as lost on the wire */
-  uint64_t send_refused; /* EPERM and the like: counted as lost on the wire */
-  uint64_t send_errors;  /* everything else */
+  uint64_t send_blocked; /* Times that sending had to wait for the socket (EAGAIN). */
+  uint64_t send_dropped; /* Packets dropped because of ENOBUFS or a full send queue. */
+  uint64_t send_refused; /* Packets rejected by the system, for example with EPERM. */
+  uint64_t send_errors;  /* Sends that failed for any other reason. */
   uint64_t receive_errors;
-  uint64_t receive_overflow; /* dropped by the kernel: buffer full, where it says so */
+  uint64_t receive_overflow; /* Packets the kernel dropped because the receive buffer was full. */
 };
 
+/* An open UDP endpoint, real or simulated. */
 struct neap_port {
   struct neap_world *world;
   struct neap_layer *layer;
   neap_port_packet *packet;
   struct neap_port_spec spec;
-  struct neap_addr local;                 /* where it really is: what goes into discovery */
-  uint32_t receive_granted, send_granted; /* buffer bytes that the kernel gave */
-  uint32_t max_datagram;                  /* the largest that can be sent at all */
-  uint32_t mtu;                           /* payload that leaves in one piece on this interface */
+  struct neap_addr local;                 /* The bound address, which discovery advertises. */
+  uint32_t receive_granted, send_granted; /* Socket buffer sizes granted by the kernel, in bytes. */
+  uint32_t max_datagram;                  /* Largest datagram that can be sent, in bytes. */
+  uint32_t mtu;                           /* Largest datagram that avoids IP fragmentation. */
   struct neap_port_counts counts;
 };
 
-/* ---- what a world is ---- */
+/* ---- Worlds ---- */
 
+/* The methods of a world implementation. */
 struct neap_world_class {
-  const char *name; /* "real", "sim" */
+  const char *name; /* "real" or "sim" */
+  /* Calls neap_world_deinit() and frees the world. */
   void (*free)(struct neap_world *world);
-  /* Opens a port; negative code and a trail on failure. */
+  /* Opens a port and stores it in *port. Returns 0, or a negative error code and sets `err`. */
   int (*port_open)(struct neap_world *world, struct neap_layer *layer,
     const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-    struct neap_error *trail);
-  /* Sends bytes of `slab` (held by the world as long as it needs them) to a place, or to the group
-   * of the port (`to` NULL).  Never fails: what cannot be sent is counted, as on any wire.
-   * `background` marks what only background work sent. */
+    struct neap_error *err);
+  /* Sends `len` bytes at `at` to the physical address `to`, or to the port's multicast group if
+   * `to` is NULL. The world takes its own reference to `slab`. Failures are only counted, in
+   * port->counts. `background` is true if the datagram contains only background traffic. */
   void (*port_send)(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
-  /* End of a turn: what was collected leaves now. */
+  /* Transmits the datagrams that port_send has queued. Called at the end of a turn. */
   void (*port_flush)(struct neap_port *port);
+  /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);
-  /* Is this place on the host of the port, and nobody listens there?  NULL: nobody knows. */
+  /* Optional. Returns true if `at` is an address of the local host with no socket bound to it. */
   bool (*port_vacant)(struct neap_port *port, const struct neap_addr *at);
-  /* Runs until something waits for the application, until the clock would pass `until`, or until
-   * nothing can happen any more.  Returns enum neap_step. */
+  /* Runs timers, I/O and turns until the application has work or the clock reaches `until` (ns).
+   * Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);
-  /* Somebody made work outside a step (a send, a set): the loop must not sleep over it. */
+  /* Optional. Called when a stack becomes ready, so that the event loop does not go to sleep. */
   void (*wake)(struct neap_world *world);
 };
 
+/* The reason why `step` returned. */
 enum neap_step {
-  NEAP_STEP_WORK, /* something waits in the world's app queue */
-  NEAP_STEP_TIME, /* `until` is reached */
-  NEAP_STEP_IDLE, /* nothing left that could happen (simulated), nothing open (real) */
-  NEAP_STEP_STOP, /* time stands still in the middle of things (simulated): debug/breakpoint.h */
+  NEAP_STEP_WORK, /* The application has messages or events to process. */
+  NEAP_STEP_TIME, /* The clock reached `until`. */
+  NEAP_STEP_IDLE, /* Nothing is scheduled (simulator) or open (real network). */
+  NEAP_STEP_STOP, /* The simulator hit a breakpoint; see debug/breakpoint.h. */
 };
 
 struct neap_world {
   const struct neap_world_class *class;
-  uint64_t now;  /* nanoseconds; read once per turn, everyone uses this value */
-  uint64_t turn; /* turns so far, of all stacks */
+  uint64_t now;  /* Cached monotonic time in ns; constant during a turn. */
+  uint64_t turn; /* Number of turns run so far by all stacks. */
   uint64_t seed;
   struct neap_random random;
   struct neap_timers timers;
-  struct neap_link ready;  /* stacks with something to do, in order */
-  struct neap_link stacks; /* all of them */
-  struct neap_link busy;   /* channels with something for the application, in order */
-  bool background;         /* what runs now was started by background work */
-  bool checking;           /* run each layer's `check` after each turn */
-  bool direct;             /* batches pass layers unseen though moves are traced (layer.h) */
-  volatile bool halt;      /* whoever drives is wanted back: a step ends as soon as it can */
-  struct neap_slab *slabs; /* pool of NEAP_SLAB_BYTES */
-  uint32_t slab_count, slab_out, slab_pool_max;
-  uint64_t allocations;         /* tries so far; see fail_at */
-  uint64_t fail_at;             /* the n-th slab or message allocation fails; 0: none (for specs) */
-  struct neap_trace *trace;     /* NULL: off */
-  struct neap_taps *taps;       /* NULL: nobody asked to see anything (debug/trace.h) */
-  bool tap_pending;             /* a tap has something for whoever drives */
-  struct neap_stops *stops;     /* NULL: time is never stopped (debug/breakpoint.h) */
-  uint64_t steps;               /* turns, packets, timers and visits of the application so far, if
-                             * simulated */
-  struct neap_oracle *oracle;   /* where checkers meet; NULL without any */
-  struct neap_capture *capture; /* what ports send and get, in a file; NULL: off */
-  const struct neap_observer *observer;
+  struct neap_link ready;  /* FIFO queue of the stacks that need a turn. */
+  struct neap_link stacks; /* All open stacks. */
+  struct neap_link busy;   /* FIFO queue of the channels that have deliveries pending. */
+  bool background;         /* The current turn or timer is background work. */
+  bool checking;           /* Assert all invariants after each turn. */
+  bool direct;             /* Let batches bypass layers even while tracing; see core/layer.h. */
+  volatile bool halt;      /* Asks `step` to return as soon as possible. */
+  struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
+  uint32_t slab_count;     /* Number of slabs in the free list. */
+  uint32_t slab_out;       /* Number of slabs in use. */
+
+  /* State of the tools in debug/. The pointers are opaque to the core and NULL when unused. */
+  struct neap_trace *trace;
+  struct neap_taps *taps;
+  bool tap_pending; /* A trace subscription has entries for the application to read. */
+  struct neap_stops *stops;
+  uint64_t steps; /* Simulator only: turns, packets, timers and returns to the application. */
+  struct neap_oracle *oracle;
+  struct neap_capture *capture;
+  const struct neap_observer *observer; /* Optional; see core/observer.h. */
+
+  /* Optional, NULL-terminated; used to suggest a layer when a change would violate a guarantee. */
   const struct neap_class *const *known_classes;
-  void *host; /* for bindings */
+  void *host; /* User data of the language binding. */
 };
 
+/* Initializes the common part of a world. `observer` may be NULL. */
 void neap_world_init(struct neap_world *world, const struct neap_world_class *class,
   const struct neap_observer *observer, uint64_t seed);
-/* Closes all stacks, frees pools, asserts that nothing is out. */
+
+/* Closes all stacks and frees the pools. Asserts that no slab is still in use. */
 void neap_world_deinit(struct neap_world *world);
+
+/* Destroys a world through its `free` method. Accepts NULL. */
 void neap_world_free(struct neap_world *world);
 
-/* Runs the turns of all ready stacks until none is, or until `turns` have run. */
+/* Runs turns until no stack is ready, but at most `turns` of them. */
 void neap_world_turns(struct neap_world *world, unsigned turns);
-/* One turn of the first stack that is ready.  False: it stands still in the middle. */
+
+/* Runs one turn of the first ready stack, which must exist. Returns false if a breakpoint
+ * suspended the turn. */
 bool neap_world_turn(struct neap_world *world);
 
-/* Fires all timers due at world->now. */
+/* Fires the timers that have expired at world->now, except those started during this call. */
 void neap_world_fire(struct neap_world *world);
-/* The next of those that are due and have ids up to `last`; NULL when there is none. */
-struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last);
-/* Fires one. */
+
+/* Returns the earliest timer if it has expired and its id is at most `last_id`; otherwise NULL. */
+struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last_id);
+
+/* Fires an expired timer, or defers it if its stack is paused. */
 void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer);
 
 #endif

@@ -120,7 +120,7 @@ bool neap_stops_at(
   struct neap_world *world = stack->world;
   struct neap_stops *stops = world->stops;
   const struct neap_item *item = box->first;
-  bool there = world->steps == stops->steps && stack->sweep.done + 1 == stops->items;
+  bool there = world->steps == stops->steps && stack->sweep.processed + 1 == stops->items;
   if (!stops->armed || (!stops->count && !there)) return false;
   if (!item->is_event && !item->batch.first) return false; /* All of it was taken out. */
   struct neap_halt where = {.inside = true, .stack = stack, .layer = layer, .box = box, .up = up};
