@@ -1,29 +1,32 @@
-/* The engine: one turn of one stack.
+/* The engine, which runs a stack in turns.
  *
- *      sweep up                      sweep down
- *      layers[n-1] ... layers[0]     layers[0] ... layers[n-1]
- *      rising boxes, channel last    falling boxes
+ * A turn is a series of sweeps. Each sweep visits the non-empty mailboxes in three phases:
  *
- * and again until nothing is left or the budget is used up; between sweeps the owners of receipts
- * hear what moved.  When it is still, layers send what they collected and departed peers go.
+ *   1. the up mailboxes, from the transport to the top layer;
+ *   2. the owner's mailbox;
+ *   3. the down mailboxes, from the top layer to the transport.
  *
- * In a simulation it may stop before any item (debug/breakpoint.h).  How far it has come stands in
- * `sweep`, and the next turn of this stack is what is left of this one: having stopped makes no
- * difference. */
+ * Between sweeps, layers are notified of completions (core/receipt.h). When all mailboxes are
+ * empty, the end_turn callbacks run. The turn ends when no work is left or its budget is spent.
+ *
+ * In a simulation, a breakpoint can suspend the turn before any item. The position is saved in
+ * stack->sweep and the next call continues from there, so breakpoints do not alter a run. */
 
 #include "core/stack.h"
 
 #include "core/layer.h"
 
-/* Mailbox items per turn; the rest goes on after timers and sockets had their chance. */
+/* Number of mailbox items after which a turn yields to timers and sockets. The value is a guess. */
 enum { TURN_BUDGET = 4096 };
 
-/* Mailbox items of one box per sweep: with batches of 64 these are some hundred kilobytes. */
+/* Maximum number of items taken from one mailbox per sweep. A small number moves a few batches
+ * through the whole stack while they are in the CPU cache, instead of moving a long queue through
+ * one layer at a time. */
 enum { SWEEP_ITEMS = 2 };
 
-enum { RISES, TOP, FALLS }; /* where a sweep is */
+enum sweep_phase { PHASE_UP, PHASE_OWNER, PHASE_DOWN };
 
-static void pass_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
+static void dispatch_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
 {
   void (*handler)(struct neap_layer *, struct neap_batch *) =
     up ? layer->class->up : layer->class->down;
@@ -31,11 +34,12 @@ static void pass_batch(struct neap_layer *layer, struct neap_batch *batch, bool 
     (up ? neap_pass_up : neap_pass_down)(layer, batch);
   else
     handler(layer, batch);
-  NEAP_ASSERT(!batch->first); /* Each message was passed, kept or freed. */
+  NEAP_ASSERT(!batch->first); /* The handler must pass, store or free every message. */
 }
 
-/* Sends a dealt-with event on, from where this layer stands. */
-static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
+/* Queues an event for the neighbour of `layer`. At the bottom of the stack, an unanswered query is
+ * returned to its origin and any other event is discarded. */
+static void forward_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_stack *stack = layer->stack;
   if (up) {
@@ -49,19 +53,19 @@ static void forward(struct neap_layer *layer, struct neap_event *event, bool up)
       layer->class->event(layer, event, true);
       neap_event_drop(event);
     } else {
-      forward(layer, event, true);
+      forward_event(layer, event, true);
     }
   } else {
     neap_event_drop(event);
   }
 }
 
-static void pass_event(struct neap_layer *layer, struct neap_event *event, bool up)
+static void dispatch_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   enum neap_verdict verdict = NEAP_PASS;
-  if (event->answered) { /* On its way back: it concerns nobody but who asked. */
+  if (event->answered) { /* An answer is shown only to the layer that sent the query. */
     if (event->origin != layer) {
-      forward(layer, event, up);
+      forward_event(layer, event, up);
       return;
     }
     if (layer->class->event) layer->class->event(layer, event, up);
@@ -69,26 +73,26 @@ static void pass_event(struct neap_layer *layer, struct neap_event *event, bool 
     return;
   }
   if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view.view) {
-    struct neap_view *before = layer->view;
+    struct neap_view *previous = layer->view;
     layer->view = neap_view_ref(event->view.view);
-    if (before) neap_view_unref(before);
+    if (previous) neap_view_unref(previous);
     layer->stack->collect_due = true;
   }
   if (layer->class->event) verdict = layer->class->event(layer, event, up);
   if (verdict == NEAP_PASS) {
-    forward(layer, event, up);
+    forward_event(layer, event, up);
   } else if (verdict == NEAP_ANSWER) {
     NEAP_ASSERT(event->query);
     event->answered = true;
-    forward(layer, event, !up);
+    forward_event(layer, event, !up);
   } else {
     neap_event_drop(event);
   }
 }
 
-/* May the first item of the box go into the layer?  Not if time stops before it; and there is none
- * left in a batch that was taken out while time stood still. */
-static bool enters(
+/* Checks breakpoints for the first item of `box`, then traces it. Returns false if the turn must be
+ * suspended. A batch can be empty here if the user removed its messages at a breakpoint. */
+static bool observe_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
   const struct neap_observer *observer = stack->world->observer;
@@ -101,33 +105,32 @@ static bool enters(
   return true;
 }
 
-/* Works off what lay in the box when we came, a few items at most: the layers after this one get
- * them while they are warm, and a long queue does not pass the whole cache layer by layer.  False:
- * it stands. */
+/* Dispatches s->remaining items of the current mailbox. Returns false at a breakpoint. */
 static bool drain(struct neap_stack *stack, struct neap_sweep *s)
 {
   struct neap_layer *layer = stack->layers[s->box / 2];
   struct neap_mailbox *box = &stack->boxes[s->box];
-  bool up = s->phase == RISES;
+  bool up = s->phase == PHASE_UP;
   for (; s->remaining; s->remaining--, s->processed++) {
-    if (NEAP_OBSERVED(stack->world) && !enters(stack, layer, box, up)) return false;
+    if (NEAP_OBSERVED(stack->world) && !observe_item(stack, layer, box, up)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, box);
     if (item->is_event)
-      pass_event(layer, item->event, up);
+      dispatch_event(layer, item->event, up);
     else if (item->batch.first)
-      pass_batch(layer, &item->batch, up);
+      dispatch_batch(layer, &item->batch, up);
     neap_item_free(stack, item);
   }
   return true;
 }
 
+/* Passes s->remaining items to the owner of the stack. Returns false at a breakpoint. */
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 {
   for (; s->remaining; s->remaining--, s->processed++) {
-    if (NEAP_OBSERVED(stack->world) && !enters(stack, NULL, &stack->top, true)) return false;
+    if (NEAP_OBSERVED(stack->world) && !observe_item(stack, NULL, &stack->top, true)) return false;
     struct neap_item *item = neap_mailbox_pop(stack, &stack->top);
     if (item->is_event) {
-      if (item->event->query && !item->event->answered) { /* Nobody above answers. */
+      if (item->event->query && !item->event->answered) { /* No layer answered; send it back. */
         item->event->answered = item->event->unhandled = true;
         neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
@@ -143,54 +146,54 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* Rising mailboxes have even places in `boxes`, the highest layer the lowest. */
-#define RISING (UINT64_MAX / 3)
+/* The even bits (0x5555...), which correspond to the up mailboxes in nonempty_mask. */
+#define UP_BOXES (UINT64_MAX / 3)
 
-static void visit(struct neap_stack *stack, struct neap_sweep *s, unsigned at)
+static void select_mailbox(struct neap_stack *stack, struct neap_sweep *s, unsigned index)
 {
-  uint32_t count = stack->boxes[at].count;
-  s->box = (uint8_t)at;
+  uint32_t count = stack->boxes[index].count;
+  s->box = (uint8_t)index;
   s->remaining = count < SWEEP_ITEMS ? count : SWEEP_ITEMS;
 }
 
-/* Goes on with a sweep; where it is done the next one begins.  False: it stands. */
+/* Runs the current sweep to its end and resets `s` for the next. Returns false at a breakpoint. */
 static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
 {
-  uint64_t full;
-  if (s->phase == RISES) {
+  uint64_t candidates;
+  if (s->phase == PHASE_UP) {
     if (s->remaining && !drain(stack, s)) return false;
-    while ((full = stack->nonempty_mask & RISING & s->unvisited)) {
-      visit(stack, s, 63 - (unsigned)__builtin_clzll(full));
+    while ((candidates = stack->nonempty_mask & UP_BOXES & s->unvisited)) {
+      select_mailbox(stack, s, 63 - (unsigned)__builtin_clzll(candidates));
       s->unvisited = ((uint64_t)1 << s->box) - 1;
       if (!drain(stack, s)) return false;
     }
-    s->phase = TOP;
+    s->phase = PHASE_OWNER;
     s->remaining = stack->top.count;
   }
-  if (s->phase == TOP) {
+  if (s->phase == PHASE_OWNER) {
     if (!drain_top(stack, s)) return false;
-    s->phase = FALLS;
+    s->phase = PHASE_DOWN;
     s->unvisited = UINT64_MAX;
   }
   if (s->remaining && !drain(stack, s)) return false;
-  while ((full = stack->nonempty_mask & ~RISING & s->unvisited)) {
-    visit(stack, s, (unsigned)__builtin_ctzll(full));
+  while ((candidates = stack->nonempty_mask & ~UP_BOXES & s->unvisited)) {
+    select_mailbox(stack, s, (unsigned)__builtin_ctzll(candidates));
     s->unvisited = s->box == 63 ? 0 : UINT64_MAX << (s->box + 1);
     if (!drain(stack, s)) return false;
   }
-  s->phase = RISES;
+  s->phase = PHASE_UP;
   s->unvisited = UINT64_MAX;
   return true;
 }
 
-/* A new turn, or the rest of one that stands: then the sweep comes first. */
-static void begin(struct neap_stack *stack)
+/* Sets up a new turn, or restores the state of a suspended one. */
+static void begin_turn(struct neap_stack *stack)
 {
   struct neap_world *world = stack->world;
   struct neap_sweep *s = &stack->sweep;
   stack->turning = true;
   stack->resuming = stack->suspended;
-  if (stack->suspended) { /* What came meanwhile from outside is more than background work. */
+  if (stack->suspended) { /* Foreground work may have been added during the suspension. */
     world->background = s->background && !stack->foreground;
     stack->foreground = s->foreground;
   } else {
@@ -198,21 +201,21 @@ static void begin(struct neap_stack *stack)
     world->turn++;
     world->background = !stack->foreground;
     stack->foreground = false;
-    *s = (struct neap_sweep){.unvisited = UINT64_MAX, .phase = RISES};
+    *s = (struct neap_sweep){.unvisited = UINT64_MAX, .phase = PHASE_UP};
   }
 }
 
-/* True: something is left to do. */
-static bool end(struct neap_stack *stack, bool left)
+/* Completes a turn and performs a deferred close. Returns true if the stack needs another turn. */
+static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
-  if (!left && stack->collect_due) neap_peers_collect(stack);
-  /* A turn that used up its budget goes on: what layers collected has not left yet. */
-  if (world->checking && !left && !stack->closing) neap_stack_check_invariants(stack);
+  if (!work_left && stack->collect_due) neap_peers_collect(stack);
+  /* If the budget ran out, layers have not flushed their output and invariants may not hold. */
+  if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
   stack->turning = false;
-  if (left && !world->background) stack->foreground = true;
+  if (work_left && !world->background) stack->foreground = true;
   world->background = false;
-  if (!stack->closing) return left;
+  if (!stack->closing) return work_left;
   neap_stack_close(stack);
   return false;
 }
@@ -222,34 +225,33 @@ bool neap_stack_turn(struct neap_stack *stack)
   struct neap_sweep *s = &stack->sweep;
   if (stack->paused || stack->closed) return false;
   NEAP_ASSERT(!stack->turning);
-  bool stands = stack->suspended, left = true;
-  begin(stack);
+  bool mid_sweep = stack->suspended, work_left = true;
+  begin_turn(stack);
   stack->suspended = false;
-  /* Until it was seen to be still: what is collected leaves only then.  A sweep comes to its end,
-   * whatever it was stopped at. */
-  while (stands || (left && s->processed < TURN_BUDGET && !stack->closing)) {
-    if (stack->completions && !stands) neap_completions_notify(stack);
-    if (!stack->pending && !stands) {
-      for (uint32_t left_still = stack->end_turn_mask; left_still; left_still &= left_still - 1) {
-        struct neap_layer *layer = stack->layers[__builtin_ctz(left_still)];
+  /* An interrupted sweep is always completed first, regardless of the budget. */
+  while (mid_sweep || (work_left && s->processed < TURN_BUDGET && !stack->closing)) {
+    if (stack->completions && !mid_sweep) neap_completions_notify(stack);
+    if (!stack->pending && !mid_sweep) {
+      for (uint32_t mask = stack->end_turn_mask; mask; mask &= mask - 1) {
+        struct neap_layer *layer = stack->layers[__builtin_ctz(mask)];
         layer->class->end_turn(layer);
       }
-      left = stack->pending || stack->completions;
+      work_left = stack->pending || stack->completions;
     }
-    stands = false;
-    if (!left || sweep(stack, s)) continue;
+    mid_sweep = false;
+    if (!work_left || sweep(stack, s)) continue;
     s->background = stack->world->background;
     s->foreground = stack->foreground;
     stack->world->background = stack->turning = stack->foreground = false;
     return stack->suspended = true;
   }
-  return end(stack, left);
+  return finish_turn(stack, work_left);
 }
 
 void neap_stack_ready(struct neap_stack *stack)
 {
   if (stack->closed || stack->paused || !neap_list_empty(&stack->ready)) return;
-  if (stack->turning) return; /* Whoever runs the turn asks whether something is left. */
+  if (stack->turning) return; /* The caller of neap_stack_turn() reschedules it if needed. */
   neap_link_insert_before(&stack->world->ready, &stack->ready);
   if (stack->world->class->wake) stack->world->class->wake(stack->world);
 }
@@ -264,7 +266,7 @@ void neap_stack_resume(struct neap_stack *stack)
 {
   stack->paused = false;
   struct neap_timer *first = NULL;
-  while (stack->parked) { /* Parking put the latest first; they come due in the order they had. */
+  while (stack->parked) { /* Reverse the list, so that the timers fire in their original order. */
     struct neap_timer *timer = stack->parked;
     stack->parked = timer->parked;
     timer->parked = first;

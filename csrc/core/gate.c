@@ -1,3 +1,6 @@
+/* The send gate; see gate.h for the accounting. Traffic classes are allocated on first use, and
+ * each caches the lowest of its owners' limits so that most admissions take two comparisons. */
+
 #include "core/gate.h"
 
 #include "base/array.h"
@@ -5,7 +8,7 @@
 
 #include <stdlib.h>
 
-static __attribute__((noinline)) struct neap_gate_class *class_make(
+static __attribute__((noinline)) struct neap_gate_class *class_create(
   struct neap_stack *stack, uint32_t at)
 {
   NEAP_ARRAY_RESERVE(stack->gates, stack->gates_capacity, at + 1);
@@ -22,61 +25,63 @@ static inline struct neap_gate_class *class_of(
 {
   uint32_t at = peer ? peer->slot + 1 : 0;
   if (at < stack->gates_capacity && stack->gates[at]) return stack->gates[at];
-  return class_make(stack, at);
+  return class_create(stack, at);
 }
 
-/* The layer's row, taken at its first word. */
-static unsigned row_of(struct neap_layer *layer)
+/* Returns the layer's index in stack->gate_owners, assigning one on first use. */
+static unsigned owner_index(struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   if (layer->gate_owner) return layer->gate_owner - 1u;
-  unsigned row = 0;
-  while (row < NEAP_GATE_OWNERS && stack->gate_owners[row]) row++;
-  NEAP_ASSERT(row < NEAP_GATE_OWNERS);
-  stack->gate_owners[row] = layer;
-  layer->gate_owner = (uint8_t)(row + 1);
-  return row;
+  unsigned owner = 0;
+  while (owner < NEAP_GATE_OWNERS && stack->gate_owners[owner]) owner++;
+  NEAP_ASSERT(owner < NEAP_GATE_OWNERS);
+  stack->gate_owners[owner] = layer;
+  layer->gate_owner = (uint8_t)(owner + 1);
+  return owner;
 }
 
-static uint64_t ahead(uint64_t horizon, uint64_t at)
+static uint64_t space_until(uint64_t limit, uint64_t at)
 {
-  return horizon > at ? horizon - at : 0;
+  return limit > at ? limit - at : 0;
 }
 
-/* Room of the class; half: whether each owner has at least half of its best room. */
-static struct neap_gate_position room_of(const struct neap_gate_class *class, bool *half)
+/* Returns the free space of a class. Sets *half_free if every owner has some free bytes, and at
+ * least half as many as it has offered at most. */
+static struct neap_gate_position free_space(const struct neap_gate_class *class, bool *half_free)
 {
-  struct neap_gate_position room = {UINT64_MAX, UINT64_MAX};
-  *half = true;
+  struct neap_gate_position space = {UINT64_MAX, UINT64_MAX};
+  *half_free = true;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!class->owned[i]) continue;
-    uint64_t bytes = ahead(class->owner_limit[i].bytes, class->admitted.bytes);
-    uint64_t messages = ahead(class->owner_limit[i].messages, class->admitted.messages);
-    if (bytes < room.bytes) room.bytes = bytes;
-    if (messages < room.messages) room.messages = messages;
-    if (bytes < class->max_space[i] / 2 || !bytes) *half = false;
+    uint64_t bytes = space_until(class->owner_limit[i].bytes, class->admitted.bytes);
+    uint64_t messages = space_until(class->owner_limit[i].messages, class->admitted.messages);
+    if (bytes < space.bytes) space.bytes = bytes;
+    if (messages < space.messages) space.messages = messages;
+    if (bytes < class->max_space[i] / 2 || !bytes) *half_free = false;
   }
-  return room;
+  return space;
 }
 
-static void find_limit(struct neap_gate_class *class)
+static void update_limit(struct neap_gate_class *class)
 {
-  struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
+  struct neap_gate_position lowest = {UINT64_MAX, UINT64_MAX};
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
-    const struct neap_gate_position *horizon = &class->owner_limit[i];
+    const struct neap_gate_position *limit = &class->owner_limit[i];
     if (!class->owned[i]) continue;
-    if (horizon->bytes < limit.bytes) limit.bytes = horizon->bytes;
-    if (horizon->messages < limit.messages) limit.messages = horizon->messages;
+    if (limit->bytes < lowest.bytes) lowest.bytes = limit->bytes;
+    if (limit->messages < lowest.messages) lowest.messages = limit->messages;
   }
-  class->limit = limit;
+  class->limit = lowest;
 }
 
-static void tell(struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
+static void wake_sender(
+  struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
 {
-  bool half;
-  struct neap_gate_position room = room_of(class, &half);
-  /* A little room would be used up at once and wake the sender for every message. */
-  if (!class->wanted || !half || !room.messages) return;
+  bool half_free;
+  struct neap_gate_position space = free_space(class, &half_free);
+  /* Wait until half the window is free. Otherwise the sender would be woken for every message. */
+  if (!class->wanted || !half_free || !space.messages) return;
   class->wanted = false;
   if (stack->owner) stack->owner->ops->writable(stack->owner, peer);
 }
@@ -85,14 +90,15 @@ void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
   struct neap_gate_class *class = class_of(layer->stack, peer);
-  unsigned row = row_of(layer);
-  uint64_t room = ahead(bytes, class->admitted.bytes);
-  if (!class->owned[row] || bytes < class->owner_limit[row].bytes || room > class->max_space[row])
-    class->max_space[row] = room; /* A lowered limit starts over. */
-  class->owned[row] = true;
-  class->owner_limit[row] = (struct neap_gate_position){bytes, messages};
-  find_limit(class);
-  tell(layer->stack, class, peer);
+  unsigned owner = owner_index(layer);
+  uint64_t space = space_until(bytes, class->admitted.bytes);
+  if (!class->owned[owner] || bytes < class->owner_limit[owner].bytes ||
+      space > class->max_space[owner])
+    class->max_space[owner] = space; /* A lowered limit also resets the estimate. */
+  class->owned[owner] = true;
+  class->owner_limit[owner] = (struct neap_gate_position){bytes, messages};
+  update_limit(class);
+  wake_sender(layer->stack, class, peer);
 }
 
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
@@ -100,8 +106,8 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
   if (!layer->gate_owner) return;
   struct neap_gate_class *class = class_of(layer->stack, peer);
   class->owned[layer->gate_owner - 1] = false;
-  find_limit(class);
-  tell(layer->stack, class, peer);
+  update_limit(class);
+  wake_sender(layer->stack, class, peer);
 }
 
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer)
@@ -114,26 +120,29 @@ bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer)
   return class_of(layer->stack, peer)->wanted;
 }
 
-static void want(struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
+/* Records that a sender is blocked, and informs the layers so that they can solicit acks. */
+static void mark_blocked(
+  struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
 {
   if (class->wanted) return;
   class->wanted = true;
   neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
-/* Near the end of the room it takes a closer look. */
-static __attribute__((noinline)) bool may_pass(const struct neap_gate_class *class, uint32_t len)
+/* The slow path of admission, for a message that does not fit within the limits. */
+static __attribute__((noinline)) bool allow_overdraft(
+  const struct neap_gate_class *class, uint32_t len)
 {
-  bool half;
-  struct neap_gate_position room = room_of(class, &half);
-  return room.messages && (len <= room.bytes || half);
+  bool half_free;
+  struct neap_gate_position space = free_space(class, &half_free);
+  return space.messages && (len <= space.bytes || half_free);
 }
 
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len)
 {
   struct neap_gate_class *class = class_of(stack, to);
-  if (!neap_gate_fits(class, len) && !may_pass(class, len)) {
-    want(stack, class, to);
+  if (!neap_gate_fits(class, len) && !allow_overdraft(class, len)) {
+    mark_blocked(stack, class, to);
     return false;
   }
   class->admitted.bytes += len;
@@ -143,9 +152,9 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
 
 bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
-  bool may = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;
-  stack->rsvp_wanted |= !may;
-  return may;
+  bool available = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;
+  stack->rsvp_wanted |= !available;
+  return available;
 }
 
 void neap_gate_admit_rsvp(struct neap_stack *stack)
@@ -153,18 +162,19 @@ void neap_gate_admit_rsvp(struct neap_stack *stack)
   stack->rsvp_count++;
 }
 
-void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
+void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
 {
   struct neap_stack *stack = layer->stack;
-  stack->rsvp_limit = horizon;
+  stack->rsvp_limit = limit;
   stack->rsvp_limited = true;
-  if (!stack->rsvp_wanted || stack->rsvp_count >= horizon) return;
+  if (!stack->rsvp_wanted || stack->rsvp_count >= limit) return;
   stack->rsvp_wanted = false;
-  if (stack->owner) stack->owner->ops->writable(stack->owner, NULL); /* Whatever class it is for. */
+  /* The destination of the refused send is not recorded, so no peer is reported. */
+  if (stack->owner) stack->owner->ops->writable(stack->owner, NULL);
 }
 
 struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer)
 {
-  bool half;
-  return room_of(class_of(stack, peer), &half);
+  bool half_free;
+  return free_space(class_of(stack, peer), &half_free);
 }

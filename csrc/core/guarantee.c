@@ -1,3 +1,8 @@
+/* Checks that the layers of a stack satisfy each other's requirements.
+ *
+ * A set of guarantees is a bit mask indexed like neap_guarantees. The set that holds at a position
+ * is computed from the bottom up: each layer removes what it breaks, then adds what it provides. */
+
 #include "core/guarantee.h"
 
 #include "base/text.h"
@@ -30,20 +35,24 @@ const struct neap_guarantee neap_guarantees[] = {
   {NULL, NULL},
 };
 
-enum { WORDS_MAX = 64, PROBLEM_TEXT = 768 };
+_Static_assert(sizeof neap_guarantees / sizeof *neap_guarantees - 1 <= 64,
+  "a set of guarantees must fit in a uint64_t");
 
-/* ---- lists of words ---- */
+enum { PROBLEM_TEXT = 768 };
 
-/* One entry of a list: word, or word(attr=value,attr!=value). */
+/* ---- Parsing and evaluation ---- */
+
+/* One element of a guarantee list: `name` or `name(attr=value,attr!=value)`. */
 struct term {
-  const char *word, *conditions; /* NULL: always */
-  size_t word_len;
+  const char *guarantee,
+    *conditions; /* Point into the list; `conditions` is NULL if there are none. */
+  size_t name_len;
 };
 
 struct condition {
   const char *attr, *value;
   size_t attr_len, value_len;
-  bool differs; /* any value but this one */
+  bool negated; /* The operator is != instead of =. */
 };
 
 static bool next_term(const char **list, struct term *t)
@@ -51,8 +60,8 @@ static bool next_term(const char **list, struct term *t)
   if (!*list) return false;
   const char *at = *list + strspn(*list, " ");
   if (!*at) return false;
-  *t = (struct term){.word = at, .word_len = strcspn(at, " (")};
-  at += t->word_len;
+  *t = (struct term){.guarantee = at, .name_len = strcspn(at, " (")};
+  at += t->name_len;
   if (*at == '(') {
     t->conditions = at + 1;
     at += strcspn(at, ")") + 1;
@@ -65,33 +74,33 @@ static bool next_condition(const char **list, struct condition *c)
 {
   if (!*list || **list == ')') return false;
   *c = (struct condition){.attr = *list, .attr_len = strcspn(*list, "!=")};
-  c->differs = c->attr[c->attr_len] == '!';
-  c->value = c->attr + c->attr_len + (c->differs ? 2 : 1);
+  c->negated = c->attr[c->attr_len] == '!';
+  c->value = c->attr + c->attr_len + (c->negated ? 2 : 1);
   c->value_len = strcspn(c->value, ",)");
   *list = c->value + c->value_len;
   if (**list == ',') ++*list;
   return true;
 }
 
-/* Place of the word in neap_guarantees; -1: no such word. */
-static int word_index(const char *word, size_t len)
+/* Returns the index of a guarantee in neap_guarantees, or -1 if the name is unknown. */
+static int find_guarantee(const char *guarantee, size_t len)
 {
   for (int i = 0; neap_guarantees[i].name; i++)
-    if (strlen(neap_guarantees[i].name) == len && !strncmp(neap_guarantees[i].name, word, len))
+    if (strlen(neap_guarantees[i].name) == len && !strncmp(neap_guarantees[i].name, guarantee, len))
       return i;
   return -1;
 }
 
-static bool met(const struct neap_layer_config *layer, const struct condition *c)
+static bool condition_holds(const struct neap_layer_config *layer, const struct condition *c)
 {
   char attr[NEAP_WORD_MAX + 1];
   NEAP_ASSERT(c->attr_len < sizeof attr);
   memcpy(attr, c->attr, c->attr_len);
   attr[c->attr_len] = 0;
-  const char *is = layer->value ? layer->value(layer->context, attr) : NULL;
-  if (!is) return false;
-  bool same = strlen(is) == c->value_len && !strncmp(is, c->value, c->value_len);
-  return same != c->differs;
+  const char *actual = layer->value ? layer->value(layer->context, attr) : NULL;
+  if (!actual) return false;
+  bool same = strlen(actual) == c->value_len && !strncmp(actual, c->value, c->value_len);
+  return same != c->negated;
 }
 
 static bool applies(const struct neap_layer_config *layer, const struct term *t)
@@ -99,84 +108,86 @@ static bool applies(const struct neap_layer_config *layer, const struct term *t)
   const char *list = t->conditions;
   struct condition c;
   while (next_condition(&list, &c))
-    if (!met(layer, &c)) return false;
+    if (!condition_holds(layer, &c)) return false;
   return true;
 }
 
-/* The words of a list that hold with the layer's attributes, a bit each. */
-static uint64_t words_of(const struct neap_layer_config *layer, const char *list)
+/* Returns the set of guarantees in `list` whose conditions the layer's parameters satisfy. */
+static uint64_t evaluate_list(const struct neap_layer_config *layer, const char *list)
 {
-  uint64_t words = 0;
+  uint64_t mask = 0;
   struct term t;
   while (next_term(&list, &t)) {
-    int index = word_index(t.word, t.word_len);
-    if (index >= 0 && applies(layer, &t)) words |= (uint64_t)1 << index;
+    int index = find_guarantee(t.guarantee, t.name_len);
+    if (index >= 0 && applies(layer, &t)) mask |= (uint64_t)1 << index;
   }
-  return words;
+  return mask;
 }
 
-/* What holds above layer `position`: given there or below, and not broken since. */
-static uint64_t holding(const struct neap_layer_config *layers, unsigned count, unsigned position)
+/* Returns the set of guarantees that hold just above the layer at `position`. */
+static uint64_t guarantees_at(
+  const struct neap_layer_config *layers, unsigned count, unsigned position)
 {
-  uint64_t words = 0;
+  uint64_t mask = 0;
   for (unsigned i = count; i-- > position;) {
-    words &= ~words_of(&layers[i], layers[i].class->breaks);
-    words |= words_of(&layers[i], layers[i].class->provides);
+    mask &= ~evaluate_list(&layers[i], layers[i].class->breaks);
+    mask |= evaluate_list(&layers[i], layers[i].class->provides);
   }
-  return words;
+  return mask;
 }
 
-/* ---- telling ---- */
+/* ---- Error reporting ---- */
 
-static void add_words(struct neap_text *text, uint64_t words)
+static void append_names(struct neap_text *text, uint64_t mask)
 {
-  if (!words) neap_text_add(text, " nothing");
+  if (!mask) neap_text_add(text, " nothing");
   for (int i = 0; neap_guarantees[i].name; i++)
-    if (words >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].name);
+    if (mask >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].name);
 }
 
-/* Adds "a = 1 and b is not 2". */
-static void add_conditions(struct neap_text *text, const struct term *t)
+/* Appends the conditions of a term, for example "a = 1 and b is not 2". */
+static void append_conditions(struct neap_text *text, const struct term *t)
 {
-  const char *list = t->conditions, *between = "";
+  const char *list = t->conditions, *separator = "";
   struct condition c;
-  for (; next_condition(&list, &c); between = " and ")
-    neap_text_add(text, "%s%.*s %s %.*s", between, (int)c.attr_len, c.attr,
-      c.differs ? "is not" : "=", (int)c.value_len, c.value);
+  for (; next_condition(&list, &c); separator = " and ")
+    neap_text_add(text, "%s%.*s %s %.*s", separator, (int)c.attr_len, c.attr,
+      c.negated ? "is not" : "=", (int)c.value_len, c.value);
 }
 
-/* Adds the names of built-in layers that give the word. */
-static void add_givers(
-  struct neap_text *text, const struct neap_class *const *known_classes, int word)
+/* Appends a hint that names the known layer classes that provide the guarantee. */
+static void append_providers(
+  struct neap_text *text, const struct neap_class *const *known_classes, int guarantee)
 {
   unsigned found = 0;
   for (unsigned i = 0; known_classes && known_classes[i]; i++) {
     const char *list = known_classes[i]->provides;
     struct term t;
     while (next_term(&list, &t)) {
-      if (word_index(t.word, t.word_len) != word) continue;
+      if (find_guarantee(t.guarantee, t.name_len) != guarantee) continue;
       neap_text_add(
         text, "%s%s", found++ ? " or " : "; it would be given by ", known_classes[i]->name);
       if (!t.conditions) continue;
       neap_text_add(text, " when ");
-      add_conditions(text, &t);
+      append_conditions(text, &t);
     }
   }
 }
 
-/* Why the word does not hold above `position`, although somebody in the stack gives it. */
-static bool add_reason(struct neap_text *text, const struct neap_layer_config *layers,
-  unsigned count, unsigned position, int word)
+/* Appends an explanation if a layer at or below `position` breaks the guarantee, or a layer above
+ * that position provides it. Returns false if neither is the case. */
+static bool append_cause(struct neap_text *text, const struct neap_layer_config *layers,
+  unsigned count, unsigned position, int guarantee)
 {
-  uint64_t bit = (uint64_t)1 << word;
+  uint64_t bit = (uint64_t)1 << guarantee;
   for (unsigned i = position; i < count; i++) {
-    if (words_of(&layers[i], layers[i].class->breaks) & bit) {
+    if (evaluate_list(&layers[i], layers[i].class->breaks) & bit) {
       neap_text_add(text, "; %s breaks it", layers[i].name);
       return true;
     }
   }
   for (unsigned i = 0; i < position; i++) {
-    if (words_of(&layers[i], layers[i].class->provides) & bit) {
+    if (evaluate_list(&layers[i], layers[i].class->provides) & bit) {
       neap_text_add(text, "; %s gives it, but stands above", layers[i].name);
       return true;
     }
@@ -184,7 +195,7 @@ static bool add_reason(struct neap_text *text, const struct neap_layer_config *l
   return false;
 }
 
-struct asked {
+struct checker {
   const struct neap_layer_config *layers;
   unsigned count;
   const struct neap_class *const *known_classes;
@@ -193,127 +204,127 @@ struct asked {
   unsigned problems;
 };
 
-static void tell(struct asked *asked, const struct neap_text *text)
+static void report_problem(struct checker *checker, const struct neap_text *text)
 {
-  asked->problems++;
-  asked->problem(asked->context, text->at);
+  checker->problems++;
+  checker->problem(checker->context, text->at);
 }
 
-static void begin(struct neap_text *text, const struct neap_layer_config *layer, const char *verb,
-  const struct term *t)
+static void begin_problem(struct neap_text *text, const struct neap_layer_config *layer,
+  const char *verb, const struct term *t)
 {
   if (layer->where && *layer->where) neap_text_add(text, "%s: ", layer->where);
-  neap_text_add(text, "%s %s '%.*s'", layer->name, verb, (int)t->word_len, t->word);
+  neap_text_add(text, "%s %s '%.*s'", layer->name, verb, (int)t->name_len, t->guarantee);
   if (!t->conditions) return;
   neap_text_add(text, " (because ");
-  add_conditions(text, t);
+  append_conditions(text, t);
   neap_text_add(text, ")");
 }
 
-static void check_needs(struct asked *asked, unsigned at)
+static void check_requires(struct checker *checker, unsigned at)
 {
-  const struct neap_layer_config *layer = &asked->layers[at];
-  uint64_t there = holding(asked->layers, asked->count, at + 1);
+  const struct neap_layer_config *layer = &checker->layers[at];
+  uint64_t available = guarantees_at(checker->layers, checker->count, at + 1);
   const char *list = layer->class->requires;
   struct term t;
   while (next_term(&list, &t)) {
-    int word = word_index(t.word, t.word_len);
-    if (word < 0 || !applies(layer, &t) || (there >> word & 1)) continue;
-    char room[PROBLEM_TEXT];
-    struct neap_text text = neap_text_of(room, sizeof room);
-    begin(&text, layer, "needs", &t);
-    neap_text_add(&text, " (%s) below it; there holds:", neap_guarantees[word].doc);
-    add_words(&text, there);
-    if (!add_reason(&text, asked->layers, asked->count, at + 1, word))
-      add_givers(&text, asked->known_classes, word);
-    tell(asked, &text);
+    int guarantee = find_guarantee(t.guarantee, t.name_len);
+    if (guarantee < 0 || !applies(layer, &t) || (available >> guarantee & 1)) continue;
+    char buffer[PROBLEM_TEXT];
+    struct neap_text text = neap_text_of(buffer, sizeof buffer);
+    begin_problem(&text, layer, "needs", &t);
+    neap_text_add(&text, " (%s) below it; there holds:", neap_guarantees[guarantee].doc);
+    append_names(&text, available);
+    if (!append_cause(&text, checker->layers, checker->count, at + 1, guarantee))
+      append_providers(&text, checker->known_classes, guarantee);
+    report_problem(checker, &text);
   }
 }
 
-static void check_hears(struct asked *asked, unsigned at)
+static void check_requires_above(struct checker *checker, unsigned at)
 {
-  const struct neap_layer_config *layer = &asked->layers[at];
+  const struct neap_layer_config *layer = &checker->layers[at];
   const char *list = layer->class->requires_above;
   struct term t;
   while (next_term(&list, &t)) {
-    int word = word_index(t.word, t.word_len);
+    int guarantee = find_guarantee(t.guarantee, t.name_len);
     uint64_t above = 0;
     for (unsigned i = 0; i <= at; i++)
-      above |= words_of(&asked->layers[i], asked->layers[i].class->provides);
-    if (word < 0 || !applies(layer, &t) || (above >> word & 1)) continue;
-    char room[PROBLEM_TEXT];
-    struct neap_text text = neap_text_of(room, sizeof room);
-    begin(&text, layer, "hears", &t);
+      above |= evaluate_list(&checker->layers[i], checker->layers[i].class->provides);
+    if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
+    char buffer[PROBLEM_TEXT];
+    struct neap_text text = neap_text_of(buffer, sizeof buffer);
+    begin_problem(&text, layer, "hears", &t);
     neap_text_add(
-      &text, " (%s) from above, and no layer above it gives it", neap_guarantees[word].doc);
-    add_givers(&text, asked->known_classes, word);
-    tell(asked, &text);
+      &text, " (%s) from above, and no layer above it gives it", neap_guarantees[guarantee].doc);
+    append_providers(&text, checker->known_classes, guarantee);
+    report_problem(checker, &text);
   }
 }
 
-/* A word that does not exist, or a condition on no attribute: the author of the layer slipped. */
-static void check_list(struct asked *asked, unsigned at, const char *verb, const char *list)
+/* Reports each name in `list` that is not a guarantee, which is an error in the layer's class. */
+static void check_names(struct checker *checker, unsigned at, const char *verb, const char *list)
 {
-  const struct neap_layer_config *layer = &asked->layers[at];
+  const struct neap_layer_config *layer = &checker->layers[at];
   struct term t;
   while (next_term(&list, &t)) {
-    if (word_index(t.word, t.word_len) >= 0) continue;
-    char word[NEAP_WORD_MAX + 1], room[PROBLEM_TEXT];
-    struct neap_text text = neap_text_of(word, sizeof word);
-    neap_text_add(&text, "%.*s", (int)t.word_len, t.word);
-    struct neap_suggestion nearest = neap_suggestion_for(word);
+    if (find_guarantee(t.guarantee, t.name_len) >= 0) continue;
+    char guarantee[NEAP_WORD_MAX + 1], buffer[PROBLEM_TEXT];
+    struct neap_text text = neap_text_of(guarantee, sizeof guarantee);
+    neap_text_add(&text, "%.*s", (int)t.name_len, t.guarantee);
+    struct neap_suggestion nearest = neap_suggestion_for(guarantee);
     for (int i = 0; neap_guarantees[i].name; i++)
       neap_suggestion_consider(&nearest, neap_guarantees[i].name);
-    text = neap_text_of(room, sizeof room);
-    begin(&text, layer, verb, &t);
+    text = neap_text_of(buffer, sizeof buffer);
+    begin_problem(&text, layer, verb, &t);
     neap_text_add(&text, ", which is no promise");
     neap_suggestion_append(&text, &nearest);
-    tell(asked, &text);
+    report_problem(checker, &text);
   }
 }
 
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context)
 {
-  struct asked asked = {layers, count, known_classes, problem, context, 0};
+  struct checker checker = {layers, count, known_classes, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
     const struct neap_class *class = layers[i].class;
-    check_list(&asked, i, "needs", class->requires);
-    check_list(&asked, i, "hears", class->requires_above);
-    check_list(&asked, i, "gives", class->provides);
-    check_list(&asked, i, "breaks", class->breaks);
-    check_needs(&asked, i);
-    check_hears(&asked, i);
+    check_names(&checker, i, "needs", class->requires);
+    check_names(&checker, i, "hears", class->requires_above);
+    check_names(&checker, i, "gives", class->provides);
+    check_names(&checker, i, "breaks", class->breaks);
+    check_requires(&checker, i);
+    check_requires_above(&checker, i);
   }
-  return asked.problems;
+  return checker.problems;
 }
 
 bool neap_guarantee_holds(
-  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *word)
+  const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee)
 {
-  int index = word_index(word, strlen(word));
-  return index >= 0 && (holding(layers, count, position) >> index & 1);
+  int index = find_guarantee(guarantee, strlen(guarantee));
+  return index >= 0 && (guarantees_at(layers, count, position) >> index & 1);
 }
 
-/* ---- a running stack ---- */
+/* ---- Running stacks ---- */
 
-/* The value lives until the next call: conditions are compared one at a time. */
+/* The result is valid until the next call, which suffices to evaluate one condition. */
 static const char *running_value(const void *context, const char *attr)
 {
   static _Thread_local char text[NEAP_EVENT_TEXT];
   const struct neap_layer *layer = context;
-  const struct neap_attr *row = neap_attr_find(layer->class, attr);
-  if (!row) return NULL;
-  struct neap_value value = neap_attr_get(layer, row);
-  return neap_attr_text(row, &value, text, sizeof text);
+  const struct neap_attr *def = neap_attr_find(layer->class, attr);
+  if (!def) return NULL;
+  struct neap_value value = neap_attr_get(layer, def);
+  return neap_attr_text(def, &value, text, sizeof text);
 }
 
-bool neap_stack_provides(const struct neap_stack *stack, const char *word)
+bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   for (unsigned i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
     layers[i] = (struct neap_layer_config){layer->class, layer->name, "", running_value, layer};
   }
-  return neap_guarantee_holds(layers, stack->count, 0, word);
+  return neap_guarantee_holds(layers, stack->count, 0, guarantee);
 }

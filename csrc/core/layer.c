@@ -1,4 +1,5 @@
-/* Mailboxes, and what puts things into them. */
+/* Services for layers: operations, automatic window sizes and warnings. The functions that pass
+ * messages and events are in mailbox.c. */
 
 #include "core/layer.h"
 
@@ -6,36 +7,39 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* ---- operations ---- */
-
 int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
   struct neap_result *result)
 {
   struct neap_stack *stack = layer->stack;
-  bool now = stack->turning || stack->suspended || stack->paused;
-  if (!layer->class->prepare_op || now) return op->run(layer, argument, result);
+  bool cannot_turn = stack->turning || stack->suspended || stack->paused;
+  if (!layer->class->prepare_op || cannot_turn) return op->run(layer, argument, result);
   uint32_t pending = stack->pending;
   layer->class->prepare_op(layer, op);
-  if (stack->pending == pending) return op->run(layer, argument, result); /* Nothing was asked. */
-  /* The turn may close it. */
+  if (stack->pending == pending) return op->run(layer, argument, result); /* No query was sent. */
+  /* The turn may close the stack, so keep it allocated. */
   stack->holders++;
-  bool left = neap_stack_turn(stack);
+  bool work_left = neap_stack_turn(stack);
   stack->holders--;
   if (stack->closed) {
     if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
     return NEAP_CLOSED;
   }
-  if (left) neap_stack_ready(stack);
+  if (work_left) neap_stack_ready(stack);
   return op->run(layer, argument, result);
 }
 
-enum { AUTO_MOST = 4000000, AUTO_LEAST = 64000, AUTO_SHARE = 60 };
+enum {
+  AUTO_WINDOW_MAX = 4000000, /* Windows of 2 to 4 MB gave the best throughput on fast networks. */
+  AUTO_WINDOW_MIN = 64000,   /* About one datagram of the maximum size. */
+  USABLE_BUFFER_PERCENT =
+    60, /* The kernel uses the rest of a socket buffer for per-packet overhead. */
+};
 
 uint64_t neap_window_auto(const struct neap_layer *layer)
 {
-  uint64_t buffer = layer->stack->rx_buffer, bytes = buffer / 100 * AUTO_SHARE;
-  if (!buffer || bytes > AUTO_MOST) return AUTO_MOST;
-  return bytes < AUTO_LEAST ? AUTO_LEAST : bytes;
+  uint64_t buffer = layer->stack->rx_buffer, bytes = buffer / 100 * USABLE_BUFFER_PERCENT;
+  if (!buffer || bytes > AUTO_WINDOW_MAX) return AUTO_WINDOW_MAX;
+  return bytes < AUTO_WINDOW_MIN ? AUTO_WINDOW_MIN : bytes;
 }
 
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)

@@ -1,15 +1,25 @@
-/* Mailboxes. */
+/* Mailboxes, and the functions with which layers pass messages and events to each other.
+ *
+ * Batches and events share one FIFO queue per layer and direction, so their order is preserved.
+ * Consecutive batches of the same run are merged, and a batch skips layers that allow bypass.
+ *
+ * Invariants: every queued batch is a single run; stack->pending and stack->nonempty_mask reflect
+ * the contents of the mailboxes. */
 
 #include "core/layer.h"
 
 #include <stdlib.h>
 
-/* Batches that wait in one mailbox grow together up to this: beyond it longer ones gain nothing. */
-enum { BATCH_MAX = 64, ITEMS_MAX = 1 << 20 };
+/* Batches are merged up to this many messages. Larger batches do not improve throughput. */
+enum { BATCH_MAX = 64 };
 
-/* ---- mailboxes ---- */
+/* The gate keeps the number of queued items far below this. Reaching it indicates a bug. */
+enum { ITEMS_MAX = 1 << 20 };
 
-static struct neap_item *item_new(struct neap_stack *stack, struct neap_mailbox *box)
+/* ---- Mailboxes ---- */
+
+/* Appends an item to `box`. The caller fills in its contents. */
+static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailbox *box)
 {
   struct neap_item *item = stack->items;
   if (item)
@@ -27,7 +37,7 @@ static struct neap_item *item_new(struct neap_stack *stack, struct neap_mailbox 
   if (box != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (box - stack->boxes);
   stack->pending++;
   stack->items_out++;
-  NEAP_ASSERT(stack->items_out < ITEMS_MAX); /* The gate bounds what can be on its way. */
+  NEAP_ASSERT(stack->items_out < ITEMS_MAX);
   return item;
 }
 
@@ -67,7 +77,7 @@ void neap_mailbox_push_batch(
     neap_batch_append(&last->batch, batch);
     return;
   }
-  struct neap_item *item = item_new(stack, box);
+  struct neap_item *item = append_item(stack, box);
   item->is_event = false;
   item->batch = *batch;
   *batch = (struct neap_batch){0};
@@ -84,7 +94,7 @@ void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m)
     run->last = run->last->next = m;
     run->count++;
     run->bytes += m->len;
-    return; /* Something lies there, so its turn comes anyway. */
+    return; /* The mailbox was not empty, so a turn is already scheduled. */
   }
   struct neap_batch batch = {0};
   neap_batch_push(&batch, m);
@@ -95,7 +105,7 @@ void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m)
 void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event)
 {
-  struct neap_item *item = item_new(stack, box);
+  struct neap_item *item = append_item(stack, box);
   struct neap_event *copy = stack->events;
   if (copy)
     stack->events = copy->next;
@@ -109,15 +119,16 @@ void neap_mailbox_push_event(
   item->event = copy;
 }
 
-/* ---- passing ---- */
+/* ---- Passing messages and events ---- */
 
-/* The mailbox that a layer's upward traffic goes to. */
+/* Returns the up mailbox of the next layer above, or the owner's mailbox for the top layer. */
 static struct neap_mailbox *box_above(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   return layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top;
 }
 
+/* Returns the down mailbox of the next layer below, or NULL for the bottom layer. */
 static struct neap_mailbox *box_below(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
@@ -125,40 +136,41 @@ static struct neap_mailbox *box_below(const struct neap_layer *layer)
   return stack->layers[layer->position + 1]->down_box;
 }
 
-/* Whoever looks wants to see each batch everywhere, unless it is told that some pass unseen. */
-#define NEAP_STOPS(world) (NEAP_TRACED(world) && !(world)->direct)
+/* Tracing disables bypass by default, so that a trace shows each batch at every layer. */
+#define BYPASS_OFF(world) (NEAP_TRACED(world) && !(world)->direct)
 
-/* The same, past layers that this batch goes by unseen. */
-static struct neap_mailbox *box_rising(
-  const struct neap_layer *layer, const struct neap_batch *batch)
+/* Returns the nearest mailbox above `layer` that the batch cannot bypass. */
+static struct neap_mailbox *route_up(const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
-  uint8_t unseen = batch->first->to ? NEAP_BYPASS_UP_UCAST : NEAP_BYPASS_UP_MCAST;
-  if (batch->stray || NEAP_STOPS(stack->world)) return box_above(layer);
+  uint8_t flag = batch->first->to ? NEAP_BYPASS_UP_UCAST : NEAP_BYPASS_UP_MCAST;
+  if (batch->stray || BYPASS_OFF(stack->world)) return box_above(layer);
   for (uint32_t i = layer->position; i--;) {
     const struct neap_layer *next = stack->layers[i];
-    bool sees =
-      !(next->class->bypass & unseen) || next->bypass_disabled || batch->hdr_mask & next->hdr_mask;
-    if (sees || next->up_box->first) return next->up_box;
+    bool handles =
+      !(next->class->bypass & flag) || next->bypass_disabled || batch->hdr_mask & next->hdr_mask;
+    if (handles || next->up_box->first) return next->up_box;
   }
   return &stack->top;
 }
 
-static struct neap_mailbox *box_falling(
+/* Returns the nearest mailbox below `layer` that the batch cannot bypass, or NULL. */
+static struct neap_mailbox *route_down(
   const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
-  uint8_t unseen = batch->first->to ? NEAP_BYPASS_DOWN_UCAST : NEAP_BYPASS_DOWN_MCAST;
-  if (NEAP_STOPS(stack->world)) return box_below(layer);
+  uint8_t flag = batch->first->to ? NEAP_BYPASS_DOWN_UCAST : NEAP_BYPASS_DOWN_MCAST;
+  if (BYPASS_OFF(stack->world)) return box_below(layer);
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_layer *next = stack->layers[i];
-    bool sees = next->class->down && !(next->class->bypass & unseen);
-    if (sees || next->down_box->first) return next->down_box;
+    bool handles = next->class->down && !(next->class->bypass & flag);
+    if (handles || next->down_box->first) return next->down_box;
   }
   return NULL;
 }
 
-/* Drops the messages whose last owner is this layer: nobody above may see them. */
+/* Drops the NEAP_STRAY messages that must not travel above `layer`. Their next header belongs to a
+ * protocol that this stack lacks, so the layers above would misinterpret them. */
 static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_batch keep = {0};
@@ -174,7 +186,8 @@ static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
   *batch = keep;
 }
 
-static void pass(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
+/* Moves a batch into `box`, splitting it into runs if necessary. */
+static void push_runs(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
 {
   if (!batch->mixed) {
     neap_mailbox_push_batch(stack, box, batch);
@@ -193,15 +206,15 @@ void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (batch->stray) drop_strays(layer, batch);
   if (!batch->first) return;
-  pass(layer->stack, box_rising(layer, batch), batch);
+  push_runs(layer->stack, route_up(layer, batch), batch);
 }
 
 void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (!batch->first) return;
-  struct neap_mailbox *box = box_falling(layer, batch);
-  NEAP_ASSERT(box); /* The lowest layer is a transport: it sends, it does not pass down. */
-  pass(layer->stack, box, batch);
+  struct neap_mailbox *box = route_down(layer, batch);
+  NEAP_ASSERT(box); /* The bottom layer must transmit messages instead of passing them down. */
+  push_runs(layer->stack, box, batch);
 }
 
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m)
@@ -235,7 +248,7 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
 {
   struct neap_mailbox *box = box_below(layer);
   event->origin = layer;
-  if (!box && event->query) { /* Nobody is below: the answer is none, from here. */
+  if (!box && event->query) { /* No layer is below, so return the query unanswered. */
     event->answered = event->unhandled = true;
     box = layer->up_box;
   }

@@ -1,3 +1,9 @@
+/* Receipts, byte counters and done markers; see receipt.h.
+ *
+ * Messages can be freed anywhere, including inside handlers, so releasing a tracker only queues it
+ * and never calls its layer. A closed tracker is freed once no message, queue or running handler
+ * refers to it. */
+
 #include "core/receipt.h"
 
 #include "base/seqno.h"
@@ -38,13 +44,13 @@ static void mover_queue(struct neap_stack *stack, struct neap_completion *mover)
   neap_stack_ready(stack);
 }
 
-/* Neither a message nor the queue knows it, and its owner is not being told of it. */
+/* Returns true if no message, queue or running handler refers to the tracker. */
 static bool unknown(const struct neap_completion *mover)
 {
   return !mover->outstanding && !mover->queued && !mover->notifying;
 }
 
-/* The owner no longer cares. */
+/* Suppresses further notifications, and frees the tracker if it is unreferenced. */
 static void mover_close(struct neap_completion *mover)
 {
   NEAP_ASSERT(!mover->closed);
@@ -52,7 +58,7 @@ static void mover_close(struct neap_completion *mover)
   if (unknown(mover)) mover_free(mover->layer->stack, mover);
 }
 
-/* One message less knows it; tells the owner if it moved. */
+/* Detaches the tracker from one message, and queues a notification if it has advanced. */
 static inline void mover_back(struct neap_stack *stack, struct neap_completion *mover, bool moved)
 {
   NEAP_ASSERT(mover->outstanding);
@@ -64,7 +70,7 @@ static inline void mover_back(struct neap_stack *stack, struct neap_completion *
   }
 }
 
-/* ---- receipts ---- */
+/* ---- Receipts ---- */
 
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
@@ -98,7 +104,7 @@ static void bits_grow(struct neap_receipts *run, uint64_t ahead)
   if (size == run->size) return;
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);
-  /* `top` may be the one that does not fit: beyond the old size there is nothing to copy. */
+  /* `highest` may already be the seqno that does not fit, so also stop at the old size. */
   for (uint64_t s = run->applied + 1; s - run->applied < run->size && s != run->highest + 1; s++) {
     uint64_t from = s & (run->size - 1), to = s & (size - 1);
     if (run->bits[from / 64] >> (from % 64) & 1) bits[to / 64] |= (uint64_t)1 << (to % 64);
@@ -108,7 +114,7 @@ static void bits_grow(struct neap_receipts *run, uint64_t ahead)
   run->size = size;
 }
 
-/* Marks one that came back early or late; true if `applied` moved. */
+/* Releases a seqno when there is a gap in the stream. Returns true if `applied` advanced. */
 static bool mark_between(struct neap_receipts *run, uint64_t seqno)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, run->applied));
@@ -120,7 +126,7 @@ static bool mark_between(struct neap_receipts *run, uint64_t seqno)
     return false;
   }
   run->applied = seqno;
-  while (run->applied != run->highest) { /* The run may go on over what came back early. */
+  while (run->applied != run->highest) { /* Advance over seqnos released earlier. */
     uint64_t bit = (run->applied + 1) & (run->size - 1);
     if (!(run->bits[bit / 64] >> (bit % 64) & 1)) break;
     run->bits[bit / 64] &= ~((uint64_t)1 << (bit % 64));
@@ -129,7 +135,7 @@ static bool mark_between(struct neap_receipts *run, uint64_t seqno)
   return true;
 }
 
-/* Marks it; true if `applied` moved.  Mostly they come back in order. */
+/* Releases a seqno, which is usually the next one. Returns true if `applied` advanced. */
 static inline bool mark(struct neap_receipts *run, uint64_t seqno)
 {
   if (seqno != run->applied + 1 || run->applied != run->highest) return mark_between(run, seqno);
@@ -142,7 +148,7 @@ void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno)
   if (mark(run, seqno)) mover_queue(run->completion.layer->stack, &run->completion);
 }
 
-/* ---- tally and done ---- */
+/* ---- Byte counters and done markers ---- */
 
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer)
 {
@@ -169,7 +175,7 @@ void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t num
   m->done = done;
 }
 
-/* ---- what a freed message moves ---- */
+/* ---- Release and notification ---- */
 
 void neap_receipts_release(struct neap_msg *m)
 {
@@ -190,11 +196,10 @@ void neap_receipts_release(struct neap_msg *m)
   }
 }
 
-/* Tells the owners.  Called by the engine between sweeps. */
 void neap_completions_notify(struct neap_stack *stack)
 {
   struct neap_completion *mover;
-  struct neap_event event = {0}; /* It is large: once for all of them. */
+  struct neap_event event = {0}; /* The struct is large, so it is zeroed only once. */
   while ((mover = stack->completions)) {
     stack->completions = mover->next;
     if (!stack->completions) stack->completions_last = NULL;
@@ -212,7 +217,7 @@ void neap_completions_notify(struct neap_stack *stack)
       event.bytes_consumed = (struct neap_bytes_consumed_event){mover->peer, (void *)mover};
     }
     bool told = !mover->closed && layer->open;
-    mover->notifying = true; /* The owner may close it now. */
+    mover->notifying = true; /* Keeps the tracker alive if the handler closes it. */
     if (told && layer->class->event) layer->class->event(layer, &event, true);
     mover->notifying = false;
     if (once) neap_peer_unref(mover->peer);

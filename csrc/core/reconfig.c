@@ -1,28 +1,29 @@
-/* change: setting attributes while a stack runs, all or nothing.
+/* Atomic parameter changes on a running stack.
  *
- * What is asked for is looked at as a stack file would be, all of it, and all that is wrong is said
- * at once.  Then everything is set, and only then is anybody told. */
+ * A change set is validated as a whole, and all its problems are reported together. It is then
+ * journaled and stored. The `changed` callbacks run last, so no layer sees a partial change. */
 
-#include "base/text.h"
-#include "core/layer.h"
-#include "core/guarantee.h"
 #include "core/reconfig.h"
+
 #include "base/assert.h"
+#include "base/text.h"
+#include "core/guarantee.h"
+#include "core/layer.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum { TEXT = 256 };
+enum { TEXT_SIZE = 256 };
 
-/* What an attribute will be once the changes are made, and those that were promised besides. */
+/* Context for reading the values that a layer would have after `set` and stack->prepared. */
 struct planned {
   const struct neap_layer *layer;
   const struct neap_set *set;
-  char text[TEXT];
+  char text[TEXT_SIZE];
 };
 
-static void plan_value(const struct planned *plan, const struct neap_set *set,
+static void override_value(const struct planned *plan, const struct neap_set *set,
   const struct neap_attr *attr, struct neap_value *value)
 {
   for (unsigned i = 0; set && i < set->count; i++)
@@ -36,12 +37,12 @@ static const char *planned_value(const void *context, const char *name)
   const struct neap_attr *attr = neap_attr_find(plan->layer->class, name);
   if (!attr) return NULL;
   struct neap_value value = neap_attr_get(plan->layer, attr);
-  plan_value(plan, plan->set, attr, &value);
-  plan_value(plan, plan->layer->stack->prepared, attr, &value);
+  override_value(plan, plan->set, attr, &value);
+  override_value(plan, plan->layer->stack->prepared, attr, &value);
   return neap_attr_text(attr, &value, plan->text, sizeof plan->text);
 }
 
-static unsigned plan_all(const struct neap_stack *stack, const struct neap_set *set,
+static unsigned build_configs(const struct neap_stack *stack, const struct neap_set *set,
   struct planned *plans, struct neap_layer_config *layers)
 {
   for (uint32_t i = 0; i < stack->count; i++) {
@@ -52,22 +53,22 @@ static unsigned plan_all(const struct neap_stack *stack, const struct neap_set *
   return stack->count;
 }
 
-/* One problem a line. */
+/* Appends a problem, on a line of its own, to the struct neap_text in `context`. */
 static void add_problem(void *context, const char *text)
 {
-  while (*text == ':' || *text == ' ') text++; /* There is no file and line here. */
-  struct neap_text *why = context;
-  neap_text_add(why, "%s%s", why->len ? "\n" : "", text);
+  while (*text == ':' || *text == ' ') text++; /* Skip the separator after an empty location. */
+  struct neap_text *reason = context;
+  neap_text_add(reason, "%s%s", reason->len ? "\n" : "", text);
 }
 
-static int may_one(const struct neap_change *change, struct neap_text *why)
+static int validate_change(const struct neap_change *change, struct neap_text *reason)
 {
   const struct neap_class *class = change->layer->class;
-  char text[TEXT] = "", line[2 * TEXT];
+  char text[TEXT_SIZE] = "", line[2 * TEXT_SIZE];
   if (change->attr->kind != NEAP_PARAM || change->attr->live == NEAP_NO) {
     snprintf(line, sizeof line, "%s.%s cannot be changed while running", change->layer->name,
       change->attr->name);
-    add_problem(why, line);
+    add_problem(reason, line);
     return NEAP_REFUSED;
   }
   int code = class->validate
@@ -75,44 +76,45 @@ static int may_one(const struct neap_change *change, struct neap_text *why)
                : 0;
   if (code >= 0) return 0;
   snprintf(line, sizeof line, "%s.%s: %s", change->layer->name, change->attr->name, text);
-  add_problem(why, line);
+  add_problem(reason, line);
   return code;
 }
 
-uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t now)
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current)
 {
   const struct neap_set *set = layer->stack->validating;
   for (unsigned i = 0; set && i < set->count; i++)
     if (set->changes[i].layer == layer && set->changes[i].attr->at == at)
-      now = set->changes[i].value.number;
-  return now;
+      current = set->changes[i].value.number;
+  return current;
 }
 
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *text, size_t size)
 {
-  struct neap_text why = neap_text_of(text, size);
+  struct neap_text reason = neap_text_of(text, size);
   int code = 0;
   stack->validating = set;
   for (unsigned i = 0; i < set->count; i++) {
-    int one = may_one(&set->changes[i], &why);
-    if (!code) code = one;
+    int result = validate_change(&set->changes[i], &reason);
+    if (!code) code = result;
   }
   stack->validating = NULL;
   struct planned plans[NEAP_LAYERS_MAX];
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  unsigned count = plan_all(stack, set, plans, layers);
-  if (neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &why) && !code)
+  unsigned count = build_configs(stack, set, plans, layers);
+  if (neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &reason) &&
+      !code)
     code = NEAP_REFUSED;
   return code;
 }
 
-/* Writes down what is about to be. */
-static void note_down(struct neap_stack *stack, const struct neap_set *set)
+/* Journals a change set. Must be called before it is applied, while the old values are readable. */
+static void journal_set(struct neap_stack *stack, const struct neap_set *set)
 {
   if (!stack->owner) return;
   struct neap_journal *journal = stack->owner->journal;
-  char from[TEXT], to[TEXT];
+  char from[TEXT_SIZE], to[TEXT_SIZE];
   journal->sets++;
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_change *change = &set->changes[i];
@@ -134,11 +136,11 @@ static void note_down(struct neap_stack *stack, const struct neap_set *set)
   }
 }
 
-int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *why, size_t size)
+int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
 {
-  int code = neap_stack_validate_set(stack, set, why, size);
+  int code = neap_stack_validate_set(stack, set, reason, size);
   if (code < 0) return code;
-  note_down(stack, set);
+  journal_set(stack, set);
   stack->foreground = true;
   for (unsigned i = 0; i < set->count; i++)
     neap_attr_put(set->changes[i].layer, set->changes[i].attr, &set->changes[i].value);
@@ -149,86 +151,91 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *w
   return 0;
 }
 
-/* ---- a stack that starts over ---- */
+/* ---- Restoring settings after a rejoin ---- */
 
-/* A change that the journal remembers. */
-struct again {
+/* A change rebuilt from the journal. A string value points into `text`. */
+struct restored {
   struct neap_change change;
-  char text[TEXT];
+  char text[TEXT_SIZE];
 };
 
-/* Has this member set the attribute of row `n` for itself, and not since? */
-static bool last_own(const struct neap_journal *journal, uint64_t n)
+/* Returns true if entry `n` is this member's most recent local change of its parameter. */
+static bool is_latest_local(const struct neap_journal *journal, uint64_t n)
 {
-  const struct neap_journal_entry *row = neap_journal_at(journal, n), *newer;
-  if (!row || row->epoch || !row->mine) return false;
+  const struct neap_journal_entry *entry = neap_journal_at(journal, n), *newer;
+  if (!entry || entry->epoch || !entry->mine) return false;
   while ((newer = neap_journal_at(journal, ++n)))
-    if (!newer->epoch && newer->mine && !strcmp(newer->layer, row->layer) &&
-        !strcmp(newer->attr, row->attr))
+    if (!newer->epoch && newer->mine && !strcmp(newer->layer, entry->layer) &&
+        !strcmp(newer->attr, entry->attr))
       return false;
   return true;
 }
 
-static bool read_again(
-  const struct neap_stack *stack, const struct neap_journal_entry *row, struct again *again)
+static bool parse_entry(
+  const struct neap_stack *stack, const struct neap_journal_entry *entry, struct restored *restored)
 {
-  char why[TEXT];
-  struct neap_change *change = &again->change;
-  *change = (struct neap_change){.layer = neap_stack_layer(stack, row->layer)};
-  change->attr = change->layer ? neap_attr_find(change->layer->class, row->attr) : NULL;
-  snprintf(again->text, sizeof again->text, "%s", row->to);
+  char reason[TEXT_SIZE];
+  struct neap_change *change = &restored->change;
+  *change = (struct neap_change){.layer = neap_stack_layer(stack, entry->layer)};
+  change->attr = change->layer ? neap_attr_find(change->layer->class, entry->attr) : NULL;
+  snprintf(restored->text, sizeof restored->text, "%s", entry->to);
   return change->attr &&
-         !neap_attr_parse(change->attr, again->text, &change->value, why, sizeof why);
+         !neap_attr_parse(change->attr, restored->text, &change->value, reason, sizeof reason);
 }
 
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
   const struct neap_journal *journal = stack->owner->journal;
   uint64_t at = journal->written > NEAP_JOURNAL_SIZE ? journal->written - NEAP_JOURNAL_SIZE : 0;
-  char by[NEAP_NAME_MAX + 8], why[NEAP_EVENT_TEXT];
+  char by[NEAP_NAME_MAX + 8], reason[NEAP_EVENT_TEXT];
   if (!journal->written) return;
-  struct again *list = calloc(NEAP_JOURNAL_SIZE, sizeof *list);
+  struct restored *list = calloc(NEAP_JOURNAL_SIZE, sizeof *list);
   struct neap_change *changes = calloc(NEAP_JOURNAL_SIZE, sizeof *changes);
   struct neap_set set = {.changes = changes, .by = by};
   NEAP_ASSERT(list && changes);
   snprintf(by, sizeof by, "%s, again", stack->owner->name);
   for (; at < journal->written; at++) {
-    struct again *again = &list[set.count];
-    if (!last_own(journal, at) || !read_again(stack, neap_journal_at(journal, at), again)) continue;
-    changes[set.count++] = again->change;
+    struct restored *restored = &list[set.count];
+    if (!is_latest_local(journal, at) ||
+        !parse_entry(stack, neap_journal_at(journal, at), restored))
+      continue;
+    changes[set.count++] = restored->change;
   }
-  if (set.count && neap_stack_set(stack, &set, why, sizeof why) < 0)
-    neap_warn(stack->layers[0], NULL, "what was set cannot be set again: %s", why);
+  if (set.count && neap_stack_set(stack, &set, reason, sizeof reason) < 0)
+    neap_warn(stack->layers[0], NULL, "what was set cannot be set again: %s", reason);
   free(changes);
   free(list);
 }
 
-static const char *copy(char **room, const char *text)
+/* ---- Journal ---- */
+
+/* Copies `text` to *cursor, advances the cursor past it and returns the copy. */
+static const char *pack_string(char **cursor, const char *text)
 {
-  char *at = *room;
+  char *at = *cursor;
   size_t size = strlen(text) + 1;
   memcpy(at, text, size);
-  *room = at + size;
+  *cursor = at + size;
   return at;
 }
 
-/* One piece of memory: the row, then its texts. */
-void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *row)
+/* The entry and its strings share one allocation. */
+void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry)
 {
-  size_t texts = strlen(row->by) + strlen(row->layer) + strlen(row->attr) + strlen(row->from) +
-                 strlen(row->to) + 5;
-  struct neap_journal_entry *new = malloc(sizeof *new + texts);
-  NEAP_ASSERT(new);
-  char *room = (char *)(new + 1);
-  *new = *row;
-  new->by = copy(&room, row->by);
-  new->layer = copy(&room, row->layer);
-  new->attr = copy(&room, row->attr);
-  new->from = copy(&room, row->from);
-  new->to = copy(&room, row->to);
+  size_t string_bytes = strlen(entry->by) + strlen(entry->layer) + strlen(entry->attr) +
+                        strlen(entry->from) + strlen(entry->to) + 5;
+  struct neap_journal_entry *copy = malloc(sizeof *copy + string_bytes);
+  NEAP_ASSERT(copy);
+  char *cursor = (char *)(copy + 1);
+  *copy = *entry;
+  copy->by = pack_string(&cursor, entry->by);
+  copy->layer = pack_string(&cursor, entry->layer);
+  copy->attr = pack_string(&cursor, entry->attr);
+  copy->from = pack_string(&cursor, entry->from);
+  copy->to = pack_string(&cursor, entry->to);
   struct neap_journal_entry **at = &journal->entries[journal->written++ % NEAP_JOURNAL_SIZE];
   free(*at);
-  *at = new;
+  *at = copy;
 }
 
 struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n)

@@ -1,19 +1,23 @@
-/* build: from a description to a running stack and back, and changes while it runs. */
+/* Validation of stack specifications, and the construction and destruction of stacks.
+ *
+ * Validation reports every error instead of stopping at the first. Construction relies on it, and
+ * can fail only in a layer's `open`. Destruction has two steps, close and destroy, because the
+ * application may still hold messages that point into a closed stack. */
 
 #include "core/stack.h"
 
-#include "core/layer.h"
 #include "core/guarantee.h"
+#include "core/layer.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum { WHERE = 160, WHY = 400 };
+enum { LOCATION_SIZE = 160, REASON_SIZE = 400 };
 
-/* Names that `ann.stack.<name>` needs for itself. */
-static const char *const reserved[] = {
+/* Lua exposes layers as `channel.stack.<name>`, so these method names cannot be layer names. */
+static const char *const reserved_names[] = {
   "set",
   "undo",
   "layers",
@@ -31,9 +35,9 @@ struct report {
 };
 
 static void __attribute__((format(printf, 2, 3)))
-tell(struct report *report, const char *format, ...)
+report_problem(struct report *report, const char *format, ...)
 {
-  char text[2 * WHY];
+  char text[2 * REASON_SIZE];
   va_list list;
   va_start(list, format);
   vsnprintf(text, sizeof text, format, list);
@@ -42,12 +46,12 @@ tell(struct report *report, const char *format, ...)
   report->problem(report->context, text);
 }
 
-static void where(const struct neap_stack_spec *spec, uint32_t line, char *text)
+static void format_location(const struct neap_stack_spec *spec, uint32_t line, char *text)
 {
   if (line)
-    snprintf(text, WHERE, "%s:%u", spec->file, line);
+    snprintf(text, LOCATION_SIZE, "%s:%u", spec->file, line);
   else
-    snprintf(text, WHERE, "%s", spec->file);
+    snprintf(text, LOCATION_SIZE, "%s", spec->file);
 }
 
 static const char *name_of(const struct neap_layer_spec *layer)
@@ -55,13 +59,13 @@ static const char *name_of(const struct neap_layer_spec *layer)
   return layer->as ? layer->as : layer->class->name;
 }
 
-/* ---- checking a description ---- */
+/* ---- Validation ---- */
 
 static int parse_setting(const struct neap_attr *attr, const struct neap_setting *setting,
-  struct neap_value *value, char *why)
+  struct neap_value *value, char *reason)
 {
-  return setting->is_number ? neap_attr_number(attr, setting->number, value, why, WHY)
-                            : neap_attr_parse(attr, setting->text, value, why, WHY);
+  return setting->is_number ? neap_attr_number(attr, setting->number, value, reason, REASON_SIZE)
+                            : neap_attr_parse(attr, setting->text, value, reason, REASON_SIZE);
 }
 
 static void check_settings(
@@ -69,39 +73,40 @@ static void check_settings(
 {
   for (uint32_t s = 0; s < layer->setting_count; s++) {
     const struct neap_setting *setting = &layer->settings[s];
-    char at[WHERE], why[WHY];
+    char location[LOCATION_SIZE], reason[REASON_SIZE];
     struct neap_value value;
-    where(spec, setting->line ? setting->line : layer->line, at);
+    format_location(spec, setting->line ? setting->line : layer->line, location);
     const struct neap_attr *attr = neap_attr_find(layer->class, setting->attr);
     if (!attr || attr->kind != NEAP_PARAM) {
-      neap_attr_unknown(layer->class, name_of(layer), setting->attr, why, sizeof why);
-      tell(report, "%s: %s", at, why);
-    } else if (parse_setting(attr, setting, &value, why) < 0) {
-      tell(report, "%s: %s.%s: %s", at, name_of(layer), attr->name, why);
+      neap_attr_unknown(layer->class, name_of(layer), setting->attr, reason, sizeof reason);
+      report_problem(report, "%s: %s", location, reason);
+    } else if (parse_setting(attr, setting, &value, reason) < 0) {
+      report_problem(report, "%s: %s.%s: %s", location, name_of(layer), attr->name, reason);
     }
   }
 }
 
 static void check_names(const struct neap_stack_spec *spec, struct report *report)
 {
-  char at[WHERE];
+  char location[LOCATION_SIZE];
   for (uint32_t i = 0; i < spec->count; i++) {
     const char *name = name_of(&spec->layers[i]);
-    where(spec, spec->layers[i].line, at);
-    for (size_t r = 0; r < sizeof reserved / sizeof *reserved; r++)
-      if (!strcmp(name, reserved[r]))
-        tell(
-          report, "%s: a layer cannot be called '%s': stacks have a method of that name", at, name);
+    format_location(spec, spec->layers[i].line, location);
+    for (size_t r = 0; r < sizeof reserved_names / sizeof *reserved_names; r++)
+      if (!strcmp(name, reserved_names[r]))
+        report_problem(report,
+          "%s: a layer cannot be called '%s': stacks have a method of that name", location, name);
     for (uint32_t k = 0; k < i; k++)
       if (!strcmp(name, name_of(&spec->layers[k])))
-        tell(report,
+        report_problem(report,
           "%s: there are two layers called '%s': give one of them another name with "
           "as = \"...\"",
-          at, name);
+          location, name);
     const struct neap_class *class = spec->layers[i].class;
     for (const struct neap_op *op = class->ops; op && op->name; op++)
       if (neap_attr_find(class, op->name))
-        tell(report, "%s: %s has an operation and an attribute called '%s'", at, name, op->name);
+        report_problem(
+          report, "%s: %s has an operation and an attribute called '%s'", location, name, op->name);
   }
 }
 
@@ -111,75 +116,76 @@ static void check_headers(const struct neap_stack_spec *spec, struct report *rep
   NEAP_ASSERT(registry);
   neap_registry_init(registry);
   for (uint32_t i = 0; i < spec->count; i++) {
-    char at[WHERE], why[WHY];
+    char location[LOCATION_SIZE], reason[REASON_SIZE];
     uint8_t slots[NEAP_LAYER_HEADERS];
     const struct neap_class *class = spec->layers[i].class;
-    where(spec, spec->layers[i].line, at);
+    format_location(spec, spec->layers[i].line, location);
     if (class->headers &&
-        neap_registry_add(registry, class->headers, i, slots, why, sizeof why) < 0)
-      tell(report, "%s: %s: %s", at, name_of(&spec->layers[i]), why);
+        neap_registry_add(registry, class->headers, i, slots, reason, sizeof reason) < 0)
+      report_problem(report, "%s: %s: %s", location, name_of(&spec->layers[i]), reason);
   }
   free(registry);
 }
 
-/* What an attribute of a described layer will be, as text: its setting or the default. */
-struct described {
+/* Context for reading attribute values from a layer specification, falling back to defaults. */
+struct spec_values {
   const struct neap_layer_spec *layer;
-  char text[WHY];
+  char text[REASON_SIZE];
 };
 
-static const char *described_value(const void *context, const char *name)
+static const char *spec_value(const void *context, const char *name)
 {
-  struct described *d = (struct described *)(uintptr_t)context;
+  struct spec_values *d = (struct spec_values *)(uintptr_t)context;
   const struct neap_attr *attr = neap_attr_find(d->layer->class, name);
-  char why[WHY];
+  char reason[REASON_SIZE];
   if (!attr) return NULL;
   struct neap_value value = neap_attr_default(attr);
   for (uint32_t s = 0; s < d->layer->setting_count; s++) {
     struct neap_value set;
     if (!strcmp(d->layer->settings[s].attr, name) &&
-        parse_setting(attr, &d->layer->settings[s], &set, why) == 0)
+        parse_setting(attr, &d->layer->settings[s], &set, reason) == 0)
       value = set;
   }
   return neap_attr_text(attr, &value, d->text, sizeof d->text);
 }
 
-/* The layers as promisers; `values` and `places` have room for each. */
-static void describe(const struct neap_stack_spec *spec, struct described *values,
-  char (*places)[WHERE], struct neap_layer_config *layers)
+/* Fills in `layers` for the guarantee checker, using `values` and `locations` as backing storage.
+ * Each array has one element per layer. */
+static void build_configs(const struct neap_stack_spec *spec, struct spec_values *values,
+  char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
 {
   for (uint32_t i = 0; i < spec->count; i++) {
     values[i].layer = &spec->layers[i];
-    where(spec, spec->layers[i].line, places[i]);
+    format_location(spec, spec->layers[i].line, locations[i]);
     layers[i] = (struct neap_layer_config){
-      spec->layers[i].class, name_of(&spec->layers[i]), places[i], described_value, &values[i]};
+      spec->layers[i].class, name_of(&spec->layers[i]), locations[i], spec_value, &values[i]};
   }
 }
 
-static void check_promises(const struct neap_stack_spec *spec,
+static void check_guarantees(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, struct report *report)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  struct described *values = calloc(spec->count, sizeof *values);
-  char(*places)[WHERE] = calloc(spec->count, sizeof *places);
-  NEAP_ASSERT(values && places);
-  describe(spec, values, places, layers);
+  struct spec_values *values = calloc(spec->count, sizeof *values);
+  char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
+  NEAP_ASSERT(values && locations);
+  build_configs(spec, values, locations, layers);
   report->count +=
     neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
   free(values);
-  free(places);
+  free(locations);
 }
 
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *word)
+bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  struct described *values = calloc(spec->count, sizeof *values);
-  char(*places)[WHERE] = calloc(spec->count, sizeof *places);
-  NEAP_ASSERT(values && places && spec->count <= NEAP_LAYERS_MAX);
-  describe(spec, values, places, layers);
-  bool holds = neap_guarantee_holds(layers, spec->count, 0, word);
+  struct spec_values *values = calloc(spec->count, sizeof *values);
+  char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
+  NEAP_ASSERT(values && locations && spec->count <= NEAP_LAYERS_MAX);
+  build_configs(spec, values, locations, layers);
+  bool holds = neap_guarantee_holds(layers, spec->count, 0, guarantee);
   free(values);
-  free(places);
+  free(locations);
   return holds;
 }
 
@@ -188,18 +194,18 @@ unsigned neap_stack_check(const struct neap_stack_spec *spec,
 {
   struct report report = {problem, context, 0};
   if (!spec->count || spec->count > NEAP_LAYERS_MAX) {
-    tell(&report, "%s: a stack has 1 to %d layers, this one has %u", spec->file, NEAP_LAYERS_MAX,
-      spec->count);
+    report_problem(&report, "%s: a stack has 1 to %d layers, this one has %u", spec->file,
+      NEAP_LAYERS_MAX, spec->count);
     return report.count;
   }
   check_names(spec, &report);
   for (uint32_t i = 0; i < spec->count; i++) check_settings(spec, &spec->layers[i], &report);
   check_headers(spec, &report);
-  if (!spec->partial) check_promises(spec, known_classes, &report);
+  if (!spec->partial) check_guarantees(spec, known_classes, &report);
   return report.count;
 }
 
-/* ---- opening ---- */
+/* ---- Opening ---- */
 
 static void set_attributes(struct neap_layer *layer, const struct neap_layer_spec *spec)
 {
@@ -209,10 +215,10 @@ static void set_attributes(struct neap_layer *layer, const struct neap_layer_spe
     neap_attr_put(layer, attr, &value);
   }
   for (uint32_t s = 0; s < spec->setting_count; s++) {
-    char why[WHY];
+    char reason[REASON_SIZE];
     struct neap_value value;
     const struct neap_attr *attr = neap_attr_find(layer->class, spec->settings[s].attr);
-    NEAP_ASSERT(attr && parse_setting(attr, &spec->settings[s], &value, why) == 0);
+    NEAP_ASSERT(attr && parse_setting(attr, &spec->settings[s], &value, reason) == 0);
     neap_attr_put(layer, attr, &value);
   }
 }
@@ -225,7 +231,7 @@ static char *name_copy(const char *name)
   return memcpy(copy, name, len);
 }
 
-static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_layer_spec *spec)
+static void layer_new(struct neap_stack *stack, unsigned i, const struct neap_layer_spec *spec)
 {
   struct neap_layer *layer = calloc(1, spec->class->size);
   NEAP_ASSERT(layer);
@@ -234,12 +240,12 @@ static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_l
   layer->name = name_copy(name_of(spec));
   layer->position = (uint8_t)i;
   layer->up_box = &stack->boxes[2 * i];
-  layer->down_box = &stack->boxes[2 * i + 1]; /* ORDER: sweeps go by place in `boxes`. */
-  char why[WHY];
+  layer->down_box = &stack->boxes[2 * i + 1]; /* The engine's sweeps depend on this layout. */
+  char reason[REASON_SIZE];
   if (spec->class->headers) {
-    int added =
-      neap_registry_add(&stack->registry, spec->class->headers, i, layer->slots, why, sizeof why);
-    NEAP_ASSERT(added >= 0); /* Checked with the description. */
+    int added = neap_registry_add(
+      &stack->registry, spec->class->headers, i, layer->slots, reason, sizeof reason);
+    NEAP_ASSERT(added >= 0); /* neap_stack_check() has verified the headers. */
     for (uint32_t s = 0; s < stack->registry.count; s++)
       if (stack->registry.slots[s].owner == i) layer->hdr_mask |= (uint64_t)1 << s;
     for (int h = 0; h < NEAP_LAYER_HEADERS; h++)
@@ -251,7 +257,7 @@ static void layer_make(struct neap_stack *stack, unsigned i, const struct neap_l
 }
 
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *trail)
+  struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *err)
 {
   struct neap_stack *stack = calloc(1, sizeof *stack);
   NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
@@ -270,20 +276,20 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));
-  for (uint32_t i = 0; i < spec->count; i++) layer_make(stack, i, &spec->layers[i]);
-  for (uint32_t i = spec->count; i--;) { /* The wire first: the layers above may send at once. */
+  for (uint32_t i = 0; i < spec->count; i++) layer_new(stack, i, &spec->layers[i]);
+  for (uint32_t i = spec->count; i--;) { /* Bottom up, because a layer may send from `open`. */
     struct neap_layer *layer = stack->layers[i];
-    int code = layer->class->open ? layer->class->open(layer, trail) : 0;
+    int code = layer->class->open ? layer->class->open(layer, err) : 0;
     layer->open = code == 0;
     if (code == 0) continue;
-    neap_error(trail, code, "%s: cannot open", layer->name);
+    neap_error(err, code, "%s: cannot open", layer->name);
     neap_stack_close(stack);
     return NULL;
   }
   return stack;
 }
 
-/* ---- closing ---- */
+/* ---- Closing ---- */
 
 static void box_clear(struct neap_stack *stack, struct neap_mailbox *box)
 {
@@ -313,7 +319,7 @@ void neap_stack_close(struct neap_stack *stack)
 {
   if (stack->closed) return;
   stack->closing = true;
-  if (stack->turning) return; /* The turn that runs ends with it. */
+  if (stack->turning) return; /* The engine calls this function again when the turn ends. */
   if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];
@@ -343,7 +349,7 @@ void neap_stack_close(struct neap_stack *stack)
   struct neap_stack_owner *owner = stack->owner;
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);
-  /* What the application still holds comes back later; the last one buries the stack. */
+  /* If messages or holders remain, releasing the last of them destroys the stack. */
   if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
 }
 
@@ -377,7 +383,7 @@ struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *
   return NULL;
 }
 
-/* spec: a copy of the description of a stack, which a channel keeps for its next life. */
+/* ---- Copying specifications ---- */
 
 static char *copy_text(const char *text)
 {

@@ -1,3 +1,6 @@
+/* The scheduling code shared by the real and the simulated world. Ready stacks get their turns in
+ * round-robin order. */
+
 #include "core/world.h"
 
 #include "core/layer.h"
@@ -6,8 +9,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* What an assertion prints of the world that was running. */
-static void witness(void *context)
+/* Prints the seed, the time and the recent trace after a failed assertion. */
+static void print_crash_context(void *context)
 {
   const struct neap_world *world = context;
   fprintf(stderr, "neap: world %s, seed %" PRIu64 ", turn %" PRIu64 ", %.6f s\n",
@@ -30,7 +33,7 @@ void neap_world_deinit(struct neap_world *world)
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   if (world->observer) world->observer->world_closing(world);
-  NEAP_ASSERT(!world->slab_out); /* Pools are full again: nobody forgot a message or a packet. */
+  NEAP_ASSERT(!world->slab_out); /* A slab still in use means that a message or packet leaked. */
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
     world->slabs = slab->next;
@@ -49,14 +52,14 @@ bool neap_world_turn(struct neap_world *world)
 {
   struct neap_stack *stack = NEAP_CONTAINER_OF(world->ready.next, struct neap_stack, ready);
   neap_link_remove(&stack->ready);
-  neap_set_crash_hook(witness, world);
-  bool left = neap_stack_turn(stack), stands = left && stack->suspended;
-  if (stands)
-    neap_link_insert_before(world->ready.next, &stack->ready); /* It goes on before all others. */
-  else if (left)
+  neap_set_crash_hook(print_crash_context, world);
+  bool work_left = neap_stack_turn(stack), suspended = work_left && stack->suspended;
+  if (suspended) /* Resume it before any other stack. */
+    neap_link_insert_before(world->ready.next, &stack->ready);
+  else if (work_left)
     neap_stack_ready(stack);
   world->background = false;
-  return !stands;
+  return !suspended;
 }
 
 void neap_world_turns(struct neap_world *world, unsigned turns)
@@ -64,19 +67,19 @@ void neap_world_turns(struct neap_world *world, unsigned turns)
   while (turns-- && !neap_list_empty(&world->ready)) neap_world_turn(world);
 }
 
-struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last)
+struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last_id)
 {
   struct neap_timer *timer = neap_timers_first(&world->timers);
-  return timer && timer->at <= world->now && timer->id <= last ? timer : NULL;
+  return timer && timer->at <= world->now && timer->id <= last_id ? timer : NULL;
 }
 
 void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
 {
   struct neap_layer *layer = timer->layer;
   struct neap_stack *stack = layer ? layer->stack : NULL;
-  neap_set_crash_hook(witness, world);
+  neap_set_crash_hook(print_crash_context, world);
   neap_timers_stop(&world->timers, timer);
-  if (stack && stack->paused) { /* It stays armed and comes due when the member wakes. */
+  if (stack && stack->paused) { /* The timer stays armed and fires when the stack resumes. */
     timer->armed = true;
     if (!timer->background_now) world->timers.foreground++;
     timer->parked = stack->parked;
@@ -96,7 +99,7 @@ void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
 void neap_world_fire(struct neap_world *world)
 {
   struct neap_timer *timer;
-  /* Only what was due when we came: a timer that starts itself again with no delay waits a turn. */
-  uint64_t last = world->timers.next_id;
-  while ((timer = neap_world_due(world, last))) neap_world_fire_timer(world, timer);
+  /* Ignore timers started from here on, or one that restarts with no delay would loop forever. */
+  uint64_t last_id = world->timers.next_id;
+  while ((timer = neap_world_due(world, last_id))) neap_world_fire_timer(world, timer);
 }

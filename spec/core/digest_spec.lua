@@ -1,7 +1,7 @@
--- Digests: properties in C.
+-- Runs the C unit tests for digests, which are in spec/unit/view.c.
 
 local unit = require "support.unit"
 
 describe("digest", function()
-  it("comes back from the wire, and is refused when it is cut", function() unit "digest" end)
+  it("round-trips through the codec and rejects truncated input", function() unit "digest" end)
 end)

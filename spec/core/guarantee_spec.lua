@@ -1,7 +1,8 @@
--- Promises: properties in C.  The layers' own: spec/lua/stack/stack_spec.lua.
+-- Runs the C unit tests for the guarantee checker. Stacks of real layers are covered by
+-- spec/lua/stack/stack_spec.lua.
 
 local unit = require "support.unit"
 
-describe("promise", function()
-  it("holds until it is broken, and each problem is a sentence", function() unit "promise" end)
+describe("guarantee checker", function()
+  it("reports unmet, broken and unknown guarantees", function() unit "promise" end)
 end)

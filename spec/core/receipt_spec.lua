@@ -1,9 +1,9 @@
--- Receipts: properties in C.
+-- Runs the C unit tests in spec/unit/receipt.c.
 
 local unit = require "support.unit"
 
 describe("receipt", function()
-  it("is applied up to the first that was not released, in any order", function()
+  it("advances the applied seqno up to the first gap, for any release order", function()
     unit "receipt"
   end)
 end)

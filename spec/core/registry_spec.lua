@@ -1,5 +1,5 @@
--- A stack's registry: the order of encoding is the order of the stack, ids belong to one layer, and
--- what arrives with a header of no layer here is told apart.
+-- The header registry of a stack: encoding order, uniqueness of header ids, and the handling of
+-- received headers that belong to no layer of the stack.
 
 local dissect = require "neap.wire.dissect"
 local form = require "neap.wire.field"
@@ -9,9 +9,9 @@ local ffi = require "ffi"
 local lib = form.lib
 
 local function stack(owners)
-  local why = ffi.new "char[200]"
-  local wire = lib.neap_wire_stack(owners, why, 200)
-  if wire == nil then return nil, ffi.string(why) end
+  local reason = ffi.new "char[200]"
+  local wire = lib.neap_wire_stack(owners, reason, 200)
+  if wire == nil then return nil, ffi.string(reason) end
   return ffi.gc(wire, lib.neap_wire_free)
 end
 
@@ -19,91 +19,92 @@ local function header(protocol, class, fields)
   return { protocol = protocol, class = class, fields = fields or {} }
 end
 
-local heads = {
+local HEADERS = {
   rsvp = header(39, 76, { type = 1, id = 5 }),
   frag = header(4, 52, { id = 1, index = 0, count = 2, encoded = false, type = 0 }),
   nakack = header(41, 78, { type = 1, seqno = 9 }),
   tp = header(57, 60, { cluster = "gold", flag = 0 }),
-  rsvp_own = header(1026, 1026, { ack_on = 2, number = 7 }),
+  rsvp_ext = header(1026, 1026, { ack_on = 2, number = 7 }),
 }
 
 local function packet(...)
   local headers = {}
-  for n, name in ipairs { ... } do headers[n] = heads[name] end
+  for n, name in ipairs { ... } do headers[n] = HEADERS[name] end
   local message = { type = "bytes", flags = 0, body = "x", headers = headers }
   return (dissect.encode { version = 0x2946, messages = { message } })
 end
 
--- What a stack sees of a packet: the message and the ids of its headers, in their order.
-local function seen(wire, bytes)
+-- Decodes the first message of a packet with a stack's registry. Returns the message and the
+-- protocol ids of its headers in order, or nil and the decoding error.
+local function receive(wire, bytes)
   assert.equal(0, lib.neap_wire_open(wire, bytes, #bytes, 0x2946))
   local step = lib.neap_wire_next(wire)
   if step < 0 then return nil, form.fault(-step) end
-  local got = ffi.new "struct neap_wire_message"
-  lib.neap_wire_read(wire, got)
+  local decoded = ffi.new "struct neap_wire_message"
+  lib.neap_wire_read(wire, decoded)
   local ids = {}
-  for n = 1, got.headers do
-    local head = ffi.new "struct neap_wire_head"
-    lib.neap_wire_header(wire, n - 1, head)
-    ids[n] = head.protocol
+  for n = 1, decoded.headers do
+    local hdr = ffi.new "struct neap_wire_head"
+    lib.neap_wire_header(wire, n - 1, hdr)
+    ids[n] = hdr.protocol
   end
-  return got, ids
+  return decoded, ids
 end
 
 local STRAY = 16
 
-describe("a registry", function()
-  it("encodes upper layers first, however headers were put", function()
+describe("header registry", function()
+  it("encodes the headers of upper layers first, regardless of insertion order", function()
     local wire = stack "rsvp frag nakack tp"
     lib.neap_wire_begin(wire)
-    local head = ffi.new "struct neap_wire_head"
+    local hdr = ffi.new "struct neap_wire_head"
     for _, name in ipairs { "tp", "nakack", "rsvp" } do
-      assert.equal(1, lib.neap_wire_put(wire, heads[name].protocol, heads[name].class, head))
-      form.fill(wire, head, heads[name].fields)
+      assert.equal(1, lib.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
+      form.fill(wire, hdr, HEADERS[name].fields)
     end
     lib.neap_wire_stack_out(wire)
     local read = dissect.packet("\41\70\2" .. form.written(wire))
     assert.is_nil(read.fault)
     local names = {}
-    for n, one in ipairs(read.messages[1].headers) do names[n] = one.name end
+    for n, hdr in ipairs(read.messages[1].headers) do names[n] = hdr.name end
     assert.same({ "rsvp", "nakack", "tp" }, names)
   end)
 
-  it("gives an id to one layer only", function()
-    local _, why = stack "nakack frag nakack"
-    assert.equal("header of nakack (protocol 41, class 78) is taken by nakack already", why)
+  it("rejects a header id that another layer already uses", function()
+    local _, reason = stack "nakack frag nakack"
+    assert.equal("header of nakack (protocol 41, class 78) is taken by nakack already", reason)
   end)
 
-  it("takes several forms of a header into one slot and remembers which came", function()
+  it("stores the variants of a header in one slot and records which was received", function()
     local wire = stack "nakack tp"
     for _, ids in ipairs { { 41, 78 }, { 76, 99 }, { 77, 99 } } do
       local message = { type = "empty", flags = 0,
         headers = { header(ids[1], ids[2], { type = 1, seqno = 3 }) } }
-      local _, found = seen(wire, (dissect.encode { version = 0x2946, messages = { message } }))
+      local _, found = receive(wire, (dissect.encode { version = 0x2946, messages = { message } }))
       assert.same({ ids[1] }, found)
     end
   end)
 
-  it("marks a message with a header of no layer here", function()
-    local got, ids = seen(stack "rsvp nakack tp", packet("rsvp", "frag", "nakack", "tp"))
-    assert(math.floor(got.marks / STRAY) % 2 == 1)
-    assert.equal(4, got.stray_protocol)
-    assert.equal(1, got.stray_below) -- nakack sees it, rsvp does not
+  it("marks a message as stray if it has the header of a layer that is not in the stack", function()
+    local decoded, ids = receive(stack "rsvp nakack tp", packet("rsvp", "frag", "nakack", "tp"))
+    assert(math.floor(decoded.marks / STRAY) % 2 == 1)
+    assert.equal(4, decoded.stray_protocol)
+    assert.equal(1, decoded.stray_below) -- The message reaches nakack but not rsvp.
     assert.same({ 39, 41, 57 }, ids)
   end)
 
-  it("lets nobody see a message whose lowest header is a stranger's", function()
-    local got = seen(stack "rsvp nakack", packet("rsvp", "tp"))
-    assert.equal(255, got.stray_below)
+  it("hides a message from all layers if its lowest header belongs to an absent layer", function()
+    local decoded = receive(stack "rsvp nakack", packet("rsvp", "tp"))
+    assert.equal(255, decoded.stray_below)
   end)
 
-  it("reads the rest of a list behind a stray", function()
-    local stray = { type = "empty", flags = 0, headers = { heads.frag, heads.tp } }
-    local plain = { type = "empty", flags = 0, headers = { heads.tp } }
+  it("continues decoding a message list after a stray message", function()
+    local stray = { type = "empty", flags = 0, headers = { HEADERS.frag, HEADERS.tp } }
+    local plain = { type = "empty", flags = 0, headers = { HEADERS.tp } }
     local bytes = dissect.encode { version = 0x2946, list = true, cluster = "gold",
       messages = { stray, plain } }
     local wire = stack "tp"
-    local first = seen(wire, bytes)
+    local first = receive(wire, bytes)
     assert.equal(STRAY, first.marks)
     assert.equal(1, lib.neap_wire_next(wire))
     lib.neap_wire_read(wire, first)
@@ -111,26 +112,26 @@ describe("a registry", function()
     assert.equal(0, lib.neap_wire_next(wire))
   end)
 
-  it("passes over own headers that nobody knows", function()
-    local body = "\8\0\8\0\0\3abc" -- ids 2048, three bytes
+  it("skips unknown extension headers", function()
+    local body = "\8\0\8\0\0\3abc" -- Protocol and class id 2048, with a 3-byte body.
     local bytes = "\41\70\2\0\2\0\0\0\0\2" .. body .. "\0\57\0\60\255\255\0"
-    local got, ids = seen(stack "tp", bytes)
-    assert.equal(1, got.skipped)
-    assert.equal(0, got.marks)
+    local decoded, ids = receive(stack "tp", bytes)
+    assert.equal(1, decoded.skipped)
+    assert.equal(0, decoded.marks)
     assert.same({ 57 }, ids)
-    local _, why = seen(stack "tp", "\41\70\2\0\2\0\0\0\0\1\8\0\8\0\0\9abc")
-    assert.equal("short", why)
+    local _, reason = receive(stack "tp", "\41\70\2\0\2\0\0\0\0\1\8\0\8\0\0\9abc")
+    assert.equal("short", reason)
   end)
 
-  it("reads an own header that a newer member made longer", function()
+  it("ignores trailing bytes that a newer version added to an extension header", function()
     local bytes = "\41\70\2\0\2\0\0\0\0\1\4\2\4\2\0\6\2\1\7new"
-    local got, ids = seen(stack "rsvp", bytes)
-    assert.equal(0, got.marks)
+    local decoded, ids = receive(stack "rsvp", bytes)
+    assert.equal(0, decoded.marks)
     assert.same({ 1026 }, ids)
   end)
 
-  it("drops a whole packet only for a header that cannot be passed over", function()
-    local _, why = seen(stack "tp", "\41\70\2\0\2\0\0\0\0\1\0\99\0\99")
-    assert.equal("header", why)
+  it("rejects a packet with an unknown header that has no length prefix", function()
+    local _, reason = receive(stack "tp", "\41\70\2\0\2\0\0\0\0\1\0\99\0\99")
+    assert.equal("header", reason)
   end)
 end)

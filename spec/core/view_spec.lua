@@ -1,7 +1,7 @@
--- Views: properties in C.
+-- Runs the C unit tests for views, which are in spec/unit/view.c.
 
 local unit = require "support.unit"
 
 describe("view", function()
-  it("tells who joined and left, and each member's rank", function() unit "view" end)
+  it("computes ranks and the members that joined and left", function() unit "view" end)
 end)

@@ -1,4 +1,4 @@
-/* Promises: what holds where, and each problem as a sentence. */
+/* Tests the guarantee checker and its error messages, using stacks of dummy layer classes. */
 
 #include "proof.h"
 
@@ -26,13 +26,13 @@ static const char *mode_of(const void *context, const char *attr)
   return context;
 }
 
-static char told[4096];
+static char problems[4096];
 
-static void problem(void *context, const char *text)
+static void collect_problem(void *context, const char *text)
 {
   (void)context;
-  size_t len = strlen(told);
-  snprintf(told + len, sizeof told - len, "%s\n", text);
+  size_t len = strlen(problems);
+  snprintf(problems + len, sizeof problems - len, "%s\n", text);
 }
 
 static unsigned check(const struct neap_class *const *classes, const char *mode)
@@ -45,8 +45,8 @@ static unsigned check(const struct neap_class *const *classes, const char *mode)
     layers[count] =
       (struct neap_layer_config){classes[count], classes[count]->name, where[count], mode_of, mode};
   }
-  told[0] = 0;
-  return neap_guarantees_check(layers, count, NULL, problem, NULL);
+  problems[0] = 0;
+  return neap_guarantees_check(layers, count, NULL, collect_problem, NULL);
 }
 
 #define STACK(...) ((const struct neap_class *const[]){__VA_ARGS__, NULL})
@@ -56,24 +56,26 @@ void proof_promise(void)
   NEAP_ASSERT(!check(STACK(&views, &votes, &orders, &wire), "nak"));
   NEAP_ASSERT(!check(STACK(&views, &orders, &wire), "ack"));
 
-  NEAP_ASSERT(check(STACK(&views, &orders, &wire), "nak") == 1); /* the word depends on the mode */
-  NEAP_ASSERT(strstr(told, "my.lua:3: orders hears 'stable' (because mode = nak)"));
+  /* "stable" is required in nak mode. */
+  NEAP_ASSERT(check(STACK(&views, &orders, &wire), "nak") == 1);
+  NEAP_ASSERT(strstr(problems, "my.lua:3: orders hears 'stable' (because mode = nak)"));
 
   NEAP_ASSERT(check(STACK(&views, &loses, &votes, &orders, &wire), "nak") == 1);
-  NEAP_ASSERT(strstr(told, "my.lua:2: views needs 'mcast_reliable'"));
-  NEAP_ASSERT(strstr(told, "there holds: unicast multicast digest stable; loses breaks it"));
+  NEAP_ASSERT(strstr(problems, "my.lua:2: views needs 'mcast_reliable'"));
+  NEAP_ASSERT(strstr(problems, "there holds: unicast multicast digest stable; loses breaks it"));
 
-  NEAP_ASSERT(check(STACK(&orders, &views, &votes, &wire), "nak") == 4); /* upside down */
-  NEAP_ASSERT(strstr(told, "my.lua:4: votes needs 'digest'"));
-  NEAP_ASSERT(strstr(told, "orders gives it, but stands above"));
+  NEAP_ASSERT(check(STACK(&orders, &views, &votes, &wire), "nak") == 4); /* Wrong layer order. */
+  NEAP_ASSERT(strstr(problems, "my.lua:4: votes needs 'digest'"));
+  NEAP_ASSERT(strstr(problems, "orders gives it, but stands above"));
 
-  NEAP_ASSERT(!check(STACK(&picky, &maybe), "a")); /* one of the words, all of the conditions */
+  /* Repeated terms are alternatives; the conditions within one term must all hold. */
+  NEAP_ASSERT(!check(STACK(&picky, &maybe), "a"));
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);
-  NEAP_ASSERT(strstr(told, "picky needs 'view' (because mode is not z and mode is not y)"));
+  NEAP_ASSERT(strstr(problems, "picky needs 'view' (because mode is not z and mode is not y)"));
 
   NEAP_ASSERT(check(STACK(&slips), "") == 1);
-  NEAP_ASSERT(strstr(told, "'unicsat', which is no promise (did you mean 'unicast'?)"));
+  NEAP_ASSERT(strstr(problems, "'unicsat', which is no promise (did you mean 'unicast'?)"));
 
   for (const struct neap_guarantee *w = neap_guarantees; w->name; w++) NEAP_ASSERT(*w->doc);
 }

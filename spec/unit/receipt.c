@@ -1,64 +1,67 @@
-/* Receipts: applied is the end of the run of what was released, whatever the order. */
+/* Tests that `applied` is the end of the gap-free prefix of released seqnos, in any order. */
 
 #include "proof.h"
 
-enum { OUT = 400 };
+enum { MESSAGES = 400 };
 
-static void any_order(uint64_t seed)
+static void release_in_random_order(uint64_t seed)
 {
   struct proof p;
-  struct neap_msg *out[OUT];
-  bool released[OUT + 1] = {false};
+  struct neap_msg *pending[MESSAGES];
+  bool released[MESSAGES + 1] = {false};
   uint64_t applied = 0;
   proof_open(&p, seed);
-  struct neap_receipts *run = neap_receipts_new(p.layer, p.stack->self, 0);
-  for (unsigned i = 0; i < OUT; i++) {
-    out[i] = neap_msg_new(p.stack);
-    neap_receipt_attach(run, out[i], i + 1);
+  struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 0);
+  for (unsigned i = 0; i < MESSAGES; i++) {
+    pending[i] = neap_msg_new(p.stack);
+    neap_receipt_attach(receipts, pending[i], i + 1);
   }
-  for (unsigned left = OUT; left; left--) {
-    /* Near the front, so that runs form and break. */
-    unsigned near = left < 20 ? left : 20;
-    unsigned at = (unsigned)neap_random_below(&p.world.random, near);
-    released[out[at]->seqno] = true;
-    uint64_t told = p.applied;
-    neap_msg_free(out[at]);
-    for (unsigned i = at; i + 1 < left; i++) out[i] = out[i + 1];
-    bool moved = released[applied + 1];
-    while (applied < OUT && released[applied + 1]) applied++;
-    NEAP_ASSERT(run->applied == applied && run->completion.outstanding == left - 1);
+  for (unsigned left = MESSAGES; left; left--) {
+    /* Pick one of the oldest messages, so that gaps open and close frequently. */
+    unsigned range = left < 20 ? left : 20;
+    unsigned at = (unsigned)neap_random_below(&p.world.random, range);
+    released[pending[at]->seqno] = true;
+    uint64_t events_before = p.applied;
+    neap_msg_free(pending[at]);
+    for (unsigned i = at; i + 1 < left; i++) pending[i] = pending[i + 1];
+    bool advanced = released[applied + 1];
+    while (applied < MESSAGES && released[applied + 1]) applied++;
+    NEAP_ASSERT(receipts->applied == applied && receipts->completion.outstanding == left - 1);
     proof_turn(&p);
-    NEAP_ASSERT(p.applied == told + moved); /* Told once, and only when it moved. */
+    NEAP_ASSERT(p.applied == events_before + advanced); /* One event, and only on progress. */
   }
-  neap_receipts_close(run);
+  neap_receipts_close(receipts);
   proof_close(&p);
 }
 
 void proof_receipt(void)
 {
-  for (uint64_t seed = 0; seed < 20; seed++) any_order(seed);
+  for (uint64_t seed = 0; seed < 20; seed++) release_in_random_order(seed);
 
-  struct proof p; /* What is made of a message goes with the last of it. */
+  /* A fragment's receipt is released when the reassembled message is freed. */
+  struct proof p;
   proof_open(&p, 1);
-  struct neap_receipts *run = neap_receipts_new(p.layer, p.stack->self, 7);
+  struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
   struct neap_msg *m = neap_msg_new(p.stack), *whole = neap_msg_new(p.stack);
-  neap_receipt_attach(run, m, 8);
+  neap_receipt_attach(receipts, m, 8);
   whole->origin = m;
   m->refs++;
   neap_msg_free(m);
-  NEAP_ASSERT(run->applied == 7);
+  NEAP_ASSERT(receipts->applied == 7);
   neap_msg_free(whole);
-  NEAP_ASSERT(run->applied == 8);
-  neap_receipt_done(run, 9);
-  NEAP_ASSERT(run->applied == 9);
+  NEAP_ASSERT(receipts->applied == 8);
+  neap_receipt_done(receipts, 9);
+  NEAP_ASSERT(receipts->applied == 9);
 
-  struct neap_msg *late = neap_msg_new(p.stack); /* A stream that is gone waits for nobody. */
-  neap_receipt_attach(run, late, 10);
-  neap_receipts_close(run);
+  /* A tracker can be closed while a receipt is outstanding. */
+  struct neap_msg *late = neap_msg_new(p.stack);
+  neap_receipt_attach(receipts, late, 10);
+  neap_receipts_close(receipts);
   neap_msg_free(late);
   proof_turn(&p);
 
-  p.closes = neap_receipts_new(p.layer, p.stack->self, 0); /* Closed while its owner is told. */
+  /* A tracker can be closed from the handler of its own event. */
+  p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
   neap_receipt_done(p.closes, 1);
   proof_turn(&p);
   NEAP_ASSERT(!p.stack->completions_out);

@@ -1,4 +1,4 @@
-/* The window against a model that keeps everything in plain arrays. */
+/* Compares the window with a plain array model under random sequences of operations. */
 
 #include "proof.h"
 
@@ -10,10 +10,10 @@ enum { SPAN = 4096 };
 
 struct model {
   uint64_t at, low, hd, high;
-  struct neap_msg *held[SPAN]; /* by seqno - at */
+  struct neap_msg *held[SPAN]; /* Indexed by seqno - at, where `at` is the initial seqno. */
 };
 
-static struct neap_msg **place(struct model *m, uint64_t seqno)
+static struct neap_msg **model_entry(struct model *m, uint64_t seqno)
 {
   NEAP_ASSERT(seqno - m->at < SPAN);
   return &m->held[seqno - m->at];
@@ -32,26 +32,26 @@ static void add(struct proof *p, struct neap_window *w, struct model *model, uin
   struct neap_msg *m = msg(p, neap_random_below(&p->world.random, 100));
   enum neap_add_result expected = seqno - model->at <= model->hd - model->at ? NEAP_TOO_OLD
                                   : seqno - model->low > w->max              ? NEAP_OUT_OF_WINDOW
-                                  : *place(model, seqno)                     ? NEAP_DUPLICATE
+                                  : *model_entry(model, seqno)               ? NEAP_DUPLICATE
                                                                              : NEAP_ADDED;
   NEAP_ASSERT(neap_window_add(w, seqno, m) == expected);
   if (expected != NEAP_ADDED) {
     neap_msg_free(m);
     return;
   }
-  *place(model, seqno) = m;
+  *model_entry(model, seqno) = m;
   if (seqno - model->at > model->high - model->at) model->high = seqno;
 }
 
 static void next(struct neap_window *w, struct model *model, bool keep)
 {
   struct neap_msg *m = neap_window_next(w, keep);
-  struct neap_msg *expected = model->hd == model->high ? NULL : *place(model, model->hd + 1);
+  struct neap_msg *expected = model->hd == model->high ? NULL : *model_entry(model, model->hd + 1);
   NEAP_ASSERT(m == expected);
   if (!m) return;
   model->hd++;
   if (keep) return;
-  *place(model, model->hd) = NULL;
+  *model_entry(model, model->hd) = NULL;
   model->low = model->hd;
   neap_msg_free(m);
 }
@@ -61,7 +61,7 @@ static void purge(struct neap_window *w, struct model *model, uint64_t seqno, bo
   neap_window_purge(w, seqno, force);
   if (!force && seqno - model->at > model->hd - model->at) seqno = model->hd;
   if (seqno - model->at <= model->low - model->at) return;
-  for (uint64_t s = model->low + 1; s != seqno + 1; s++) *place(model, s) = NULL;
+  for (uint64_t s = model->low + 1; s != seqno + 1; s++) *model_entry(model, s) = NULL;
   model->low = seqno;
   if (seqno - model->at > model->hd - model->at) model->hd = seqno;
   if (seqno - model->at > model->high - model->at) model->high = seqno;
@@ -73,22 +73,22 @@ static void compare(struct neap_window *w, struct model *model)
   neap_window_check(w);
   NEAP_ASSERT(w->low == model->low && w->hd == model->hd && w->high == model->high);
   for (uint64_t s = model->at + 1; s != model->high + 1; s++) {
-    stored += *place(model, s) != NULL;
-    waiting += *place(model, s) && s - model->at > model->hd - model->at;
-    NEAP_ASSERT(neap_window_get(w, s) == *place(model, s));
+    stored += *model_entry(model, s) != NULL;
+    waiting += *model_entry(model, s) && s - model->at > model->hd - model->at;
+    NEAP_ASSERT(neap_window_get(w, s) == *model_entry(model, s));
   }
   NEAP_ASSERT(!neap_window_get(w, model->low) && !neap_window_get(w, model->high + 1));
   NEAP_ASSERT(w->stored == stored && w->waiting == waiting);
   uint64_t end = model->hd, missing = model->hd + 1;
-  while (end != model->high && *place(model, end + 1)) end++;
-  while (missing != model->high + 1 && *place(model, missing)) missing++;
+  while (end != model->high && *model_entry(model, end + 1)) end++;
+  while (missing != model->high + 1 && *model_entry(model, missing)) missing++;
   NEAP_ASSERT(neap_window_contiguous(w) == end);
-  if (missing) /* Seqno 0 cannot be told from none. */
+  if (missing) /* neap_window_missing() cannot report seqno 0, which means "none". */
     NEAP_ASSERT(neap_window_missing(w, model->low, model->high) ==
                 (missing == model->high + 1 ? 0 : missing));
 }
 
-static void walk(uint64_t seed, uint64_t at)
+static void run_random_operations(uint64_t seed, uint64_t at)
 {
   struct proof p;
   struct neap_window w;
@@ -101,12 +101,12 @@ static void walk(uint64_t seed, uint64_t at)
   bool keep = neap_random_bool(r, 0.5);
   uint64_t spread = 1 + neap_random_below(r, 200);
   for (int step = 0; step < 300 && w.high - at < SPAN - 1500; step++) {
-    uint64_t what = neap_random_below(r, 16);
-    if (what < 9)
+    uint64_t choice = neap_random_below(r, 16);
+    if (choice < 9)
       add(&p, &w, model, w.hd + neap_random_below(r, 1 + spread));
-    else if (what < 13)
+    else if (choice < 13)
       next(&w, model, keep);
-    else if (what < 15)
+    else if (choice < 15)
       purge(&w, model, w.low + neap_random_below(r, 20), false);
     else
       purge(&w, model, w.low + neap_random_below(r, 30), true);
@@ -117,8 +117,8 @@ static void walk(uint64_t seed, uint64_t at)
   proof_close(&p);
 }
 
-/* Bursts do not keep their memory, and 1 to n come out once and in order. */
-static void burst(void)
+/* The ring grows to its maximum for a burst, and shrinks again under light traffic. */
+static void test_burst(void)
 {
   struct proof p;
   struct neap_window w;
@@ -145,10 +145,11 @@ void proof_window(void)
 {
   static const uint64_t starts[] = {
     0, 1, (1ull << 31) - 10, (1ull << 32) - 10, (1ull << 53) - 10, (1ull << 63) - 11, -10ull};
-  for (uint64_t seed = 0; seed < 70; seed++) walk(seed, starts[seed % 7]);
-  burst();
+  for (uint64_t seed = 0; seed < 70; seed++) run_random_operations(seed, starts[seed % 7]);
+  test_burst();
 
-  struct proof p; /* 2, 4, .. 30, and 15 is forced: three of the eight at most 15 stay away. */
+  /* With the even seqnos 2 to 30 stored, a forced purge up to 15 leaves the eight from 16 on. */
+  struct proof p;
   struct neap_window w;
   proof_open(&p, 1);
   neap_window_init(&w, 0, 64);
