@@ -141,9 +141,10 @@ static int set_paths(lua_State *L)
   lua_getglobal(L, "package");
   lua_pushfstring(L, "%s/lua/?.lua;%s/lua/?/init.lua", root, root);
   lua_setfield(L, -2, "path");
-  lua_pushfstring(L, "%s/?.so", lib);
-  lua_setfield(L, -2, "cpath");
-  lua_pop(L, 1);
+  lua_getfield(L, -1, "cpath"); /* The default is needed to find LuaFileSystem. */
+  lua_pushfstring(L, "%s/?.so;%s", lib, lua_tostring(L, -1));
+  lua_setfield(L, -3, "cpath");
+  lua_pop(L, 2);
   return 0;
 }
 

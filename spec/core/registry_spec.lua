@@ -2,11 +2,11 @@
 -- received headers that belong to no layer of the stack.
 
 local dissect = require "neap.wire.dissect"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 
 local ffi = require "ffi"
 
-local lib = form.lib
+local lib = Field.lib
 
 local function stack(owners)
   local reason = ffi.new "char[200]"
@@ -39,7 +39,7 @@ end
 local function receive(wire, bytes)
   assert.equal(0, lib.neap_wire_open(wire, bytes, #bytes, 0x2946))
   local step = lib.neap_wire_next(wire)
-  if step < 0 then return nil, form.fault(-step) end
+  if step < 0 then return nil, Field.fault(-step) end
   local decoded = ffi.new "struct neap_wire_message"
   lib.neap_wire_read(wire, decoded)
   local ids = {}
@@ -60,10 +60,10 @@ describe("header registry", function()
     local hdr = ffi.new "struct neap_wire_head"
     for _, name in ipairs { "tp", "nakack", "rsvp" } do
       assert.equal(1, lib.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
-      form.fill(wire, hdr, HEADERS[name].fields)
+      Field.fill(wire, hdr, HEADERS[name].fields)
     end
     lib.neap_wire_stack_out(wire)
-    local read = dissect.packet("\41\70\2" .. form.written(wire))
+    local read = dissect.packet("\41\70\2" .. Field.written(wire))
     assert.is_nil(read.fault)
     local names = {}
     for n, hdr in ipairs(read.messages[1].headers) do names[n] = hdr.name end

@@ -2,7 +2,7 @@
 -- and nothing else is different for it.
 
 local build = require "support.build"
-local decode = require "neap.cli.decode"
+local capture_reader = require "neap.wire.capture_reader"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -17,7 +17,7 @@ local function path_of(name) return build.write(name, "") end
 
 local function items_of(path)
   local all = {}
-  local counts = assert(decode.items(text_of(path), function(item) all[#all + 1] = item end))
+  local counts = assert(capture_reader.read(text_of(path), function(item) all[#all + 1] = item end))
   assert.equal(0, counts.broken)
   return all
 end

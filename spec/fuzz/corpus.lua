@@ -9,8 +9,8 @@ local lib = os.getenv "NEAP_LIB" or root .. "build/lib"
 package.cpath = lib .. "/?.so;" .. package.cpath
 package.path = root .. "lua/?.lua;" .. root .. "spec/?.lua;" .. package.path
 
-local decode = require "neap.cli.decode"
-local form = require "neap.wire.field"
+local capture_reader = require "neap.wire.capture_reader"
+local Field = require "neap.wire.field"
 local golden = require "support.golden"
 
 local ALL, FEW, BARE, PAYLOAD = "\0", "\1", "\2", "\3"
@@ -30,7 +30,7 @@ local function add_payloads(messages)
 end
 
 for _, name in ipairs(golden.captures) do
-  assert(decode.items(golden.text(name .. ".pcap"), function(item)
+  assert(capture_reader.read(golden.text(name .. ".pcap"), function(item)
     local bytes = item.transport == "udp" and item.bytes or item.bytes:sub(5)
     if item.kind == "message" then add(BARE .. bytes) end
     if item.kind == "packet" and #bytes < 4000 then
@@ -40,10 +40,10 @@ for _, name in ipairs(golden.captures) do
   end))
 end
 for _, vector in ipairs(golden.records "vectors.jsonl") do
-  add(PAYLOAD .. form.bytes(vector.hex))
+  add(PAYLOAD .. Field.bytes(vector.hex))
 end
 for line in golden.text("own.hex"):gmatch "[^\n]+" do
   local hex = line:match "^(%x+)%s"
-  if hex then add(BARE .. "\0\0\0\0\1" .. form.bytes(hex)) end
+  if hex then add(BARE .. "\0\0\0\0\1" .. Field.bytes(hex)) end
 end
 io.write(("wrote %d corpus files\n"):format(count))

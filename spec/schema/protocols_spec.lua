@@ -2,7 +2,7 @@
 -- for Neap's extension headers (own.hex), and by round trips of random values.
 
 local dissect = require "neap.wire.dissect"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local golden = require "support.golden"
 local object = require "neap.wire.object"
 local payload = require "neap.wire.payload"
@@ -13,8 +13,8 @@ local seeds = require "support.seeds"
 local PREFIX, EMPTY = "\41\70\2", "\0\2\0\0\0\0\1"
 
 local function header_bytes(protocol, class, body)
-  local ids = form.write("u16", protocol) .. form.write("u16", class)
-  return ids .. (class >= 1024 and form.write("u16", #body) or "") .. body
+  local ids = Field.write("u16", protocol) .. Field.write("u16", class)
+  return ids .. (class >= 1024 and Field.write("u16", #body) or "") .. body
 end
 
 local function read_header(bytes)
@@ -41,7 +41,7 @@ local function java(value)
   local kind, text = java_kinds[value.class], value.value
   if kind == "bool" then return kind, text == "true" end
   if kind == "char" then return kind, text:byte() end
-  if kind == "bytes" then return kind, form.bytes(text) end
+  if kind == "bytes" then return kind, Field.bytes(text) end
   if kind == "class" then return kind, 12 end -- java.lang.Integer: the type byte of a boxed int
   return kind, tonumber(text)
 end
@@ -51,7 +51,7 @@ local function int64(text)
   for c in text:gmatch "." do
     if c == "-" then sign = -1 else value = value * 10 + sign * tonumber(c) end
   end
-  return form.exact(value)
+  return Field.exact(value)
 end
 
 -- Maps a vector kind to its field type and a function that converts the expected value.
@@ -83,17 +83,17 @@ local special = {}
 
 function special.address(value, bytes)
   if type(value) == "table" and value.class then
-    assert.equal("raw:" .. form.hex(bytes), (form.read("addr", bytes)))
-    return form.write("addr", "raw:" .. form.hex(bytes))
+    assert.equal("raw:" .. Field.hex(bytes), (Field.read("addr", bytes)))
+    return Field.write("addr", "raw:" .. Field.hex(bytes))
   end
-  assert.equal(golden.addr(value), (form.read("addr", bytes)))
-  return form.write("addr", golden.addr(value))
+  assert.equal(golden.addr(value), (Field.read("addr", bytes)))
+  return Field.write("addr", golden.addr(value))
 end
 
 function special.view(value, bytes)
   local name = ({ view = "view", merge = "merge_view", delta = "delta_view" })[value.kind]
-  assert.same(golden.view(value), (form.read(name, bytes)))
-  return form.write(name, golden.view(value))
+  assert.same(golden.view(value), (Field.read(name, bytes)))
+  return Field.write(name, golden.view(value))
 end
 
 function special.join_rsp_opt(value, bytes)
@@ -107,8 +107,8 @@ end
 function special.seqno_list(value, bytes)
   local expected = value.seqnos
   expected.first, expected.bits = value.offset, value.bits
-  assert.same(expected, (form.read("seqnos", bytes)))
-  return form.write("seqnos", expected)
+  assert.same(expected, (Field.read("seqnos", bytes)))
+  return Field.write("seqnos", expected)
 end
 
 function special.seqno_list_generic(value, bytes)
@@ -140,7 +140,7 @@ end
 
 local function format_field(field, value)
   if value == nil then return "none" end
-  if field == "epochs" or field == "names" then return form.hex(value) end
+  if field == "epochs" or field == "names" then return Field.hex(value) end
   if type(value) == "table" then return value.creator .. "|" .. value.number end
   return tostring(value)
 end
@@ -149,17 +149,17 @@ describe("headers and payloads", function()
   it("decode and re-encode every JGroups vector exactly", function()
     local count = 0
     for _, vector in ipairs(golden.records "vectors.jsonl") do
-      local bytes, def = form.bytes(vector.hex), plain[vector.kind]
+      local bytes, def = Field.bytes(vector.hex), plain[vector.kind]
       local encoded
       if def then
         local expected = def[2](vector.value)
-        local value, used = form.read(def[1], bytes)
+        local value, used = Field.read(def[1], bytes)
         assert.same({ expected, #bytes }, { value, used })
-        encoded = form.write(def[1], expected)
+        encoded = Field.write(def[1], expected)
       else
         encoded = special[vector.kind](vector.value, bytes)
       end
-      assert.equal(vector.hex, form.hex(encoded))
+      assert.equal(vector.hex, Field.hex(encoded))
       count = count + 1
     end
     assert.equal(194, count)
@@ -170,13 +170,13 @@ describe("headers and payloads", function()
     for line in golden.text("own.hex"):gmatch "[^\n]+" do
       local hex, name, text = line:match "^(%x+)%s+([%w_]+)%s*(.*)$"
       if hex then
-        local header, packet = read_header(form.bytes(hex))
+        local header, packet = read_header(Field.bytes(hex))
         local parts = {}
         for n, field in ipairs(header.order) do
           parts[n] = field .. "=" .. format_field(field, header.fields[field])
         end
         assert.equal(name .. " " .. text, header.name .. " " .. table.concat(parts, " "))
-        assert.equal(hex, form.hex(dissect.encode(packet):sub(#PREFIX + #EMPTY + 1)))
+        assert.equal(hex, Field.hex(dissect.encode(packet):sub(#PREFIX + #EMPTY + 1)))
         seen[header.protocol] = true
       end
     end
@@ -192,7 +192,7 @@ describe("headers and payloads", function()
       local rng = random.new(seed)
       for _, def in ipairs(dissect.headers()) do
         local fields = {}
-        for _, field in ipairs(def.fields) do fields[field.name] = rng:field(field.form) end
+        for _, field in ipairs(def.fields) do fields[field.name] = rng:field(field.type) end
         local message = { type = "empty", flags = 0, headers = {
           { protocol = def.protocol, class = def.class, fields = fields } } }
         local bytes = dissect.encode { version = 0x2946, messages = { message } }
@@ -202,7 +202,7 @@ describe("headers and payloads", function()
         for _, name in ipairs(header.order) do
           assert.same({ name, fields[name] }, { name, header.fields[name] })
         end
-        assert.equal(form.hex(bytes), form.hex((dissect.encode(read))))
+        assert.equal(Field.hex(bytes), Field.hex((dissect.encode(read))))
         assert(dissect.size(message) >= #bytes - #PREFIX)
       end
     end)
@@ -218,7 +218,7 @@ describe("headers and payloads", function()
   it("are defined identically in the layers and in the table of known headers", function()
     local known = {}
     for _, def in ipairs(dissect.headers()) do known[def.protocol .. " " .. def.class] = def end
-    local adopted = dissect.adopted()
+    local adopted = dissect.layer_headers()
     assert(#adopted > 10)
     for _, def in ipairs(adopted) do
       local same = known[def.protocol .. " " .. def.class]
@@ -228,19 +228,19 @@ describe("headers and payloads", function()
   end)
 
   it("convert between Java's modified UTF-8 and standard UTF-8", function()
-    assert.equal("a\0b", form.from_java "a\192\128b")
-    assert.equal("\240\159\152\128", form.from_java "\237\160\189\237\184\128")
+    assert.equal("a\0b", Field.from_java "a\192\128b")
+    assert.equal("\240\159\152\128", Field.from_java "\237\160\189\237\184\128")
     local texts = { "", "gold", "caf\195\169", "\226\130\172", "\0", "x\240\159\152\128y" }
     for _, text in ipairs(texts) do
-      assert.equal(text, form.from_java(form.to_java(text)))
+      assert.equal(text, Field.from_java(Field.to_java(text)))
     end
   end)
 
   it("keep numbers exact beyond 2^53", function()
-    local bytes = form.write("clong", 9007199254740993LL)
-    local value = form.read("clong", bytes)
+    local bytes = Field.write("clong", 9007199254740993LL)
+    local value = Field.read("clong", bytes)
     assert.equal("cdata", type(value))
     assert(value == 9007199254740993LL)
-    assert.equal(-1, (form.read("clong", form.write("clong", 0xffffffffffffffffULL))))
+    assert.equal(-1, (Field.read("clong", Field.write("clong", 0xffffffffffffffffULL))))
   end)
 end)

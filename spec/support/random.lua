@@ -1,6 +1,6 @@
 -- A seeded random generator for specs, with generators for every header field type.
 
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 
 local random = {}
 random.__index = random
@@ -152,6 +152,6 @@ function random:mutated(bytes)
   return bytes
 end
 
-random.hex = form.hex
+random.hex = Field.hex
 
 return random

@@ -1,12 +1,12 @@
 -- The codec fast path must handle runs of similar messages and reproduce their bytes exactly.
 
 local dissect = require "neap.wire.dissect"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local random = require "support.random"
 
 local ffi = require "ffi"
 
-local lib = form.lib
+local lib = Field.lib
 
 local CLUSTER = "gold"
 
@@ -33,9 +33,9 @@ local function round_trip(messages, owners)
   local wire = lib.neap_wire_stack(owners or "rsvp frag unicast nakack tp", ffi.new "char[99]", 99)
   local out = ffi.new "int32_t[1]"
   local read = lib.neap_wire_short(wire, bytes, #bytes, out)
-  local encoded = form.written(wire)
+  local encoded = Field.written(wire)
   lib.neap_wire_free(wire)
-  return read, out[0], form.hex(bytes:sub(header_size + 1)), form.hex(encoded)
+  return read, out[0], Field.hex(bytes:sub(header_size + 1)), Field.hex(encoded)
 end
 
 describe("the codec fast path", function()

@@ -2,14 +2,14 @@
 -- to the same bytes. Damaged packets must give messages or a fault. They are passed in buffers of
 -- the exact size, so that sanitizer builds detect reads past the end.
 
+local capture_reader = require "neap.wire.capture_reader"
 local dissect = require "neap.wire.dissect"
-local decode = require "neap.cli.decode"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local golden = require "support.golden"
 local payload = require "neap.wire.payload"
 local random = require "support.random"
 
-local lib = form.lib
+local lib = Field.lib
 
 local types = { [0] = "bytes", "nio", "empty", "object", "long", "composite", "fragment" }
 
@@ -92,7 +92,7 @@ end
 -- The golden records contain only the first 64 bytes of a body.
 local function same_start(hex, message)
   local start = hex:gsub("%.%.%.$", "")
-  assert.equal(start, form.hex(message.body):sub(1, #start))
+  assert.equal(start, Field.hex(message.body):sub(1, #start))
 end
 
 function checks.serialized(expected, message, all)
@@ -144,8 +144,8 @@ local function same_payload(expected, message)
     end
   end
   if message.payload_kind then
-    assert.equal(form.hex(message.body),
-      form.hex(payload.write(message.payload_kind, message.payload)))
+    assert.equal(Field.hex(message.body),
+      Field.hex(payload.write(message.payload_kind, message.payload)))
   end
 end
 
@@ -187,7 +187,7 @@ local function same_item(expected, item)
     assert.equal(expected.greeting.version, item.version)
     assert.equal(golden.addr(expected.greeting.peer), item.peer)
     assert.equal(expected.greeting.addr_len, #item.bytes - 8)
-    assert.equal(item.bytes:sub(9), (form.write("ip", item.peer)))
+    assert.equal(item.bytes:sub(9), (Field.write("ip", item.peer)))
     return
   end
   if expected.graceful_close then
@@ -198,18 +198,18 @@ local function same_item(expected, item)
   local bytes = item.transport == "udp" and item.bytes or item.bytes:sub(5)
   if item.transport == "fd_sock2" then
     same_message(expected.messages[1], item.message)
-    assert.equal(form.hex(bytes), form.hex(dissect.encode_bare(item.message)))
+    assert.equal(Field.hex(bytes), Field.hex(dissect.encode_bare(item.message)))
     return
   end
   same_packet(expected, item.packet)
-  assert.equal(form.hex(bytes), form.hex(dissect.encode(item.packet)))
+  assert.equal(Field.hex(bytes), Field.hex(dissect.encode(item.packet)))
 end
 
 -- Returns the bytes of all packets and bare messages in the captures.
 local function all_packets()
   local packets = {}
   for _, name in ipairs(golden.captures) do
-    assert(decode.items(golden.text(name .. ".pcap"), function(item)
+    assert(capture_reader.read(golden.text(name .. ".pcap"), function(item)
       if item.kind == "packet" or item.kind == "message" then
         packets[#packets + 1] = { bare = item.kind == "message",
           bytes = item.transport == "udp" and item.bytes or item.bytes:sub(5) }
@@ -223,7 +223,7 @@ describe("the packet codec", function()
   for _, name in ipairs(golden.captures) do
     it("decodes and re-encodes every packet of capture " .. name, function()
       local records, at = golden.records(name .. ".jsonl"), 0
-      local counts = assert(decode.items(golden.text(name .. ".pcap"), function(item)
+      local counts = assert(capture_reader.read(golden.text(name .. ".pcap"), function(item)
         at = at + 1
         same_item(records[at], item)
       end))
@@ -233,7 +233,7 @@ describe("the packet codec", function()
   end
 
   it("reports a fault for truncated packets", function()
-    local wire = form.wire()
+    local wire = Field.wire()
     for n, packet in ipairs(all_packets()) do
       local bytes, step = packet.bytes, n % 8 == 0 and 1 or 13
       for len = #bytes - 1, 0, -step do
@@ -244,14 +244,14 @@ describe("the packet codec", function()
   end)
 
   it("survives mutated packets and reports each kind of fault", function()
-    local wire, reasons = form.wire(), {}
+    local wire, reasons = Field.wire(), {}
     local packets = all_packets()
     for seed = 1, 20 do
       local rng = random.new(seed)
       for _, packet in ipairs(packets) do
         local bytes = rng:mutated(packet.bytes)
         local fault = lib.neap_wire_try(wire, bytes, #bytes, packet.bare and 2 or -1)
-        reasons[form.fault(fault)] = true
+        reasons[Field.fault(fault)] = true
       end
     end
     for _, reason in ipairs { "none", "short", "length", "value", "version", "header", "type",

@@ -357,9 +357,9 @@ local function field_text(name, value)
 end
 
 local function header_text(header)
-  local parts = { header.name, header.word }
+  local parts = { header.name, header.type_name }
   for _, name in ipairs(header.order) do
-    if not (name == "type" and header.word) then
+    if not (name == "type" and header.type_name) then
       parts[#parts + 1] = field_text(name, header.fields[name])
     end
   end

@@ -101,7 +101,7 @@ local TO_ONE = { header = "unicast", first = "data", again = "data" }
 -- Is this one of its messages?  Its seqno.
 local function seqno_in(self, row, message)
   local header = message.by[self.stream.header]
-  if not header or not (header.word == self.stream.first or header.word == self.stream.again) then
+  if not header or not (header.type_name == self.stream.first or header.type_name == self.stream.again) then
     return
   end
   if self.wanted.to and not (row.from == self.wanted.from and row.to == self.wanted.to) then
@@ -164,7 +164,7 @@ end
 
 local function sent(self, row, message, seqno)
   local header = message.by[self.stream.header]
-  local repair = header.word == "xmit_rsp" or self.seen["sent " .. seqno .. " " .. row.to]
+  local repair = header.type_name == "xmit_rsp" or self.seen["sent " .. seqno .. " " .. row.to]
   once(self, "sent " .. seqno, row.sent, row.from, called(self, seqno) .. "sent", 1)
   self.seen["sent " .. seqno .. " " .. row.to] = true
   self.on_its_way[row.sent .. row.from .. seqno] = self.on_its_way[row.sent .. row.from .. seqno]
@@ -191,7 +191,7 @@ end
 
 local function asks(self, row, message)
   local header, list = message.by[self.stream.header], message.payload
-  if not header or header.word ~= "xmit_req" or row.to ~= self.wanted.from then return end
+  if not header or header.type_name ~= "xmit_req" or row.to ~= self.wanted.from then return end
   if header.fields.sender and self.names[header.fields.sender] ~= self.wanted.from then return end
   for _, seqno in ipairs(type(list) == "table" and list.value or {}) do
     if is_its(self, seqno) then
@@ -206,11 +206,11 @@ local function reports(self, row, message)
   local seqno = header and header.fields.seqno
   if not seqno or not self.seen["sent " .. self.last] then return end
   if self.wanted.to and row.from ~= self.wanted.to then return end
-  if header.word == "highest" and row.from == self.wanted.from and seqno >= self.last
+  if header.type_name == "highest" and row.from == self.wanted.from and seqno >= self.last
     and row.from ~= row.to then
     once(self, "announced " .. row.to, row.sent, row.from,
       ("announced to %s: up to #%s, %s"):format(row.to, tostring(seqno), fate(row)))
-  elseif header.word == "ack" and row.to == self.wanted.from and seqno >= self.last then
+  elseif header.type_name == "ack" and row.to == self.wanted.from and seqno >= self.last then
     if row.from == row.to or row.lost then return end
     once(self, "acked " .. row.from, row.arrives, row.to,
       ("heard that %s has it (ack #%s)"):format(row.from, tostring(seqno)))
@@ -219,7 +219,7 @@ end
 
 local function stable(self, row, message)
   local header, list = message.by.stable, message.payload
-  if self.wanted.to or not header or header.word ~= "stability" or row.lost then return end
+  if self.wanted.to or not header or header.type_name ~= "stability" or row.lost then return end
   for _, entry in ipairs(type(list) == "table" and list.value or {}) do
     if self.names[entry.member] == self.wanted.from and entry.delivered >= self.last then
       once(self, "stable " .. row.to, row.arrives, row.to, "heard that everybody has it: stable", 8)

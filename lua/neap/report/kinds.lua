@@ -43,7 +43,7 @@ local ROWS = {
 local function row_of(header)
   local rows = ROWS[header.name]
   if not rows then return nil end
-  return header.word and rows[header.word] or rows[true]
+  return header.type_name and rows[header.type_name] or rows[true]
 end
 
 -- The kind of a message as neap.dissect gives it, and the header that decided.

@@ -18,9 +18,9 @@
 
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local kinds = require "neap.report.kinds"
-local shown = require "neap.wire.format"
+local wire_format = require "neap.wire.format"
 
 local packets = {}
 
@@ -85,7 +85,7 @@ local ON_ALL_LAYERS = { nakack = true, unicast = true } -- whose words say enoug
 -- "msg 5", "xmit_req 7..9", "gms view": a message in a few words, and its number if it has one.
 local function label_of(message, header)
   if not header then return "message" end
-  local word = header.word or ""
+  local word = header.type_name or ""
   if not ON_ALL_LAYERS[header.name] or word == "" then
     word = header.name .. (word ~= "" and " " .. word or "")
   end
@@ -122,11 +122,11 @@ end
 local function body_of(names, message)
   local asked = asked_of(message)
   if asked then return "asks for " .. runs(asked) end
-  if message.payload_kind then return shown.body(names, message) end
+  if message.payload_kind then return wire_format.body(names, message) end
   local body = message.body
   if not body then return "" end
   local part = body:sub(1, BODY_SHOWN)
-  local text = is_text(part) and part or form.hex(part:sub(1, BODY_SHOWN / 2))
+  local text = is_text(part) and part or Field.hex(part:sub(1, BODY_SHOWN / 2))
   return text .. (#body > #part and "..." or "")
 end
 
@@ -153,7 +153,7 @@ local function new_reader(world)
     templates = {}, template_of = {}, docs = field_docs(),
     names = {}, lanes = {}, lane_of = {},
     list = {}, firsts = {}, seen = {}, details = 0,
-    wire = ffi.gc(form.lib.neap_wire_world(world.pointer), form.lib.neap_wire_free),
+    wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free),
   }, Reader)
   for id = 1, world.last_id or 0 do
     local channel = world.channels[id]
@@ -173,7 +173,7 @@ end
 
 -- The number of this kind of header.
 function Reader:template(header)
-  local word = header.word or ""
+  local word = header.type_name or ""
   local key = header.name .. " " .. word .. " " .. table.concat(header.order, " ")
   if not self.template_of[key] then
     local docs = {}
@@ -195,7 +195,7 @@ function Reader:header(header)
     elseif value == nil then
       row[index + 1] = ""
     else
-      row[index + 1] = name == "type" and header.word or shown.value(self.names, value)
+      row[index + 1] = name == "type" and header.type_name or wire_format.value(self.names, value)
     end
   end
   return row
@@ -248,11 +248,11 @@ local function asked_keys(self, message, packet, header, list)
 end
 
 function Reader:message(message, packet, judged)
-  local flags, headers = shown.flags(message.flags):gsub("^ ", ""), {}
+  local flags, headers = wire_format.flags(message.flags):gsub("^ ", ""), {}
   for _, header in ipairs(message.headers) do
     if header.name ~= "tp" then headers[#headers + 1] = self:header(header) end
   end
-  local function who(address) return address and shown.value(self.names, address) or "" end
+  local function who(address) return address and wire_format.value(self.names, address) or "" end
   return { kind_number[judged.kind], self.string(flags), self.string(who(message.src)),
     self.string(who(message.dest or packet.dest)), self.string(body_of(self.names, message)),
     message.body and #message.body or 0, judged.key or -1, headers,

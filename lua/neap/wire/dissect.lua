@@ -1,270 +1,325 @@
--- dissect: packets as Lua tables, and tables as packets.
+-- Conversion between packets and Lua tables, for tools and tests.
 --
--- Generic over the field rows of core/headers: a layer's header is shown here as soon as its row is
--- there.  C decodes and encodes; neap.form turns fields into Lua values, neap.payload bodies.
---
---     packet    version (number), multicast, list, dest, src, cluster, messages, fault
---     message   type (name), flags (number), dest, src, own_src, headers, body (nil: a null array),
---               direct, payload_kind, payload, payload_fault, messages (of a composite), skipped
---     header    name, protocol, class, word (of its type), fields, order (names of the fields that
---               are there)
---
--- What cannot be read has `fault`, the reason, beside everything that came before it.
+-- The C codec does the decoding and encoding, driven by the header declarations in
+-- csrc/schema/protocols.c, so a new header needs no code here. Decoding accepts arbitrary bytes:
+-- the result contains everything up to the first error, and the name of that error.
+
+---@class wire.Packet
+---@field version integer packed JGroups version
+---@field multicast boolean
+---@field list boolean true for a bundle of messages, which also has `dest`, `src` and `cluster`
+---@field messages wire.Message[]
+---@field fault? string the reason why decoding stopped
+
+---@class wire.Message
+---@field type string "bytes", "empty", "object" and so on
+---@field flags integer
+---@field dest? string nil for a multicast
+---@field src? string
+---@field own_src boolean whether the source is encoded in the message rather than in its bundle
+---@field headers wire.Header[]
+---@field skipped? integer number of unknown extension headers
+---@field body? string nil if the message has no payload
+---@field direct? boolean for the type "nio": whether the sender used a direct ByteBuffer
+---@field payload_kind? string see payload.lua
+---@field payload? any the decoded body
+---@field payload_fault? string the reason why the body could not be decoded
+---@field messages? wire.Message[] the contents of a composite message or early batch
+
+---@class wire.Header
+---@field name string
+---@field protocol integer protocol id
+---@field class integer class id
+---@field type_name? string symbolic name of the field `type`, such as "xmit_req"
+---@field fields table<string, any>
+---@field order string[] names of the fields that are present, in wire order
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local payload = require "neap.wire.payload"
 
 local dissect = {}
 
-local lib = form.lib
-local head_t = ffi.typeof "struct neap_wire_head"
+local lib = Field.lib
+local header_t = ffi.typeof "struct neap_wire_head"
 local message_t = ffi.typeof "struct neap_wire_message"
 local value_t = ffi.typeof "struct neap_wire_value"
 
 local DIRECT_BODY = C.NEAP_DIRECT_BODY
-local WORDS_MAX = 127
+local HEADER_TYPE_MAX = 127
 
-local names = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
+local message_types = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
   [C.NEAP_TYPE_EMPTY] = "empty", [C.NEAP_TYPE_OBJECT] = "object", [C.NEAP_TYPE_LONG] = "long",
   [C.NEAP_TYPE_COMPOSITE] = "composite", [C.NEAP_TYPE_FRAGMENT] = "fragment",
   [C.NEAP_TYPE_EARLY_BATCH] = "early_batch" }
-local numbers = {}
-for number = 0, #names do numbers[names[number]] = number end
+local type_ids = {}
+for number = 0, #message_types do type_ids[message_types[number]] = number end
 
-local wires = {} -- one for each depth of messages within messages
+local wires = {} -- One codec context for each level of message nesting.
 local function wire_at(depth)
-  wires[depth] = wires[depth] or form.wire()
+  wires[depth] = wires[depth] or Field.wire()
   return wires[depth]
 end
 
-local function has(bits, bit)
+local function has_bit(bits, bit)
   return math.floor(bits / bit) % 2 == 1
 end
 
--- ---- in ----
+-- Decoding.
 
-local function headers_of(wire, count)
+local function read_headers(wire, count)
   local headers = {}
   for n = 1, count do
-    local head = head_t()
-    lib.neap_wire_header(wire, n - 1, head)
-    local fields, order = form.fields(head)
-    local word = type(fields.type) == "number" and lib.neap_wire_word(head, fields.type)
+    local hdr = header_t()
+    lib.neap_wire_header(wire, n - 1, hdr)
+    local fields, order = Field.fields(hdr)
+    local type_name = type(fields.type) == "number" and lib.neap_wire_word(hdr, fields.type)
     headers[n] = {
-      name = ffi.string(head.name), protocol = head.protocol, class = head.class_,
-      word = word and word ~= nil and ffi.string(word) or nil, fields = fields, order = order,
+      name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_,
+      type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
+      fields = fields, order = order,
     }
   end
   return headers
 end
 
-local nested -- below: the messages of a composite
+local read_nested -- Mutually recursive with read_message.
 
-local function message_of(wire, depth)
-  local got = message_t()
-  lib.neap_wire_read(wire, got)
-  local null = has(got.marks, C.NEAP_NULL_BODY) or got.type == numbers.empty
+local function read_message(wire, depth)
+  local decoded = message_t()
+  lib.neap_wire_read(wire, decoded)
+  local null = has_bit(decoded.marks, C.NEAP_NULL_BODY) or decoded.type == type_ids.empty
   local message = {
-    type = names[got.type],
-    flags = got.flags,
-    dest = form.addr(got.dest),
-    src = form.addr(got.src),
-    own_src = got.own_source ~= 0,
-    headers = headers_of(wire, got.headers),
-    body = not null and ffi.string(got.body, got.len) or nil,
-    direct = has(got.marks, DIRECT_BODY) or nil,
-    skipped = got.skipped > 0 and got.skipped or nil,
+    type = message_types[decoded.type],
+    flags = decoded.flags,
+    dest = Field.addr(decoded.dest),
+    src = Field.addr(decoded.src),
+    own_src = decoded.own_source ~= 0,
+    headers = read_headers(wire, decoded.headers),
+    body = not null and ffi.string(decoded.body, decoded.len) or nil,
+    direct = has_bit(decoded.marks, DIRECT_BODY) or nil,
+    skipped = decoded.skipped > 0 and decoded.skipped or nil,
   }
   if message.type == "composite" or message.type == "early_batch" then
-    message.messages, message.payload_fault = nested(message, depth + 1)
+    message.messages, message.payload_fault = read_nested(message, depth + 1)
   else
     message.payload_kind = payload.kind(message)
     if message.payload_kind then
       message.payload, message.payload_fault = payload.read(message.payload_kind, message.body)
     end
   end
-  return message, got.rest
+  return message, decoded.rest
 end
 
-local function bare(bytes, type_name, depth)
+local function read_bare(bytes, type_name, depth)
   local wire = wire_at(depth)
-  lib.neap_wire_open_bare(wire, bytes, #bytes, numbers[type_name])
+  lib.neap_wire_open_bare(wire, bytes, #bytes, type_ids[type_name])
   local step = lib.neap_wire_next(wire)
-  if step ~= 1 then return nil, form.fault(-step) end
-  return message_of(wire, depth)
+  if step ~= 1 then return nil, Field.fault(-step) end
+  return read_message(wire, depth)
 end
 
-function nested(message, depth)
+function read_nested(message, depth)
   if depth > C.NEAP_NESTING_MAX then return {}, "length" end
-  local count, at = form.read("i32", message.body)
+  local count, at = Field.read("i32", message.body)
   if message.type == "early_batch" then
-    local from, used = form.read("addr", message.body:sub(at + 1))
+    local from, used = Field.read("addr", message.body:sub(at + 1))
     message.from, at = from, at + used
   end
-  local all = {}
+  local result = {}
   for n = 1, count do
-    local number, used = form.read("u16", message.body:sub(at + 1))
-    if not names[number] then return all, "type" end
+    local number, used = Field.read("u16", message.body:sub(at + 1))
+    if not message_types[number] then return result, "type" end
     local rest = message.body:sub(at + used + 1)
-    local one, left = bare(rest, names[number], depth)
-    if not one then return all, left end
-    all[n], at = one, #message.body - left
+    local inner, left = read_bare(rest, message_types[number], depth)
+    if not inner then return result, left end
+    result[n], at = inner, #message.body - left
   end
-  return all
+  return result
 end
 
--- A packet, whatever the bytes are.  `version`: whose packets are read; nil: any.  `wire`: one that
--- knows other headers (form.lib.neap_wire_world); nil: the known ones.
+--- Decodes a packet. Never raises an error for malformed input.
+---@param bytes string
+---@param version? integer reject packets incompatible with this version (default: accept any)
+---@param wire? ffi.cdata* codec context that knows the headers of a world's user-defined layers
+---  (default: built-in headers only)
+---@return wire.Packet
 function dissect.packet(bytes, version, wire)
-  local got = message_t()
+  local decoded = message_t()
   wire = wire or wire_at(0)
   version = version or #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
   local fault = lib.neap_wire_open(wire, bytes, #bytes, version)
-  lib.neap_wire_read(wire, got)
+  lib.neap_wire_read(wire, decoded)
   local packet = {
-    version = got.version,
-    list = has(got.bits, C.NEAP_PACKET_LIST),
-    multicast = has(got.bits, C.NEAP_PACKET_MULTICAST),
+    version = decoded.version,
+    list = has_bit(decoded.bits, C.NEAP_PACKET_LIST),
+    multicast = has_bit(decoded.bits, C.NEAP_PACKET_MULTICAST),
     messages = {},
   }
   if fault ~= 0 then
-    packet.fault = form.fault(fault)
+    packet.fault = Field.fault(fault)
     return packet
   end
   if packet.list then
-    packet.dest, packet.src = form.addr(got.list_dest), form.addr(got.list_src)
-    packet.cluster = got.cluster ~= nil and ffi.string(got.cluster, got.cluster_len) or nil
+    packet.dest, packet.src = Field.addr(decoded.list_dest), Field.addr(decoded.list_src)
+    packet.cluster = decoded.cluster ~= nil and ffi.string(decoded.cluster, decoded.cluster_len)
+      or nil
   end
   local step = lib.neap_wire_next(wire)
   while step == 1 do
-    packet.messages[#packet.messages + 1] = message_of(wire, 0)
+    packet.messages[#packet.messages + 1] = read_message(wire, 0)
     step = lib.neap_wire_next(wire)
   end
-  if step < 0 then packet.fault = form.fault(-step) end
+  if step < 0 then packet.fault = Field.fault(-step) end
   return packet, bytes
 end
 
--- A message alone, without head and type: nil and the reason, or the message.
+--- Decodes a bare message, which has no packet header or type id. FD_SOCK2 sends these.
+---@param bytes string
+---@param type_name? string message type (default "empty")
+---@return wire.Message? message
+---@return string? fault the name of the error
 function dissect.bare(bytes, type_name)
-  local message, left = bare(bytes, type_name or "empty", 0)
+  local message, left = read_bare(bytes, type_name or "empty", 0)
   if not message then return nil, left end
   if left > 0 then return nil, "trailing" end
   return message
 end
 
--- ---- out ----
+-- Encoding.
 
-local function address(addr, keep)
-  return form.put_addr(value_t(), addr, keep)
+local function address(addr, anchors)
+  return Field.put_addr(value_t(), addr, anchors)
 end
 
-local function fill(wire, message, keep)
+local function fill(wire, message, anchors)
   local marks = (not message.body and C.NEAP_NULL_BODY or 0) + (message.direct and DIRECT_BODY or 0)
   local body = message.body or ""
-  lib.neap_wire_fill(wire, numbers[message.type], message.flags, marks, body, #body)
+  lib.neap_wire_fill(wire, type_ids[message.type], message.flags, marks, body, #body)
   for _, header in ipairs(message.headers) do
-    local head = head_t()
-    if lib.neap_wire_put(wire, header.protocol, header.class, head) == 0 then
-      error(("no header with ids %d, %d"):format(header.protocol, header.class), 3)
+    local hdr = header_t()
+    if lib.neap_wire_put(wire, header.protocol, header.class, hdr) == 0 then
+      error(("cannot encode header: unknown protocol id %d and class id %d")
+        :format(header.protocol, header.class), 3)
     end
-    keep[#keep + 1] = form.fill(wire, head, header.fields)
+    anchors[#anchors + 1] = Field.fill(wire, hdr, header.fields)
   end
 end
 
--- The bytes of a packet.  Bodies are written as they are; payloads are not looked at.
+--- Encodes a packet. Uses each message's `body` and ignores its `payload`. Raises an error for an
+--- unknown header or an invalid field.
+---@param packet wire.Packet
+---@return string bytes
 function dissect.encode(packet)
-  local wire, keep = wire_at(0), {}
+  local wire, anchors = wire_at(0), {}
   lib.neap_wire_begin(wire)
   if not packet.list then
     local message = packet.messages[1]
-    fill(wire, message, keep)
+    fill(wire, message, anchors)
     lib.neap_wire_single(
-      wire, packet.version, address(message.dest, keep), address(message.src, keep))
-    return form.written(wire), keep
+      wire, packet.version, address(message.dest, anchors), address(message.src, anchors))
+    return Field.written(wire), anchors
   end
-  lib.neap_wire_list(wire, packet.version, address(packet.dest, keep), address(packet.src, keep),
-    packet.cluster, packet.cluster and #packet.cluster or 0)
+  lib.neap_wire_list(wire, packet.version, address(packet.dest, anchors),
+    address(packet.src, anchors), packet.cluster, packet.cluster and #packet.cluster or 0)
   for _, message in ipairs(packet.messages) do
-    fill(wire, message, keep)
-    lib.neap_wire_message_out(wire, message.own_src and address(message.src, keep) or nil)
+    fill(wire, message, anchors)
+    lib.neap_wire_message_out(wire, message.own_src and address(message.src, anchors) or nil)
   end
-  return form.written(wire), keep
+  return Field.written(wire), anchors
 end
 
+--- Encodes a message without a packet header or type id.
+---@param message wire.Message
+---@return string bytes
 function dissect.encode_bare(message)
-  local wire, keep = wire_at(0), {}
+  local wire, anchors = wire_at(0), {}
   lib.neap_wire_begin(wire)
-  fill(wire, message, keep)
-  lib.neap_wire_bare(wire, address(message.dest, keep), address(message.src, keep))
-  return form.written(wire), keep
+  fill(wire, message, anchors)
+  lib.neap_wire_bare(wire, address(message.dest, anchors), address(message.src, anchors))
+  return Field.written(wire), anchors
 end
 
--- What neap_packet_size says of a message, for the spec that holds it against the truth.
+--- Returns the encoded size that the C codec predicts for a message, so that tests can check it.
+---@param message wire.Message
+---@return integer bytes
 function dissect.size(message)
-  local wire, keep = wire_at(0), {}
+  local wire, anchors = wire_at(0), {}
   lib.neap_wire_begin(wire)
-  fill(wire, message, keep)
-  return lib.neap_wire_size(wire), keep
+  fill(wire, message, anchors)
+  return lib.neap_wire_size(wire), anchors
 end
 
--- ---- rows ----
+-- Declarations.
 
--- When a field is there: `when`, an earlier field, has one of `values` or one of these `bits`.
-local function condition(field, value, fields)
+---@class wire.FieldDeclaration
+---@field name string
+---@field type string
+---@field doc string
+---@field when? string for a conditional field, the earlier field that its presence depends on
+---@field values? integer[] the field is present if `when` equals one of these
+---@field bits? integer[] the field is present if `when` has one of these bits set
+
+-- Adds the presence condition, if any, to a field declaration. Bit 31 of the mask selects whether
+-- its other bits stand for flags or for values.
+local function add_condition(field, value, fields)
   if value.when < 0 then return field end
   local from = value.when_mask >= 2 ^ 31 and "bits" or "values"
   field.when, field[from] = fields[value.when + 1].name, {}
   for bit = 0, 30 do
-    if has(value.when_mask, 2 ^ bit) then
+    if has_bit(value.when_mask, 2 ^ bit) then
       table.insert(field[from], from == "bits" and 2 ^ bit or bit)
     end
   end
   return field
 end
 
-local function row_of(head)
-  local fields, value, words = {}, value_t(), nil
-  local memory = ffi.new("uint64_t[?]", math.floor(head.size / 8) + 1)
-  head.head = memory
-  for n = 1, head.fields do
-    lib.neap_wire_field(head, n - 1, value)
-    fields[n] = condition({ name = ffi.string(value.name), form = ffi.string(value.form),
+local function read_declaration(hdr)
+  local fields, value, type_names = {}, value_t(), nil
+  local memory = ffi.new("uint64_t[?]", math.floor(hdr.size / 8) + 1)
+  hdr.head = memory
+  for n = 1, hdr.fields do
+    lib.neap_wire_field(hdr, n - 1, value)
+    fields[n] = add_condition({ name = ffi.string(value.name), type = ffi.string(value.form),
       doc = ffi.string(value.doc) }, value, fields)
   end
-  for type = 0, WORDS_MAX do
-    local word = head.protocol > 0 and lib.neap_wire_word(head, type) or nil
-    if word ~= nil then
-      words = words or {}
-      words[type] = ffi.string(word)
+  for type = 0, HEADER_TYPE_MAX do
+    local type_name = hdr.protocol > 0 and lib.neap_wire_word(hdr, type) or nil
+    if type_name ~= nil then
+      type_names = type_names or {}
+      type_names[type] = ffi.string(type_name)
     end
   end
-  return { name = ffi.string(head.name), doc = ffi.string(head.doc), protocol = head.protocol,
-    class = head.class_, fields = fields, words = words }, memory
+  return { name = ffi.string(hdr.name), doc = ffi.string(hdr.doc), protocol = hdr.protocol,
+    class = hdr.class_, fields = fields, type_names = type_names }, memory
 end
 
-local function rows(step)
-  local all, head = {}, head_t()
-  while step(#all, head) == 1 do
-    local row = row_of(head)
-    all[#all + 1] = row
+local function list_declarations(step)
+  local result, hdr = {}, header_t()
+  while step(#result, hdr) == 1 do
+    local declaration = read_declaration(hdr)
+    result[#result + 1] = declaration
   end
-  return all
+  return result
 end
 
--- The fields of a table of neap.form; nil when there is no such table.
+--- Returns the declaration of a payload structure, such as "join_rsp".
+---@param name string
+---@return wire.FieldDeclaration[]? fields nil if no structure has this name
 function dissect.table_fields(name)
-  local head = head_t()
-  if lib.neap_wire_table(name, head) == 0 then return nil end
-  return row_of(head).fields
+  local hdr = header_t()
+  if lib.neap_wire_table(name, hdr) == 0 then return nil end
+  return read_declaration(hdr).fields
 end
 
--- Every known header: name, doc, protocol, class, fields (name, form, doc, when, in order), words
--- (of its types, by number).
-function dissect.headers() return rows(lib.neap_wire_known) end
+--- Returns the declarations of all built-in headers.
+---@return table[] headers each has `name`, `doc`, `protocol`, `class`, `fields` (a list of
+---  wire.FieldDeclaration) and optionally `type_names` (by number)
+function dissect.headers() return list_declarations(lib.neap_wire_known) end
 
--- The same of those that the built-in layers adopt.
-function dissect.adopted() return rows(lib.neap_wire_adopted) end
+--- Like headers(), but returns only the headers that the built-in layers declare for their use.
+---@return table[] headers
+function dissect.layer_headers() return list_declarations(lib.neap_wire_adopted) end
 
 return dissect

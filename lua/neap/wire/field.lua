@@ -1,21 +1,25 @@
--- form: fields of the wire as Lua values, and back.
+-- Conversion between wire fields and Lua values.
 --
--- C reads and writes each form and knows the rows of each table (csrc/bind/wire.h).  Here is
--- only what slices are made of: lists of addresses, views, digests.  Both ways stand side by side:
+-- The C codec (csrc/bind/wire.h) validates, reads and writes every field. It treats a compound
+-- field, such as a view or a digest, as an opaque slice of bytes. This module builds the contents
+-- of such slices, and slice.lua parses them.
 --
---     form.read("view_id_opt", bytes)   ->  { creator = "…", number = 5 }, bytes that were read
---     form.write("view_id_opt", value)  ->  bytes
+--     Field.read("view_id_opt", bytes)   -->  { creator = "...", number = 5 }, bytes consumed
+--     Field.write("view_id_opt", value)  -->  bytes
 --
--- A name is a form of schema/header.h or one of the tables record, view, merge_view, delta_view,
--- view_digest, join_rsp, exception.
+-- A type name is either a field type of csrc/schema/header.h or one of the structures that occur
+-- in payloads: record, view, merge_view, delta_view, view_digest, join_rsp and exception.
 --
--- Numbers are exact: beyond 2^53 they are 64-bit cdata.  Addresses are text, nil for none, and
--- "raw:" with hex for the kinds that only relays make.  Texts are UTF-8; Java's two deviations
--- (NUL, characters above U+FFFF) are turned.
+-- Integers of magnitude 2^53 or more are int64_t cdata. Strings are standard UTF-8. An address is
+-- a string, or nil for the null address; one that is neither a UUID nor an IP address is "raw:"
+-- followed by its encoding in hexadecimal.
+--
+-- FFI pointers do not keep Lua objects alive. Objects that C points to are therefore collected in
+-- an `anchors` list, and some functions return them as an extra result for the same reason.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
-local java = require "neap.wire.mutf8"
+local mutf8 = require "neap.wire.mutf8"
 local slice = require "neap.wire.slice"
 
 local lib = ffi.load(assert(package.searchpath("neap.core", package.cpath)))
@@ -24,66 +28,85 @@ if not pcall(ffi.typeof, "neap_wire_is_declared") then
   ffi.cdef(ffi.string(lib.neap_wire_declarations) .. "typedef int neap_wire_is_declared;")
 end
 
-local form = { lib = lib }
-local from_java, to_java = java.read, java.write
+local Field = { lib = lib }
+local from_java, to_java = mutf8.read, mutf8.write
 
 local IP = C.NEAP_ADDR_IP
 local EXACT = 2 ^ 53
 
 local value_t = ffi.typeof "struct neap_wire_value"
-local head_t = ffi.typeof "struct neap_wire_head"
+local header_t = ffi.typeof "struct neap_wire_head"
 local cursor_t = ffi.typeof "struct neap_wire_cursor"
 local byte_t = ffi.typeof "const uint8_t *"
 
-function form.wire()
+--- Creates a C codec context, which is freed by the garbage collector.
+---@return ffi.cdata* wire
+function Field.wire()
   return ffi.gc(lib.neap_wire_new(), lib.neap_wire_free)
 end
 
-local scratch = form.wire() -- what is written here is taken out at once
-form.scratch = scratch
+local scratch = Field.wire() -- Shared by all encoders, which copy their output before returning.
+Field.scratch = scratch
 
-function form.fault(number)
+--- Returns the name of a decoding error, such as "short" or "length".
+---@param number integer error code of the C codec
+---@return string
+function Field.fault(number)
   return ffi.string(lib.neap_wire_fault(number))
 end
 
-function form.hex(bytes)
+--- Converts bytes to hexadecimal.
+---@param bytes string
+---@return string
+function Field.hex(bytes)
   return (bytes:gsub(".", function(c) return ("%02x"):format(c:byte()) end))
 end
 
-function form.bytes(hex)
+--- Converts hexadecimal to bytes.
+---@param hex string
+---@return string
+function Field.bytes(hex)
   return (hex:gsub("%x%x", function(pair) return string.char(tonumber(pair, 16)) end))
 end
 
+--- Converts a signed 64-bit integer to a Lua number, unless that would lose precision.
+---@param int64 ffi.cdata*
+---@return number|ffi.cdata*
 local function exact(int64)
   local number = tonumber(int64)
   return number < EXACT and number > -EXACT and number or int64
 end
 
-form.exact = exact
+Field.exact = exact
 
 local ids = {}
 local function id_of(name)
   ids[name] = ids[name] or lib.neap_wire_form(name)
-  assert(ids[name] >= 0, name)
+  if ids[name] < 0 then error(("unknown field type '%s'"):format(name)) end
   return ids[name]
 end
 
-form.from_java, form.to_java = from_java, to_java
+Field.from_java, Field.to_java = from_java, to_java
 
--- ---- addresses ----
-
-function form.addr(value)
+--- Converts a decoded address to a string.
+---@param value ffi.cdata* struct neap_wire_value
+---@return string? address nil for the null address
+function Field.addr(value)
   if value.kind == C.NEAP_ADDR_NONE then return nil end
   if value.kind == C.NEAP_ADDR_UUID or value.kind == IP then return ffi.string(value.text) end
-  return ("raw:%02x%s"):format(value.kind, form.hex(ffi.string(value.at, value.len)))
+  return ("raw:%02x%s"):format(value.kind, Field.hex(ffi.string(value.at, value.len)))
 end
 
--- `keep` holds what the value points to.
-function form.put_addr(value, addr, keep)
+--- Stores an address in a C value.
+---@param value ffi.cdata* struct neap_wire_value
+---@param addr string?
+---@param anchors table receives the objects that `value` points to
+---@return ffi.cdata* value
+function Field.put_addr(value, addr, anchors)
   local raw = addr and addr:match "^raw:(%x+)$"
   if raw then
-    local bytes = form.bytes(raw)
-    keep[#keep + 1] = bytes
+    local bytes = Field.bytes(raw)
+    anchors[#anchors + 1] = bytes
     value.kind = bytes:byte()
     value.at = ffi.cast(byte_t, bytes) + 1
     value.len = #bytes - 1
@@ -94,229 +117,264 @@ function form.put_addr(value, addr, keep)
   return value
 end
 
--- ---- reading ----
+-- Decoding.
 
 local addresses = { addr = true, ip = true, ip_opt = true }
 local texts = { str = from_java, utf = from_java, ascii = tostring, bytes = tostring }
-local slices -- form: reads the content of a slice from a cursor
+local slices -- Parsers of compound fields, by type name. Mutually recursive with read_value.
 
-local function cursor_on(at, len)
+--- Creates a C cursor over a byte range, which the caller must keep alive.
+---@param at ffi.cdata* const uint8_t *
+---@param len integer
+---@return ffi.cdata* cursor
+local function new_cursor(at, len)
   local cursor = cursor_t()
   cursor.at, cursor["end"] = at, at + len
   return cursor
 end
 
-form.cursor = cursor_on
+Field.cursor = new_cursor
 
--- A value that C read, as Lua's.
-local function shown(name, value)
-  if addresses[name] then return form.addr(value) end
+-- Converts a value decoded by C to a Lua value.
+local function to_lua(name, value)
+  if addresses[name] then return Field.addr(value) end
   if name == "flag" then return value.number ~= 0 end
   if name == "seq2" then return { exact(value.number), exact(value.second) } end
   if not texts[name] and not slices[name] then return exact(value.number) end
   if value.at == nil then return nil end
   if texts[name] then return texts[name](ffi.string(value.at, value.len)) end
-  return slices[name](cursor_on(value.at, value.len))
+  return slices[name](new_cursor(value.at, value.len))
 end
 
--- The fields that are there, and their names in order.
-function form.fields(head)
+--- Converts the fields that are present in a decoded header or structure.
+---@param header ffi.cdata* its C descriptor
+---@return table<string, any> fields
+---@return string[] order the field names in wire order
+function Field.fields(header)
   local fields, order, value = {}, {}, value_t()
-  for n = 0, head.fields - 1 do
-    lib.neap_wire_field(head, n, value)
+  for n = 0, header.fields - 1 do
+    lib.neap_wire_field(header, n, value)
     if value.present ~= 0 then
       local name = ffi.string(value.name)
       order[#order + 1] = name
-      fields[name] = shown(ffi.string(value.form), value)
+      fields[name] = to_lua(ffi.string(value.form), value)
     end
   end
   return fields, order
 end
 
--- The second result is the struct: it lives as long as somebody holds it.
-local function table_head(name)
-  local head = head_t()
-  if lib.neap_wire_table(name, head) == 0 then return nil end
-  local memory = ffi.new("uint64_t[?]", math.floor(head.size / 8) + 1)
-  head.head = memory
-  return head, memory
+-- Allocates an empty payload structure. Returns its descriptor and its memory, which the caller
+-- must keep alive, or nil if no structure has this name.
+local function new_struct(name)
+  local header = header_t()
+  if lib.neap_wire_table(name, header) == 0 then return nil end
+  local memory = ffi.new("uint64_t[?]", math.floor(header.size / 8) + 1)
+  header.head = memory
+  return header, memory
 end
 
--- `as_table`: what is both a form and a table, as the table.
-local function take(cursor, name, as_table)
-  local head, memory = table_head(name)
-  if head and (as_table or not slices[name]) then
-    lib.neap_wire_table_read(cursor, head)
-    local fields = cursor.fault == 0 and form.fields(head) or nil
+-- Reads one value. Some names, such as "view", denote both a field type and a structure;
+-- `as_struct` selects the structure.
+local function read_value(cursor, name, as_struct)
+  local header, memory = new_struct(name)
+  if header and (as_struct or not slices[name]) then
+    lib.neap_wire_table_read(cursor, header)
+    local fields = cursor.fault == 0 and Field.fields(header) or nil
     return fields, memory
   end
   local value = value_t()
   lib.neap_wire_form_read(cursor, id_of(name), value)
-  if cursor.fault == 0 then return (shown(name, value)) end
+  if cursor.fault == 0 then return (to_lua(name, value)) end
 end
 
-slices = slice.readers(take, function(int64, more)
-  return exact(ffi.cast("int64_t", int64) + more)
+slices = slice.readers(read_value, function(int64, offset)
+  return exact(ffi.cast("int64_t", int64) + offset)
 end)
 
--- nil and the reason, or the value and how many bytes it took.
-function form.read(name, bytes)
+--- Decodes one value from the start of a string.
+---@param name string type name
+---@param bytes string
+---@return any value nil on failure, and also for a null value
+---@return integer|string result the number of bytes consumed, or the name of the error
+function Field.read(name, bytes)
   local at = ffi.cast(byte_t, bytes)
-  local cursor = cursor_on(at, #bytes)
-  local value = take(cursor, name)
-  if cursor.fault ~= 0 then return nil, form.fault(cursor.fault) end
+  local cursor = new_cursor(at, #bytes)
+  local value = read_value(cursor, name)
+  if cursor.fault ~= 0 then return nil, Field.fault(cursor.fault) end
   return value, tonumber(cursor.at - at)
 end
 
--- ---- writing ----
+-- Encoding.
 
-local builders = {} -- form: the content of a slice
+local builders = {} -- Encoders of the contents of compound fields, by type name.
 
+--- Returns a copy of a codec context's output. Raises an error if its buffer overflowed.
+---@param wire ffi.cdata*
+---@return string
 local function written(wire)
   local out = cursor_t()
   lib.neap_wire_out(wire, out)
-  assert(out.fault == 0, "too much to write")
+  assert(out.fault == 0, "cannot encode: the output exceeds the codec's buffer")
   return ffi.string(out.at, out["end"] - out.at)
 end
 
-form.written = written
+Field.written = written
 
-local function put(value, name, given, keep)
+local function to_c(value, name, input, anchors)
   local bytes
-  if addresses[name] then return form.put_addr(value, given, keep) end
+  if addresses[name] then return Field.put_addr(value, input, anchors) end
   if name == "flag" then
-    value.number = given and 1 or 0
+    value.number = input and 1 or 0
   elseif name == "seq2" then
-    value.number, value.second = given[1], given[2]
+    value.number, value.second = input[1], input[2]
   elseif texts[name] then
-    bytes = given and (texts[name] == from_java and to_java(given) or given)
+    bytes = input and (texts[name] == from_java and to_java(input) or input)
   elseif builders[name] then
-    bytes = given and builders[name](given)
+    bytes = input and builders[name](input)
   else
-    value.number = given or 0
+    value.number = input or 0
   end
   if bytes then
-    keep[#keep + 1] = bytes
+    anchors[#anchors + 1] = bytes
     value.at, value.len = ffi.cast(byte_t, bytes), #bytes
   end
   return value
 end
 
-local may_be_none = { addrs = true, addrs32 = true, view_id_opt = true, view_opt = true,
+local nullable = { addrs = true, addrs32 = true, view_id_opt = true, view_opt = true,
   digest_opt = true }
 
--- Fills the struct of `head` in `wire`.
-function form.fill(wire, head, fields)
-  local values, keep, value = {}, {}, value_t()
-  for n = 0, head.fields - 1 do -- first all values: building one uses the scratch wire
-    lib.neap_wire_field(head, n, value)
-    local given = fields[ffi.string(value.name)]
-    if given ~= nil then values[n] = put(value_t(), ffi.string(value.form), given, keep) end
+--- Sets the fields of a header or structure. Raises an error if one is invalid or missing.
+---@param wire ffi.cdata* codec context
+---@param header ffi.cdata* C descriptor of the header or structure
+---@param fields table<string, any>
+---@return table anchors must stay alive until the header has been encoded
+function Field.fill(wire, header, fields)
+  local values, anchors, value = {}, {}, value_t()
+  -- Convert all values first, because converting a compound value resets the scratch context.
+  for n = 0, header.fields - 1 do
+    lib.neap_wire_field(header, n, value)
+    local input = fields[ffi.string(value.name)]
+    if input ~= nil then values[n] = to_c(value_t(), ffi.string(value.form), input, anchors) end
   end
   if wire == scratch then lib.neap_wire_begin(wire) end
-  for n = 0, head.fields - 1 do
+  for n = 0, header.fields - 1 do
     if values[n] then
-      lib.neap_wire_field(head, n, value)
-      if lib.neap_wire_set(wire, head, n, values[n]) == 0 then
-        error(("%s cannot be this"):format(ffi.string(value.name)), 3)
+      lib.neap_wire_field(header, n, value)
+      if lib.neap_wire_set(wire, header, n, values[n]) == 0 then
+        error(("cannot encode field '%s': invalid value"):format(ffi.string(value.name)), 3)
       end
     end
   end
-  for n = 0, head.fields - 1 do
-    lib.neap_wire_field(head, n, value)
+  for n = 0, header.fields - 1 do
+    lib.neap_wire_field(header, n, value)
     local name = ffi.string(value.form)
-    if value.present ~= 0 and builders[name] and not may_be_none[name] and value.at == nil then
-      error(("%s is missing"):format(ffi.string(value.name)), 3)
+    if value.present ~= 0 and builders[name] and not nullable[name] and value.at == nil then
+      error(("cannot encode field '%s': a value is required"):format(ffi.string(value.name)), 3)
     end
   end
-  return keep
+  return anchors
 end
 
-local function write_table(name, fields)
-  local head, memory = table_head(name)
-  form.fill(scratch, head, fields)
-  lib.neap_wire_table_write(scratch, head)
+local function write_struct(name, fields)
+  local header, memory = new_struct(name)
+  Field.fill(scratch, header, fields)
+  lib.neap_wire_table_write(scratch, header)
   return written(scratch), memory
 end
 
--- What a slice in a header's struct holds: without the length or flag before it.
-function form.content_of(name, at, len)
+--- Decodes a string or compound field as it is stored in a header's C struct, that is, without the
+--- length or presence flag that precedes it on the wire. The bytes must be valid.
+---@param name string type name
+---@param at ffi.cdata* start of the slice
+---@param len integer
+---@return any value
+function Field.content_of(name, at, len)
   if texts[name] then return texts[name](ffi.string(at, len)) end
-  return slices[name](cursor_on(ffi.cast(byte_t, at), len))
+  return slices[name](new_cursor(ffi.cast(byte_t, at), len))
 end
 
-function form.content(name, given)
-  if texts[name] then return texts[name] == from_java and to_java(given) or given end
-  return builders[name](given)
+--- Encodes a string or compound field for a header's C struct. The inverse of content_of().
+---@param name string type name
+---@param input any
+---@return string
+function Field.content(name, input)
+  if texts[name] then return texts[name] == from_java and to_java(input) or input end
+  return builders[name](input)
 end
 
-function form.write(name, given)
-  if not builders[name] and table_head(name) then return (write_table(name, given)) end
-  local keep = {}
-  local value = put(value_t(), name, given, keep)
+--- Encodes one value. Raises an error if it is not valid for the type.
+---@param name string type name
+---@param input any
+---@return string bytes
+function Field.write(name, input)
+  if not builders[name] and new_struct(name) then return (write_struct(name, input)) end
+  local anchors = {}
+  local value = to_c(value_t(), name, input, anchors)
   lib.neap_wire_begin(scratch)
   if lib.neap_wire_form_write(scratch, id_of(name), value) == 0 then
-    error(("cannot be written as %s"):format(name), 2)
+    error(("cannot encode %s as a field of type %s"):format(tostring(input), name), 2)
   end
-  return written(scratch), keep
+  return written(scratch), anchors
 end
 
-local function write(name, given)
-  return (form.write(name, given))
+local function write(name, input)
+  return (Field.write(name, input))
 end
 
-local function joined(count_form, name, all)
-  local parts = { write(count_form, #all) }
-  for n, one in ipairs(all) do parts[n + 1] = write(name, one) end
+local function write_list(count_type, name, list)
+  local parts = { write(count_type, #list) }
+  for n, item in ipairs(list) do parts[n + 1] = write(name, item) end
   return table.concat(parts)
 end
 
-local function flat(all)
+local function seqno_pairs(list)
   local flattened = {}
-  for n, one in ipairs(all) do flattened[n] = { one.delivered, one.received } end
+  for n, item in ipairs(list) do flattened[n] = { item.delivered, item.received } end
   return flattened
 end
 
-function builders.addrs(all) return joined("i16", "addr", all) end
-function builders.addrs32(all) return joined("i32", "addr", all) end
-function builders.seq2s(all) return joined("i16", "seq2", flat(all)) end
+function builders.addrs(list) return write_list("i16", "addr", list) end
+function builders.addrs32(list) return write_list("i32", "addr", list) end
+function builders.seq2s(list) return write_list("i16", "seq2", seqno_pairs(list)) end
 
-function builders.digest(all)
+function builders.digest(list)
   local members = {}
-  for n, one in ipairs(all) do members[n] = one.member end
-  return builders.addrs(members) .. builders.seq2s(all):sub(3)
+  for n, item in ipairs(list) do members[n] = item.member end
+  return builders.addrs(members) .. builders.seq2s(list):sub(3)
 end
 
 function builders.view_id(id) return write("addr", id.creator) .. write("clong", id.number) end
-function builders.view(view) return (write_table("view", view)) end
-function builders.delta_view(view) return (write_table("delta_view", view)) end
+function builders.view(view) return (write_struct("view", view)) end
+function builders.delta_view(view) return (write_struct("delta_view", view)) end
 
 function builders.merge_view(view)
-  local places = {}
-  for n, member in ipairs(view.members) do places[member] = n - 1 end
-  local function placed(member) return places[member] or member end
+  local indexes = {}
+  for n, member in ipairs(view.members) do indexes[member] = n - 1 end
+  local function to_index(member) return indexes[member] or member end
   local parts = {}
   for n, part in ipairs(view.parts) do
-    parts[n] = { creator = placed(part.creator), number = part.number, members = {} }
-    for m, member in ipairs(part.members) do parts[n].members[m] = placed(member) end
+    parts[n] = { creator = to_index(part.creator), number = part.number, members = {} }
+    for m, member in ipairs(part.members) do parts[n].members[m] = to_index(member) end
   end
-  return (write_table("merge_view",
+  return (write_struct("merge_view",
     { creator = view.creator, number = view.number, members = view.members, parts = parts }))
 end
 
-local function write_place(member)
+-- A subgroup refers to a member by its index in the merged view, or by -1 and its address.
+local function write_member_ref(member)
   if type(member) == "number" then return write("i16", member) end
   return write("i16", -1) .. write("addr", member)
 end
 
 function builders.subviews(parts)
-  local all = { write("i16", #parts) }
+  local list = { write("i16", #parts) }
   for _, part in ipairs(parts) do
-    all[#all + 1] = write_place(part.creator) .. write("i64", part.number)
+    list[#list + 1] = write_member_ref(part.creator) .. write("i64", part.number)
       .. write("i16", #part.members)
-    for _, member in ipairs(part.members) do all[#all + 1] = write_place(member) end
+    for _, member in ipairs(part.members) do list[#list + 1] = write_member_ref(member) end
   end
-  return table.concat(all)
+  return table.concat(list)
 end
 
 function builders.view_opt(view)
@@ -324,21 +382,21 @@ function builders.view_opt(view)
   return "\0" .. builders.view(view)
 end
 
-function builders.seqnos(all)
+function builders.seqnos(list)
   local bytes = {}
-  for n = 1, math.ceil(all.bits / 64) * 8 do bytes[n] = 0 end
-  for _, seqno in ipairs(all) do
-    local bit = tonumber(seqno - ffi.cast("int64_t", all.first))
+  for n = 1, math.ceil(list.bits / 64) * 8 do bytes[n] = 0 end
+  for _, seqno in ipairs(list) do
+    local bit = tonumber(seqno - ffi.cast("int64_t", list.first))
     local at = math.floor(bit / 64) * 8 + 8 - math.floor(bit % 64 / 8)
     bytes[at] = bytes[at] + 2 ^ (bit % 8)
   end
   for n, byte in ipairs(bytes) do bytes[n] = string.char(byte) end
-  return write("i32", all.bits) .. write("i64", all.first) .. table.concat(bytes)
+  return write("i32", list.bits) .. write("i64", list.first) .. table.concat(bytes)
 end
 
-function builders.frames(all)
-  local parts = { write("i16", #all) }
-  for n, frame in ipairs(all) do
+function builders.frames(list)
+  local parts = { write("i16", #list) }
+  for n, frame in ipairs(list) do
     parts[n + 1] = write("str", frame.class) .. write("str", frame.method)
       .. write("str", frame.file) .. write("cint", frame.line)
   end
@@ -347,4 +405,4 @@ end
 
 builders.view_id_opt, builders.digest_opt = builders.view_id, builders.digest
 
-return form
+return Field

@@ -1,11 +1,11 @@
--- shown: what was decoded, in words: values, headers, bodies, flags, versions.
+-- Formatting of decoded packets as text.
 --
--- `names` gives members names: { [address] = "ann" }.  Plain Lua of any version: `neap decode` says
--- what the dissector for Wireshark, which holds this text, says.
+-- Several functions take `names`, a table that maps addresses to member names; it may be empty.
+-- The Wireshark dissector embeds this module, so it may not depend on LuaJIT.
 
 local C = require "neap.base.cdef"
 
-local shown = {}
+local format = {}
 
 local flag_names = { { C.NEAP_OOB, "OOB" }, { C.NEAP_DONT_BUNDLE, "DONT_BUNDLE" },
   { C.NEAP_NO_FC, "NO_FC" }, { C.NEAP_NO_RELIABILITY, "NO_RELIABILITY" },
@@ -13,20 +13,26 @@ local flag_names = { { C.NEAP_OOB, "OOB" }, { C.NEAP_DONT_BUNDLE, "DONT_BUNDLE" 
   { C.NEAP_RSVP, "RSVP" }, { C.NEAP_RSVP_NB, "RSVP_NB" }, { C.NEAP_SKIP_BARRIER, "SKIP_BARRIER" },
   { C.NEAP_SERIALIZED, "SERIALIZED" } }
 
-function shown.flags(flags)
+--- Formats message flags.
+---@param flags integer
+---@return string text such as " OOB|NO_FC", with a leading space; "" if no flag is set
+function format.flags(flags)
   local names = {}
-  for _, row in ipairs(flag_names) do
-    if math.floor(flags / row[1]) % 2 == 1 then names[#names + 1] = row[2] end
+  for _, flag in ipairs(flag_names) do
+    if math.floor(flags / flag[1]) % 2 == 1 then names[#names + 1] = flag[2] end
   end
   return #names > 0 and " " .. table.concat(names, "|") or ""
 end
 
-function shown.version(version)
+--- Formats a JGroups version, packed as 5 bits major, 5 bits minor and 6 bits micro.
+---@param version integer
+---@return string
+function format.version(version)
   return ("%d.%d.%d"):format(math.floor(version / 2048), math.floor(version / 64) % 32,
     version % 64)
 end
 
-local value_text -- below: values within values
+local value_text -- Mutually recursive with list_text and table_text.
 
 local function list_text(names, list)
   local parts = {}
@@ -34,15 +40,19 @@ local function list_text(names, list)
   return "[" .. table.concat(parts, " ") .. "]"
 end
 
+--- Formats a number or 64-bit integer, without LuaJIT's "LL" suffix.
+---@param number any
+---@return string
 local function number_text(number)
   return (tostring(number):gsub("LL$", ""))
 end
 
-local shown_keys = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",
+local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",
   "member", "name", "place", "delivered", "received", "members", "parts", "left", "joined",
   "wanted", "view", "merge_view", "delta_view", "digest", "pairs", "failure", "first", "value" }
 
--- Views and digests in the short form that people use, all else by key.
+-- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", and any other
+-- table as key=value pairs.
 local function table_text(names, value)
   if value.creator and value.number and not value.old_creator then
     local id = ("%s|%s"):format(value_text(names, value.creator), number_text(value.number))
@@ -51,11 +61,11 @@ local function table_text(names, value)
     return id .. list_text(names, value.members) .. parts
   end
   if value.delivered then
-    local who = value.member and value_text(names, value.member) .. ":" or ""
-    return ("%s%s/%s"):format(who, number_text(value.delivered), number_text(value.received))
+    local prefix = value.member and value_text(names, value.member) .. ":" or ""
+    return ("%s%s/%s"):format(prefix, number_text(value.delivered), number_text(value.received))
   end
   local parts = {}
-  for _, key in ipairs(shown_keys) do
+  for _, key in ipairs(KEY_ORDER) do
     if value[key] ~= nil then
       parts[#parts + 1] = ("%s=%s"):format(key, value_text(names, value[key]))
     end
@@ -64,6 +74,10 @@ local function table_text(names, value)
   return table.concat(parts, " ")
 end
 
+--- Formats the value of a field or payload.
+---@param names table<string, string>
+---@param value any
+---@return string
 function value_text(names, value)
   if type(value) == "table" then return table_text(names, value) end
   if type(value) == "string" then
@@ -72,13 +86,17 @@ function value_text(names, value)
   return number_text(value)
 end
 
-function shown.header(names, header)
+--- Formats a header, for example as "nakack msg seqno=5".
+---@param names table<string, string>
+---@param header wire.Header
+---@return string
+function format.header(names, header)
   local parts = { header.name }
   for _, name in ipairs(header.order) do
     local value = header.fields[name]
     local text = value_text(names, value)
-    if name == "type" and header.word then
-      parts[#parts + 1] = header.word
+    if name == "type" and header.type_name then
+      parts[#parts + 1] = header.type_name
     elseif value ~= nil then
       parts[#parts + 1] = ("%s=%s"):format(name, text)
     end
@@ -86,7 +104,11 @@ function shown.header(names, header)
   return table.concat(parts, " ")
 end
 
-function shown.body(names, message)
+--- Formats a message's decoded payload or, if it is opaque, its length and first 32 bytes.
+---@param names table<string, string>
+---@param message wire.Message
+---@return string
+function format.body(names, message)
   if message.payload_fault then
     return ("%s, %s: %s"):format(message.type, message.payload_kind or "", message.payload_fault)
   end
@@ -102,6 +124,18 @@ function shown.body(names, message)
   return ("%s %d%s"):format(message.type, #message.body, #message.body > 0 and " " .. text or "")
 end
 
-shown.value, shown.number = value_text, number_text
+--- Formats a message on one line: source, destination, flags, headers and body.
+---@param names table<string, string>
+---@param message wire.Message
+---@return string
+function format.message(names, message)
+  local headers = {}
+  for n, header in ipairs(message.headers) do headers[n] = format.header(names, header) end
+  return ("%s -> %s%s  %s | %s"):format(message.src and value_text(names, message.src) or "?",
+    message.dest and value_text(names, message.dest) or "all", format.flags(message.flags),
+    table.concat(headers, " | "), format.body(names, message))
+end
 
-return shown
+format.value, format.number = value_text, number_text
+
+return format

@@ -1,15 +1,10 @@
--- inet: from frames to datagrams and streams.
+-- Reassembly of UDP datagrams and TCP streams from captured frames.
 --
--- Ethernet (also tagged), Linux cooked, raw and loopback frames; IPv4 and IPv6, fragments put
--- together; UDP, and TCP in the order of its bytes.
+-- Supports Ethernet (with VLAN tags), Linux cooked, raw IP and BSD loopback frames, and fragmented
+-- IPv4 (RFC 791) and IPv6 (RFC 8200). Checksums are not verified.
 --
---     inet.new { udp = f(flow, bytes, frame), tcp = f(flow, bytes, frame, fresh),
---                lost = f(flow, count) }
---     it:frame(frame)    it:finish()
---
--- A flow is one direction: from, to (text, with port), key.  `tcp` gets the bytes as they become
--- complete; `fresh` says that they do not follow what came before: the stream begins, or some were
--- never seen.  Every table is bounded: the oldest fragments and the largest gaps are given up.
+-- Buffering is limited. Beyond FRAGMENTS_MAX incomplete datagrams, the oldest is discarded. Beyond
+-- PENDING_MAX out-of-order bytes in a TCP stream, its first gap is skipped.
 
 local inet = {}
 inet.__index = inet
@@ -25,20 +20,21 @@ local function u32(text, at)
   return u16(text, at) * 65536 + u16(text, at + 2)
 end
 
--- Where the IP packet begins, by the type of the link; nil for anything else.
+-- By link-layer type, a function that returns the position of the IP packet in a frame, or nil if
+-- the frame carries another protocol.
 local links = {
-  [0] = function() return 5 end,
-  [1] = function(bytes)
+  [0] = function() return 5 end, -- LINKTYPE_NULL
+  [1] = function(bytes) -- LINKTYPE_ETHERNET
     local at = 13
     while u16(bytes, at) == 0x8100 or u16(bytes, at) == 0x88a8 do at = at + 4 end
     local kind = u16(bytes, at)
     return (kind == 0x0800 or kind == 0x86dd) and at + 2 or nil
   end,
-  [113] = function(bytes)
+  [113] = function(bytes) -- LINKTYPE_LINUX_SLL
     local kind = u16(bytes, 15)
     return (kind == 0x0800 or kind == 0x86dd) and 17 or nil
   end,
-  [276] = function(bytes)
+  [276] = function(bytes) -- LINKTYPE_LINUX_SLL2
     local kind = u16(bytes, 1)
     return (kind == 0x0800 or kind == 0x86dd) and 21 or nil
   end,
@@ -49,7 +45,7 @@ local function ip4_text(bytes, at)
   return ("%d.%d.%d.%d"):format(bytes:byte(at, at + 3))
 end
 
--- Full groups, the longest run of zeros left out.
+-- Formats an IPv6 address in brackets, abbreviating the longest run of zero groups (RFC 5952).
 local function ip6_text(bytes, at)
   local groups = {}
   for n = 1, 8 do groups[n] = ("%x"):format(u16(bytes, at + 2 * n - 2)) end
@@ -66,32 +62,40 @@ local function ip6_text(bytes, at)
   return "[" .. text .. "]"
 end
 
-function inet.new(told)
-  return setmetatable({ told = told, fragments = {}, order = {}, streams = {} }, inet)
+--- Creates a reassembler. Each callback receives a flow, which describes one direction of traffic
+--- with the fields `from` and `to` ("address:port"). For TCP it is the same table in every call,
+--- and also has `key` (both addresses) and `from_start` (whether the SYN was captured).
+---
+---     udp(flow, bytes, frame, truncated)   a datagram
+---     tcp(flow, bytes, frame, after_gap)   the next bytes; after_gap is also true at the start
+---     lost(flow, count)                    this many bytes of the stream are missing
+---@param callbacks { udp: function, tcp: function, lost: function }
+---@return table reassembler
+function inet.new(callbacks)
+  return setmetatable({ callbacks = callbacks, fragments = {}, order = {}, streams = {} }, inet)
 end
 
--- ---- TCP ----
-
+-- Returns the signed distance between two TCP sequence numbers, allowing for wraparound.
 local function distance(from, to)
   local d = (to - from) % 2 ^ 32
   return d >= 2 ^ 31 and d - 2 ^ 32 or d
 end
 
--- Hands on what follows without a gap.
+-- Delivers buffered segments until the next gap, trimming bytes that were already delivered.
 local function advance(self, stream, frame)
   local moved = true
   while moved do
     moved = false
-    for n, piece in ipairs(stream.pending) do
-      local ahead = distance(stream.next, piece.seq)
+    for n, segment in ipairs(stream.pending) do
+      local ahead = distance(stream.next, segment.seq)
       if ahead <= 0 then
         table.remove(stream.pending, n)
-        stream.pending_bytes = stream.pending_bytes - #piece.bytes
-        local bytes = piece.bytes:sub(1 - ahead)
+        stream.pending_bytes = stream.pending_bytes - #segment.bytes
+        local bytes = segment.bytes:sub(1 - ahead)
         if #bytes > 0 then
           stream.next = (stream.next + #bytes) % 2 ^ 32
-          self.told.tcp(stream, bytes, frame, stream.fresh)
-          stream.fresh = false
+          self.callbacks.tcp(stream, bytes, frame, stream.after_gap)
+          stream.after_gap = false
         end
         moved = true
         break
@@ -100,16 +104,16 @@ local function advance(self, stream, frame)
   end
 end
 
--- Gives up what lies before the first piece that waits.
+-- Reports the first gap as lost and resumes at the buffered segment after it.
 local function skip_gap(self, stream, frame)
-  local least
-  for _, piece in ipairs(stream.pending) do
-    local ahead = distance(stream.next, piece.seq)
-    if not least or ahead < least then least = ahead end
+  local gap
+  for _, segment in ipairs(stream.pending) do
+    local ahead = distance(stream.next, segment.seq)
+    if not gap or ahead < gap then gap = ahead end
   end
-  if not least then return end
-  self.told.lost(stream, least)
-  stream.next, stream.fresh = (stream.next + least) % 2 ^ 32, true
+  if not gap then return end
+  self.callbacks.lost(stream, gap)
+  stream.next, stream.after_gap = (stream.next + gap) % 2 ^ 32, true
   advance(self, stream, frame)
 end
 
@@ -123,7 +127,7 @@ local function tcp(self, from, to, bytes, frame)
   local stream = self.streams[key]
   if syn or not stream then
     stream = { from = from, to = to, key = key, pending = {}, pending_bytes = 0,
-      next = (seq + (syn and 1 or 0)) % 2 ^ 32, fresh = true, from_start = syn }
+      next = (seq + (syn and 1 or 0)) % 2 ^ 32, after_gap = true, from_start = syn }
     self.streams[key] = stream
     self.streams[#self.streams + 1] = stream
   end
@@ -140,8 +144,9 @@ local function udp(self, from, to, bytes, frame)
   local flow = { from = ("%s:%d"):format(from, u16(bytes, 1)),
     to = ("%s:%d"):format(to, u16(bytes, 3)) }
   local len = u16(bytes, 5)
-  local last = len >= 8 and math.min(len, #bytes) or #bytes -- 0: offloaded by the kernel
-  self.told.udp(flow, bytes:sub(9, last), frame, last < len)
+  -- With segmentation offload, the captured length field can be 0.
+  local last = len >= 8 and math.min(len, #bytes) or #bytes
+  self.callbacks.udp(flow, bytes:sub(9, last), frame, last < len)
 end
 
 local function transport(self, protocol, from, to, bytes, frame)
@@ -149,9 +154,8 @@ local function transport(self, protocol, from, to, bytes, frame)
   if protocol == 6 then tcp(self, from, to, bytes, frame) end
 end
 
--- ---- fragments ----
-
-local function whole(parts)
+-- Joins IP fragments, which may overlap. Returns nil if one is still missing.
+local function reassemble(parts)
   table.sort(parts, function(a, b) return a.at < b.at end)
   local bytes, at = {}, 0
   for _, part in ipairs(parts) do
@@ -162,7 +166,8 @@ local function whole(parts)
   end
 end
 
-local function fragment(self, key, part)
+-- Stores a fragment. Returns the datagram if it is now complete.
+local function add_fragment(self, key, part)
   local parts = self.fragments[key]
   if not parts then
     parts = {}
@@ -171,7 +176,7 @@ local function fragment(self, key, part)
     if #self.order > FRAGMENTS_MAX then self.fragments[table.remove(self.order, 1)] = nil end
   end
   parts[#parts + 1] = part
-  local bytes = whole(parts)
+  local bytes = reassemble(parts)
   if not bytes then return nil end
   self.fragments[key] = nil
   for n, other in ipairs(self.order) do
@@ -180,24 +185,24 @@ local function fragment(self, key, part)
   return bytes
 end
 
--- ---- IP ----
-
 local function ip4(self, bytes, frame)
-  local head, total = bytes:byte(1) % 16 * 4, u16(bytes, 3)
-  if #bytes < 20 or head < 20 then return end
+  local header_len, total = bytes:byte(1) % 16 * 4, u16(bytes, 3)
+  if #bytes < 20 or header_len < 20 then return end
   local from, to, protocol = ip4_text(bytes, 13), ip4_text(bytes, 17), bytes:byte(10)
-  local data = bytes:sub(head + 1, total >= head and total or #bytes) -- 0: offloaded
-  local word = u16(bytes, 7)
-  local offset, more = word % 8192 * 8, math.floor(word / 8192) % 2 == 1
+  -- With segmentation offload, the captured total length can be 0.
+  local data = bytes:sub(header_len + 1, total >= header_len and total or #bytes)
+  local packed = u16(bytes, 7)
+  local offset, more = packed % 8192 * 8, math.floor(packed / 8192) % 2 == 1
   if more or offset > 0 then
     local key = ("%s %s %d %d"):format(from, to, protocol, u16(bytes, 5))
-    data = fragment(self, key, { at = offset, bytes = data, last = not more })
+    data = add_fragment(self, key, { at = offset, bytes = data, last = not more })
     if not data then return end
   end
   transport(self, protocol, from, to, data, frame)
 end
 
-local skipped = { [0] = true, [43] = true, [60] = true } -- headers that only have a length
+-- IPv6 extension headers to skip: hop-by-hop options, routing and destination options.
+local skipped = { [0] = true, [43] = true, [60] = true }
 
 local function ip6(self, bytes, frame)
   if #bytes < 40 then return end
@@ -208,17 +213,19 @@ local function ip6(self, bytes, frame)
     local size = (data:byte(2) + 1) * 8
     protocol, data = data:byte(1), data:sub(size + 1)
   end
-  if protocol == 44 and #data >= 8 then
-    local word = u16(data, 3)
+  if protocol == 44 and #data >= 8 then -- Fragment header.
+    local packed = u16(data, 3)
     local key = ("%s %s %d"):format(from, to, u32(data, 5))
     protocol = data:byte(1)
-    data = fragment(self, key,
-      { at = math.floor(word / 8) * 8, bytes = data:sub(9), last = word % 2 == 0 })
+    data = add_fragment(self, key,
+      { at = math.floor(packed / 8) * 8, bytes = data:sub(9), last = packed % 2 == 0 })
     if not data then return end
   end
   transport(self, protocol, from, to, data, frame)
 end
 
+--- Processes the next frame. Frames that are not UDP or TCP over IP are ignored.
+---@param frame wire.Frame
 function inet:frame(frame)
   local start = links[frame.link] and links[frame.link](frame.bytes)
   local bytes = start and frame.bytes:sub(start) or ""
@@ -227,7 +234,7 @@ function inet:frame(frame)
   if version == 6 then ip6(self, bytes, frame) end
 end
 
--- What waits behind a gap comes now, as it is.
+--- Ends the capture: skips all gaps and delivers the buffered TCP data, with a nil frame.
 function inet:finish()
   for _, stream in ipairs(self.streams) do
     while #stream.pending > 0 do skip_gap(self, stream, nil) end

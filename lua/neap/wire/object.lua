@@ -1,15 +1,21 @@
--- object: values behind a type byte, as Lua values and back (wire/object.h).
+-- Java values in the JGroups encoding, where a type byte precedes the value. The codec itself is
+-- in csrc/wire/object.h.
 --
---     { code = 12, kind = "int", value = 5 }
---
--- `code` is the type byte; it says what `kind` says, and if the value was boxed.  An object has
--- its class id in `class` and its content, in bytes, in `value`; a string says if it is `ascii`.
+-- JGroups has two dialects. "buffer" is used when the value fills a whole payload: it compresses
+-- integers and omits the length of a byte array. "stream" is used inside other data.
+
+---@class wire.Object
+---@field code integer the type byte, which also distinguishes boxed from primitive values
+---@field kind string "null", "bool", "int", "string", "object" and so on
+---@field value any for the kind "object", its encoded contents
+---@field class? integer class id, for the kind "object"
+---@field ascii? boolean for the kind "string": whether it is encoded with one byte per character
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 
-local lib = form.lib
+local lib = Field.lib
 local value_t = ffi.typeof "struct neap_wire_value"
 local byte_t = ffi.typeof "const uint8_t *"
 
@@ -27,29 +33,33 @@ local function kind_of(code)
   return kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
 end
 
--- nil and the reason, or the value and how many bytes it took.  Dialect: "buffer" or "stream".
+--- Decodes one value from the start of a string.
+---@param bytes string
+---@param dialect "buffer"|"stream"
+---@return wire.Object? value
+---@return integer|string result the number of bytes consumed, or the name of the error
 function object.read(bytes, dialect)
   local at = ffi.cast(byte_t, bytes)
-  local cursor, value = form.cursor(at, #bytes), value_t()
+  local cursor, value = Field.cursor(at, #bytes), value_t()
   local code, real = ffi.new "int32_t[1]", ffi.new "double[1]"
   lib.neap_wire_object_read(cursor, dialects[dialect], code, value, real)
-  if cursor.fault ~= 0 then return nil, form.fault(cursor.fault) end
-  local read = { code = code[0], kind = kind_of(code[0]) }
-  if read.kind == "bool" then
-    read.value = value.number ~= 0
-  elseif read.kind == "double" or read.kind == "float" then
-    read.value = real[0]
-  elseif read.kind == "string" then
-    read.ascii = value.second ~= 0
-    read.value = ffi.string(value.at, value.len)
-    if not read.ascii then read.value = form.from_java(read.value) end
-  elseif read.kind == "bytes" or read.kind == "object" then
-    read.class = read.kind == "object" and value.kind or nil
-    read.value = value.at ~= nil and ffi.string(value.at, value.len) or ""
-  elseif read.kind ~= "null" then
-    read.value = form.exact(value.number)
+  if cursor.fault ~= 0 then return nil, Field.fault(cursor.fault) end
+  local result = { code = code[0], kind = kind_of(code[0]) }
+  if result.kind == "bool" then
+    result.value = value.number ~= 0
+  elseif result.kind == "double" or result.kind == "float" then
+    result.value = real[0]
+  elseif result.kind == "string" then
+    result.ascii = value.second ~= 0
+    result.value = ffi.string(value.at, value.len)
+    if not result.ascii then result.value = Field.from_java(result.value) end
+  elseif result.kind == "bytes" or result.kind == "object" then
+    result.class = result.kind == "object" and value.kind or nil
+    result.value = value.at ~= nil and ffi.string(value.at, value.len) or ""
+  elseif result.kind ~= "null" then
+    result.value = Field.exact(value.number)
   end
-  return read, tonumber(cursor.at - at)
+  return result, tonumber(cursor.at - at)
 end
 
 local function bits_of(kind, real)
@@ -57,22 +67,26 @@ local function bits_of(kind, real)
   return ffi.cast("int64_t *", ffi.new("double[1]", real))[0]
 end
 
-function object.write(given, dialect)
+--- Encodes a value.
+---@param input wire.Object
+---@param dialect "buffer"|"stream"
+---@return string bytes
+function object.write(input, dialect)
   local value, bytes = value_t(), nil
-  if given.kind == "double" or given.kind == "float" then
-    value.number = bits_of(given.kind, given.value)
-  elseif type(given.value) == "boolean" then
-    value.number = given.value and 1 or 0
-  elseif type(given.value) == "string" then
-    bytes = given.kind == "string" and not given.ascii and form.to_java(given.value) or given.value
+  if input.kind == "double" or input.kind == "float" then
+    value.number = bits_of(input.kind, input.value)
+  elseif type(input.value) == "boolean" then
+    value.number = input.value and 1 or 0
+  elseif type(input.value) == "string" then
+    bytes = input.kind == "string" and not input.ascii and Field.to_java(input.value) or input.value
     value.at, value.len = ffi.cast(byte_t, bytes), #bytes
-    value.second, value.kind = given.ascii and 1 or 0, given.class or 0
-  elseif given.value ~= nil then
-    value.number = given.value
+    value.second, value.kind = input.ascii and 1 or 0, input.class or 0
+  elseif input.value ~= nil then
+    value.number = input.value
   end
-  lib.neap_wire_begin(form.scratch)
-  lib.neap_wire_object_write(form.scratch, dialects[dialect], given.code, value)
-  return form.written(form.scratch), bytes
+  lib.neap_wire_begin(Field.scratch)
+  lib.neap_wire_object_write(Field.scratch, dialects[dialect], input.code, value)
+  return Field.written(Field.scratch), bytes
 end
 
 return object

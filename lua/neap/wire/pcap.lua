@@ -1,14 +1,18 @@
--- pcap: the frames of a capture file, classic (both byte orders, micro- and nanoseconds) or pcapng.
+-- Reader for capture files in the pcap and pcapng formats, in either byte order.
 --
---     for frame in pcap.frames(text) do … end       nil and the reason when it is neither
---
---     frame     number (from 1, as other tools count), time (seconds), link (type), bytes,
---               cut (the capture kept less than there was)
+-- Sources: the IETF drafts draft-ietf-opsawg-pcap and draft-ietf-opsawg-pcapng.
+
+---@class wire.Frame
+---@field number integer counted from 1, as in Wireshark
+---@field time number seconds
+---@field link integer link-layer type (LINKTYPE_*)
+---@field bytes string
+---@field cut boolean whether the frame was truncated when it was captured
 
 local pcap = {}
 
-local SECTION, INTERFACE, SIMPLE, ENHANCED = 0x0a0d0d0a, 1, 3, 6
-local RESOLUTION = 9 -- option: of an interface's clock
+local SECTION, INTERFACE, SIMPLE, ENHANCED = 0x0a0d0d0a, 1, 3, 6 -- pcapng block types.
+local RESOLUTION = 9 -- The pcapng option if_tsresol.
 
 local function number(text, at, width, little)
   local value = 0
@@ -18,27 +22,29 @@ local function number(text, at, width, little)
   return value
 end
 
-local magics = { -- first four bytes: little, parts of a second
+-- The magic number of a pcap file determines { is little-endian, timestamp ticks per second }.
+local magics = {
   ["\161\178\195\212"] = { false, 1e6 },
   ["\212\195\178\161"] = { true, 1e6 },
   ["\161\178\060\077"] = { false, 1e9 },
   ["\077\060\178\161"] = { true, 1e9 },
 }
 
-local function classic(text, little, parts)
+local function pcap_frames(text, little, hz)
   local link = number(text, 21, 4, little) % 0x10000000
   local at, count = 25, 0
   return function()
     if at + 16 > #text + 1 then return nil end
-    local caught, whole = number(text, at + 8, 4, little), number(text, at + 12, 4, little)
-    local bytes = text:sub(at + 16, at + 15 + caught)
-    local time = number(text, at, 4, little) + number(text, at + 4, 4, little) / parts
-    at, count = at + 16 + caught, count + 1
-    return { number = count, time = time, link = link, bytes = bytes, cut = #bytes < whole }
+    local captured, original = number(text, at + 8, 4, little), number(text, at + 12, 4, little)
+    local bytes = text:sub(at + 16, at + 15 + captured)
+    local time = number(text, at, 4, little) + number(text, at + 4, 4, little) / hz
+    at, count = at + 16 + captured, count + 1
+    return { number = count, time = time, link = link, bytes = bytes, cut = #bytes < original }
   end
 end
 
--- Parts of a second: the option says 10^n, or 2^n with the top bit set; else microseconds.
+-- Returns an interface's timestamp ticks per second. The option's value n means 10^n, or 2^n if
+-- its top bit is set. The default is microseconds.
 local function resolution(text, at, last, little)
   while at + 4 <= last do
     local code, len = number(text, at, 2, little), number(text, at + 2, 2, little)
@@ -52,33 +58,33 @@ local function resolution(text, at, last, little)
   return 1e6
 end
 
-local function next_generation(text)
+local function pcapng_frames(text)
   local at, count, little, interfaces = 1, 0, false, {}
 
-  local function frame(interface, time, bytes, whole)
+  local function frame(interface, time, bytes, original)
     count = count + 1
     return { number = count, time = time, link = interface.link, bytes = bytes,
-      cut = #bytes < whole }
+      cut = #bytes < original }
   end
 
   local blocks = {
     [INTERFACE] = function(first, last)
       interfaces[#interfaces + 1] = { link = number(text, first, 2, little),
-        parts = resolution(text, first + 8, last, little) }
+        hz = resolution(text, first + 8, last, little) }
     end,
     [ENHANCED] = function(first)
       local interface = interfaces[number(text, first, 4, little) + 1]
       if not interface then return nil end
       local ticks = number(text, first + 4, 4, little) * 2 ^ 32
         + number(text, first + 8, 4, little)
-      local caught = number(text, first + 12, 4, little)
-      return frame(interface, ticks / interface.parts, text:sub(first + 20, first + 19 + caught),
+      local captured = number(text, first + 12, 4, little)
+      return frame(interface, ticks / interface.hz, text:sub(first + 20, first + 19 + captured),
         number(text, first + 16, 4, little))
     end,
     [SIMPLE] = function(first, last)
-      local whole = number(text, first, 4, little)
-      local bytes = text:sub(first + 4, math.min(last, first + 3 + whole))
-      return interfaces[1] and frame(interfaces[1], 0, bytes, whole)
+      local original = number(text, first, 4, little)
+      local bytes = text:sub(first + 4, math.min(last, first + 3 + original))
+      return interfaces[1] and frame(interfaces[1], 0, bytes, original)
     end,
   }
 
@@ -92,17 +98,21 @@ local function next_generation(text)
       if len < 12 or at + len > #text + 1 then return nil end
       local first, last = at + 8, at + len - 5
       at = at + len
-      local least = kind == ENHANCED and 20 or kind == INTERFACE and 8 or 4
-      local found = blocks[kind] and last - first + 1 >= least and blocks[kind](first, last)
+      local min_len = kind == ENHANCED and 20 or kind == INTERFACE and 8 or 4
+      local found = blocks[kind] and last - first + 1 >= min_len and blocks[kind](first, last)
       if found then return found end
     end
   end
 end
 
+--- Returns an iterator over the frames of a capture. A truncated file ends the iteration early.
+---@param text string contents of the file
+---@return (fun(): wire.Frame?)? iterator
+---@return string? error if the format is not recognized
 function pcap.frames(text)
   local magic = magics[text:sub(1, 4)]
-  if magic and #text >= 24 then return classic(text, magic[1], magic[2]) end
-  if text:sub(1, 4) == "\10\13\13\10" and #text >= 28 then return next_generation(text) end
+  if magic and #text >= 24 then return pcap_frames(text, magic[1], magic[2]) end
+  if text:sub(1, 4) == "\10\13\13\10" and #text >= 28 then return pcapng_frames(text) end
   return nil, "not a capture file (pcap or pcapng)"
 end
 

@@ -1,111 +1,113 @@
--- slice: what fields of several parts are made of: lists of addresses, views, digests.
+-- Parsers for compound fields: address lists, views, digests, seqno bitmaps and stack traces.
 --
--- Reads through the reader that it is given, so that neap.form (where C reads the parts) and the
--- dissector for Wireshark (plain Lua of any version) say the same.
---
---     slice.readers(take, add)    a function of (cursor) by the name of each such form
---
---     take(cursor, form)          the next value; take(cursor, name, true): of the table of a name
---     add(number, more)           exact, also beyond 2^53
---
--- The bytes were checked before: a reader here never meets a fault.
+-- The caller supplies the function that reads primitive fields. This lets the C-based decoder
+-- (field.lua) and the Wireshark dissector share this module, which must therefore run on any
+-- version of Lua. The caller has already validated the bytes, so the parsers cannot fail.
 
 local slice = {}
 
 local slices = {}
 
-local function list(r, cursor, count, name)
-  local all = {}
-  for n = 1, count do all[n] = r.take(cursor, name) end
-  return all
+local function read_list(r, cursor, count, name)
+  local list = {}
+  for n = 1, count do list[n] = r.read(cursor, name) end
+  return list
 end
 
-local function spread(all)
-  for n, pair in ipairs(all) do all[n] = { delivered = pair[1], received = pair[2] } end
-  return all
+local function to_digest_entries(list)
+  for n, pair in ipairs(list) do list[n] = { delivered = pair[1], received = pair[2] } end
+  return list
 end
 
-function slices.addrs(r, cursor) return list(r, cursor, r.take(cursor, "i16"), "addr") end
-function slices.addrs32(r, cursor) return list(r, cursor, r.take(cursor, "i32"), "addr") end
-function slices.seq2s(r, cursor) return spread(list(r, cursor, r.take(cursor, "i16"), "seq2")) end
+function slices.addrs(r, cursor) return read_list(r, cursor, r.read(cursor, "i16"), "addr") end
+function slices.addrs32(r, cursor) return read_list(r, cursor, r.read(cursor, "i32"), "addr") end
+
+function slices.seq2s(r, cursor)
+  return to_digest_entries(read_list(r, cursor, r.read(cursor, "i16"), "seq2"))
+end
 
 function slices.digest(r, cursor)
   local members = slices.addrs(r, cursor)
-  local all = spread(list(r, cursor, #members, "seq2"))
-  for n, member in ipairs(members) do all[n].member = member end
-  return all
+  local list = to_digest_entries(read_list(r, cursor, #members, "seq2"))
+  for n, member in ipairs(members) do list[n].member = member end
+  return list
 end
 
 function slices.view_id(r, cursor)
-  return { creator = r.take(cursor, "addr"), number = r.take(cursor, "clong") }
+  return { creator = r.read(cursor, "addr"), number = r.read(cursor, "clong") }
 end
 
--- A view's slice is a table of its own name.
-function slices.view(r, cursor) return (r.take(cursor, "view", true)) end
-function slices.delta_view(r, cursor) return (r.take(cursor, "delta_view", true)) end
+-- A view field contains the payload structure of the same name.
+function slices.view(r, cursor) return (r.read(cursor, "view", true)) end
+function slices.delta_view(r, cursor) return (r.read(cursor, "delta_view", true)) end
 
--- Places become members, where they are in the list.
+-- Subgroups refer to members by their index in the merged view. Resolves valid indexes to
+-- addresses.
 function slices.merge_view(r, cursor)
-  local view = r.take(cursor, "merge_view", true)
-  local function member(place)
-    return type(place) == "number" and view.members[place + 1] or place
+  local view = r.read(cursor, "merge_view", true)
+  local function member(ref)
+    return type(ref) == "number" and view.members[ref + 1] or ref
   end
   for _, part in ipairs(view.parts) do
     part.creator = member(part.creator)
-    for n, place in ipairs(part.members) do part.members[n] = member(place) end
+    for n, ref in ipairs(part.members) do part.members[n] = member(ref) end
   end
   return view
 end
 
-local function place(r, cursor)
-  local index = r.take(cursor, "i16")
+local function read_member_ref(r, cursor)
+  local index = r.read(cursor, "i16")
   if index >= 0 then return index end
-  return r.take(cursor, "addr")
+  return r.read(cursor, "addr")
 end
 
 function slices.subviews(r, cursor)
-  local all = {}
-  for n = 1, r.take(cursor, "i16") do
-    all[n] = { creator = place(r, cursor), number = r.take(cursor, "i64"), members = {} }
-    for m = 1, r.take(cursor, "i16") do all[n].members[m] = place(r, cursor) end
+  local list = {}
+  for n = 1, r.read(cursor, "i16") do
+    list[n] = { creator = read_member_ref(r, cursor), number = r.read(cursor, "i64"), members = {} }
+    for m = 1, r.read(cursor, "i16") do list[n].members[m] = read_member_ref(r, cursor) end
   end
-  return all
+  return list
 end
 
 function slices.view_opt(r, cursor)
-  return r.take(cursor, r.take(cursor, "flag") and "merge_view" or "view")
+  return r.read(cursor, r.read(cursor, "flag") and "merge_view" or "view")
 end
 
 function slices.seqnos(r, cursor)
-  local all = { bits = r.take(cursor, "i32"), first = r.take(cursor, "i64") }
-  for word = 0, math.ceil(all.bits / 64) - 1 do
-    local bytes = list(r, cursor, 8, "u8") -- the lowest bits stand in the last
+  local list = { bits = r.read(cursor, "i32"), first = r.read(cursor, "i64") }
+  for word = 0, math.ceil(list.bits / 64) - 1 do
+    local bytes = read_list(r, cursor, 8, "u8") -- A big-endian 64-bit word.
     for bit = 0, 63 do
       local set = math.floor(bytes[8 - math.floor(bit / 8)] / 2 ^ (bit % 8)) % 2 == 1
-      if set and word * 64 + bit < all.bits then
-        all[#all + 1] = r.add(all.first, word * 64 + bit)
+      if set and word * 64 + bit < list.bits then
+        list[#list + 1] = r.add(list.first, word * 64 + bit)
       end
     end
   end
-  return all
+  return list
 end
 
 function slices.frames(r, cursor)
-  local all = {}
-  for n = 1, r.take(cursor, "i16") do
-    all[n] = { class = r.take(cursor, "str"), method = r.take(cursor, "str"),
-      file = r.take(cursor, "str"), line = r.take(cursor, "cint") }
+  local list = {}
+  for n = 1, r.read(cursor, "i16") do
+    list[n] = { class = r.read(cursor, "str"), method = r.read(cursor, "str"),
+      file = r.read(cursor, "str"), line = r.read(cursor, "cint") }
   end
-  return all
+  return list
 end
 
 slices.view_id_opt, slices.digest_opt = slices.view_id, slices.digest
 
-function slice.readers(take, add)
-  local r = { take = take, add = add }
+--- Binds the parsers to a decoder.
+---@param read fun(cursor: any, type: string, as_struct: boolean?): any reads the next value
+---@param add fun(seqno: any, offset: integer): any adds without rounding, even above 2^53
+---@return table<string, fun(cursor: any): any> parsers by type name
+function slice.readers(read, add)
+  local r = { read = read, add = add }
   return setmetatable({}, { __index = function(readers, name)
-    local one = slices[name]
-    local reader = one and function(cursor) return one(r, cursor) end or nil
+    local parse = slices[name]
+    local reader = parse and function(cursor) return parse(r, cursor) end or nil
     rawset(readers, name, reader)
     return reader
   end })

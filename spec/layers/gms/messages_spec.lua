@@ -42,7 +42,7 @@ describe("gms", function()
           if header.name == "gms" and header.protocol == 12 then
             local form = ("%d %s%s"):format(message.flags, message.type,
               message.type == "bytes" and not message.body and " null" or "")
-            local word = header.word .. (row.multicast and " to all" or "")
+            local word = header.type_name .. (row.multicast and " to all" or "")
             assert.equal(forms[word] or form, form, word)
             forms[word] = form
           end
@@ -68,7 +68,7 @@ describe("gms", function()
         for _, message in ipairs(row.from == "ann" and dissect.packet(row.bytes).messages or {}) do
           for _, header in ipairs(message.headers) do
             if header.name == "gms" and header.protocol == 12 then
-              said[#said + 1] = header.word .. (row.multicast and " to all" or "")
+              said[#said + 1] = header.type_name .. (row.multicast and " to all" or "")
             end
           end
         end

@@ -1,10 +1,11 @@
--- neap decode reads what captures hold: every kind of link, fragments, streams in any order, the
--- two kinds of connections; and says with its exit code whether everything could be read.
+-- neap decode: capture formats, IP and TCP reassembly, text and JSON output, and the exit status.
 
 local build = require "support.build"
+local capture_reader = require "neap.wire.capture_reader"
+local cli = require "neap.cli"
 local decode = require "neap.cli.decode"
 local dissect = require "neap.wire.dissect"
-local form = require "neap.wire.field"
+local Field = require "neap.wire.field"
 local frames = require "support.frames"
 local golden = require "support.golden"
 local dkjson = require "dkjson"
@@ -19,7 +20,7 @@ local function packet(body)
     } } } })
 end
 
-local function suspect()
+local function fd_sock_connect()
   return (dissect.encode_bare { type = "empty", flags = 0, src = ANN, headers = {
     { protocol = 71, class = 93, fields = { type = 3, server = ANN } } } })
 end
@@ -29,24 +30,24 @@ local function frame_of(bytes) return frames.big(#bytes, 4) .. bytes end
 local GREETING = "bela" .. "\41\70\0\7" .. "\4\127\0\0\1\30\120"
 
 local function items(text)
-  local all = {}
-  local counts = assert(decode.items(text, function(item) all[#all + 1] = item end))
-  return all, counts
+  local result = {}
+  local counts = assert(capture_reader.read(text, function(item) result[#result + 1] = item end))
+  return result, counts
 end
 
 local function bodies(text)
-  local read, all = items(text), {}
-  for n, item in ipairs(read) do
+  local decoded, result = items(text), {}
+  for n, item in ipairs(decoded) do
     assert.is_nil(item.fault)
-    all[n] = item.packet and item.packet.messages[1].body or item.kind
+    result[n] = item.packet and item.packet.messages[1].body or item.kind
   end
-  return all
+  return result
 end
 
 local function udp(body) return frames.udp(7800, 45588, packet(body)) end
 
 describe("neap decode", function()
-  it("reads every kind of link and file", function()
+  it("reads each supported file format and link type", function()
     local ip4, ip6 = frames.ip4(17, udp "four"), frames.ip6(17, udp "six")
     local raw = { ip4, ip6 }
     assert.same({ "four", "six" }, bodies(frames.pcap(101, raw)))
@@ -59,20 +60,20 @@ describe("neap decode", function()
     assert.same({ "four" }, bodies(frames.pcap(0, { "\2\0\0\0" .. ip4 })))
   end)
 
-  it("keeps time and ends", function()
-    local read = items(frames.pcapng(101, { frames.ip4(17, udp "a"), frames.ip6(17, udp "b") }))
-    assert.same({ 0, 1 }, { read[1].time, read[2].time })
-    assert.same({ "127.0.0.1:7800", "[::1]:45588" }, { read[1].from, read[2].to })
+  it("reports timestamps and endpoints", function()
+    local decoded = items(frames.pcapng(101, { frames.ip4(17, udp "a"), frames.ip6(17, udp "b") }))
+    assert.same({ 0, 1 }, { decoded[1].time, decoded[2].time })
+    assert.same({ "127.0.0.1:7800", "[::1]:45588" }, { decoded[1].from, decoded[2].to })
   end)
 
-  it("puts fragments together, in any order", function()
+  it("reassembles IP fragments in any order", function()
     for _, order in ipairs { { 1, 2, 3 }, { 3, 1, 2 }, { 2, 2, 3, 1 } } do
-      local whole = udp(("x"):rep(100))
+      local datagram = udp(("x"):rep(100))
       local ip4, ip6 = {}, {}
-      for n, part in ipairs { { 0, 48 }, { 48, 96 }, { 96, #whole } } do
-        local data = whole:sub(part[1] + 1, part[2])
-        local how = { id = 9, offset = part[1], more = part[2] < #whole }
-        ip4[n], ip6[n] = frames.ip4(17, data, how), frames.ip6(17, data, how)
+      for n, part in ipairs { { 0, 48 }, { 48, 96 }, { 96, #datagram } } do
+        local data = datagram:sub(part[1] + 1, part[2])
+        local fragment = { id = 9, offset = part[1], more = part[2] < #datagram }
+        ip4[n], ip6[n] = frames.ip4(17, data, fragment), frames.ip6(17, data, fragment)
       end
       local mixed = {}
       for _, n in ipairs(order) do mixed[#mixed + 1], mixed[#mixed + 2] = ip4[n], ip6[n] end
@@ -88,7 +89,7 @@ describe("neap decode", function()
     return packets, seq
   end
 
-  it("reads streams whose segments come late, twice and torn", function()
+  it("reassembles reordered and duplicated TCP segments that split frames", function()
     local text = GREETING .. frame_of(packet "one") .. frame_of(packet "two") .. "\255\255\255\251"
     local cut = { 3, 17, 40, 90, #text }
     local parts, at = { { 1000, "", 2 } }, 0
@@ -104,7 +105,7 @@ describe("neap decode", function()
     end
   end)
 
-  it("reads over the end of the sequence numbers", function()
+  it("handles wraparound of TCP sequence numbers", function()
     local text = GREETING .. frame_of(packet "one")
     local first = 2 ^ 32 - 20
     assert.same({ "greeting", "one" }, bodies(frames.pcap(101, (stream {
@@ -112,36 +113,36 @@ describe("neap decode", function()
     }))))
   end)
 
-  it("tells a failure detector's connection by what it says", function()
-    local read = items(frames.pcap(101, (stream {
-      { 0, "", 2 }, { 1, GREETING .. frame_of(suspect()) } })))
-    assert.equal("fd_sock2", read[2].transport)
-    assert.equal("connect", read[2].message.headers[1].word)
+  it("recognizes an FD_SOCK2 connection by its bare messages", function()
+    local decoded = items(frames.pcap(101, (stream {
+      { 0, "", 2 }, { 1, GREETING .. frame_of(fd_sock_connect()) } })))
+    assert.equal("fd_sock2", decoded[2].transport)
+    assert.equal("connect", decoded[2].message.headers[1].type_name)
   end)
 
-  it("finds its way into a connection from the middle, and behind a hole", function()
+  it("resynchronizes in the middle of a connection and after a gap", function()
     local two = frame_of(packet "two")
-    local read, counts = items(frames.pcap(101, (stream {
+    local decoded, counts = items(frames.pcap(101, (stream {
       { 500, frame_of(packet "one"):sub(20) }, { 600, two }, { 900, two } })))
     assert.same({ 2, 0 }, { counts.packets, counts.broken })
-    assert.equal("two", read[2].packet.messages[1].body)
+    assert.equal("two", decoded[2].packet.messages[1].body)
     assert(counts.lost > 0)
   end)
 
-  it("leaves the connections of others alone", function()
+  it("skips unrelated TCP connections", function()
     local _, counts = items(frames.pcap(101, (stream {
       { 0, "", 2 }, { 1, "GET / HTTP/1.1\r\n\r\n" }, { 19, "more" } })))
     assert.same({ 0, 1 }, { counts.packets, counts.foreign })
   end)
 
-  it("names what cannot be read", function()
+  it("reports why a packet cannot be decoded", function()
     local good = packet "one"
     local _, last = good:find("\0\57\0\60", 1, true)
-    local bad = good:sub(1, last - 1) .. "\99" .. good:sub(last + 1) -- a header of class 99
-    local read, counts = items(frames.pcap(101, { frames.ip4(17, frames.udp(1, 2, bad)) }))
-    assert.equal("header", read[1].fault)
+    local bad = good:sub(1, last - 1) .. "\99" .. good:sub(last + 1) -- Sets an unknown class id.
+    local decoded, counts = items(frames.pcap(101, { frames.ip4(17, frames.udp(1, 2, bad)) }))
+    assert.equal("header", decoded[1].fault)
     assert.equal(1, counts.broken)
-    local lines = table.concat(decode.lines(read[1], {}), "\n")
+    local lines = table.concat(decode.lines(decoded[1], {}), "\n")
     assert(lines:find("CANNOT BE DECODED: header", 1, true), lines)
   end)
 
@@ -153,20 +154,20 @@ describe("neap decode", function()
       return true
     end
     io.stderr = { write = function() end } -- luacheck: ignore 122
-    local ok, code = pcall(decode.main, { path, ... })
+    local ok, code = pcall(cli.main, { "decode", path, ... })
     io.write, io.stderr = write, err -- luacheck: ignore 122
     assert(ok, code)
     return code, table.concat(out)
   end
 
-  it("ends with 0, with 1 when a packet could not be read, with 2 for a mistake", function()
+  it("exits with 0 on success, 1 for a malformed packet and 2 for a usage error", function()
     assert.equal(0, (run(golden.text "udp-types.pcap")))
     assert.equal(1, (run(frames.pcap(101, { frames.ip4(17, frames.udp(1, 2, "no packet")) }))))
     assert.equal(2, (run "no capture"))
     assert.equal(2, (run(golden.text "udp-types.pcap", "--xml")))
   end)
 
-  it("shows names, types and payloads on readable lines", function()
+  it("prints member names, header types and payloads", function()
     local _, text = run(golden.text "udp-basic.pcap")
     for _, line in ipairs {
       "A -> all OOB|DONT_BUNDLE  ping request cluster=gold initial=true",
@@ -178,33 +179,33 @@ describe("neap decode", function()
     end
   end)
 
-  it("writes JSON that says the same", function()
+  it("prints JSON that agrees with the golden data", function()
     for _, name in ipairs { "tcp-state", "udp-types", "udp-merge" } do
       local _, text = run(golden.text(name .. ".pcap"), "--json")
-      local rows, n = golden.records(name .. ".jsonl"), 0
+      local records, n = golden.records(name .. ".jsonl"), 0
       for line in text:gmatch "[^\n]+" do
         n = n + 1
         local item = assert(dkjson.decode(line, 1, dkjson.null))
-        assert.same({ rows[n].frame, rows[n].from }, { item.frame, item.from })
+        assert.same({ records[n].frame, records[n].from }, { item.frame, item.from })
         local messages = item.packet and item.packet.messages or { item.message }
         for m, message in ipairs(messages) do
           for h, header in ipairs(message.headers) do
-            assert.equal(rows[n].messages[m].headers[h].protocol, header.protocol)
+            assert.equal(records[n].messages[m].headers[h].protocol, header.protocol)
           end
         end
       end
-      assert.equal(#rows, n)
+      assert.equal(#records, n)
     end
   end)
 
-  it("never stops at any bytes", function()
+  it("does not raise errors on corrupted captures", function()
     local random = require "support.random"
     local text = golden.text "tcp-discard.pcap"
     for seed = 1, 40 do
-      local draw = random.new(seed)
-      local broken = text:sub(1, 24) .. draw:mutated(text:sub(25, 4000))
-      assert(decode.items(broken, function(item) decode.lines(item, {}) end))
+      local rng = random.new(seed)
+      local broken = text:sub(1, 24) .. rng:mutated(text:sub(25, 4000))
+      assert(capture_reader.read(broken, function(item) decode.lines(item, {}) end))
     end
-    assert.equal("string", type(form.hex(text:sub(1, 4))))
+    assert.equal("string", type(Field.hex(text:sub(1, 4))))
   end)
 end)

@@ -1,18 +1,17 @@
--- reader: packets as tables, in plain Lua of any version, for a program that has none of our C.
+-- Pure-Lua packet decoder for Wireshark, which cannot load Neap's C library.
 --
--- Says what neap.dissect says, in the same tables; how each header is laid out comes in `rows`,
--- generated from core/headers (`neap dissector`).  Beside the values it tells where they are:
+-- It produces the same tables and reports the same errors as neap.wire.dissect. In addition,
+-- messages and headers have `at` and `past`, the positions of their first byte and of the byte
+-- after them, and header.spans has these positions for each field.
 --
---     reader.packet(bytes)           packet, messages, headers and fields have `at` and `past`
---     reader.alone(bytes, type)      a message without head and type; nil and why
---
--- Decoding is total, as in C: a cursor that runs out of bytes, or meets what cannot be, remembers
--- the first fault and gives zeros from then on.  Every count is held against what is left.
+-- The header layouts come from the module neap.wire.wireshark.schema, which exists only inside the
+-- generated dissector. Every count is checked against the remaining input, and decoding stops at
+-- the first error.
 
 local C = require "neap.base.cdef"
-local java = require "neap.wire.mutf8"
+local mutf8 = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
-local rows = require "neap.rows_of_headers"
+local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
 local slice = require "neap.wire.slice"
 
@@ -29,36 +28,37 @@ local types = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
   [C.NEAP_TYPE_COMPOSITE] = "composite", [C.NEAP_TYPE_FRAGMENT] = "fragment",
   [C.NEAP_TYPE_EARLY_BATCH] = "early_batch" }
 
--- ---- forms ----
+-- Simple field types.
 
-local take -- below: forms are made of forms
+local read_value -- Mutually recursive with the parsers of compound fields.
 
-local function text(c, len)
+local function read_string(c, len)
   if len > left(c) then return fault(c, "length") end
-  return java.read(scalar.bytes(c, len))
+  return mutf8.read(scalar.bytes(c, len))
 end
 
-local function counted(c, width, most)
+local function length_prefixed(c, width, max)
   local len = scalar.big(c, width)
   if len == 256 ^ width - 1 then return nil end
-  if len > most or len > left(c) then return fault(c, "length") end
+  if len > max or len > left(c) then return fault(c, "length") end
   return scalar.bytes(c, len)
 end
 
-local forms = {
+local simple_types = {
   i8 = scalar.i8, u8 = u8, i16 = i16, u16 = u16, i32 = i32,
   u32 = function(c) return scalar.big(c, 4) end,
   i64 = scalar.i64, flag = scalar.flag, seq2 = scalar.seq2, addr = scalar.addr, ip = scalar.ip,
   cint = function(c) return scalar.compressed(c, 4) end,
   clong = function(c) return scalar.compressed(c, 8) end,
   ip_opt = function(c) if scalar.flag(c) then return scalar.ip(c) end end,
-  str = function(c) if scalar.flag(c) then return text(c, u16(c)) end end,
-  utf = function(c) return text(c, u16(c)) end,
-  ascii = function(c) return counted(c, 2, 0x7fff) end,
-  bytes = function(c) return counted(c, 4, 0x7fffffff) end,
+  str = function(c) if scalar.flag(c) then return read_string(c, u16(c)) end end,
+  utf = function(c) return read_string(c, u16(c)) end,
+  ascii = function(c) return length_prefixed(c, 2, 0x7fff) end,
+  bytes = function(c) return length_prefixed(c, 4, 0x7fffffff) end,
 }
 
--- ---- forms of several parts: first passed over, then read from what was checked ----
+-- Compound field types. A first pass validates the field and finds its end; then slice.lua parses
+-- the validated bytes.
 
 local skip = {}
 
@@ -70,15 +70,15 @@ local function skip_list(c, count)
   end
 end
 
-local function skip_each(c, count, one)
+local function skip_each(c, count, skip_item)
   if count < 0 then return fault(c, "length") end
   while count > 0 and not c.fault do
-    one(c)
+    skip_item(c)
     count = count - 1
   end
 end
 
-local function skip_place(c) if i16(c) < 0 then scalar.addr(c) end end
+local function skip_member_ref(c) if i16(c) < 0 then scalar.addr(c) end end
 
 function skip.addrs(c)
   local count = i16(c)
@@ -99,9 +99,9 @@ end
 
 function skip.subviews(c)
   skip_each(c, i16(c), function()
-    skip_place(c)
+    skip_member_ref(c)
     scalar.i64(c)
-    skip_each(c, i16(c), skip_place)
+    skip_each(c, i16(c), skip_member_ref)
   end)
 end
 
@@ -139,17 +139,17 @@ end
 
 function skip.frames(c)
   skip_each(c, i16(c), function()
-    for _ = 1, 3 do forms.str(c) end
-    forms.cint(c)
+    for _ = 1, 3 do simple_types.str(c) end
+    simple_types.cint(c)
   end)
 end
 
 skip.view_id_opt, skip.digest_opt = skip.view_id, skip.digest
 local flagged = { view_id_opt = true, view_opt = true, digest_opt = true }
 
-local slices -- below: their readers
+local slices -- Parsers from slice.lua, bound once read_value is defined.
 
-local function parts(c, name)
+local function read_compound(c, name)
   if flagged[name] and not scalar.flag(c) then return nil end
   local start = c.at
   skip[name](c)
@@ -157,9 +157,8 @@ local function parts(c, name)
   return slices[name](scalar.cursor(c.bytes, start, c.at - 1))
 end
 
--- ---- fields ----
-
-local function present(field, fields)
+-- Evaluates a field's presence condition against the fields that were read before it.
+local function is_present(field, fields)
   local value = field.when and fields[field.when]
   if not field.when then return true end
   if type(value) == "boolean" then value = value and 1 or 0 end
@@ -170,13 +169,13 @@ local function present(field, fields)
   return false
 end
 
--- The fields that are there, their names in order, and where each is.
+-- Reads the declared fields. Returns their values, their names in order, and their positions.
 local function read_fields(c, list)
   local fields, order, spans = {}, {}, {}
   for _, field in ipairs(list) do
-    if present(field, fields) then
+    if is_present(field, fields) then
       local at = c.at
-      fields[field.name] = take(c, field.form)
+      fields[field.name] = read_value(c, field.type)
       if c.fault then return fields, order, spans end
       order[#order + 1] = field.name
       spans[field.name] = { at = at, past = c.at }
@@ -185,28 +184,31 @@ local function read_fields(c, list)
   return fields, order, spans
 end
 
-function take(c, name, as_table)
-  if rows.tables[name] and (as_table or not skip[name]) then
-    local fields = read_fields(c, rows.tables[name])
+function read_value(c, name, as_struct)
+  if schema.tables[name] and (as_struct or not skip[name]) then
+    local fields = read_fields(c, schema.tables[name])
     return not c.fault and fields or nil
   end
-  if skip[name] then return parts(c, name) end
-  return forms[name](c)
+  if skip[name] then return read_compound(c, name) end
+  return simple_types[name](c)
 end
 
-slices = slice.readers(take, function(number, more) return scalar.add(number, more) end)
+slices = slice.readers(read_value, function(number, offset) return scalar.add(number, offset) end)
 
--- As neap.form.read.
+--- Decodes one value. Replaces neap.wire.field's read() in the dissector.
+---@param name string type name
+---@param bytes string
+---@return any value
+---@return integer|string result the number of bytes consumed, or the name of the error
 function reader.read(name, bytes)
   local c = scalar.cursor(bytes)
-  local value = take(c, name)
+  local value = read_value(c, name)
   if c.fault then return nil, c.fault end
   return value, c.at - 1
 end
 
--- ---- headers ----
-
-local function own_body(c)
+-- Consumes the length-prefixed contents of an extension header and returns a cursor over them.
+local function extension_cursor(c)
   local body = scalar.cursor(c.bytes, c.at, c.at - 1)
   local len = u16(c)
   body.at = c.at
@@ -217,37 +219,37 @@ end
 
 local function read_header(c, message, seen)
   local at, protocol, class = c.at, u16(c), u16(c)
-  local row = rows.headers[protocol .. " " .. class]
-  local own = protocol >= C.NEAP_EXT_HEADERS and class >= C.NEAP_EXT_HEADERS
+  local layout = schema.headers[protocol .. " " .. class]
+  local is_extension = protocol >= C.NEAP_EXT_HEADERS and class >= C.NEAP_EXT_HEADERS
   if c.fault then return end
-  if not row then
-    if not own then return fault(c, "header") end
-    own_body(c)
+  if not layout then
+    if not is_extension then return fault(c, "header") end
+    extension_cursor(c)
     message.skipped = (message.skipped or 0) + 1
     return
   end
-  if seen[row.slot] then return fault(c, "value") end
-  seen[row.slot] = true
-  local body = own and own_body(c) or c
-  local fields, order, spans = read_fields(body, row.fields)
-  if own and body.fault then fault(c, body.fault) end
-  message.headers[#message.headers + 1] = { name = row.name, own = own, protocol = protocol,
-    class = class, word = row.words and row.words[fields.type], fields = fields, order = order,
-    spans = spans, at = at, past = c.at }
+  if seen[layout.slot] then return fault(c, "value") end
+  seen[layout.slot] = true
+  local body = is_extension and extension_cursor(c) or c
+  local fields, order, spans = read_fields(body, layout.fields)
+  if is_extension and body.fault then fault(c, body.fault) end
+  message.headers[#message.headers + 1] = { name = layout.name, protocol = protocol, class = class,
+    type_name = layout.type_names and layout.type_names[fields.type], fields = fields,
+    order = order, spans = spans, at = at, past = c.at }
 end
 
--- ---- messages ----
+-- Messages.
 
-local read_message -- below: messages hold messages
+local read_message -- Declared here because messages can be nested.
 
 local function read_messages(c, count, depth)
-  local all = {}
+  local messages = {}
   if count < 0 then fault(c, "length") end
   while count > 0 and not c.fault do
-    all[#all + 1] = read_message(c, u16(c), {}, depth)
+    messages[#messages + 1] = read_message(c, u16(c), {}, depth)
     count = count - 1
   end
-  return all
+  return messages
 end
 
 local contents = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
@@ -259,7 +261,7 @@ local contents = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
 local function skip_content(c, class, depth)
   if depth > C.NEAP_NESTING_MAX then return fault(c, "length") end
   if contents[class] then
-    take(c, contents[class])
+    read_value(c, contents[class])
   elseif class == C.NEAP_CLASS_MESSAGE then
     read_message(c, 0, {}, depth + 1)
   elseif class == C.NEAP_CLASS_PRIMITIVE then
@@ -271,7 +273,11 @@ local function skip_content(c, class, depth)
   end
 end
 
--- As neap.object.read.
+--- Decodes a Java value. Replaces neap.wire.object's read() in the dissector.
+---@param bytes string
+---@param dialect "buffer"|"stream"
+---@return wire.Object? value
+---@return integer|string result the number of bytes consumed, or the name of the error
 function reader.object(bytes, dialect)
   local c = scalar.cursor(bytes)
   local read = scalar.object(c, dialect, skip_content, 0)
@@ -295,7 +301,7 @@ function bodies.nio(c, message)
 end
 
 function bodies.empty() end
-function bodies.long(c) forms.clong(c) end
+function bodies.long(c) simple_types.clong(c) end
 
 function bodies.object(c, _, depth)
   if not scalar.flag(c) then return end
@@ -312,14 +318,15 @@ function bodies.early_batch(c, message, depth)
   message.messages = read_messages(c, count, depth + 1)
 end
 
-local whole_bodies = { object = true, long = true, composite = true, early_batch = true }
+-- Message types whose body has no length prefix. Its extent is known only after parsing it.
+local unprefixed_bodies = { object = true, long = true, composite = true, early_batch = true }
 
 local function read_body(c, message, depth)
   if depth > C.NEAP_NESTING_MAX then return fault(c, "length") end
   local at = c.at
   bodies[message.type](c, message, depth)
   if c.fault then return end
-  if whole_bodies[message.type] then message.body = c.bytes:sub(at, c.at - 1) end
+  if unprefixed_bodies[message.type] then message.body = c.bytes:sub(at, c.at - 1) end
   message.body_at, message.body_past = at, c.at
   message.payload_kind = not message.messages and payload.kind(message) or nil
   if message.payload_kind then
@@ -347,10 +354,9 @@ function read_message(c, number, list, depth)
   return not c.fault and message or nil
 end
 
--- ---- packets ----
-
--- Into the packet, if nothing is wrong with it; the count of messages.
-local function read_list_head(c, packet)
+-- Reads the header of a bundle and, if it is valid, stores it in `packet`. Returns the number of
+-- messages.
+local function read_bundle_header(c, packet)
   local dest, src, len = scalar.addr(c), scalar.addr(c), i16(c)
   if len < -1 then fault(c, "length") end
   local cluster = len >= 0 and scalar.bytes(c, len) or nil
@@ -360,6 +366,9 @@ local function read_list_head(c, packet)
   return count
 end
 
+--- Decodes a packet of any version.
+---@param bytes string
+---@return wire.Packet
 function reader.packet(bytes)
   local c = scalar.cursor(bytes)
   local version, bits = u16(c), u8(c)
@@ -367,7 +376,7 @@ function reader.packet(bytes)
     multicast = has_bit(bits, C.NEAP_PACKET_MULTICAST),
     messages = {} }
   local count = 1
-  if packet.list and not c.fault then count = read_list_head(c, packet) end
+  if packet.list and not c.fault then count = read_bundle_header(c, packet) end
   while count > 0 and not c.fault do
     packet.messages[#packet.messages + 1] = read_message(c, u16(c), packet, 0)
     count = count - 1
@@ -377,7 +386,12 @@ function reader.packet(bytes)
   return packet
 end
 
-function reader.alone(bytes, type_name)
+--- Decodes a bare message, which has no packet header or type id.
+---@param bytes string
+---@param type_name? string message type (default "empty")
+---@return wire.Message? message
+---@return string? fault the name of the error
+function reader.bare(bytes, type_name)
   local c = scalar.cursor(bytes)
   for number = 0, #types do
     if types[number] == (type_name or "empty") then

@@ -1,246 +1,242 @@
--- tree: what the reader read, in Wireshark's tree, and where packets are found.
+-- Wireshark integration: registers the protocol and builds the packet details tree.
 --
---     neap, neap.version ...            the packet
---       neap.message                    each message, as `neap decode` says it
---         neap.header                   each header
---           neap.nakack.seqno ...       its fields; those of our own headers: neap.nakack.own.epoch
---         neap.body                     what is in the body
---       neap.fault                      why the rest cannot be read
+--     neap, neap.version, ...       the packet
+--       neap.message                each message, summarized as by `neap decode`
+--         neap.header               each header
+--           neap.nakack.seqno       a field of a JGroups header
+--           neap.nakack.own.epoch   a field of a Neap extension header
+--         neap.body                 the payload
+--       neap.fault                  the reason why decoding stopped
 --
--- A UDP packet is ours when it begins like one and its first message can be read.  A TCP connection
--- is ours when it begins with a greeting; its frames are packets, or, of a failure detector,
--- messages alone, which the first byte tells.
+-- Traffic is recognized by heuristics. A UDP datagram must start with a version 5 packet header
+-- followed by a valid message. A TCP connection must start with the JGroups greeting; its framing
+-- is described in lua/neap/wire/capture_reader.lua.
 
 local C = require "neap.base.cdef"
 local reader = require "neap.wire.wireshark.reader"
-local rows = require "neap.rows_of_headers"
+local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
-local shown = require "neap.wire.format"
+local format = require "neap.wire.format"
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
-local FRAME_MAX = 16 * 1024 * 1024 -- longer ones are no frames of ours
--- Largest first byte of a bare message. The version that starts a packet is always larger.
-local ALONE_MOST = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
-local INFO_MESSAGES = 3
+local FRAME_MAX = 16 * 1024 * 1024 -- A greater length is taken as a loss of framing.
+-- A frame that starts with a greater byte is a packet; otherwise it is a bare message.
+local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
+local INFO_MESSAGES = 3 -- Number of messages summarized in the Info column.
 
 scalar.wide = function(low, high) return Int64.new(low, high) end
-scalar.add = function(number, more)
-  if type(number) == "number" then return number + more end
-  return number + Int64.new(more)
+scalar.add = function(number, offset)
+  if type(number) == "number" then return number + offset end
+  return number + Int64.new(offset)
 end
 
--- ---- fields ----
+-- Field registration.
 
 local neap = Proto("neap", "Neap group communication")
-local own_fields = {
+local common = {
   version = ProtoField.string("neap.version", "Version"),
   list = ProtoField.bool("neap.list", "List"),
   multicast = ProtoField.bool("neap.multicast", "Multicast"),
   dest = ProtoField.string("neap.dest", "Destination"),
   src = ProtoField.string("neap.src", "Source"),
   cluster = ProtoField.string("neap.cluster", "Group"),
-  kind = ProtoField.string("neap.kind", "Kind", base.NONE, nil, 0, "of what a connection says"),
-  peer = ProtoField.string("neap.peer", "Peer", base.NONE, nil, 0, "who greets"),
-  len = ProtoField.uint32("neap.len", "Length", base.DEC, nil, 0, "of the frame"),
+  kind = ProtoField.string("neap.kind", "Kind", base.NONE, nil, 0, "Kind of TCP frame"),
+  peer = ProtoField.string("neap.peer", "Peer", base.NONE, nil, 0, "Address in the greeting"),
+  len = ProtoField.uint32("neap.len", "Length", base.DEC, nil, 0, "Length of the TCP frame"),
   message = ProtoField.string("neap.message", "Message"),
   message_type = ProtoField.string("neap.message.type", "Type"),
   flags = ProtoField.int16("neap.message.flags", "Flags"),
   message_dest = ProtoField.string("neap.message.dest", "Destination"),
   message_src = ProtoField.string("neap.message.src", "Source"),
   skipped = ProtoField.uint32("neap.message.skipped", "Skipped", base.DEC, nil, 0,
-    "own headers that this dissector does not know"),
+    "Number of extension headers unknown to this dissector"),
   header = ProtoField.string("neap.header", "Header"),
   body = ProtoField.string("neap.body", "Body"),
   fault = ProtoField.string("neap.fault", "Cannot be decoded"),
 }
-local broken = ProtoExpert.new("neap.broken", "Cannot be decoded", expert.group.MALFORMED,
+local malformed = ProtoExpert.new("neap.broken", "Cannot be decoded", expert.group.MALFORMED,
   expert.severity.ERROR)
 
 local number_fields = { i8 = "int8", u8 = "uint8", i16 = "int16", u16 = "uint16", i32 = "int32",
   u32 = "uint32", i64 = "int64", cint = "uint32", clong = "uint64" }
-local header_fields = {} -- by name and kind: rows of one name have one field for each
-local all = { own_fields.version, own_fields.list, own_fields.multicast, own_fields.dest,
-  own_fields.src, own_fields.cluster, own_fields.kind, own_fields.peer, own_fields.len,
-  own_fields.message, own_fields.message_type, own_fields.flags, own_fields.message_dest,
-  own_fields.message_src, own_fields.skipped, own_fields.header, own_fields.body,
-  own_fields.fault }
+local header_fields = {} -- Variants of a header share the fields that have the same name and type.
+local registered = { common.version, common.list, common.multicast, common.dest, common.src,
+  common.cluster, common.kind, common.peer, common.len, common.message, common.message_type,
+  common.flags, common.message_dest, common.message_src, common.skipped, common.header,
+  common.body, common.fault }
 
-local function field_name(row_name, own, name)
-  return ("neap.%s%s.%s"):format(row_name, own and ".own" or "", name)
+local function field_name(header_name, is_extension, name)
+  return ("neap.%s%s.%s"):format(header_name, is_extension and ".own" or "", name)
 end
 
-local function field_of(row, own, field)
-  local abbr, kind = field_name(row.name, own, field.name), number_fields[field.form]
-  local key = abbr .. " " .. (kind or field.form)
+local function register_field(layout, is_extension, field)
+  local abbr, kind = field_name(layout.name, is_extension, field.name), number_fields[field.type]
+  local key = abbr .. " " .. (kind or field.type)
   if header_fields[key] then return header_fields[key] end
-  local made
+  local proto_field
   if kind then
-    made = ProtoField[kind](abbr, field.name, base.DEC, field.name == "type" and row.words or nil,
-      nil, field.doc)
-  elseif field.form == "flag" then
-    made = ProtoField.bool(abbr, field.name, base.NONE, nil, nil, field.doc)
+    local value_names = field.name == "type" and layout.type_names or nil
+    proto_field = ProtoField[kind](abbr, field.name, base.DEC, value_names, nil, field.doc)
+  elseif field.type == "flag" then
+    proto_field = ProtoField.bool(abbr, field.name, base.NONE, nil, nil, field.doc)
   else
-    made = ProtoField.string(abbr, field.name, base.NONE, nil, nil, field.doc)
+    proto_field = ProtoField.string(abbr, field.name, base.NONE, nil, nil, field.doc)
   end
-  header_fields[key] = made
-  all[#all + 1] = made
-  return made
+  header_fields[key] = proto_field
+  registered[#registered + 1] = proto_field
+  return proto_field
 end
 
-local by_row = {} -- fields of each row, by its ids and the name
-for _, ids in ipairs(rows.headers) do
-  local row = rows.headers[ids]
-  by_row[ids] = {}
-  for _, field in ipairs(row.fields) do
-    by_row[ids][field.name] = { form = field.form, field = field_of(row, tonumber(
-      ids:match "^%d+") >= C.NEAP_EXT_HEADERS, field) }
+local fields_by_id = {} -- Indexed by "protocol class", then by field name.
+for _, ids in ipairs(schema.headers) do
+  local layout = schema.headers[ids]
+  local is_extension = tonumber(ids:match "^%d+") >= C.NEAP_EXT_HEADERS
+  fields_by_id[ids] = {}
+  for _, field in ipairs(layout.fields) do
+    fields_by_id[ids][field.name] = { type = field.type,
+      field = register_field(layout, is_extension, field) }
   end
 end
-neap.fields, neap.experts = all, { broken }
+neap.fields, neap.experts = registered, { malformed }
 
--- ---- trees ----
+-- The packet details tree.
 
 local function range(tvb, span)
   if not span or span.past <= span.at then return tvb(0, 0) end
   return tvb(span.at - 1, span.past - span.at)
 end
 
-local function wide(form, value)
-  if form == "i64" then return type(value) == "number" and Int64.new(value) or value end
+local function to_int64(field_type, value)
+  if field_type == "i64" then return type(value) == "number" and Int64.new(value) or value end
   if type(value) == "number" and value >= 0 then return UInt64.new(value) end
   local signed = type(value) == "number" and Int64.new(value) or value
   return UInt64.new(signed:lower(), signed:higher())
 end
 
 local function add_header(tree, tvb, header)
-  local fields = by_row[header.protocol .. " " .. header.class]
-  local under = tree:add(own_fields.header, range(tvb, header), shown.header({}, header))
+  local fields = fields_by_id[header.protocol .. " " .. header.class]
+  local subtree = tree:add(common.header, range(tvb, header), format.header({}, header))
   for _, name in ipairs(header.order) do
-    local value, row = header.fields[name], fields[name]
+    local value, layout = header.fields[name], fields[name]
     if value ~= nil then
-      if row.form == "i64" or row.form == "clong" then
-        value = wide(row.form, value)
-      elseif not number_fields[row.form] and row.form ~= "flag" then
-        value = shown.value({}, value)
+      if layout.type == "i64" or layout.type == "clong" then
+        value = to_int64(layout.type, value)
+      elseif not number_fields[layout.type] and layout.type ~= "flag" then
+        value = format.value({}, value)
       end
-      under:add(row.field, range(tvb, header.spans[name]), value)
+      subtree:add(layout.field, range(tvb, header.spans[name]), value)
     end
   end
 end
 
-local function message_text(message)
-  local parts = {}
-  for n, header in ipairs(message.headers) do parts[n] = shown.header({}, header) end
-  return ("%s -> %s%s  %s | %s"):format(message.src or "?", message.dest or "all",
-    shown.flags(message.flags), table.concat(parts, " | "), shown.body({}, message))
-end
-
 local function add_message(tree, tvb, message)
   local span = range(tvb, message)
-  local under = tree:add(own_fields.message, span, message_text(message))
-  under:add(own_fields.message_type, span, message.type)
-  under:add(own_fields.flags, span, message.flags)
-  if message.dest then under:add(own_fields.message_dest, span, message.dest) end
-  if message.src then under:add(own_fields.message_src, span, message.src) end
-  for _, header in ipairs(message.headers) do add_header(under, tvb, header) end
-  if message.skipped then under:add(own_fields.skipped, span, message.skipped) end
+  local subtree = tree:add(common.message, span, format.message({}, message))
+  subtree:add(common.message_type, span, message.type)
+  subtree:add(common.flags, span, message.flags)
+  if message.dest then subtree:add(common.message_dest, span, message.dest) end
+  if message.src then subtree:add(common.message_src, span, message.src) end
+  for _, header in ipairs(message.headers) do add_header(subtree, tvb, header) end
+  if message.skipped then subtree:add(common.skipped, span, message.skipped) end
   local body = range(tvb, { at = message.body_at, past = message.body_past })
-  under:add(own_fields.body, body, shown.body({}, message))
+  subtree:add(common.body, body, format.body({}, message))
   if message.payload_fault then
-    under:add(own_fields.fault, body, message.payload_fault):add_proto_expert_info(broken,
+    subtree:add(common.fault, body, message.payload_fault):add_proto_expert_info(malformed,
       message.payload_fault)
   end
-  for _, inner in ipairs(message.messages or {}) do add_message(under, tvb, inner) end
+  for _, inner in ipairs(message.messages or {}) do add_message(subtree, tvb, inner) end
 end
 
-local function add_fault(tree, tvb, why)
-  if not why then return end
-  tree:add(own_fields.fault, tvb(), why):add_proto_expert_info(broken, why)
+local function add_fault(tree, tvb, reason)
+  if not reason then return end
+  tree:add(common.fault, tvb(), reason):add_proto_expert_info(malformed, reason)
 end
 
 local function add_packet(tree, tvb, packet)
   local len = tvb:len()
   local bits, list = tvb(math.min(2, len), len > 2 and 1 or 0), tvb(math.min(3, len))
-  tree:add(own_fields.version, tvb(0, math.min(2, len)), shown.version(packet.version))
-  tree:add(own_fields.list, bits, packet.list)
-  tree:add(own_fields.multicast, bits, packet.multicast)
-  if packet.dest then tree:add(own_fields.dest, list, packet.dest) end
-  if packet.src then tree:add(own_fields.src, list, packet.src) end
-  if packet.cluster then tree:add(own_fields.cluster, list, packet.cluster) end
+  tree:add(common.version, tvb(0, math.min(2, len)), format.version(packet.version))
+  tree:add(common.list, bits, packet.list)
+  tree:add(common.multicast, bits, packet.multicast)
+  if packet.dest then tree:add(common.dest, list, packet.dest) end
+  if packet.src then tree:add(common.src, list, packet.src) end
+  if packet.cluster then tree:add(common.cluster, list, packet.cluster) end
   for _, message in ipairs(packet.messages) do add_message(tree, tvb, message) end
   add_fault(tree, tvb, packet.fault)
 end
 
--- What the list of packets says: the headers without the transport's, and the body.
-local function tell(pinfo, messages, what)
+-- Sets the Protocol and Info columns. A message is summarized by its headers, except the
+-- transport's, or by its body if it has no other header.
+local function set_columns(pinfo, messages, fallback)
   local parts = {}
   for n, message in ipairs(messages) do
     if n > INFO_MESSAGES then
       parts[n] = ("and %d more"):format(#messages - INFO_MESSAGES)
       break
     end
-    local words = {}
+    local headers = {}
     for _, header in ipairs(message.headers) do
-      if header.name ~= "tp" then words[#words + 1] = shown.header({}, header) end
+      if header.name ~= "tp" then headers[#headers + 1] = format.header({}, header) end
     end
-    parts[n] = #words > 0 and table.concat(words, " | ") or shown.body({}, message)
+    parts[n] = #headers > 0 and table.concat(headers, " | ") or format.body({}, message)
   end
   pinfo.cols.protocol = "Neap"
-  pinfo.cols.info = #parts > 0 and table.concat(parts, ", ") or what
+  pinfo.cols.info = #parts > 0 and table.concat(parts, ", ") or fallback
 end
 
--- ---- datagrams ----
+-- UDP.
 
-local function datagram(tvb, pinfo, root, packet)
+local function dissect_datagram(tvb, pinfo, root, packet)
   local tree = root:add(neap, tvb())
   add_packet(tree, tvb, packet)
-  tell(pinfo, packet.messages, "packet")
+  set_columns(pinfo, packet.messages, "packet")
   return tvb:len()
 end
 
 local function bytes_of(tvb) return tvb:len() > 0 and tvb():raw() or "" end
 
-local function looks_ours(tvb)
+local function looks_like_packet(tvb)
   return tvb:len() >= 10 and math.floor(tvb(0, 1):uint() / 8) == 5 and tvb(2, 1):uint() <= 3
 end
 
 neap:register_heuristic("udp", function(tvb, pinfo, root)
-  if not looks_ours(tvb) then return false end
+  if not looks_like_packet(tvb) then return false end
   local packet = reader.packet(bytes_of(tvb))
   if packet.fault and #packet.messages == 0 then return false end
-  datagram(tvb, pinfo, root, packet)
+  dissect_datagram(tvb, pinfo, root, packet)
   return true
 end)
 
--- ---- connections ----
+-- TCP.
 
 local function add_greeting(tree, tvb, text)
-  local place, why = reader.read("ip", text:sub(9))
-  tree:add(own_fields.kind, tvb(), place and "greeting" or "broken")
-  tree:add(own_fields.version, tvb(4, 2), shown.version(tvb(4, 2):uint()))
-  if place then tree:add(own_fields.peer, tvb(8), place) end
-  add_fault(tree, tvb, not place and why or nil)
+  local address, reason = reader.read("ip", text:sub(9))
+  tree:add(common.kind, tvb(), address and "greeting" or "broken")
+  tree:add(common.version, tvb(4, 2), format.version(tvb(4, 2):uint()))
+  if address then tree:add(common.peer, tvb(8), address) end
+  add_fault(tree, tvb, not address and reason or nil)
 end
 
 local function add_frame(tree, tvb, text, pinfo)
-  tree:add(own_fields.len, tvb(0, 4), #text - 4)
+  tree:add(common.len, tvb(0, 4), #text - 4)
   if #text == 4 then return add_fault(tree, tvb, "short") end
   local inner = tvb(4):tvb()
-  if text:byte(5) <= ALONE_MOST then
-    local message, why = reader.alone(text:sub(5), "empty")
-    tree:add(own_fields.kind, tvb(), message and "message" or "broken")
+  if text:byte(5) <= BARE_FIRST_BYTE_MAX then
+    local message, reason = reader.bare(text:sub(5), "empty")
+    tree:add(common.kind, tvb(), message and "message" or "broken")
     if message then add_message(tree, inner, message) end
-    tell(pinfo, { message }, "broken")
-    return add_fault(tree, tvb, why)
+    set_columns(pinfo, { message }, "broken")
+    return add_fault(tree, tvb, reason)
   end
   local packet = reader.packet(text:sub(5))
-  tree:add(own_fields.kind, tvb(), "packet")
+  tree:add(common.kind, tvb(), "packet")
   add_packet(tree, inner, packet)
-  tell(pinfo, packet.messages, "packet")
+  set_columns(pinfo, packet.messages, "packet")
 end
 
--- Bytes of the first thing in a stream; nil: more must come to know.
-local function first_len(text)
+-- Returns the length of the greeting or frame at the start of `text`, or nil if more bytes are
+-- needed to determine it.
+local function item_length(text)
   if #text < 4 then return nil end
   if text:sub(1, 4) == COOKIE then
     return #text >= 8 and 8 + text:byte(7) * 256 + text:byte(8) or nil
@@ -249,23 +245,23 @@ local function first_len(text)
   return 4 + ((text:byte(1) * 256 + text:byte(2)) * 256 + text:byte(3)) * 256 + text:byte(4)
 end
 
-local function add_first(tvb, pinfo, root, text)
+local function add_item(tvb, pinfo, root, text)
   local tree = root:add(neap, tvb())
   if text:sub(1, 4) == COOKIE then
-    tell(pinfo, {}, "greeting")
+    set_columns(pinfo, {}, "greeting")
     add_greeting(tree, tvb, text)
   elseif text == CLOSE then
-    tell(pinfo, {}, "close")
-    tree:add(own_fields.kind, tvb(), "close")
+    set_columns(pinfo, {}, "close")
+    tree:add(common.kind, tvb(), "close")
   else
     add_frame(tree, tvb, text, pinfo)
   end
 end
 
-local function stream(tvb, pinfo, root)
+local function dissect_stream(tvb, pinfo, root)
   local text, at = bytes_of(tvb), 0
   while at < #text do
-    local len = first_len(text:sub(at + 1, at + 8))
+    local len = item_length(text:sub(at + 1, at + 8))
     if len and len > 4 + FRAME_MAX then
       add_fault(root:add(neap, tvb(at)), tvb(at):tvb(), "length")
       return #text
@@ -275,7 +271,7 @@ local function stream(tvb, pinfo, root)
       pinfo.desegment_len = len and at + len - #text or DESEGMENT_ONE_MORE_SEGMENT
       return #text
     end
-    add_first(tvb(at, len):tvb(), pinfo, root, text:sub(at + 1, at + len))
+    add_item(tvb(at, len):tvb(), pinfo, root, text:sub(at + 1, at + len))
     at = at + len
   end
   return #text
@@ -284,14 +280,15 @@ end
 neap:register_heuristic("tcp", function(tvb, pinfo, root)
   if tvb:len() < 4 or tvb(0, 4):raw() ~= COOKIE then return false end
   pinfo.conversation = neap
-  stream(tvb, pinfo, root)
+  dissect_stream(tvb, pinfo, root)
   return true
 end)
 
--- By the heuristics of connections, and by Decode As.
+--- Called by Wireshark for TCP connections that the heuristic accepted, and for "Decode As".
+---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
-  if pinfo.port_type == 2 then return stream(tvb, pinfo, root) end
-  return datagram(tvb, pinfo, root, reader.packet(bytes_of(tvb)))
+  if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
+  return dissect_datagram(tvb, pinfo, root, reader.packet(bytes_of(tvb)))
 end
 
 DissectorTable.get("udp.port"):add_for_decode_as(neap)

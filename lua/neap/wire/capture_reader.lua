@@ -1,0 +1,184 @@
+-- Extracts and decodes the JGroups traffic in a capture file.
+--
+-- Each UDP datagram is one packet. A JGroups TCP connection starts with a greeting and continues
+-- with length-prefixed frames:
+--
+--     greeting   "bela" | version (2) | address length (2) | IP address of the sender
+--     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
+--     close      the length -5
+--
+-- Connections that start without a greeting are skipped. If the capture missed the start of a
+-- connection or a part of it, decoding resumes at the next segment that looks like a frame.
+
+local C = require "neap.base.cdef"
+local Field = require "neap.wire.field"
+local dissect = require "neap.wire.dissect"
+local inet = require "neap.wire.inet"
+local pcap = require "neap.wire.pcap"
+
+---@class wire.Item one datagram, or one unit of a TCP stream
+---@field kind "packet"|"message"|"greeting"|"close"|"broken"
+---@field frame? integer number of the captured frame that completed the item
+---@field time? number seconds since the first frame
+---@field from string source address and port
+---@field to string destination address and port
+---@field transport "udp"|"tcp"|"fd_sock2"
+---@field bytes string the raw item, including any length prefix
+---@field len? integer length without the prefix
+---@field packet? wire.Packet
+---@field message? wire.Message
+---@field version? integer in a greeting
+---@field peer? string the address in a greeting
+---@field fault? string the reason why decoding failed
+
+local capture_reader = {}
+
+local COOKIE, CLOSE = "bela", "\255\255\255\251"
+local FRAME_MAX = 16 * 1024 * 1024 -- A greater length is taken as a loss of framing.
+-- A bare message starts with a byte of two flags. A packet starts with its version, whose first
+-- byte is greater.
+local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
+
+local function u16(text, at)
+  return text:byte(at) * 256 + text:byte(at + 1)
+end
+
+local function u32(text, at)
+  return u16(text, at) * 65536 + u16(text, at + 2)
+end
+
+-- Tests whether `bytes` could be the start of a greeting, a close marker or a version 5 frame.
+local function looks_like_frame(bytes)
+  local start = bytes:sub(1, 4)
+  if #bytes < 7 then return start == COOKIE or start == CLOSE end
+  if start == COOKIE or start == CLOSE then return true end
+  local len = u32(bytes, 1)
+  if len < 3 or len > FRAME_MAX then return false end
+  return bytes:byte(5) <= BARE_FIRST_BYTE_MAX or math.floor(bytes:byte(5) / 8) == 5
+end
+
+local function decode_greeting(bytes)
+  if #bytes < 8 then return nil end
+  local len = u16(bytes, 7)
+  if #bytes < 8 + len then return nil end
+  local address, reason = Field.read("ip", bytes:sub(9, 8 + len))
+  return { kind = address and "greeting" or "broken", version = u16(bytes, 5), peer = address,
+    fault = not address and reason or nil }, 8 + len
+end
+
+local function decode_bare(bytes)
+  local message, reason = dissect.bare(bytes, "empty")
+  return { kind = message and "message" or "broken", message = message, fault = reason }
+end
+
+local function packet(bytes)
+  local decoded = dissect.packet(bytes)
+  return { kind = "packet", packet = decoded, fault = decoded.fault }
+end
+
+-- Decodes the first item in a stream's buffer. Returns the item and its length, or nil if it is
+-- incomplete.
+local function next_item(stream, bytes)
+  if #bytes < 4 then return nil end
+  if bytes:sub(1, 4) == COOKIE then return decode_greeting(bytes) end
+  if bytes:sub(1, 4) == CLOSE then return { kind = "close" }, 4 end
+  local len = u32(bytes, 1)
+  if len > FRAME_MAX then
+    stream.state = "resync"
+    return { kind = "broken", fault = "length" }, #bytes
+  end
+  if #bytes < 4 + len then return nil end
+  local body = bytes:sub(5, 4 + len)
+  local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
+  stream.kind = is_bare and "fd_sock2" or "tcp"
+  local item = is_bare and decode_bare(body) or packet(body)
+  item.len = len
+  return item, 4 + len
+end
+
+-- Advances and returns the state of a stream:
+--
+--     new      -> jgroups   either direction started with a greeting (recorded in `greeted`)
+--     new      -> foreign   otherwise; this state is final
+--     resync   -> jgroups   the buffer looks like the start of a frame
+local function update_state(stream, greeted, counts)
+  if stream.state == "new" and #stream.buffer >= 4 then
+    if stream.buffer:sub(1, 4) == COOKIE then
+      greeted[stream.key], greeted[stream.to .. " " .. stream.from] = true, true
+    end
+    stream.state = greeted[stream.key] and "jgroups" or "foreign"
+    if stream.state == "foreign" then counts.foreign = counts.foreign + 1 end
+  elseif stream.state == "resync" then
+    if looks_like_frame(stream.buffer) then stream.state = "jgroups" else stream.buffer = "" end
+  end
+  return stream.state
+end
+
+local function new_decoder(on_item)
+  local counts = { frames = 0, packets = 0, broken = 0, foreign = 0, lost = 0, cut = 0 }
+  local greeted, start = {}, nil
+
+  local function item(found, flow, frame, bytes)
+    found.frame, found.time = frame and frame.number, frame and frame.time - start
+    found.from, found.to, found.bytes = flow.from, flow.to, bytes
+    found.transport = found.transport or flow.kind or "tcp"
+    if found.fault then counts.broken = counts.broken + 1 end
+    counts.packets = counts.packets + 1
+    on_item(found)
+  end
+
+  local function udp(flow, bytes, frame, cut)
+    if cut or frame.cut then counts.cut = counts.cut + 1 end
+    local found = packet(bytes)
+    found.transport, found.len = "udp", #bytes
+    item(found, flow, frame, bytes)
+  end
+
+  local function tcp(stream, bytes, frame, after_gap)
+    if after_gap and stream.state ~= "foreign" then
+      stream.buffer = ""
+      stream.state = stream.from_start and not stream.state and "new" or "resync"
+    end
+    if stream.state == "foreign" then return end
+    stream.buffer = stream.buffer .. bytes
+    if update_state(stream, greeted, counts) ~= "jgroups" then return end
+    local found, used = next_item(stream, stream.buffer)
+    while found do
+      item(found, stream, frame, stream.buffer:sub(1, used))
+      stream.buffer = stream.buffer:sub(used + 1)
+      found, used = next_item(stream, stream.buffer)
+    end
+  end
+
+  local function lost(stream, count)
+    if stream.state == "jgroups" then counts.lost = counts.lost + count end
+  end
+
+  local net = inet.new { udp = udp, tcp = tcp, lost = lost }
+  return {
+    counts = counts,
+    frame = function(frame)
+      start = start or frame.time
+      counts.frames = counts.frames + 1
+      net:frame(frame)
+    end,
+    finish = function() net:finish() end,
+  }
+end
+
+--- Decodes a capture file.
+---@param text string contents of a pcap or pcapng file
+---@param on_item fun(item: wire.Item) called for each item in order
+---@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
+---  (skipped TCP streams), `lost` (missing TCP bytes) and `cut` (truncated datagrams)
+---@return string? error if `text` is not a capture file
+function capture_reader.read(text, on_item)
+  local frames, reason = pcap.frames(text)
+  if not frames then return nil, reason end
+  local decoder = new_decoder(on_item)
+  for frame in frames do decoder.frame(frame) end
+  decoder.finish()
+  return decoder.counts
+end
+
+return capture_reader
