@@ -1,45 +1,49 @@
--- neap new layer NAME: writes a layer in Lua that runs, its spec, and a stack to look at it with,
--- into the working directory.
+-- neap new layer: writes a working Lua layer, its spec and a stack file to the current directory.
+-- In the templates, NAME stands for the name of the layer and ID for its header id.
 
 local C = require "neap.base.cdef"
+local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
+local reference = require "neap.doc.reference"
 
 local new = {}
 
 local LAYER = [=[
--- NAME: what it promises, in a sentence.
+-- NAME: counts lost multicasts. Replace this with a description of your protocol.
 --
--- How it does that.  Going down each multicast gets a number, coming up it is counted.  Change it:
--- `each_up` and `each_down` get a message, `self:put` and `self:get` reach its header, and what is
--- neither passed on nor held (`self:hold`) is freed.  lua/README.md lists all that a layer can do,
--- `neap help hold` tells of one.
+-- The sender adds a header with a sequence number to each multicast. The receiver tracks the next
+-- expected number for each sender and counts the numbers that were skipped.
 --
--- Stack files beside this one call it NAME {}, see NAME_stack.lua; others when this folder is in
--- NEAP_LAYERS.
+-- `each_down` and `each_up` are called once per message. A message that is neither passed on nor
+-- retained with `self:hold` is freed. See lua/API.md, or try `neap help self:hold`.
+--
+-- Stack files in this directory can use the layer as NAME {}. For other stack files, add this
+-- directory to NEAP_LAYERS.
 
 local neap = require "neap"
 local param, counter = neap.param, neap.counter
 
 return neap.layer "NAME" {
-  doc = "Numbers multicasts and counts those that were lost on the way.",
+  doc = "Numbers multicasts and counts those that are lost.",
   requires = "multicast",
 
   headers = {
-    id = ID, -- users' headers are 2048 and above, each id once in a stack
-    { "seq", "clong", "place in the sender's sequence" },
+    id = ID, -- Must be at least 2048 and unique within the stack.
+    { "seq", "clong", "Sequence number, counted per sender." },
   },
 
   attrs = {
     param { "start", default = 1, min = 0, max = 1000000, live = "no",
-      doc = "The first number." },
-    counter { "seen", unit = "messages", doc = "Multicasts that came up." },
-    counter { "lost", unit = "messages", doc = "Numbers that were skipped." },
+      doc = "Sequence number of each sender's first multicast." },
+    counter { "seen", unit = "messages", doc = "Multicasts received." },
+    counter { "lost", unit = "messages", doc = "Multicasts missing from the sequence." },
   },
 
   open = function(self) self.next_down = self.start end,
   peer = function(self) return { next = self.start } end,
 
   each_down = function(self, m)
-    if not m.to then -- What goes to one member the others would take for lost.
+    if not m.to then -- Numbering unicasts would create gaps at the other members.
       self:put(m, { seq = self.next_down })
       self.next_down = self.next_down + 1
     end
@@ -47,11 +51,11 @@ return neap.layer "NAME" {
   end,
 
   each_up = function(self, m, p)
-    local head = self:get(m)
-    if head then
+    local header = self:get(m)
+    if header then
       self.seen = self.seen + 1
-      self.lost = self.lost + math.max(0, head.seq - p.next)
-      p.next = math.max(p.next, head.seq + 1)
+      self.lost = self.lost + math.max(0, header.seq - p.next)
+      p.next = math.max(p.next, header.seq + 1)
     end
     self:pass_up(m)
   end,
@@ -59,7 +63,7 @@ return neap.layer "NAME" {
 ]=]
 
 local STACK = [=[
--- NAME_stack: NAME in a whole stack, to be looked at.
+-- A stack for trying NAME in the REPL:
 --
 --     neap repl NAME_stack.lua
 --     neap> ann:send "hello"; run "1s"; ladder()
@@ -67,14 +71,14 @@ local STACK = [=[
 --     neap> report "NAME.html"
 
 return extend("lan", {
-  "As lan, and NAME.",
+  "The lan stack with NAME above the transport.",
 
   before("udp", NAME {}),
 })
 ]=]
 
 local SPEC = [=[
--- NAME: the layer in NAME.lua, over a wire that loses messages.
+-- Tests NAME.lua on a simulated network with packet loss. Run it with:
 --
 --     neap run NAME_spec.lua
 
@@ -84,81 +88,71 @@ local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 local layer = dofile(here .. "NAME.lua")
 
 describe("NAME", function()
-  it("counts what was lost, on any seed", function()
+  it("counts received and lost multicasts", function()
     for seed = 1, 20 do
       local sim = neap.sim { seed = seed, latency = "1ms", loss = 0.2 }
       local stack = neap.stack(function(s)
-        return s.stack "NAME" { "For the spec.", layer {}, s.udp {} }
+        return s.stack "NAME" { "Test stack.", layer {}, s.udp {} }
       end)
-      local got = 0
+      local received = 0
       local ann = sim:join("g", { stack = stack, name = "ann" })
       local bob = sim:join("g", { stack = stack, name = "bob",
-        on = { message = function() got = got + 1 end } })
+        on = { message = function() received = received + 1 end } })
       for _ = 1, 100 do
         ann:send "x"
         sim:run "1ms"
       end
       sim:settle()
-      assert.equal(got, bob.stack.NAME.seen)
+      assert.equal(received, bob.stack.NAME.seen)
       assert.is_true(bob.stack.NAME.seen + bob.stack.NAME.lost <= 100)
     end
   end)
 end)
 ]=]
 
-local function write(path, text)
-  local file = io.open(path, "r")
-  if file then
-    file:close()
-    return nil, path .. " is there already; nothing was written over it"
-  end
-  local problem
-  file, problem = io.open(path, "w")
-  if not file then return nil, problem end
-  file:write(text)
-  file:close()
-  return true
-end
+local TEMPLATES = {
+  { suffix = ".lua", text = LAYER },
+  { suffix = "_spec.lua", text = SPEC },
+  { suffix = "_stack.lua", text = STACK },
+}
 
--- An id of its own for each name, so that two new layers can meet in one stack.
-local function id_of(name)
-  local sum = 0
-  for index = 1, #name do sum = (sum * 31 + name:byte(index)) % 28000 end
-  return C.NEAP_USER_HEADERS + sum
-end
-
--- A stack file would call these instead of the layer.
-local WORDS = require("neap.base.keys").set { "after", "before", "env", "extend", "neap", "remove",
+-- In a stack file, these names would hide a layer of the same name.
+local RESERVED = keys.set { "after", "before", "env", "extend", "neap", "plugin", "remove",
   "replace", "stack" }
 
+-- Derives a header id from the name, so that two new layers are unlikely to collide in one stack.
+-- The modulus keeps the id within a signed 16-bit integer.
+local function header_id(name)
+  local hash = 0
+  for index = 1, #name do hash = (hash * 31 + name:byte(index)) % 28000 end
+  return C.NEAP_USER_HEADERS + hash
+end
+
+-- Returns the reason why a name cannot be used, or nil if it is valid.
+local function check_name(name)
+  if not name:find "^%l[%l%d_]*$" then
+    return "expected a lower-case letter followed by lower-case letters, digits or underscores"
+  end
+  if not keys.is_name(name) then return "it is a Lua keyword" end
+  if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
+end
+
+--- Runs the command. Never overwrites a file.
+---@param args { name: string }
+---@return integer status
+---@return string? error
 function new.main(args)
-  local what, name = args[1], args[2]
-  if what ~= "layer" or not name or not name:match "^%l[%l%d_]*$" then
-    io.stderr:write "neap new layer NAME: a name of small letters, digits and _\n"
-    return 2
-  end
-  if not loadstring("local " .. name) then
-    io.stderr:write(("neap new: '%s' is a word of Lua\n"):format(name))
-    return 2
-  end
-  if rawget(_G, name) ~= nil or WORDS[name] then
-    io.stderr:write(("neap new: '%s' is a word of stack files or of Lua's libraries\n"):format(
-      name))
-    return 2
-  end
-  if require("neap.doc.reference").layer(name) then
-    io.stderr:write(("neap new: there is a layer called '%s' already\n"):format(name))
-    return 1
-  end
-  local files = { { name .. ".lua", LAYER }, { name .. "_spec.lua", SPEC },
-    { name .. "_stack.lua", STACK } }
-  for _, row in ipairs(files) do
-    local ok, problem = write(row[1], (row[2]:gsub("NAME", name):gsub("ID", id_of(name))))
-    if not ok then
-      io.stderr:write("neap new: ", problem, "\n")
-      return 1
-    end
-    io.write("wrote ", row[1], "\n")
+  local name = args.name
+  local reason = check_name(name)
+  if reason then return 2, ("invalid layer name '%s': %s"):format(name, reason) end
+  if reference.layer(name) then return 1, ("a layer named '%s' already exists"):format(name) end
+  for _, template in ipairs(TEMPLATES) do
+    local path = name .. template.suffix
+    if fs.type(path) then return 1, path .. " already exists and was not overwritten" end
+    local text = template.text:gsub("NAME", name):gsub("ID", header_id(name))
+    local ok, err = fs.write_file(path, text)
+    if not ok then return 1, err end
+    io.write("wrote ", path, "\n")
   end
   io.write(("next: neap run %s_spec.lua, neap repl %s_stack.lua\n"):format(name, name))
   return 0

@@ -1,91 +1,53 @@
--- neap run FILE [ARGS]: the file as with `luajit FILE`, with `require "neap"` at hand.
--- neap sim FILE --seeds A..B: the file once per seed; neap.sim {} without a seed takes it.
+-- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 
 local run = {}
 
-local function load_file(path)
-  local chunk, problem = loadfile(path)
-  if not chunk then io.stderr:write("neap: ", problem, "\n") end
-  return chunk
+-- Lets the script require the modules in its own directory, whatever the working directory is.
+local function add_script_directory(path)
+  local directory = path:match "^(.*/)"
+  local entry = directory and directory .. "?.lua;"
+  if entry and package.path:sub(1, #entry) ~= entry then package.path = entry .. package.path end
 end
 
--- What lies beside the file is found by `require` from wherever it is run.
-local function beside(path)
-  local folder = path:match "^(.*/)"
-  if folder and package.path:sub(1, #folder + 6) ~= folder .. "?.lua;" then
-    package.path = folder .. "?.lua;" .. package.path
+-- Message handler for the script. error(nil) means that the failure has already been reported.
+local function add_traceback(value)
+  if value == nil then return nil end
+  local rethrown = errors.rethrown
+  if rethrown and rawequal(rethrown.value, value) then return rethrown.traceback end
+  if type(value) == "string" and value:find "\nstack traceback:" then return value end
+  return (debug.traceback(tostring(value), 2))
+end
+
+--- Runs a script and prints its error, if any, to standard error.
+---@param path string
+---@param arguments string[] copied to the global `arg`
+---@return boolean ok
+function run.script(path, arguments)
+  local chunk, load_error = loadfile(path)
+  if not chunk then
+    io.stderr:write("neap: ", load_error, "\n")
+    return false
   end
-end
-
--- Runs the file; 0, or 1 after its error was told.
-local function run_file(path, args)
-  local chunk = load_file(path)
-  if not chunk then return 1 end
-  require "neap" -- Before a neap.lua beside the file, such as Wireshark's, could be taken for it.
-  beside(path)
-  args[0], args.launcher = path, "neap run"
-  rawset(_G, "arg", args)
-  local ok, why = xpcall(function() return chunk(unpack(args)) end, function(value)
-    if value == nil then return nil end -- It only ends: whoever raised it has told why.
-    local before = errors.rethrown
-    if before and rawequal(before.value, value) then return before.traceback end
-    return type(value) == "string" and value:find "\nstack traceback:" and value
-      or debug.traceback(tostring(value), 2)
-  end)
-  if ok then return 0 end
-  if why == nil then return 1 end
-  require("neap.runtime.recorder").ended_by(tostring(why))
+  -- Load Neap first, so that a neap.lua next to the script (the dissector, say) cannot shadow it.
+  require "neap"
+  add_script_directory(path)
+  rawset(_G, "arg", { [0] = path, launcher = "neap run", unpack(arguments) })
+  local ok, err = xpcall(chunk, add_traceback, unpack(arguments))
+  if ok or err == nil then return ok end
+  require("neap.runtime.recorder").ended_by(tostring(err))
   io.stdout:flush()
-  io.stderr:write("neap: ", errors.trimmed(tostring(why)), "\n")
-  return 1
+  io.stderr:write("neap: ", errors.trimmed(tostring(err)), "\n")
+  return false
 end
 
+--- Runs the command.
+---@param args { file: string, args: string[], repl: boolean? }
+---@return integer status
 function run.main(args)
-  local path = table.remove(args, 1)
-  if aliases.resolve(aliases.flags, path) == "--repl" then
-    require("neap.repl.server").wanted = true
-    path = table.remove(args, 1)
-  end
-  if not path then
-    io.stderr:write "neap run FILE [ARGS]\n"
-    return 2
-  end
-  return run_file(path, args)
-end
-
-function run.sim(args)
-  local path, from, to, rest = nil, nil, nil, {}
-  local index = 1
-  while index <= #args do
-    if args[index] == "--seeds" then
-      from, to = (args[index + 1] or ""):match "^(%d+)%.%.(%d+)$"
-      if not from then from = (args[index + 1] or ""):match "^%d+$"; to = from end
-      index = index + 1
-    elseif not path then
-      path = args[index]
-    else
-      rest[#rest + 1] = args[index]
-    end
-    index = index + 1
-  end
-  if not path or not from or tonumber(from) > tonumber(to) or tonumber(to) >= 2 ^ 53 then
-    io.stderr:write "neap sim FILE --seeds A..B [ARGS]: each seed from A up to B\n"
-    return 2
-  end
-  if not load_file(path) then return 1 end
-  local Sim, failed = require "neap.sim", 0
-  for seed = tonumber(from), tonumber(to) do
-    Sim.default_seed = seed
-    if run_file(path, { unpack(rest) }) ~= 0 then
-      failed = failed + 1
-      io.stderr:write(("seed %d failed; again: neap sim %s --seeds %d\n"):format(seed, path, seed))
-    end
-  end
-  io.write(("%d seeds, %d failed\n"):format(tonumber(to) - tonumber(from) + 1, failed))
-  return failed == 0 and 0 or 1
+  if args.repl then require("neap.repl.server").wanted = true end
+  return run.script(args.file, args.args) and 0 or 1
 end
 
 return run

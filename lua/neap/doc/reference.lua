@@ -1,7 +1,6 @@
--- reference: what there is to know of layers, attributes, promises and events, as plain tables.
+-- Descriptions of layers and guarantees as plain tables, for help, completion and generated pages.
 --
--- Read from the rows in C (and of layers in Lua, which have the same), so help, the generated pages
--- and the prompt cannot say anything else than what the code does.
+-- They are read from the same declarations that the engine uses, for C and Lua layers alike.
 
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
@@ -9,10 +8,19 @@ local ffi = require "ffi"
 
 local reference = {}
 
+--- The ways in which a layer can relate to a guarantee: the field in the layer's description, and
+--- the labels for listing a layer's guarantees and a guarantee's layers.
+reference.RELATIONS = {
+  { field = "provides", label = "Provides", inverse = "Provided by" },
+  { field = "requires", label = "Requires", inverse = "Required by" },
+  { field = "requires_above", label = "Requires above", inverse = "Required from above by" },
+  { field = "breaks", label = "Breaks", inverse = "Broken by" },
+}
+
 local KINDS = { [C.NEAP_PARAM] = "param", [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
 local TYPES = { [C.NEAP_NUMBER] = "number", [C.NEAP_BOOL] = "bool", [C.NEAP_CHOICE] = "choice",
   [C.NEAP_TEXT] = "text", [C.NEAP_REAL] = "real" }
-local MAX = 18446744073709551615ULL
+local UINT64_MAX = 18446744073709551615ULL
 
 local text = ffi.new "char[128]"
 
@@ -25,77 +33,88 @@ local function quantity(number, unit)
   return ffi.string(text)
 end
 
--- A special number has a word: "auto=0 tick=1".
-local function word_for(row, number)
-  for word, value in (str(row.words) or ""):gmatch "(%S+)=(%d+)" do
-    if number == loadstring("return " .. value .. "ULL")() then return word end
+-- Returns the keyword that stands for a special value, declared as in "auto=0 tick=1".
+local function keyword_for(decl, number)
+  for name, value in (str(decl.words) or ""):gmatch "(%S+)=(%d+)" do
+    if number == loadstring("return " .. value .. "ULL")() then return name end
   end
 end
 
-local function number_text(row, number)
-  return word_for(row, number) or quantity(number, row.unit)
+local function number_text(decl, number)
+  return keyword_for(decl, number) or quantity(number, decl.unit)
 end
 
-local function default_of(row)
-  if row.type == C.NEAP_TEXT then return str(row.text) or "" end
-  if row.type == C.NEAP_BOOL then return row.value ~= 0 and "on" or "off" end
-  if row.type == C.NEAP_REAL then return tostring(tonumber(row.value) / 1e6) end
-  if row.type == C.NEAP_CHOICE then
+local function default_of(decl)
+  if decl.type == C.NEAP_TEXT then return str(decl.text) or "" end
+  if decl.type == C.NEAP_BOOL then return decl.value ~= 0 and "on" or "off" end
+  if decl.type == C.NEAP_REAL then return tostring(tonumber(decl.value) / 1e6) end
+  if decl.type == C.NEAP_CHOICE then
     local index = 0
-    for choice in str(row.choices):gmatch "%S+" do
-      if index == tonumber(row.value) then return choice end
+    for choice in str(decl.choices):gmatch "%S+" do
+      if index == tonumber(decl.value) then return choice end
       index = index + 1
     end
   end
-  return number_text(row, row.value)
+  return number_text(decl, decl.value)
 end
 
-local function range_of(row)
-  if row.type == C.NEAP_CHOICE then return (str(row.choices):gsub("%s+", " | ")) end
-  if row.type == C.NEAP_BOOL then return "on | off" end
-  if row.type == C.NEAP_TEXT then return "text" end
-  if row.type == C.NEAP_REAL then
-    return ("%g .. %g"):format(tonumber(row.min) / 1e6, tonumber(row.max) / 1e6)
+local function range_of(decl)
+  if decl.type == C.NEAP_CHOICE then return (str(decl.choices):gsub("%s+", " | ")) end
+  if decl.type == C.NEAP_BOOL then return "on | off" end
+  if decl.type == C.NEAP_TEXT then return "text" end
+  if decl.type == C.NEAP_REAL then
+    return ("%g .. %g"):format(tonumber(decl.min) / 1e6, tonumber(decl.max) / 1e6)
   end
-  local words = {}
-  for word in (str(row.words) or ""):gmatch "(%S+)=" do words[#words + 1] = word end
+  local names = {}
+  for name in (str(decl.words) or ""):gmatch "(%S+)=" do names[#names + 1] = name end
   local range
-  if row.max ~= 0 and row.max ~= MAX then
-    range = quantity(row.min, row.unit) .. " .. " .. quantity(row.max, row.unit)
+  if decl.max ~= 0 and decl.max ~= UINT64_MAX then
+    range = quantity(decl.min, decl.unit) .. " .. " .. quantity(decl.max, decl.unit)
   else
-    range = "from " .. quantity(row.min, row.unit)
+    range = "at least " .. quantity(decl.min, decl.unit)
   end
-  if row.or_zero then range = "0 or " .. range end
-  if #words > 0 then range = range .. " | " .. table.concat(words, " | ") end
+  if decl.or_zero then range = "0 or " .. range end
+  if #names > 0 then range = range .. " | " .. table.concat(names, " | ") end
   return range
 end
 
 local function attrs_of(class)
-  local rows, index = {}, 0
+  local result, index = {}, 0
   while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
-    local row = class.attrs[index]
-    local attr = { name = str(row.name), kind = KINDS[row.kind], type = TYPES[row.type],
-      unit = str(row.unit) or "", doc = str(row.doc) or "",
-      live = ffi.string(C.neap_bind_live_text(row.live)) }
-    if attr.kind == "param" then attr.default, attr.range = default_of(row), range_of(row) end
-    rows[#rows + 1] = attr
+    local decl = class.attrs[index]
+    local attr = { name = str(decl.name), kind = KINDS[decl.kind], type = TYPES[decl.type],
+      unit = str(decl.unit) or "", doc = str(decl.doc) or "",
+      live = ffi.string(C.neap_bind_live_text(decl.live)) }
+    if attr.kind == "param" then attr.default, attr.range = default_of(decl), range_of(decl) end
+    result[#result + 1] = attr
     index = index + 1
   end
-  return rows
+  return result
 end
 
 local function ops_of(class)
-  local rows, index = {}, 0
+  local result, index = {}, 0
   while class.ops ~= nil and class.ops[index].name ~= nil do
     local name = str(class.ops[index].name)
-    rows[#rows + 1] = { name = name, doc = str(class.ops[index].doc),
-      readonly = (" " .. (str(class.readonly) or "") .. " "):find(" " .. name .. " ", 1, true) ~= nil }
+    local readonly = (" %s "):format(str(class.readonly) or ""):find(" " .. name .. " ", 1, true)
+    result[#result + 1] = { name = name, doc = str(class.ops[index].doc), readonly = readonly ~= nil }
     index = index + 1
   end
-  return rows
+  return result
 end
 
--- A layer by its name, or nil: name, doc, needs, hears, gives, breaks, attrs, ops.
+---@class doc.Layer
+---@field name string
+---@field doc string
+---@field lua boolean whether the layer is written in Lua
+---@field provides string a guarantee list, as are `requires`, `requires_above` and `breaks`
+---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
+---  parameters also have `default` and `range`
+---@field ops { name: string, doc: string, readonly: boolean }[]
+
+--- Describes a layer, loading it from the layer search path if necessary.
+---@param name string
+---@return doc.Layer? layer nil if no layer has this name
 function reference.layer(name)
   local found = classes.find(name) or classes.find_file(name)
   if not found then return nil end
@@ -106,53 +125,73 @@ function reference.layer(name)
     lua = found.layer ~= nil }
 end
 
+--- Returns the names of the built-in layers and of all layers loaded so far.
+---@return string[]
 function reference.layer_names() return classes.names() end
 
--- All promise words, in their order: { word, doc }.
-function reference.words()
-  local rows, index, doc = {}, 0, ffi.new "const char *[1]"
-  local word = C.neap_bind_word(index, doc)
-  while word ~= nil do
-    rows[#rows + 1] = { word = ffi.string(word), doc = str(doc[0]) }
-    index = index + 1
-    word = C.neap_bind_word(index, doc)
+--- Returns the value that a stack gives to a parameter. The last setting wins.
+---@param layer table an element of `layers` in a stack description
+---@param name string
+---@return string? value nil if the parameter is not set
+---@return string? location "file:line" of the setting
+function reference.setting(layer, name)
+  for index = #layer.settings, 1, -1 do
+    local setting = layer.settings[index]
+    if setting.name == name then return tostring(setting.value), setting.at end
   end
-  return rows
 end
 
--- True if `list` ("a b(x=y) c") has the word.
-function reference.has(list, word)
+--- Returns all guarantees in the order of their declaration.
+---@return { name: string, doc: string }[]
+function reference.guarantees()
+  local result, index, doc = {}, 0, ffi.new "const char *[1]"
+  local name = C.neap_bind_word(index, doc)
+  while name ~= nil do
+    result[#result + 1] = { name = ffi.string(name), doc = str(doc[0]) }
+    index = index + 1
+    name = C.neap_bind_word(index, doc)
+  end
+  return result
+end
+
+--- Tests whether a guarantee list contains a guarantee, with or without conditions.
+---@param list string for example "view stable(force=false)"
+---@param name string
+---@return boolean
+function reference.has_guarantee(list, name)
   for term in list:gmatch "%S+" do
-    if term:match "^[%w_]+" == word then return true end
+    if term:match "^[%w_]+" == name then return true end
   end
   return false
 end
 
--- A condition as a person reads it: "x = 1 and y is not 0".
+-- Turns "x=1,y!=0" into "x = 1 and y is not 0".
 local function conditions_text(list)
   return (list:gsub("!=", " is not "):gsub("=", " = "):gsub(",", " and "))
 end
 
--- A list of promises to be read: words with the same conditions stand together.
---
---     a b(x=1,y!=0) c(x=1,y!=0)   ->   a, b c (if x = 1 and y is not 0)
-function reference.promises(list)
+--- Formats a guarantee list, grouping adjacent guarantees that have the same conditions.
+---
+---     a b(x=1,y!=0) c(x=1,y!=0)  -->  a, b c (if x = 1 and y is not 0)
+---@param list string
+---@return string
+function reference.format_guarantees(list)
   local groups, last = {}, nil
   for term in list:gmatch "%S+" do
-    local word, conditions = term:match "^([%w_]+)%(?([^)]*)"
+    local name, conditions = term:match "^([%w_]+)%(?([^)]*)"
     if conditions == last then
       local group = groups[#groups]
-      group[#group + 1] = word
+      group[#group + 1] = name
     else
-      groups[#groups + 1] = { word, conditions = conditions }
+      groups[#groups + 1] = { name, conditions = conditions }
     end
     last = conditions
   end
   local out = {}
   for index, group in ipairs(groups) do
-    local words = table.concat(group, " ")
-    out[index] = group.conditions == "" and words
-      or ("%s (if %s)"):format(words, conditions_text(group.conditions))
+    local names = table.concat(group, " ")
+    out[index] = group.conditions == "" and names
+      or ("%s (if %s)"):format(names, conditions_text(group.conditions))
   end
   return table.concat(out, ", ")
 end

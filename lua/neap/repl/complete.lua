@@ -183,7 +183,7 @@ local function add_topics(found, session)
     return inner
   end
   found:all(reference.layer_names())
-  for _, row in ipairs(reference.words()) do found:add(row.word) end
+  for _, guarantee in ipairs(reference.guarantees()) do found:add(guarantee.name) end
   for _, row in ipairs(require("neap.repl.examples").topics()) do found:add(row[1]) end
   return found
 end

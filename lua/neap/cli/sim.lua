@@ -1,0 +1,28 @@
+-- neap sim: runs a script once for each seed, in one process.
+
+local Sim = require "neap.sim"
+local run = require "neap.cli.run"
+
+local sim = {}
+
+--- Runs the command.
+---@param args { file: string, args: string[], seeds: { first: integer, last: integer } }
+---@return integer status
+---@return string? error
+function sim.main(args)
+  local chunk, load_error = loadfile(args.file) -- Report a syntax error once, not for every seed.
+  if not chunk then return 1, load_error end
+  local failures = 0
+  for seed = args.seeds.first, args.seeds.last do
+    Sim.default_seed = seed
+    if not run.script(args.file, args.args) then
+      failures = failures + 1
+      io.stderr:write(("seed %d failed; to reproduce: neap sim %s --seeds %d\n")
+        :format(seed, args.file, seed))
+    end
+  end
+  io.write(("%d seeds, %d failed\n"):format(args.seeds.last - args.seeds.first + 1, failures))
+  return failures == 0 and 0 or 1
+end
+
+return sim

@@ -1,0 +1,165 @@
+-- The command-line syntax and help texts of all subcommands, declared with argparse.
+
+local aliases = require "neap.base.aliases"
+local argparse = require "argparse"
+
+local syntax = {}
+
+local VERSION = "0.1" -- A spec checks that this matches the Makefile.
+
+local parser = argparse("neap", "Run, simulate and debug programs that use group communication.")
+  :command_target "command":help_max_width(100)
+parser:flag("--version", "Print the version and exit."):action(function()
+  io.write(("neap %s (%s)\n"):format(VERSION, jit.version))
+  os.exit(0)
+end)
+
+local commands = {}
+
+local function add_command(name, summary, details)
+  -- argparse sets args[target] for the chosen command. The default target, the command's name,
+  -- could collide with an option of the same name.
+  commands[name] = parser:command(name, summary, details):target(name .. "_command")
+  return commands[name]
+end
+
+local function add_number_option(command, name, description)
+  return command:option(name, description):convert(function(text)
+    return tonumber(text), ("option '%s' must be a number, got '%s'"):format(name, text)
+  end)
+end
+
+local function parse_seeds(text)
+  local first, last = text:match "^(%d+)%.%.(%d+)$"
+  first = tonumber(first or text:match "^%d+$")
+  last = tonumber(last or first)
+  if first and first <= last and last < 2 ^ 53 then return { first = first, last = last } end
+  return nil, ("option '--seeds' must be N or FIRST..LAST with FIRST <= LAST < 2^53, got '%s'")
+    :format(text)
+end
+
+local run = add_command("run", "Run a Lua script that uses Neap.")
+run:flag("--repl", "Allow `neap repl --attach` while the script is in neap.run(). Equivalent to "
+  .. "setting NEAP_REPL=1.")
+run:argument("file", "The script.")
+run:argument("args", "Passed to the script in `arg` and `...`."):args "*"
+
+local sim = add_command("sim", "Run a simulation script once for each seed.",
+  "The seed applies to every neap.sim {} in the script that does not set its own.")
+sim:option("--seeds", "A seed, or an inclusive range such as 1..100."):count(1)
+  :convert(parse_seeds)
+sim:argument("file", "The script.")
+sim:argument("args", "Passed to the script in `arg` and `...`."):args "*"
+
+local repl = add_command("repl", "Start a REPL for a simulated or live group.", [[
+By default the members are simulated, and time advances only on commands such as run "1s".
+Piped input is executed line by line; the exit status is 1 if any line fails.]])
+repl:argument("target", "A stack name or file (default: lan). With --attach, a member name or a "
+  .. "process id."):args "?"
+repl:group("Simulated group",
+  repl:option("--nodes", "Member names, separated by commas.", "ann,bob,cho"),
+  add_number_option(repl, "--seed", "Random seed. The same seed reproduces a run."),
+  add_number_option(repl, "--loss", "Probability of losing a packet, from 0 to 1."))
+repl:group("Live group",
+  repl:flag("--live", "Join a group on the real network as one member."),
+  repl:option("--name", "Name of the member.", "me"),
+  repl:option("--group", "Name of the group.", "chat"))
+repl:group("Running process",
+  repl:flag("--attach", "Connect to a process that was started with `neap run --repl`."),
+  repl:flag("--write", "Allow changes. Without this option the session is read-only."))
+
+local replay = add_command("replay", "Replay a recorded simulation.", [[
+To record, use neap.sim { record = "bug.run" }, sim:record "bug.run" or the REPL command record.
+When the replay stops early, a REPL opens. There, run "10ms" continues the replay, and any command
+that changes the group abandons the rest of the recording.
+The exit status is 1 if the replay diverges from the recording.]])
+replay:argument("file", "The recording.")
+replay:option("--until", "Stop at this simulated time, for example 1.5s."):argname "<time>"
+replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", seqno = 5'.")
+  :argname "<condition>"
+replay:option("--report", "Write an HTML report to this file."):argname "<file>"
+replay:flag("--repl", "Open the REPL even if the replay runs to the end.")
+replay:flag("--now", "Use the current source of Lua layers instead of the recorded source.")
+
+local shrink = add_command("shrink", "Reduce a failing recording to a small scenario.", [[
+The failure can be a checker violation, an error in a layer or a failed assertion. Steps, members,
+network settings, delays and sizes are removed or reduced as long as the same failure occurs.
+Run the resulting file with `neap run`.]])
+shrink:argument("file", "The recording.")
+shrink:option("--out", "Output file (default: NAME_small.lua for NAME.run)."):argname "<file>"
+add_number_option(shrink, "--tries", "Maximum number of candidate scenarios to run."):default "400"
+
+add_command("check", "Validate stacks and report all errors.")
+  :argument("stack", "A stack name or file."):args "+":target "stacks"
+
+add_command("show", "Print every parameter of a stack and where it is set.")
+  :argument("stack", "A stack name or file.")
+
+local new = add_command("new", "Create a Lua layer from a template.",
+  "Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory.")
+new:argument("kind", "The kind of template."):choices { "layer" }
+new:argument("name", "Lower-case letters, digits and underscores.")
+
+local decode = add_command("decode", "Print the packets in a capture file.",
+  "The exit status is 1 if any packet cannot be decoded.")
+decode:argument("file", "A pcap or pcapng file.")
+decode:flag("--json", "Print one JSON object per packet.")
+
+add_command("dissector", "Print a dissector for Wireshark and tshark.", [[
+Every header field can be used in a display filter:
+
+  neap dissector > neap.lua
+  tshark -X lua_script:neap.lua -r FILE -Y 'neap.nakack.seqno == 5'
+  tshark -X lua_script:neap.lua -i lo -Y 'neap.header contains "gms"'
+
+For Wireshark, copy the file to the personal Lua plugin directory (Help > About > Folders).]])
+
+add_command("doc", "Regenerate the reference pages in the source tree.")
+  :flag("--check", "Write nothing; fail if a page is out of date.")
+
+add_command("help", "Describe a command, layer, attribute, guarantee, stack or function.")
+  :argument("topic", "For example nakack, stable.interval or send."):args "?"
+
+-- The arguments after a script's name belong to the script, even if they look like options.
+-- Moves them behind "--" so that argparse does not interpret them. The exception is --seeds, which
+-- `neap sim` accepts in any position.
+local function protect_script_arguments(argv)
+  local options, script = { argv[1] }, {}
+  local function is_seeds(index)
+    return argv[1] == "sim" and (argv[index - 1] == "--seeds" or argv[index] == "--seeds"
+      or argv[index]:find "^%-%-seeds=")
+  end
+  for index = 2, #argv do
+    if is_seeds(index) or #script == 0 and argv[index]:find "^%-" then
+      options[#options + 1] = aliases.resolve(aliases.flags, argv[index])
+    else
+      script[#script + 1] = argv[index]
+    end
+  end
+  if options[#options] ~= "--" then options[#options + 1] = "--" end
+  for _, argument in ipairs(script) do options[#options + 1] = argument end
+  return options
+end
+
+--- Parses a command line. --help and --version print their output and exit the process.
+---@param argv string[] the arguments, without the program name
+---@return table? args the values by name; `command` is the name of the subcommand
+---@return string? error a message followed by a usage line
+function syntax.parse(argv)
+  local name = argv[1]
+  if name == "run" or name == "sim" then argv = protect_script_arguments(argv) end
+  local ok, result = parser:pparse(argv)
+  if ok then return result end
+  return nil, ("neap%s: %s\n%s"):format(commands[name] and " " .. name or "", result,
+    (commands[name] or parser):get_usage())
+end
+
+--- Returns the help text of a subcommand, or the list of subcommands.
+---@param name? string
+---@return string? text nil if there is no such subcommand
+function syntax.help(name)
+  if not name then return parser:get_help() end
+  return commands[name] and commands[name]:get_help()
+end
+
+return syntax
