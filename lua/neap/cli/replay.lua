@@ -35,17 +35,18 @@ local function describe_outcome(player, result)
   local sim = player.sim
   local at = quantity.short(quantity.time(sim:now()))
   if result == "stop" then return tostring(sim:stopped() or at) end
-  if result == "paused at %s; use run to continue the replay" then return ("stands at %s; run goes on with what was kept"):format(at) end
+  if result == "time" then return ("paused at %s; use run to continue the replay"):format(at) end
   if not player.wanted and player.raised then return ("ends at %s with an error"):format(at) end
   if not player.wanted then return ("ends at %s; the recording is incomplete"):format(at) end
   if player.same then return ("ends at %s with the same hash, %s"):format(at, player.hash) end
-  return ("ends at %s with hash %s, but the recording has %s"):format(at, player.hash, player.wanted)
+  return ("ends at %s with hash %s, but the recording has %s")
+    :format(at, player.hash, player.wanted)
 end
 
 -- The application is not part of a recording, so its error can be printed but not raised again.
 local function print_recorded_error(raised)
-  print(("the recorded run raised an error at %s: %s"):format(quantity.short(quantity.time(raised.time)),
-    errors.trimmed(raised.text)))
+  print(("the recorded run raised an error at %s: %s")
+    :format(quantity.short(quantity.time(raised.time)), errors.trimmed(raised.text)))
 end
 
 local function write_report(sim, options)

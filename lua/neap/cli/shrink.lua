@@ -88,15 +88,16 @@ function command.main(options)
   local case, player = loose.read(entries)
   local aborted = entries[#entries][1] ~= "end" and entries[#entries][1] ~= "raised"
   player.sim:close()
-  local small, failure = (aborted and shrink_in_children or shrink_in_process)(case, title, options.tries)
+  local minimize = aborted and shrink_in_children or shrink_in_process
+  local small, failure = minimize(case, title, options.tries)
   if not small then
     io.write(explain_no_failure(options.file, case, player), "\n")
     return 1
   end
   local out = options.out or options.file:gsub("%.run$", "") .. "_small.lua"
   write(out, loose.text(small, title))
-  io.write(("%s\n%d of %d steps, in %d runs: neap run %s\n"):format(failure, #small.steps, small.whole,
-    small.tries, out))
+  io.write(("%s\n%d of %d steps, in %d runs: neap run %s\n")
+    :format(failure, #small.steps, small.whole, small.tries, out))
   return 0
 end
 

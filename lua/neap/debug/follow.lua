@@ -101,7 +101,8 @@ local TO_ONE = { header = "unicast", first = "data", again = "data" }
 -- Is this one of its messages?  Its seqno.
 local function seqno_in(self, row, message)
   local header = message.by[self.stream.header]
-  if not header or not (header.type_name == self.stream.first or header.type_name == self.stream.again) then
+  if not header
+    or not (header.type_name == self.stream.first or header.type_name == self.stream.again) then
     return
   end
   if self.wanted.to and not (row.from == self.wanted.from and row.to == self.wanted.to) then

@@ -97,7 +97,8 @@ local function ops_of(class)
   while class.ops ~= nil and class.ops[index].name ~= nil do
     local name = str(class.ops[index].name)
     local readonly = (" %s "):format(str(class.readonly) or ""):find(" " .. name .. " ", 1, true)
-    result[#result + 1] = { name = name, doc = str(class.ops[index].doc), readonly = readonly ~= nil }
+    result[#result + 1] = { name = name, doc = str(class.ops[index].doc),
+      readonly = readonly ~= nil }
     index = index + 1
   end
   return result

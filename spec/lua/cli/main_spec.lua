@@ -1,4 +1,4 @@
--- The command: help, check, show, run, sim, new, decode, and what it says when it is used wrongly.
+-- The neap command, run as a process: output, exit status and usage errors of its subcommands.
 
 local build = require "support.build"
 local has = require("support.expect").has
@@ -10,45 +10,50 @@ local function neap(arguments, input)
 end
 
 describe("neap help", function()
-  it("explains a layer from its rows", function()
+  it("describes a layer's guarantees and attributes", function()
     local text, code = neap "help nakack"
     assert.equal(0, code)
-    has(text, "gives: mcast_reliable mcast_fifo digest")
+    has(text, "Provides: mcast_reliable mcast_fifo digest")
     has(text, "retransmission")
     has(text, "nak (nak | ack)")
   end)
 
-  it("explains an attribute, an operation and a promise", function()
-    has(neap "help stable.interval", "default 20s")
+  it("describes an attribute, an operation and a guarantee", function()
+    has(neap "help stable.interval", "Default: 20s")
     has(neap "help nakack.trigger_xmit", "nakack.trigger_xmit() - ")
-    has(neap "help view", "given by: gms")
+    has(neap "help view", "Provided by: gms")
   end)
 
-  it("explains an attribute of all layers, a stack and a command", function()
+  it("describes an attribute of several layers, a stack and a command", function()
     local text = neap "help gap_delay"
     has(text, "nakack.gap_delay - ")
     has(text, "unicast.gap_delay - ")
     has(neap "help lan", "stack lan - Reliable messages")
-    has(neap "help check", "neap check STACK...")
+    has(neap "help check", "Usage: neap check [-h] <stack> [<stack>] ...")
   end)
 
-  it("finds a call, an option of one, and all that one word is the name of", function()
-    has(neap "help undo", "ann.stack:undo()\n  takes back the last set")
-    has(neap "help neap.map", "(lua/README.md, State)")
-    has(neap "help loopback", "ann:send(body, { ... })")
+  it("finds a function by its name or by one of its options", function()
+    assert.matches("^stack:undo%b()\n  %u", (neap "help undo"))
+    assert.matches("^neap%.map%(group, .*\n  Parameters:\n.*\n  Returns:\n", (neap "help neap.map"))
+    assert.matches("channel:send%(.-\n      loopback %(boolean%): ", (neap "help loopback"))
+    assert.equal((neap "help channel:send"), (neap "help ann:send"))
+  end)
+
+  it("shows every meaning of a name", function()
     local text = neap "help state"
-    has(text, "state - a joiner can get the state of the group\ngiven by: state_transfer\n")
+    has(text, "state - a joiner can get the state of the group\nProvided by: state_transfer\n")
     has(text, "stack state - As lan")
-    has(neap "help sync", "given by no layer yet\nbroken by: drop\n\nunicast.sync - ")
+    has(neap "help sync", "Provided by: no layer\nBroken by: drop\n\nunicast.sync - ")
   end)
 
-  it("says under which conditions a promise is needed or broken", function()
-    has(neap "help nakack", "hears: view, stable (if retransmission = nak and "
+  it("shows the conditions under which a guarantee is required or broken", function()
+    local unwrapped = neap("help nakack"):gsub("\n  ", " ")
+    has(unwrapped, "Requires above: view, stable (if retransmission = nak and "
       .. "resend_last_seqno_max_times is not 0 and force = false), ")
-    has(neap "help dupl", "breaks: mcast_fifo ucast_fifo total (if declare_breaks = true)\n")
+    has(neap "help dupl", "Breaks: mcast_fifo ucast_fifo total (if declare_breaks = true)\n")
   end)
 
-  it("answers an unknown word with the nearest one", function()
+  it("suggests the nearest topic for an unknown one", function()
     local text, code = neap "help nakcak"
     assert.equal(1, code)
     has(text, "did you mean 'nakack'")
@@ -57,18 +62,18 @@ describe("neap help", function()
 end)
 
 describe("neap check", function()
-  it("passes the shipped stacks and says what they give", function()
+  it("accepts the shipped stacks and lists their guarantees", function()
     local text, code = neap "check lan lossy teaching"
     assert.equal(0, code)
-    has(text, "lan: good")
+    has(text, "lan: valid")
     has(text, "mcast_fifo")
-    local lan, teaching = text:match "lan: good[^\n]*\n([^\n]*)\nlossy.-(teaching: good.*)$"
+    local lan, teaching = text:match "lan: valid[^\n]*\n([^\n]*)\nlossy.-(teaching: valid.*)$"
     has(lan, "jgroups5")
-    assert.is_nil(teaching:match "gives:[^\n]*jgroups5")
-    has(teaching, "leaves the wire format of JGroups by: fifo")
+    assert.is_nil(teaching:match "provides:[^\n]*jgroups5")
+    has(teaching, "layers incompatible with JGroups: fifo")
   end)
 
-  it("tells all problems at once, with file and line", function()
+  it("reports all problems together, with file and line", function()
     local path = build.write("wrong.lua", [[
 return stack "wrong" {
   "Has problems.",
@@ -86,10 +91,10 @@ return stack "wrong" {
     has(text, path .. ":6: udp.ip_ttl: 900 is outside")
   end)
 
-  it("says what is missing below a layer", function()
+  it("reports a guarantee that is missing below a layer", function()
     local path = build.write("missing.lua", [[
 return stack "missing" {
-  "Nobody orders anything.",
+  "Has no reliability layer.",
   gms {},
   udp {},
 }
@@ -100,7 +105,7 @@ return stack "missing" {
     has(text, "nakack")
   end)
 
-  it("answers a file that is not there and one that does not compile", function()
+  it("reports a missing file and a syntax error", function()
     local path = build.scratch .. "/no-such-file.lua"
     local text, code = neap("check " .. path)
     assert.equal(1, code)
@@ -112,12 +117,12 @@ return stack "missing" {
 end)
 
 describe("neap show", function()
-  it("says what it shows, and what that was made from", function()
+  it("names the stack and the one it extends", function()
     has(neap "show lossy", "lossy (from lan) - As lan, while")
     has(neap "show lan", "lan - Reliable")
   end)
 
-  it("tells every value and where it comes from", function()
+  it("prints each parameter with the location that sets it", function()
     local text, code = neap "show lan"
     assert.equal(0, code)
     assert(text:match "interval%s+20s%s+stacks/lan.lua:%d+", text)
@@ -126,7 +131,7 @@ describe("neap show", function()
 end)
 
 describe("neap run and neap sim", function()
-  it("give the file its arguments and pass on its failure", function()
+  it("pass arguments to the script and report its error", function()
     local path = build.write("arguments.lua", "print(arg[0], arg[1], ...) if arg[1] == 'bad' then "
       .. "error 'no good' end")
     local text, code = neap("run " .. path .. " one")
@@ -136,16 +141,22 @@ describe("neap run and neap sim", function()
     assert.equal(1, code)
     has(text, "no good")
     has(text, path .. ":1: in main chunk")
-    assert(not text:find("commands/run.lua", 1, true), text)
+    assert(not text:find("cli/run.lua", 1, true), text)
   end)
 
-  it("are not led astray by a neap.lua beside the file, such as Wireshark's", function()
-    build.write("astray/neap.lua", "error 'taken for neap'")
-    local text, code = neap("run " .. build.write("astray/x.lua", "print(require('neap').sim)"))
+  it("leave options after the script's name to the script", function()
+    local path = build.write("options.lua", "print(...)")
+    assert.equal("--repl\t-h\t--\tx\n", (neap("run " .. path .. " --repl -h -- x")))
+    assert.equal("-v\tx\n1 seeds, 0 failed\n", (neap("sim " .. path .. " -v --seeds 3 x")))
+  end)
+
+  it("do not load a neap.lua next to the script instead of the library", function()
+    build.write("shadow/neap.lua", "error 'loaded instead of the library'")
+    local text, code = neap("run " .. build.write("shadow/x.lua", "print(require('neap').sim)"))
     assert(code == 0, text)
   end)
 
-  it("run a file once per seed, and say how to repeat a failure", function()
+  it("run a script once per seed and print how to reproduce a failure", function()
     local path = build.write("seeds.lua", [[
 local sim = require("neap").sim {}
 assert(sim.seed ~= 3, "three is bad")
@@ -156,60 +167,63 @@ assert(sim.seed ~= 3, "three is bad")
     has(text, "4 seeds, 1 failed")
     text, code = neap("sim " .. path .. " --seeds 4..1")
     assert.equal(2, code)
-    has(text, "each seed from A up to B")
+    has(text, "option '--seeds' must be N or FIRST..LAST")
   end)
 end)
 
 describe("neap new layer", function()
-  it("writes a layer that runs, and its spec", function()
+  it("writes a layer that passes its generated spec", function()
     local new = build.scratch .. "/new"
-    local up = (new:gsub("^[^/]+", "..")):gsub("/[^/]+", "/..") -- From there to here.
+    -- The source root, relative to `new`.
+    local up = (new:gsub("^[^/]+", "..")):gsub("/[^/]+", "/..")
     if new:match "^/" then up = build.run("pwd"):match "%S+" end
     local lib = (build.lib:match "^/" and "" or up .. "/") .. build.lib
-    local function there(command)
+    local function run_in_new(command)
       return build.run(("cd %s && export NEAP_LIB=%s && %s"):format(new, lib, command))
     end
     build.run(("rm -rf %s; mkdir -p %s"):format(new, new))
-    local text, code = there "timeout 60 ../../neap new layer counting"
+    local text, code = run_in_new "timeout 60 ../../neap new layer counting"
     has(text, "wrote counting.lua")
     has(text, "next: neap run counting_spec.lua, neap repl counting_stack.lua")
     assert.equal(0, code)
-    text = there(("LUA_PATH='%s/lua/?.lua;%s/lua/?/init.lua;;' LUA_CPATH='%s/?.so;;' "
+    text = run_in_new(("LUA_PATH='%s/lua/?.lua;%s/lua/?/init.lua;;' LUA_CPATH='%s/?.so;;' "
       .. "timeout 60 luajit /usr/bin/busted --ignore-lua counting_spec.lua"):format(up, up, lib))
     has(text, "1 success / 0 failures")
-    text, code = there "../../neap new layer counting"
-    has(text, "is there already")
+    text, code = run_in_new "../../neap new layer counting"
+    has(text, "already exists")
     assert.equal(1, code)
   end)
 end)
 
 describe("neap", function()
-  it("answers arguments that cannot be", function()
-    for arguments, answer in pairs { -- any order: each for itself
+  it("exits with status 2 for invalid arguments", function()
+    for arguments, expected in pairs { -- any order: the cases are independent
       ["decode /tmp"] = "neap decode: /tmp: Is a directory",
-      ["new layer before"] = "neap new: 'before' is a word of stack files or of Lua's libraries",
-      ["new layer type"] = "neap new: 'type' is a word of stack files or of Lua's libraries",
-      ["new layer end"] = "neap new: 'end' is a word of Lua",
+      ["new layer before"] = "neap new: invalid layer name 'before': it is reserved in stack files",
+      ["new layer type"] = "neap new: invalid layer name 'type': it is reserved in stack files",
+      ["new layer end"] = "neap new: invalid layer name 'end': it is a Lua keyword",
+      ["repl --seed x"] = "neap repl: option '--seed' must be a number, got 'x'",
+      ["show"] = "neap show: missing argument 'stack'\nUsage: neap show",
       ["repl --nodes ,"] = "neap repl: --nodes is followed by names",
     } do
       local text, code = neap(arguments)
       assert.equal(2, code)
-      has(text, answer)
+      has(text, expected)
     end
   end)
 
-  it("answers an unknown command, and none at all", function()
+  it("rejects an unknown or missing command", function()
     local text, code = neap "chekc"
     assert.equal(2, code)
-    has(text, "did you mean 'check'")
+    has(text, "Did you mean 'check'")
     text, code = neap ""
     assert.equal(2, code)
-    has(text, "neap COMMAND")
+    has(text, "Usage: neap [-h] [--version] <command>")
   end)
 end)
 
 describe("neap repl", function()
-  it("is clean with piped input: no prompt, values and errors printed, exit code", function()
+  it("prints results and errors of piped input without a prompt", function()
     local text, code = neap("repl --nodes ann,bob", "1 + 1\n'a', nil, 3\nann.name\n")
     assert.equal(0, code)
     has(text, "2\n\"a\"\tnil\t3\nann\n")
@@ -219,7 +233,7 @@ describe("neap repl", function()
     has(text, "x")
   end)
 
-  it("moves time only when told, and lets what waits go on then", function()
+  it("advances time only on command, and then resumes waiting calls", function()
     local text = neap("repl --nodes ann,bob", 'now() == now()\nann:send("x", { rsvp = true })\n'
       .. 'run "50ms"\n')
     has(text, "true\n")
@@ -228,11 +242,11 @@ describe("neap repl", function()
     has(text, "{ left = {} }")
   end)
 
-  it("lives in a real group, and leaves it in the end #real", function()
+  it("joins a live group and leaves it at the end of input #real", function()
     local group = "prompt-" .. os.time()
     local text, code = neap("repl --live --name ann --group " .. group,
       'ann:send("x", { rsvp = true })\nladder()\nmembers()\n')
-    assert.equal(1, code) -- of ladder()
+    assert.equal(1, code) -- ladder() fails in a live group.
     has(text, "ann < ann: x")
     has(text, "ladder is for simulated members")
     has(text, "ann|0")
@@ -242,19 +256,19 @@ describe("neap repl", function()
     has(text, "ann\n")
   end)
 
-  it("answers what is misspelt", function()
+  it("suggests corrections for misspelled names", function()
     local text = neap("repl --nodes ann", "ann.stable.intervl\nanm\nann:sned 'x'\nhelp 'drp'\n"
       .. "ladder { membr = ann }\nann.nakack.sent = 1\n")
     has(text, "did you mean 'interval'")
     has(text, "did you mean 'ann'")
     has(text, "did you mean 'send'")
-    has(text, "nothing is called 'drp' (did you mean 'drop'?)")
+    has(text, "no help for 'drp' (did you mean 'drop'?)")
     has(text, "ladder: unknown option 'membr' (did you mean 'member'?)")
     has(text, "nakack.sent cannot be changed while running: it is a counter")
     assert(not text:find("prompt:1:", 1, true) and not text:find("?: ", 1, true), text)
   end)
 
-  it("says who is not there, and leaves out what is nil at the end", function()
+  it("explains failed commands and omits trailing nil results", function()
     local text = neap("repl --nodes ann,bob", "kill 'bo'\njoin()\nann.stack:und()\nann.drop\n"
       .. "drop { layer = 'nakack', times = 1 }\nann.stack:undo()\nann.unicast:ack()\n"
       .. "ann:send('x', { rsvp = true, timeout = '1s' })\npending()\n")
@@ -267,16 +281,16 @@ describe("neap repl", function()
     has(text, "ann: a timer of rsvp is due in 333.4ms\n")
   end)
 
-  it("says why nobody could join", function()
+  it("reports why the members could not join", function()
     local path = build.write("cannot-open.lua", [[
-return extend("lan", { "Drops what cannot be.", before("udp", drop { when = "layr=nakack" }) })
+return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr=nakack" }) })
 ]])
     local text, code = neap("repl " .. path, "ann\n")
     assert.equal(1, code)
     has(text, "neap repl: system: drop: cannot open: when: no header has a field 'layr'")
   end)
 
-  it("goes on after what cannot be read or shown, and ends with 1", function()
+  it("continues after evaluation and formatting errors, then exits with status 1", function()
     for _, chunk in ipairs {
       "bob:close()\nbob.nakack", ")", "error({})",
       "setmetatable({}, { __tostring = function() error 'q' end })",
@@ -287,7 +301,7 @@ return extend("lan", { "Drops what cannot be.", before("udp", drop { when = "lay
     end
   end)
 
-  it("has words that say how they are written, and an end without parentheses", function()
+  it("prints the usage of a command typed without arguments, and accepts a bare quit", function()
     local text, code = neap("repl --nodes ann", "drop\nhelp\nquit\nann.name\n")
     assert.equal(0, code)
     has(text, "drop { layer = \"nakack\", seqno = 5, times = 1 }\n    lose what fits")
@@ -295,7 +309,7 @@ return extend("lan", { "Drops what cannot be.", before("udp", drop { when = "lay
     assert(not text:find("function: ", 1, true) and not text:find("\nann\n", 1, true), text)
   end)
 
-  it("draws what rules did to a packet, and says what is waited for", function()
+  it("shows the effects of fault rules in the ladder, and lists pending packets", function()
     local text = neap("repl", [[
 delay { from = "ann", to = "bob", layer = "nakack", by = "30ms" }
 drop { from = "ann", to = "cho", layer = "nakack", type = "msg", times = 1 }
@@ -313,19 +327,19 @@ hits(2)
 end)
 
 describe("neap --version", function()
-  it("says what pkg-config is told", function()
-    local version = build.run("cat Makefile"):match "Version: ([%d.]+)"
+  it("prints the version in the Makefile", function()
+    local version = build.run("cat Makefile"):match "\nVERSION = ([%d.]+)"
     has(build.run(build.neap .. " --version"), "neap " .. version .. " (LuaJIT")
   end)
 end)
 
-describe("neap check of rules", function()
-  it("tells each one that a member could not open with", function()
-    local said = build.run(build.neap .. " check " .. build.write("ruled.lua", [[
+describe("neap check with fault rules", function()
+  it("reports every invalid rule", function()
+    local output = build.run(build.neap .. " check " .. build.write("ruled.lua", [[
       return extend("lan", { "Ruled.", before("udp", drop { when = "layer=nakak" }),
         before("udp", dupl { when = "layer=nakack seqno=5" }),
         before("udp", delay { when = "layer=nakack seqo=5" }) })]]))
-    assert.matches("ruled.lua:1: drop.when.*'nakack'.*ruled.lua:3: delay.when", said)
-    assert.not_matches("dupl", said)
+    assert.matches("ruled.lua:1: drop.when.*'nakack'.*ruled.lua:3: delay.when", output)
+    assert.not_matches("dupl", output)
   end)
 end)

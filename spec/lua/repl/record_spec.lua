@@ -2,12 +2,13 @@
 -- `neap replay`, a Lua script, or a spec of busted.
 
 local build = require "support.build"
-local command = require "neap.cli.replay"
+local cli = require "neap.cli"
 local pty = require "support.pty"
 local replay = require "neap.sim.replay"
 local script = require "neap.repl.script"
 local session = require "neap.repl.session"
 local simulated = require "neap.repl.simulated"
+local syntax = require "neap.cli.syntax"
 
 local function prompt()
   local out = {}
@@ -248,22 +249,22 @@ describe("neap replay", function()
   after_each(remove_files)
 
   it("says whether it comes to the same hash", function()
-    local text, code = printed(function() return command.main { path } end)
+    local text, code = printed(function() return cli.main { "replay", path } end)
     assert.equal(0, code)
     assert.truthy(text:find "ends at [%d.]+s with the same hash, %x+$", text)
     local whole = content(path)
     local out = io.open(path, "w")
     out:write((whole:gsub('body = "2"', 'body = "two"')))
     out:close()
-    text, code = printed(function() return command.main { path } end)
+    text, code = printed(function() return cli.main { "replay", path } end)
     assert.equal(1, code)
-    assert.truthy(text:find "with hash %x+; kept was %x+", text)
+    assert.truthy(text:find "with hash %x+, but the recording has %x+", text)
     out = io.open(path, "w")
     out:write((whole:gsub('{ "end".*$', "")))
     out:close()
-    text, code = printed(function() return command.main { path } end)
+    text, code = printed(function() return cli.main { "replay", path } end)
     assert.equal(0, code)
-    assert.truthy(text:find "in the middle of things", text)
+    assert.truthy(text:find "the recording is incomplete", text)
   end)
 
   it("stands still at a time or at an event, where the prompt is", function()
@@ -275,29 +276,31 @@ describe("neap replay", function()
       sim:settle()
       there[#there].hash = sim:hash()
     end
-    local text = printed(function() return command.main { path, "--until", "1215ms" } end)
-    assert.truthy(text:find("stands at 1.215s", 1, true), text)
+    local text = printed(function() return cli.main { "replay", path, "--until", "1215ms" } end)
+    assert.truthy(text:find("paused at 1.215s", 1, true), text)
     assert.equal(1215e6, there[1].at)
     text = printed(function()
-      return command.main { path, "--stop", 'member = "bob", layer = "nakack", body = "2"' }
+      return cli.main { "replay", path, "--stop", 'member = "bob", layer = "nakack", body = "2"' }
     end)
     assert.truthy(text:find("bob, up into nakack: nakack msg #2 from ann", 1, true), text)
     assert.truthy(there[2].stopped:find("bob, up into nakack", 1, true))
     assert.equal(there[1].hash, there[2].hash)
     assert.equal(2, #there)
-    printed(function() return command.main { path, "--repl" } end)
+    printed(function() return cli.main { "replay", path, "--repl" } end)
     assert.equal(3, #there)
   end)
 
   it("says what it does not understand", function()
     for text, args in pairs {
-      ["no option --untill"] = { path, "--untill", "1s" },
-      ["--until is followed by its value"] = { path, "--until" },
-      ["--stop is followed by what fits"] = { path, "--stop", "os.exit()" },
+      ["unknown option '--untill'"] = { path, "--untill", "1s" },
+      ["option '--until' requires an argument"] = { path, "--until" },
+      ["option '--stop' must be a condition"] = { path, "--stop", "os.exit()" },
       ["no kept run: /nowhere"] = { "/nowhere" },
       ["a time"] = { path, "--until", "2 parsecs" },
     } do
-      local ok, problem = pcall(command.main, args)
+      local ok, problem = pcall(function()
+        require("neap.cli.replay").main(assert(syntax.parse { "replay", unpack(args) }))
+      end)
       assert.is_false(ok)
       assert.truthy(problem:find(text, 1, true), problem)
     end

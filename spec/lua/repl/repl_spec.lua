@@ -47,7 +47,7 @@ describe("the prompt at a terminal #real", function()
     t:expect "bob.nakack:windows()"
     has(t:expect "neap> ", "low=")
     t:type "help \"nakack.retr\t\"\r"
-    has(t:expect "can be set while running", "Who finds a loss")
+    has(t:expect "Can be changed at run time", "Who finds a loss")
     t:expect "neap> "
     t:type "dofile \"Make\t\"\21"
     t:expect "Makefile"
@@ -144,10 +144,10 @@ describe("the prompt at a terminal #real", function()
     has(t:ask "help()", "\nDisturb\n\n  drop {")
     has(t:ask "help 'stable.interval'", "for instance: ann.stable.interval = \"20s\"")
     has(t:ask "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
-    has(t:ask "?stable.interval", "default 20s, 0 or 1ms .. 24h")
+    has(t:ask "?stable.interval", "Default: 20s. Values: 0 or 1ms .. 24h")
     for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",
       "?bob.stack.stable.interval" } do
-      has(t:ask(line), "default 20s")
+      has(t:ask(line), "Default: 20s")
     end
     has(t:ask "?stop.when", "stops time before this happens")
     has(t:ask "help(why.blocked)", "why there is no room for a send")

@@ -1,6 +1,6 @@
 -- loose: a kept run becomes a scenario of steps at their times, which `neap shrink` makes short.
 
-local command = require "neap.cli.shrink"
+local cli = require "neap.cli"
 local loose = require "neap.scenario.from_recording"
 local neap = require "neap"
 local promises = require "neap.stack.checkers"
@@ -77,6 +77,12 @@ local function printed(f)
   return table.concat(lines, "\n"), result
 end
 
+-- Runs `neap shrink`, raising usage errors instead of printing them.
+local function shrink_command(...)
+  local args = assert(require("neap.cli.syntax").parse { "shrink", ... })
+  return require("neap.cli.shrink").main(args)
+end
+
 describe("a kept run in its loose form", function()
   it("has the steps at their times, by the names of members", function()
     local case, player = loose.read(kept("lan", talk))
@@ -105,7 +111,7 @@ describe("a kept run in its loose form", function()
 
   it("is shrunk to what fails in the same way", function()
     local path, small = run_file(kept(watched, talk))
-    local text, code = printed(function() return command.main { path } end)
+    local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(0, code, text)
     local steps, whole = text:match "\n(%d+) of (%d+) steps, in %d+ runs: neap run "
     assert.is_true(tonumber(steps) <= 3 and tonumber(whole) > 15, text)
@@ -121,16 +127,16 @@ describe("a kept run in its loose form", function()
 
   it("is not shrunk when nothing fails", function()
     local path = run_file(kept("lan", talk))
-    local text, code = printed(function() return command.main { path } end)
+    local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(1, code)
-    assert.truthy(text:find("nothing fails when its steps are made at their times", 1, true), text)
+    assert.truthy(text:find("no failure occurs when the recorded steps run", 1, true), text)
   end)
 
   it("is not shrunk when only its program raises, and says where to look", function()
     local entries = kept("lan", talk)
     entries[#entries] = { "raised", "x.lua:5: boom\nstack traceback:\n\tx", time = 2.5e9 }
     local path = run_file(entries)
-    local text, code = printed(function() return command.main { path } end)
+    local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(1, code)
     assert.truthy(text:find("only the program raises: x.lua:5: boom\n", 1, true), text)
     assert.truthy(text:find(("neap replay %s --until 2.5s"):format(path), 1, true), text)
@@ -147,14 +153,20 @@ describe("a kept run in its loose form", function()
   end)
 
   it("is asked for in words it knows", function()
-    local ok, problem = pcall(command.main, { "x.run", "--trys", "3" })
+    local ok, problem = pcall(shrink_command, "x.run", "--trys", "3")
     assert.is_false(ok)
-    assert.truthy(problem:find("no option --trys", 1, true))
-    ok, problem = pcall(command.main, { "/nowhere.run" })
+    assert.truthy(problem:find("unknown option '--trys'", 1, true))
+    ok, problem = pcall(shrink_command, "/nowhere.run")
     assert.is_false(ok)
     assert.truthy(problem:find("no kept run: /nowhere.run", 1, true))
   end)
 end)
+
+-- Runs `neap shrink`, raising usage errors instead of printing them.
+local function shrink_command(...)
+  local args = assert(require("neap.cli.syntax").parse { "shrink", ... })
+  return require("neap.cli.shrink").main(args)
+end
 
 describe("an error that reload brought into a layer", function()
   it("is not laid to the program", function()
@@ -171,6 +183,6 @@ describe("an error that reload brought into a layer", function()
     end))
     local said = build.run(("%s shrink %s"):format(build.neap, path))
     assert.matches('reload "worse" is no step', said)
-    assert.matches("the error of then is a layer's", said)
+    assert.matches("the recorded error came from a layer", said)
   end)
 end)

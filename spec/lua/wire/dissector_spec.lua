@@ -53,7 +53,8 @@ end
 
 local function items_of(name)
   local result = {}
-  assert(capture_reader.read(golden.text(name .. ".pcap"), function(item) result[#result + 1] = item end))
+  assert(capture_reader.read(golden.text(name .. ".pcap"),
+    function(item) result[#result + 1] = item end))
   return result
 end
 
@@ -143,8 +144,8 @@ describe("the Wireshark dissector", function()
   -- the sanitizer runtime is not loaded into tshark.
   local function tshark_fields(capture)
     local text = build.run(("LC_ALL=C.UTF-8 env -u LD_PRELOAD tshark -X lua_script:%s -r %s "
-      .. "-T pdml -J neap 2>/dev/null"):format(build.write("wireshark/neap.lua", generate.dissector()),
-      build.write("all.pcap", capture)))
+      .. "-T pdml -J neap 2>/dev/null"):format(build.write("wireshark/neap.lua",
+      generate.dissector()), build.write("all.pcap", capture)))
     assert.is_nil(text:find "_ws%.malformed")
     assert.is_nil(text:find "_ws%.lua%.error")
     local result, frame = {}, nil
@@ -172,7 +173,8 @@ describe("the Wireshark dissector", function()
       local parts = {}
       for n, header in ipairs(message.headers) do parts[n] = wire_format.header({}, header) end
       add("message", ("%s -> %s%s  %s | %s"):format(message.src or "?", message.dest or "all",
-        wire_format.flags(message.flags), table.concat(parts, " | "), wire_format.body({}, message)))
+        wire_format.flags(message.flags), table.concat(parts, " | "),
+        wire_format.body({}, message)))
       add("message.type", message.type)
       add("message.flags", message.flags)
       add("message.dest", message.dest)
