@@ -32,8 +32,9 @@ return {
       from = "if (l->up_run) move_run(&l->in, l->up_run, &l->rising);",
       to = "" },
     { id = 726, specs = { "lua/layer/instance_spec" },
-      from = "if (on.msg) on.msg->refs++;",
-      to = "" },
+      from = "neap_event_copy(l->event);",
+      to = [[neap_event_copy(l->event); if (l->event->kind == NEAP_EVENT_STORED)
+        l->event->stored.msg->refs--;]] },
   },
   ["csrc/bind/layer_api.c"] = {
     { id = 723, specs = { "lua/layer/instance_spec" },
@@ -55,11 +56,9 @@ return {
   ["csrc/channel/requests.c"] = {
     { id = 541, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "The state digest contains received seqnos instead of applied seqnos.",
-      from = [[if (event.answered && event.digest && (event.flag || !whole)) return
-        event.digest;]],
-      to = [[for (uint32_t i = 0; true && event.digest && i < event.digest->count; i++)
-        event.digest->entries[i].delivered = event.digest->entries[i].received; if
-        (event.answered && event.digest && (event.flag || !whole)) return event.digest;]] },
+      from = "return event.get_digest.digest;",
+      to = [[{ struct neap_digest *d = event.get_digest.digest; for (uint32_t i = 0; i < d->count;
+        i++) d->entries[i].delivered = d->entries[i].received; return d; }]] },
   },
   ["csrc/core/engine.c"] = {
     { id = 702, specs = { "lua/debug/breakpoint_spec" },
@@ -161,8 +160,8 @@ return {
   ["csrc/layers/barrier.c"] = {
     { id = 546, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "The provider's queued messages are delivered while the barrier is closed.",
-      from = "b->frozen = close->flag;",
-      to = "b->frozen = close->flag && false;" },
+      from = "b->frozen = close->suspend_delivery;",
+      to = "b->frozen = close->suspend_delivery && false;" },
     { id = 556, specs = { "layers/nakack/replay_spec" },
       from = "if (again && is_held(b, m)) {",
       to = "if (!again && is_held(b, m)) {" },
@@ -378,8 +377,8 @@ return {
         number && p->came <= number) return false;]] },
     { id = 502, specs = { "layers/gms/messages_spec" },
       doc = "The join digest is requested without placing a hold first.",
-      from = "hold_event( g, NEAP_EVENT_HOLD, g->ticket, NULL);",
-      to = "if (false) hold_event( g, NEAP_EVENT_HOLD, g->ticket, NULL);" },
+      from = "send_hold(g, NULL);",
+      to = "if (false) send_hold(g, NULL);" },
     { id = 854, specs = { "layers/gms/join_spec" }, asserts = true,
       from = [["admitted", "join requested"); gms_joiner_forget(g, p);]],
       to = [["admitted", "join requested");]] },
@@ -467,13 +466,13 @@ return {
     { id = 973, specs = { "layers/check/check_spec" },
       output = "installed ann|0 after ann|0",
       from = "neap_event_up(&g->layer, &event); words_up",
-      to = [[struct neap_event twice = event; neap_view_ref(event.view);
+      to = [[struct neap_event twice = neap_event_copy(&event);
         neap_event_up(&g->layer, &twice); neap_event_up(&g->layer, &event); words_up]] },
     { id = 977, specs = { "layers/check/check_spec" },
       output = "and is not in it",
-      from = ".view = g->naming};",
-      to = [[.view = g->naming}; if (g->naming->count > 1 && g->naming->members[0] ==
-        gms_self(g)) event.view = neap_view_new(g->layer.stack, &g->naming->creator,
+      from = ".view = g->naming);",
+      to = [[.view = g->naming); if (g->naming->count > 1 && g->naming->members[0] ==
+        gms_self(g)) event.view.view = neap_view_new(g->layer.stack, &g->naming->creator,
         g->naming->number, g->naming->members + 1, g->naming->count - 1, NULL);]] },
     { id = 987, specs = { "layers/gms/join_spec" },
       from = "peer->self || (peer->name[0] && p && p->located)",
@@ -516,8 +515,8 @@ return {
       to = "if (!g->naming) gms_names_start(g, view);" },
     { id = 1161, specs = { "layers/check/check_spec", "layers/gms/view_spec" },
       from = "gms_names_start(g, view); if (before)",
-      to = [[gms_names_start(g, view); struct neap_event late = {.kind = NEAP_EVENT_VIEW,
-        .view = before}; if (before) neap_event_up(&g->layer, &late); if (false)]] },
+      to = [[gms_names_start(g, view); struct neap_event late = NEAP_EVENT(view,
+        .view = before); if (before) neap_event_up(&g->layer, &late); if (false)]] },
   },
   ["csrc/layers/nakack/digest.c"] = {
     { id = 306, specs = { "layers/nakack/nakack_spec" },
@@ -684,8 +683,8 @@ return {
       to = "if (find(p, a.id, a.number, true ? LATE : HANDED | LATE)) return;" },
     { id = 452, specs = { "layers/rsvp/receiver_spec" },
       doc = "A message that is buffered behind a gap is acked as complete.",
-      from = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag) {",
-      to = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->flag && false) {" },
+      from = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {",
+      to = "if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order && false) {" },
     { id = 454, specs = { "layers/rsvp/receiver_spec" },
       doc = "A message covered by a state transfer is acked before the state is installed.",
       from = "if (r->taking && !peer->self)",
@@ -771,8 +770,8 @@ return {
       from = "neap_timer_start(&s->layer, &s->clock, due > now ? due - now : 0);",
       to = "(void)now;" },
     { id = 1009, specs = { "layers/settings/settings_spec" }, asserts = true,
-      from = "settings_agree(s, event); settings_clock(s);",
-      to = "settings_agree(s, event);" },
+      from = "settings_agree(s, &event->settings_request); settings_clock(s);",
+      to = "settings_agree(s, &event->settings_request);" },
     { id = 1203, specs = { "regressions/settings_reset_spec" },
       from = "if (s->leads && rank > 0) settings_tell_again(s, peer);",
       to = "" },
@@ -792,8 +791,8 @@ return {
       to = "" },
     { id = 1011, specs = { "layers/settings/settings_spec" },
       output = "is another one at",
-      from = ".msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)};",
-      to = ".msg = neap_msg_new_bytes(s->layer.stack, s->own, (uint32_t)strlen(s->own))};" },
+      from = ".msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len));",
+      to = ".msg = neap_msg_new_bytes(s->layer.stack, s->own, (uint32_t)strlen(s->own)));" },
   },
   ["csrc/layers/stable.c"] = {
     { id = 911, specs = { "layers/stable/stable_spec" }, asserts = true,
@@ -882,8 +881,8 @@ return {
       from = "s->step = FETCH_VIEW;",
       to = "s->step = FETCH_VIEW; return;" },
     { id = 562, specs = { "layers/state_transfer/requester_spec" },
-      from = "barrier_open(s); struct neap_event event = {",
-      to = "barrier_open(s); clear(s); return; struct neap_event event = {" },
+      from = "state_commit(s); barrier_open(s);",
+      to = "state_commit(s); barrier_open(s); clear(s); return;" },
   },
   ["csrc/layers/transport/addr_cache.c"] = {
     { id = 922, specs = { "layers/transport/udp_spec" }, asserts = true,
@@ -1056,10 +1055,10 @@ return {
       to = "bool late = neap_now(layer) - v->end > v->timeout / 2 && false;" },
     { id = 525, specs = { "real/multiprocess_spec" },
       doc = "A port-unreachable error does not confirm a suspicion.",
-      from = "if (!t || !t->on || !event->flag || event->none) return;",
-      to = "if (!t || !t->on || !event->flag || event->none || true) return;" },
+      from = "if (!t || !t->on || !event->probe_port.is_closed || event->unhandled) return;",
+      to = "if (!t || !t->on || !event->probe_port.is_closed || event->unhandled || true) return;" },
     { id = 951, specs = { "layers/verify_suspect_spec" }, asserts = true,
-      from = "if (t->on && !neap_in_view(event->view, t->peer)) dismiss(v, t);",
+      from = "if (t->on && !neap_in_view(event->view.view, t->peer)) dismiss(v, t);",
       to = "(void)t;" },
     { id = 952, specs = { "layers/verify_suspect_spec" }, asserts = true,
       from = "v->pending_verifications--;",

@@ -353,8 +353,7 @@ static struct neap_member_list *missing(const struct nakack *n)
 static void settle(struct nakack *n, int code)
 {
   struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = missing(n));
-  snprintf(event.reconfig_done.attribute, sizeof event.reconfig_done.attribute,
-    "%.64s.retransmission", n->layer.name);
+  snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", n->layer.name);
   n->waited = false;
   n->mode_changes_completed++;
   neap_timer_stop(&n->mode_timer);

@@ -245,8 +245,7 @@ static struct neap_member_list *missing(const struct unicast *u)
 static void settle(struct unicast *u, int code)
 {
   struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = missing(u));
-  snprintf(event.reconfig_done.attribute, sizeof event.reconfig_done.attribute,
-    "%.64s.retransmission", u->layer.name);
+  snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
   u->waited = false;
   u->mode_changes_completed++;
   neap_timer_stop(&u->mode_timer);

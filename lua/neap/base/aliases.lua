@@ -269,7 +269,7 @@ aliases.event_fields = {
   order_view = { number = "proposal_id" },
   overwrite_digest = { flag = "replay" },
   probe_port = { flag = "is_closed" },
-  reconfig_done = { found = "missing", text = "attribute" },
+  reconfig_done = { found = "missing", text = "layer" },
   rejoin = { text = "reason" },
   release = { number = "hold_id" },
   resume_stable = { number = "suspension_id" },

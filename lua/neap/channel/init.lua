@@ -320,7 +320,7 @@ function on_event.rsvp_done(channel, payload)
 end
 
 function on_event.reconfig_done(channel, payload)
-  changes.settled(channel, ffi.string(payload.attribute), payload.code,
+  changes.settled(channel, ffi.string(payload.layer), payload.code,
     Handle.found(payload.missing))
 end
 

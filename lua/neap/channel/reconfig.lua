@@ -260,7 +260,7 @@ function changes.settled(channel, text, code, rows_missing)
   for _, settler in ipairs(settlers) do
     if text == nil then
       settler.waiter.wake(nil, "closed")
-    elseif text ~= "" and not text:find(settler.layer, 1, true) then
+    elseif text ~= "" and text ~= settler.layer then
       table.insert(inside.settlers, settler)
     elseif code < 0 then
       local missing = {}

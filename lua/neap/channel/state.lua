@@ -24,7 +24,6 @@ State.__index = State
 -- The events that the channel passes to State:on_event.
 State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "state_failed",
   "state_request", "state_credit", "state_stop" }
-local TIMEOUT, REFUSED = -1, -7 -- enum neap_code
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
 local OPTIONS = { from = "any", timeout = "any", progress = "function" }
@@ -44,7 +43,7 @@ end
 
 -- Tells C; 0 or a negative code.
 function State:tell(name, ticket, bytes, time, peer)
-  if self.inside.closed then return REFUSED end
+  if self.inside.closed then return C.NEAP_REFUSED end
   if self.world.tracks_input then
     self.world:input { "state", self.inside.label, name, ticket, bytes = bytes,
       time = time and tonumber(time), to = peer and message.address(peer) }
@@ -286,7 +285,7 @@ function State:on_drain(number)
   self.world:start(function()
     local ok = self.inside.receiving:drained()
     if self.inside.closed then return end
-    local code = ok and 0 or TIMEOUT
+    local code = ok and 0 or C.NEAP_TIMEOUT
     if self.world.tracks_input then
       self.world:input { "drained", self.inside.label, tonumber(number), code }
     end

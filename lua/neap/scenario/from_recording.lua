@@ -8,6 +8,7 @@
 -- A run that still fails like this can be made short (shrink.lua).
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local PRIVATE = require "neap.runtime.private"
 local Record = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
@@ -19,7 +20,6 @@ local loose = {}
 
 local ACK_ON = { [C.NEAP_ACK_ON_RECEPTION] = "reception", [C.NEAP_ACK_ON_COMPLETION] = "completion",
   [C.NEAP_ACK_ON_DELIVERY] = "delivery" }
-local GET = 1 -- enum neap_state_word
 
 -- ---- steps --------------------------------------------------------------------------------------
 
@@ -62,7 +62,7 @@ function steps.change(_, entry)
 end
 
 function steps.state(player, entry)
-  if entry[3] ~= GET then return nil end
+  if aliases.resolve(aliases.state_opcodes, entry[3]) ~= "get_state" then return nil end
   return { "get_state", member(entry[2]),
     { from = name_of(player, entry[2], entry.to), timeout = "30s" } }
 end
