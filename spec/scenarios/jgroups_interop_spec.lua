@@ -7,6 +7,7 @@ local dissect = require "neap.wire.dissect"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 -- ann, bob and, once it is in everybody's view, fay.
 local function mixed(mode, options)
@@ -198,7 +199,7 @@ end
 describe("what Neap sends in both modes", function()
   it("is read by the decoder of the golden data, and written again to the same bytes", function()
     local seen = {}
-    group.each_seed(20, function(seed)
+    seeds.all(20, function(seed)
       local g = group.new { seed = seed, loss = 0.05, duplicate = 0.02, with = {
         nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" },
         unicast = { retransmission = seed % 3 == 0 and "nak" or "ack",
