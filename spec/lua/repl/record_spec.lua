@@ -299,7 +299,8 @@ describe("neap replay", function()
       ["a time"] = { path, "--until", "2 parsecs" },
     } do
       local ok, problem = pcall(function()
-        require("neap.cli.replay").main(assert(syntax.parse { "replay", unpack(args) }))
+        local parsed, err = syntax.parse { "replay", unpack(args) }
+        require("neap.cli.replay").main(parsed or error(err, 0))
       end)
       assert.is_false(ok)
       assert.truthy(problem:find(text, 1, true), problem)

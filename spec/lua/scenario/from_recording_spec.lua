@@ -79,7 +79,8 @@ end
 
 -- Runs `neap shrink`, raising usage errors instead of printing them.
 local function shrink_command(...)
-  local args = assert(require("neap.cli.syntax").parse { "shrink", ... })
+  local args, err = require("neap.cli.syntax").parse { "shrink", ... }
+  if not args then error(err, 0) end
   return require("neap.cli.shrink").main(args)
 end
 
@@ -162,12 +163,6 @@ describe("a kept run in its loose form", function()
   end)
 end)
 
--- Runs `neap shrink`, raising usage errors instead of printing them.
-local function shrink_command(...)
-  local args = assert(require("neap.cli.syntax").parse { "shrink", ... })
-  return require("neap.cli.shrink").main(args)
-end
-
 describe("an error that reload brought into a layer", function()
   it("is not laid to the program", function()
     local build = require "support.build"
@@ -182,7 +177,7 @@ describe("an error that reload brought into a layer", function()
       assert.is_false((pcall(sim.run, sim, "1s")))
     end))
     local said = build.run(("%s shrink %s"):format(build.neap, path))
-    assert.matches('reload "worse" is no step', said)
+    assert.matches('a scenario cannot reload "worse"', said)
     assert.matches("the recorded error came from a layer", said)
   end)
 end)
