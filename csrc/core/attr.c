@@ -69,7 +69,7 @@ void neap_attr_unknown(
 {
   const char *nearest = neap_attr_nearest(class, name);
   if (neap_attr_find(class, name))
-    snprintf(reason, size, "%s.%s can be read, not set", layer, name);
+    snprintf(reason, size, "%s.%s is a read-only metric and cannot be set", layer, name);
   else if (nearest)
     snprintf(reason, size, "%s has no parameter '%s' (did you mean '%s'?)", layer, name, nearest);
   else
@@ -126,8 +126,8 @@ static int check_range(const struct neap_attr *attr, uint64_t number, char *reas
     neap_text_add(&text, "%s is outside %s .. %s", actual, low,
       neap_quantity_text(attr->max, attr->unit, high, sizeof high));
   else
-    neap_text_add(&text, "%s is below %s", actual, low);
-  if (attr->or_zero) neap_text_add(&text, ", and not 0");
+    neap_text_add(&text, "%s is below the minimum of %s", actual, low);
+  if (attr->or_zero) neap_text_add(&text, " (0 is also allowed)");
   return NEAP_CONFIG;
 }
 
@@ -168,7 +168,7 @@ static int parse_choice(
     neap_suggestion_consider(&nearest, candidates[count++]);
   }
   struct neap_text message = neap_text_of(reason, size);
-  neap_text_add(&message, "\"%.40s\" is none of: %s", text, attr->choices);
+  neap_text_add(&message, "\"%.40s\" is not one of: %s", text, attr->choices);
   neap_suggestion_append(&message, &nearest);
   return NEAP_CONFIG;
 }
@@ -179,7 +179,8 @@ static int parse_bool(const char *text, uint64_t *number, char *reason, size_t s
   bool off = !strcasecmp(text, "false") || !strcasecmp(text, "off");
   *number = on;
   if (on || off) return 0;
-  snprintf(reason, size, "cannot read \"%.40s\" as true or false (or on, off)", text);
+  snprintf(
+    reason, size, "cannot read \"%.40s\" as a boolean: expected true, false, on or off", text);
   return NEAP_CONFIG;
 }
 
@@ -197,8 +198,8 @@ static int check_text(const struct neap_attr *attr, const char *text, char *reas
 {
   const char *expected = attr->validate_text ? attr->validate_text(text) : NULL;
   if (strstr(text, "${"))
-    snprintf(reason, size,
-      "nothing is put in for ${} in \"%.40s\"; write env(\"NAME\", default) instead", text);
+    snprintf(
+      reason, size, "${} is not expanded in \"%.40s\"; use env(\"NAME\", default) instead", text);
   else if (expected)
     snprintf(reason, size, "cannot read \"%.40s\" as %s", text, expected);
   else
@@ -238,7 +239,7 @@ int neap_attr_number(
   char text[32];
   format_real(number, text, sizeof text);
   if (attr->type == NEAP_TEXT) {
-    snprintf(reason, size, "%s is a number, where a text is expected", text);
+    snprintf(reason, size, "expected a string, got the number %s", text);
     return NEAP_CONFIG;
   }
   if (attr->type == NEAP_BOOL && number == 0) return 0;

@@ -11,27 +11,27 @@
 #include <string.h>
 
 const struct neap_guarantee neap_guarantees[] = {
-  {"unicast", "a message to one member may arrive"},
-  {"multicast", "a message to everybody may arrive at each"},
-  {"discovery", "members can be found before there is a view"},
-  {"suspicion", "a member that stopped is suspected sooner or later"},
-  {"mcast_reliable", "what a member multicast arrives at all that stay"},
-  {"mcast_fifo", "multicasts of one sender arrive in order, none twice"},
-  {"ucast_reliable", "a message to one member arrives if both stay"},
-  {"ucast_fifo", "messages between two members arrive in order, none twice"},
-  {"digest", "who has applied and received how much of whom can be asked"},
-  {"stable", "what everybody has is found out, so that senders may free it"},
-  {"view", "all members are told who is in the group, in one order"},
-  {"rsvp", "a send can wait until its targets have it"},
-  {"flow", "a fast sender waits for slow receivers"},
-  {"frag", "messages may be larger than a packet"},
-  {"total", "all members get all multicasts in one order"},
-  {"sync", "members of one view have got the same messages when it ends"},
-  {"state", "a joiner can get the state of the group"},
-  {"settings", "what the whole group sets, all members set, or nobody does"},
-  {"merge", "parts of a group that can hear each other become one"},
-  {"sealed", "nobody outside can read or forge a message"},
-  {"jgroups5", "all that travels is within the common wire format"},
+  {"unicast", "best-effort delivery to one member"},
+  {"multicast", "best-effort delivery to all members"},
+  {"discovery", "members can be discovered before a view is installed"},
+  {"suspicion", "a crashed member is eventually suspected"},
+  {"mcast_reliable", "multicasts reach all members that stay in the group with the sender"},
+  {"mcast_fifo", "each sender's multicasts are delivered in order, without duplicates"},
+  {"ucast_reliable", "a unicast is delivered if both members stay in the group"},
+  {"ucast_fifo", "unicasts between two members are delivered in order, without duplicates"},
+  {"digest", "the highest delivered and received seqno of each sender can be queried"},
+  {"stable", "senders learn which multicasts all members have delivered"},
+  {"view", "all members install membership views in the same order"},
+  {"rsvp", "a send can wait for acknowledgements from its receivers"},
+  {"flow", "flow control keeps a fast sender from overrunning slow receivers"},
+  {"frag", "messages larger than a packet are fragmented and reassembled"},
+  {"total", "all members deliver multicasts in the same order"},
+  {"sync", "virtual synchrony: surviving members deliver the same messages in each view"},
+  {"state", "a joining member can fetch the application state"},
+  {"settings", "parameters can be changed atomically on all members"},
+  {"merge", "subgroups merge after a network partition heals"},
+  {"sealed", "non-members cannot read or forge messages"},
+  {"jgroups5", "all traffic is compatible with the JGroups 5 wire format"},
   {NULL, NULL},
 };
 
@@ -166,7 +166,7 @@ static void append_providers(
     while (next_term(&list, &t)) {
       if (find_guarantee(t.guarantee, t.name_len) != guarantee) continue;
       neap_text_add(
-        text, "%s%s", found++ ? " or " : "; it would be given by ", known_classes[i]->name);
+        text, "%s%s", found++ ? " or " : "; it is provided by ", known_classes[i]->name);
       if (!t.conditions) continue;
       neap_text_add(text, " when ");
       append_conditions(text, &t);
@@ -188,7 +188,7 @@ static bool append_cause(struct neap_text *text, const struct neap_layer_config 
   }
   for (unsigned i = 0; i < position; i++) {
     if (evaluate_list(&layers[i], layers[i].class->provides) & bit) {
-      neap_text_add(text, "; %s gives it, but stands above", layers[i].name);
+      neap_text_add(text, "; %s provides it but is higher in the stack", layers[i].name);
       return true;
     }
   }
@@ -232,8 +232,8 @@ static void check_requires(struct checker *checker, unsigned at)
     if (guarantee < 0 || !applies(layer, &t) || (available >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    begin_problem(&text, layer, "needs", &t);
-    neap_text_add(&text, " (%s) below it; there holds:", neap_guarantees[guarantee].doc);
+    begin_problem(&text, layer, "requires", &t);
+    neap_text_add(&text, " (%s) below it; available there:", neap_guarantees[guarantee].doc);
     append_names(&text, available);
     if (!append_cause(&text, checker->layers, checker->count, at + 1, guarantee))
       append_providers(&text, checker->known_classes, guarantee);
@@ -254,9 +254,8 @@ static void check_requires_above(struct checker *checker, unsigned at)
     if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    begin_problem(&text, layer, "hears", &t);
-    neap_text_add(
-      &text, " (%s) from above, and no layer above it gives it", neap_guarantees[guarantee].doc);
+    begin_problem(&text, layer, "requires a higher layer to provide", &t);
+    neap_text_add(&text, " (%s), but none does", neap_guarantees[guarantee].doc);
     append_providers(&text, checker->known_classes, guarantee);
     report_problem(checker, &text);
   }
@@ -277,7 +276,7 @@ static void check_names(struct checker *checker, unsigned at, const char *verb, 
       neap_suggestion_consider(&nearest, neap_guarantees[i].name);
     text = neap_text_of(buffer, sizeof buffer);
     begin_problem(&text, layer, verb, &t);
-    neap_text_add(&text, ", which is no promise");
+    neap_text_add(&text, ", which is not a known guarantee");
     neap_suggestion_append(&text, &nearest);
     report_problem(checker, &text);
   }
@@ -289,9 +288,9 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
   struct checker checker = {layers, count, known_classes, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
     const struct neap_class *class = layers[i].class;
-    check_names(&checker, i, "needs", class->requires);
-    check_names(&checker, i, "hears", class->requires_above);
-    check_names(&checker, i, "gives", class->provides);
+    check_names(&checker, i, "requires", class->requires);
+    check_names(&checker, i, "requires a higher layer to provide", class->requires_above);
+    check_names(&checker, i, "provides", class->provides);
     check_names(&checker, i, "breaks", class->breaks);
     check_requires(&checker, i);
     check_requires_above(&checker, i);

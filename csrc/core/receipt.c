@@ -14,59 +14,60 @@
 /* Initial size of the bitmap of receipts that were returned out of order. */
 enum { BITS_MIN = 256 };
 
-static void mover_init(
-  struct neap_completion *mover, struct neap_layer *layer, struct neap_peer *peer, unsigned event)
+static void tracker_init(
+  struct neap_completion *tracker, struct neap_layer *layer, struct neap_peer *peer, unsigned event)
 {
-  mover->layer = layer;
-  mover->peer = peer;
-  mover->event = (uint8_t)event;
+  tracker->layer = layer;
+  tracker->peer = peer;
+  tracker->event = (uint8_t)event;
   layer->stack->completions_out++;
 }
 
-static void mover_free(struct neap_stack *stack, struct neap_completion *mover)
+static void tracker_free(struct neap_stack *stack, struct neap_completion *tracker)
 {
-  NEAP_ASSERT(stack->completions_out && !mover->queued);
+  NEAP_ASSERT(stack->completions_out && !tracker->queued);
   stack->completions_out--;
-  if (mover->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)mover)->bits);
-  free(mover);
+  if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);
+  free(tracker);
 }
 
-static void mover_queue(struct neap_stack *stack, struct neap_completion *mover)
+static void tracker_enqueue(struct neap_stack *stack, struct neap_completion *tracker)
 {
-  if (mover->queued) return;
-  mover->queued = true;
-  mover->next = NULL;
+  if (tracker->queued) return;
+  tracker->queued = true;
+  tracker->next = NULL;
   if (stack->completions_last)
-    stack->completions_last->next = mover;
+    stack->completions_last->next = tracker;
   else
-    stack->completions = mover;
-  stack->completions_last = mover;
+    stack->completions = tracker;
+  stack->completions_last = tracker;
   neap_stack_ready(stack);
 }
 
 /* Returns true if no message, queue or running handler refers to the tracker. */
-static bool unknown(const struct neap_completion *mover)
+static bool unreferenced(const struct neap_completion *tracker)
 {
-  return !mover->outstanding && !mover->queued && !mover->notifying;
+  return !tracker->outstanding && !tracker->queued && !tracker->notifying;
 }
 
 /* Suppresses further notifications, and frees the tracker if it is unreferenced. */
-static void mover_close(struct neap_completion *mover)
+static void tracker_close(struct neap_completion *tracker)
 {
-  NEAP_ASSERT(!mover->closed);
-  mover->closed = true;
-  if (unknown(mover)) mover_free(mover->layer->stack, mover);
+  NEAP_ASSERT(!tracker->closed);
+  tracker->closed = true;
+  if (unreferenced(tracker)) tracker_free(tracker->layer->stack, tracker);
 }
 
 /* Detaches the tracker from one message, and queues a notification if it has advanced. */
-static inline void mover_back(struct neap_stack *stack, struct neap_completion *mover, bool moved)
+static inline void tracker_detach(
+  struct neap_stack *stack, struct neap_completion *tracker, bool advanced)
 {
-  NEAP_ASSERT(mover->outstanding);
-  mover->outstanding--;
-  if (!mover->closed) {
-    if (moved && !mover->queued) mover_queue(stack, mover);
-  } else if (unknown(mover)) {
-    mover_free(stack, mover);
+  NEAP_ASSERT(tracker->outstanding);
+  tracker->outstanding--;
+  if (!tracker->closed) {
+    if (advanced && !tracker->queued) tracker_enqueue(stack, tracker);
+  } else if (unreferenced(tracker)) {
+    tracker_free(stack, tracker);
   }
 }
 
@@ -75,99 +76,102 @@ static inline void mover_back(struct neap_stack *stack, struct neap_completion *
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
 {
-  struct neap_receipts *run = calloc(1, sizeof *run);
-  NEAP_ASSERT(run);
-  mover_init(&run->completion, layer, peer, NEAP_EVENT_APPLIED);
-  run->start = run->applied = run->highest = applied;
-  return run;
+  struct neap_receipts *receipts = calloc(1, sizeof *receipts);
+  NEAP_ASSERT(receipts);
+  tracker_init(&receipts->completion, layer, peer, NEAP_EVENT_APPLIED);
+  receipts->start = receipts->applied = receipts->highest = applied;
+  return receipts;
 }
 
-void neap_receipts_close(struct neap_receipts *run)
+void neap_receipts_close(struct neap_receipts *receipts)
 {
-  mover_close(&run->completion);
+  tracker_close(&receipts->completion);
 }
 
-void neap_receipts_reset(struct neap_receipts *run, uint64_t applied)
+void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied)
 {
-  NEAP_ASSERT(!run->completion.outstanding);
-  run->start = run->applied = run->highest = applied;
-  free(run->bits);
-  run->bits = NULL;
-  run->size = 0;
+  NEAP_ASSERT(!receipts->completion.outstanding);
+  receipts->start = receipts->applied = receipts->highest = applied;
+  free(receipts->bits);
+  receipts->bits = NULL;
+  receipts->size = 0;
 }
 
-static void bits_grow(struct neap_receipts *run, uint64_t ahead)
+static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
 {
   NEAP_ASSERT(ahead < NEAP_RECEIPTS_SPAN);
-  uint32_t size = run->size ? run->size : BITS_MIN;
+  uint32_t size = receipts->size ? receipts->size : BITS_MIN;
   while (size <= ahead) size *= 2;
-  if (size == run->size) return;
+  if (size == receipts->size) return;
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);
   /* `highest` may already be the seqno that does not fit, so also stop at the old size. */
-  for (uint64_t s = run->applied + 1; s - run->applied < run->size && s != run->highest + 1; s++) {
-    uint64_t from = s & (run->size - 1), to = s & (size - 1);
-    if (run->bits[from / 64] >> (from % 64) & 1) bits[to / 64] |= (uint64_t)1 << (to % 64);
+  for (uint64_t s = receipts->applied + 1;
+       s - receipts->applied < receipts->size && s != receipts->highest + 1; s++) {
+    uint64_t from = s & (receipts->size - 1), to = s & (size - 1);
+    if (receipts->bits[from / 64] >> (from % 64) & 1) bits[to / 64] |= (uint64_t)1 << (to % 64);
   }
-  free(run->bits);
-  run->bits = bits;
-  run->size = size;
+  free(receipts->bits);
+  receipts->bits = bits;
+  receipts->size = size;
 }
 
 /* Releases a seqno when there is a gap in the stream. Returns true if `applied` advanced. */
-static bool mark_between(struct neap_receipts *run, uint64_t seqno)
+static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
 {
-  NEAP_ASSERT(neap_seqno_after(seqno, run->applied));
-  if (neap_seqno_after(seqno, run->highest)) run->highest = seqno;
-  if (seqno != run->applied + 1) {
-    bits_grow(run, seqno - run->applied);
-    uint64_t bit = seqno & (run->size - 1);
-    run->bits[bit / 64] |= (uint64_t)1 << (bit % 64);
+  NEAP_ASSERT(neap_seqno_after(seqno, receipts->applied));
+  if (neap_seqno_after(seqno, receipts->highest)) receipts->highest = seqno;
+  if (seqno != receipts->applied + 1) {
+    bits_grow(receipts, seqno - receipts->applied);
+    uint64_t bit = seqno & (receipts->size - 1);
+    receipts->bits[bit / 64] |= (uint64_t)1 << (bit % 64);
     return false;
   }
-  run->applied = seqno;
-  while (run->applied != run->highest) { /* Advance over seqnos released earlier. */
-    uint64_t bit = (run->applied + 1) & (run->size - 1);
-    if (!(run->bits[bit / 64] >> (bit % 64) & 1)) break;
-    run->bits[bit / 64] &= ~((uint64_t)1 << (bit % 64));
-    run->applied++;
+  receipts->applied = seqno;
+  while (receipts->applied != receipts->highest) { /* Advance over seqnos released earlier. */
+    uint64_t bit = (receipts->applied + 1) & (receipts->size - 1);
+    if (!(receipts->bits[bit / 64] >> (bit % 64) & 1)) break;
+    receipts->bits[bit / 64] &= ~((uint64_t)1 << (bit % 64));
+    receipts->applied++;
   }
   return true;
 }
 
 /* Releases a seqno, which is usually the next one. Returns true if `applied` advanced. */
-static inline bool mark(struct neap_receipts *run, uint64_t seqno)
+static inline bool mark(struct neap_receipts *receipts, uint64_t seqno)
 {
-  if (seqno != run->applied + 1 || run->applied != run->highest) return mark_between(run, seqno);
-  run->applied = run->highest = seqno;
+  if (seqno != receipts->applied + 1 || receipts->applied != receipts->highest)
+    return mark_with_gap(receipts, seqno);
+  receipts->applied = receipts->highest = seqno;
   return true;
 }
 
-void neap_receipt_mark(struct neap_receipts *run, uint64_t seqno)
+void neap_receipt_mark(struct neap_receipts *receipts, uint64_t seqno)
 {
-  if (mark(run, seqno)) mover_queue(run->completion.layer->stack, &run->completion);
+  if (mark(receipts, seqno))
+    tracker_enqueue(receipts->completion.layer->stack, &receipts->completion);
 }
 
 /* ---- Byte counters and done markers ---- */
 
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer)
 {
-  struct neap_byte_counter *tally = calloc(1, sizeof *tally);
-  NEAP_ASSERT(tally);
-  mover_init(&tally->completion, layer, peer, NEAP_EVENT_BYTES_CONSUMED);
-  return tally;
+  struct neap_byte_counter *counter = calloc(1, sizeof *counter);
+  NEAP_ASSERT(counter);
+  tracker_init(&counter->completion, layer, peer, NEAP_EVENT_BYTES_CONSUMED);
+  return counter;
 }
 
-void neap_byte_counter_close(struct neap_byte_counter *tally)
+void neap_byte_counter_close(struct neap_byte_counter *counter)
 {
-  mover_close(&tally->completion);
+  tracker_close(&counter->completion);
 }
 
 void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno)
 {
   struct neap_done *done = calloc(1, sizeof *done);
   NEAP_ASSERT(done);
-  mover_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
+  tracker_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
   done->number = number;
   done->seqno = seqno;
   done->completion.outstanding = 1;
@@ -181,46 +185,47 @@ void neap_receipts_release(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if (m->receipts) {
-    bool moved = !m->receipts->completion.closed && mark(m->receipts, m->seqno);
-    if (moved && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
-    mover_back(stack, &m->receipts->completion, moved);
+    bool advanced = !m->receipts->completion.closed && mark(m->receipts, m->seqno);
+    if (advanced && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
+    tracker_detach(stack, &m->receipts->completion, advanced);
   }
   if (m->byte_counter) {
     m->byte_counter->bytes += m->len;
-    mover_back(stack, &m->byte_counter->completion, true);
+    tracker_detach(stack, &m->byte_counter->completion, true);
   }
-  for (struct neap_done *done = m->done, *more; done; done = more) {
-    more = done->next;
+  for (struct neap_done *done = m->done, *next; done; done = next) {
+    next = done->next;
     stack->foreground = true;
-    mover_back(stack, &done->completion, true);
+    tracker_detach(stack, &done->completion, true);
   }
 }
 
 void neap_completions_notify(struct neap_stack *stack)
 {
-  struct neap_completion *mover;
+  struct neap_completion *tracker;
   struct neap_event event = {0}; /* The struct is large, so it is zeroed only once. */
-  while ((mover = stack->completions)) {
-    stack->completions = mover->next;
+  while ((tracker = stack->completions)) {
+    stack->completions = tracker->next;
     if (!stack->completions) stack->completions_last = NULL;
-    mover->queued = false;
-    struct neap_layer *layer = mover->layer;
-    event.kind = mover->event;
+    tracker->queued = false;
+    struct neap_layer *layer = tracker->layer;
+    event.kind = tracker->event;
     event.origin = layer;
-    bool once = mover->event == NEAP_EVENT_MSG_CONSUMED;
-    if (once) {
-      const struct neap_done *done = (void *)mover;
-      event.msg_consumed = (struct neap_msg_consumed_event){mover->peer, done->number, done->seqno};
-    } else if (mover->event == NEAP_EVENT_APPLIED) {
-      event.applied = (struct neap_applied_event){mover->peer, (void *)mover};
+    bool one_shot = tracker->event == NEAP_EVENT_MSG_CONSUMED;
+    if (one_shot) {
+      const struct neap_done *done = (void *)tracker;
+      event.msg_consumed =
+        (struct neap_msg_consumed_event){tracker->peer, done->number, done->seqno};
+    } else if (tracker->event == NEAP_EVENT_APPLIED) {
+      event.applied = (struct neap_applied_event){tracker->peer, (void *)tracker};
     } else {
-      event.bytes_consumed = (struct neap_bytes_consumed_event){mover->peer, (void *)mover};
+      event.bytes_consumed = (struct neap_bytes_consumed_event){tracker->peer, (void *)tracker};
     }
-    bool told = !mover->closed && layer->open;
-    mover->notifying = true; /* Keeps the tracker alive if the handler closes it. */
-    if (told && layer->class->event) layer->class->event(layer, &event, true);
-    mover->notifying = false;
-    if (once) neap_peer_unref(mover->peer);
-    if (once || (mover->closed && unknown(mover))) mover_free(stack, mover);
+    bool wanted = !tracker->closed && layer->open;
+    tracker->notifying = true; /* Keeps the tracker alive if the handler closes it. */
+    if (wanted && layer->class->event) layer->class->event(layer, &event, true);
+    tracker->notifying = false;
+    if (one_shot) neap_peer_unref(tracker->peer);
+    if (one_shot || (tracker->closed && unreferenced(tracker))) tracker_free(stack, tracker);
   }
 }

@@ -187,13 +187,13 @@ void neap_stack_restore_settings(struct neap_stack *stack)
 {
   const struct neap_journal *journal = stack->owner->journal;
   uint64_t at = journal->written > NEAP_JOURNAL_SIZE ? journal->written - NEAP_JOURNAL_SIZE : 0;
-  char by[NEAP_NAME_MAX + 8], reason[NEAP_EVENT_TEXT];
+  char by[NEAP_NAME_MAX + sizeof " (restored)"], reason[NEAP_EVENT_TEXT];
   if (!journal->written) return;
   struct restored *list = calloc(NEAP_JOURNAL_SIZE, sizeof *list);
   struct neap_change *changes = calloc(NEAP_JOURNAL_SIZE, sizeof *changes);
   struct neap_set set = {.changes = changes, .by = by};
   NEAP_ASSERT(list && changes);
-  snprintf(by, sizeof by, "%s, again", stack->owner->name);
+  snprintf(by, sizeof by, "%s (restored)", stack->owner->name);
   for (; at < journal->written; at++) {
     struct restored *restored = &list[set.count];
     if (!is_latest_local(journal, at) ||
@@ -202,7 +202,8 @@ void neap_stack_restore_settings(struct neap_stack *stack)
     changes[set.count++] = restored->change;
   }
   if (set.count && neap_stack_set(stack, &set, reason, sizeof reason) < 0)
-    neap_warn(stack->layers[0], NULL, "what was set cannot be set again: %s", reason);
+    neap_warn(
+      stack->layers[0], NULL, "cannot restore changed parameters after rejoining: %s", reason);
   free(changes);
   free(list);
 }

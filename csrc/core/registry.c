@@ -66,19 +66,20 @@ static int check_definitions(
     unsigned slot, variant;
     if (neap_registry_find(registry, def->protocol, def->class, &slot, &variant)) {
       char detail[80];
-      snprintf(detail, sizeof detail, "is taken by %s already",
+      snprintf(detail, sizeof detail, "has ids that %s already uses",
         registry->slots[slot].variants[variant]->name);
       return refuse(reason, size, def, detail);
     }
     for (const struct neap_header *other = defs; other < def; other++)
       if (other->protocol == def->protocol && other->class == def->class)
-        return refuse(reason, size, def, "is listed twice");
+        return refuse(reason, size, def, "is declared twice");
     bool is_variant = def > defs && neap_header_same(def - 1, def);
     in_slot = is_variant ? in_slot + 1 : 1;
     slots += !is_variant;
     if (slots > NEAP_SLOTS_MAX || ++variants > INDEX_SIZE / 2 || in_slot > NEAP_VARIANTS_MAX)
-      return refuse(reason, size, def, "has no room: too many headers in one stack");
-    if (def->size > NEAP_HEADER_MAX) return refuse(reason, size, def, "is too large");
+      return refuse(reason, size, def, "cannot be added: the stack has too many headers");
+    if (def->size > NEAP_HEADER_MAX)
+      return refuse(reason, size, def, "is larger than NEAP_HEADER_MAX bytes");
   }
   return 0;
 }

@@ -194,7 +194,7 @@ unsigned neap_stack_check(const struct neap_stack_spec *spec,
 {
   struct report report = {problem, context, 0};
   if (!spec->count || spec->count > NEAP_LAYERS_MAX) {
-    report_problem(&report, "%s: a stack has 1 to %d layers, this one has %u", spec->file,
+    report_problem(&report, "%s: a stack must have 1 to %d layers, got %u", spec->file,
       NEAP_LAYERS_MAX, spec->count);
     return report.count;
   }

@@ -1,9 +1,9 @@
--- Events and trails of errors: properties in C.
+-- Runs the C unit tests for events and error context.
 
 local unit = require "support.unit"
 
 describe("event", function()
-  it("has a name, and gives up what it holds; a trail says who was doing what", function()
+  it("has a name and releases its references; an error accumulates context", function()
     unit "events"
   end)
 end)

@@ -4,5 +4,5 @@
 local unit = require "support.unit"
 
 describe("guarantee checker", function()
-  it("reports unmet, broken and unknown guarantees", function() unit "promise" end)
+  it("reports unmet, broken and unknown guarantees", function() unit "guarantee" end)
 end)

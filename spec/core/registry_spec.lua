@@ -66,13 +66,14 @@ describe("header registry", function()
     local read = dissect.packet("\41\70\2" .. Field.written(wire))
     assert.is_nil(read.fault)
     local names = {}
-    for n, hdr in ipairs(read.messages[1].headers) do names[n] = hdr.name end
+    for n, found in ipairs(read.messages[1].headers) do names[n] = found.name end
     assert.same({ "rsvp", "nakack", "tp" }, names)
   end)
 
   it("rejects a header id that another layer already uses", function()
     local _, reason = stack "nakack frag nakack"
-    assert.equal("header of nakack (protocol 41, class 78) is taken by nakack already", reason)
+    assert.equal("header of nakack (protocol 41, class 78) has ids that nakack already uses",
+      reason)
   end)
 
   it("stores the variants of a header in one slot and records which was received", function()

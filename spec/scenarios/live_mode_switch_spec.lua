@@ -134,7 +134,7 @@ describe("H44", function()
     assert(g.cho.stack:set { stable = { interval = 0, max_bytes = 0 } })
     local ok, code, why = g:call(function() return g.bob.stack:set(both "nak", { all = true }) end)
     assert.same({ nil, "refused" }, { ok, code })
-    assert.truthy(why:match "^cho: nakack hears 'stable'", why)
+    assert.truthy(why:match "^cho: nakack requires a higher layer to provide 'stable'", why)
     for _, name in ipairs(NAMES) do
       assert.equal("ack", g[name].nakack.retransmission)
       assert.equal("ack", g[name].unicast.retransmission)

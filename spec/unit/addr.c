@@ -1,6 +1,6 @@
 /* Property tests for addresses: text and wire round trips, and a consistent total order. */
 
-#include "proof.h"
+#include "unit.h"
 
 static struct neap_addr random_addr(struct neap_random *r)
 {
@@ -22,7 +22,7 @@ static int sign(int x)
   return x < 0 ? -1 : x > 0;
 }
 
-void proof_addr(void)
+void test_addr(void)
 {
   struct neap_random r;
   neap_random_seed(&r, 1);

@@ -1,6 +1,6 @@
-/* Runs the proof that is named, or all: proof window */
+/* The unit test runner and its fixture. Runs the test named by the argument, or all tests. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include "channel/channel.h"
 #include "debug/observer.h"
@@ -8,89 +8,91 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* ---- the world ---- */
+/* ---- Fixture ---- */
 
-struct hole {
+struct sink {
   struct neap_layer layer;
-  struct proof *proof;
+  struct fixture *fixture;
 };
 
-static enum neap_verdict hole_event(struct neap_layer *layer, struct neap_event *event, bool up)
+static enum neap_verdict sink_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  struct hole *hole = (struct hole *)layer;
+  struct sink *sink = (struct sink *)layer;
   (void)up;
-  if (event->kind != NEAP_EVENT_APPLIED || !hole->proof) return NEAP_PASS;
-  hole->proof->applied++;
-  if (event->applied.receipts == hole->proof->closes) neap_receipts_close(event->applied.receipts);
+  if (event->kind != NEAP_EVENT_APPLIED || !sink->fixture) return NEAP_PASS;
+  sink->fixture->applied++;
+  if (event->applied.receipts == sink->fixture->closes)
+    neap_receipts_close(event->applied.receipts);
   return NEAP_PASS;
 }
 
-static void hole_down(struct neap_layer *layer, struct neap_batch *batch)
+static void sink_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   (void)layer;
   neap_batch_free(batch);
 }
 
-static const struct neap_class hole_class = {
+static const struct neap_class sink_class = {
   .name = "hole",
-  .doc = "Swallows everything.",
-  .size = sizeof(struct hole),
-  .down = hole_down,
-  .event = hole_event,
+  .doc = "Discards every message sent down.",
+  .size = sizeof(struct sink),
+  .down = sink_down,
+  .event = sink_event,
 };
 
-static const struct neap_world_class proof_world = {.name = "proof"};
+static const struct neap_world_class fixture_world = {.name = "fixture"};
 
-void proof_open(struct proof *proof, uint64_t seed)
+void fixture_open(struct fixture *fixture, uint64_t seed)
 {
-  static const struct neap_layer_spec layer = {.class = &hole_class};
-  struct neap_stack_spec spec = {.name = "proof", .file = "proof", .layers = &layer, .count = 1};
-  struct neap_error trail = {""};
-  *proof = (struct proof){.applied = 0};
-  neap_world_init(&proof->world, &proof_world, &neap_debug_observer, seed);
-  proof->channel = neap_channel_open(&proof->world, &spec, "proof", "ann", &trail);
-  NEAP_ASSERT(proof->channel);
-  proof->stack = proof->channel->stack;
-  proof->layer = proof->stack->layers[0];
-  ((struct hole *)proof->layer)->proof = proof;
+  static const struct neap_layer_spec layer = {.class = &sink_class};
+  struct neap_stack_spec spec = {
+    .name = "fixture", .file = "fixture", .layers = &layer, .count = 1};
+  struct neap_error err = {""};
+  *fixture = (struct fixture){.applied = 0};
+  neap_world_init(&fixture->world, &fixture_world, &neap_debug_observer, seed);
+  fixture->channel = neap_channel_open(&fixture->world, &spec, "fixture", "ann", &err);
+  NEAP_ASSERT(fixture->channel);
+  fixture->stack = fixture->channel->stack;
+  fixture->layer = fixture->stack->layers[0];
+  ((struct sink *)fixture->layer)->fixture = fixture;
 }
 
-void proof_close(struct proof *proof)
+void fixture_close(struct fixture *fixture)
 {
-  neap_channel_free(proof->channel);
-  neap_world_deinit(&proof->world);
+  neap_channel_free(fixture->channel);
+  neap_world_deinit(&fixture->world);
 }
 
-void proof_turn(struct proof *proof)
+void fixture_run_turns(struct fixture *fixture)
 {
-  neap_world_turns(&proof->world, 1000);
+  neap_world_turns(&fixture->world, 1000);
 }
 
-struct neap_peer *proof_peer(struct proof *proof, unsigned number)
+struct neap_peer *fixture_peer(struct fixture *fixture, unsigned number)
 {
   struct neap_addr addr = {.kind = NEAP_ADDR_UUID};
   memcpy(addr.bytes, "neap\1", 5);
   addr.bytes[14] = (uint8_t)(number >> 8);
   addr.bytes[15] = (uint8_t)number;
-  return neap_peer_intern(proof->stack, &addr);
+  return neap_peer_intern(fixture->stack, &addr);
 }
 
-/* ---- which ---- */
+/* ---- Runner ---- */
 
 int main(int count, char **arguments)
 {
   static const struct {
     const char *name;
-    proof_run *run;
-  } proofs[] = {{"addr", proof_addr}, {"digest", proof_digest}, {"events", proof_events},
-    {"promise", proof_promise}, {"quantity", proof_quantity}, {"receipt", proof_receipt},
-    {"text", proof_text}, {"trace", proof_trace}, {"view", proof_view}, {"window", proof_window}};
+    test_fn *run;
+  } tests[] = {{"addr", test_addr}, {"digest", test_digest}, {"events", test_events},
+    {"guarantee", test_guarantee}, {"quantity", test_quantity}, {"receipt", test_receipt},
+    {"text", test_text}, {"trace", test_trace}, {"view", test_view}, {"window", test_window}};
   unsigned run = 0;
-  for (size_t i = 0; i < sizeof proofs / sizeof *proofs; i++) {
-    if (count > 1 && strcmp(arguments[1], proofs[i].name) != 0) continue;
-    proofs[i].run();
+  for (size_t i = 0; i < sizeof tests / sizeof *tests; i++) {
+    if (count > 1 && strcmp(arguments[1], tests[i].name) != 0) continue;
+    tests[i].run();
     run++;
   }
-  printf("%u held\n", run);
+  printf("%u passed\n", run);
   return run ? 0 : 1;
 }

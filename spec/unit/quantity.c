@@ -1,6 +1,6 @@
 /* Tests for durations and sizes: exact round trips, shortest formatting and error messages. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include <stdio.h>
 
@@ -25,7 +25,7 @@ static void assert_formats(uint64_t number, const char *unit, const char *text)
   NEAP_ASSERT(!strcmp(neap_quantity_text(number, unit, written, sizeof written), text));
 }
 
-void proof_quantity(void)
+void test_quantity(void)
 {
   struct neap_random r;
   neap_random_seed(&r, 1);

@@ -1,16 +1,16 @@
 /* Tests that `applied` is the end of the gap-free prefix of released seqnos, in any order. */
 
-#include "proof.h"
+#include "unit.h"
 
 enum { MESSAGES = 400 };
 
 static void release_in_random_order(uint64_t seed)
 {
-  struct proof p;
+  struct fixture p;
   struct neap_msg *pending[MESSAGES];
   bool released[MESSAGES + 1] = {false};
   uint64_t applied = 0;
-  proof_open(&p, seed);
+  fixture_open(&p, seed);
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 0);
   for (unsigned i = 0; i < MESSAGES; i++) {
     pending[i] = neap_msg_new(p.stack);
@@ -27,20 +27,20 @@ static void release_in_random_order(uint64_t seed)
     bool advanced = released[applied + 1];
     while (applied < MESSAGES && released[applied + 1]) applied++;
     NEAP_ASSERT(receipts->applied == applied && receipts->completion.outstanding == left - 1);
-    proof_turn(&p);
+    fixture_run_turns(&p);
     NEAP_ASSERT(p.applied == events_before + advanced); /* One event, and only on progress. */
   }
   neap_receipts_close(receipts);
-  proof_close(&p);
+  fixture_close(&p);
 }
 
-void proof_receipt(void)
+void test_receipt(void)
 {
   for (uint64_t seed = 0; seed < 20; seed++) release_in_random_order(seed);
 
   /* A fragment's receipt is released when the reassembled message is freed. */
-  struct proof p;
-  proof_open(&p, 1);
+  struct fixture p;
+  fixture_open(&p, 1);
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
   struct neap_msg *m = neap_msg_new(p.stack), *whole = neap_msg_new(p.stack);
   neap_receipt_attach(receipts, m, 8);
@@ -58,12 +58,12 @@ void proof_receipt(void)
   neap_receipt_attach(receipts, late, 10);
   neap_receipts_close(receipts);
   neap_msg_free(late);
-  proof_turn(&p);
+  fixture_run_turns(&p);
 
   /* A tracker can be closed from the handler of its own event. */
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
   neap_receipt_done(p.closes, 1);
-  proof_turn(&p);
+  fixture_run_turns(&p);
   NEAP_ASSERT(!p.stack->completions_out);
-  proof_close(&p);
+  fixture_close(&p);
 }

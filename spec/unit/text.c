@@ -1,6 +1,6 @@
 /* Property tests for the string builder, the edit distance and name suggestions. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include "base/text.h"
 
@@ -11,7 +11,7 @@ static void random_word(struct neap_random *r, char *word)
   word[len] = 0;
 }
 
-void proof_text(void)
+void test_text(void)
 {
   struct neap_random r;
   neap_random_seed(&r, 1);

@@ -1,16 +1,16 @@
 /* The trace keeps the last moves; names of events; the trail of an error. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include "debug/trace.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-void proof_trace(void)
+void test_trace(void)
 {
-  struct proof p;
-  proof_open(&p, 1);
+  struct fixture p;
+  fixture_open(&p, 1);
   neap_trace_start(&p.world, 20, true);
   NEAP_ASSERT(p.world.trace->size == 32);
   for (uint64_t i = 1; i <= 100; i++)
@@ -35,10 +35,10 @@ void proof_trace(void)
   text = neap_trace_text(&p.world, 10);
   NEAP_ASSERT(!*text);
   free(text);
-  proof_close(&p);
+  fixture_close(&p);
 }
 
-void proof_events(void)
+void test_events(void)
 {
   NEAP_ASSERT(!strcmp(neap_event_name(NEAP_EVENT_GET_DIGEST), "get_digest"));
   for (unsigned kind = 0; kind < NEAP_EVENTS; kind++)
@@ -53,9 +53,9 @@ void proof_events(void)
   NEAP_ASSERT(strlen(trail.text) == NEAP_ERROR_MAX - 1);
   NEAP_ASSERT(!strcmp(neap_code_text(NEAP_WOULD_BLOCK), "would block"));
 
-  struct proof p; /* An event gives up what it holds. */
-  proof_open(&p, 1);
-  struct neap_peer *peer = proof_peer(&p, 1);
+  struct fixture p; /* An event gives up what it holds. */
+  fixture_open(&p, 1);
+  struct neap_peer *peer = fixture_peer(&p, 1);
   struct neap_member_list *found = neap_member_list_new(2);
   neap_member_list_add(found, (struct neap_member_info){.peer = peer});
   neap_member_list_add(found, (struct neap_member_info){.peer = peer});
@@ -69,5 +69,5 @@ void proof_events(void)
   neap_event_drop(&event);
   neap_event_drop(&result);
   NEAP_ASSERT(!peer->refs && !event.sent.peer && !result.members_found.members && !event.sent.msg);
-  proof_close(&p);
+  fixture_close(&p);
 }

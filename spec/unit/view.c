@@ -1,11 +1,11 @@
 /* Randomized tests of view membership and ranks, and of the digest codec. */
 
-#include "proof.h"
+#include "unit.h"
 
 enum { MEMBERS = 40 };
 
 /* Fills `members` with a random subset of the peers in random order, and returns its size. */
-static uint32_t random_members(struct proof *p, struct neap_peer **members)
+static uint32_t random_members(struct fixture *p, struct neap_peer **members)
 {
   struct neap_random *r = &p->world.random;
   uint32_t count = 0;
@@ -13,7 +13,7 @@ static uint32_t random_members(struct proof *p, struct neap_peer **members)
     if (!neap_random_bool(r, 0.5)) continue;
     uint32_t at = (uint32_t)neap_random_below(r, count + 1);
     members[count++] = members[at];
-    members[at] = proof_peer(p, i);
+    members[at] = fixture_peer(p, i);
   }
   return count;
 }
@@ -25,7 +25,7 @@ static bool contains(struct neap_peer *const *list, uint32_t count, const struct
   return false;
 }
 
-static struct neap_view *next_view(struct proof *p, struct neap_view *previous, uint64_t number)
+static struct neap_view *next_view(struct fixture *p, struct neap_view *previous, uint64_t number)
 {
   struct neap_peer *members[MEMBERS];
   uint32_t count = random_members(p, members);
@@ -33,7 +33,7 @@ static struct neap_view *next_view(struct proof *p, struct neap_view *previous, 
     neap_view_new(p->stack, &p->stack->self->addr, number, members, count, previous);
   NEAP_ASSERT(view->count == count);
   for (unsigned i = 0; i < MEMBERS; i++) {
-    struct neap_peer *peer = proof_peer(p, i);
+    struct neap_peer *peer = fixture_peer(p, i);
     bool is_member = contains(members, count, peer), was_member = neap_in_view(previous, peer);
     NEAP_ASSERT(neap_in_view(view, peer) == is_member);
     if (is_member) NEAP_ASSERT(view->members[neap_rank(view, peer)] == peer);
@@ -45,16 +45,16 @@ static struct neap_view *next_view(struct proof *p, struct neap_view *previous, 
   return view;
 }
 
-void proof_view(void)
+void test_view(void)
 {
-  struct proof p;
+  struct fixture p;
   struct neap_view *view = NULL;
-  proof_open(&p, 1);
+  fixture_open(&p, 1);
   for (uint64_t number = 1; number <= 300; number++) view = next_view(&p, view, number);
   NEAP_ASSERT(neap_view_all_neap(view));
   neap_view_unref(view);
   NEAP_ASSERT(neap_rank(NULL, p.stack->self) == NEAP_NO_RANK);
-  proof_close(&p);
+  fixture_close(&p);
 }
 
 static void compare(const struct neap_digest *a, const struct neap_digest *b)
@@ -67,10 +67,10 @@ static void compare(const struct neap_digest *a, const struct neap_digest *b)
   }
 }
 
-void proof_digest(void)
+void test_digest(void)
 {
-  struct proof p;
-  proof_open(&p, 1);
+  struct fixture p;
+  fixture_open(&p, 1);
   for (int i = 0; i < 100; i++) {
     struct neap_peer *members[MEMBERS];
     struct neap_random *r = &p.world.random;
@@ -105,5 +105,5 @@ void proof_digest(void)
     NEAP_ASSERT(!neap_read_digest_pairs(&read, members, count + 1) && read.fault);
     neap_digest_unref(digest);
   }
-  proof_close(&p);
+  fixture_close(&p);
 }

@@ -1,6 +1,6 @@
 /* Compares the window with a plain array model under random sequences of operations. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include "core/window.h"
 
@@ -19,7 +19,7 @@ static struct neap_msg **model_entry(struct model *m, uint64_t seqno)
   return &m->held[seqno - m->at];
 }
 
-static struct neap_msg *msg(struct proof *p, uint64_t len)
+static struct neap_msg *msg(struct fixture *p, uint64_t len)
 {
   static const uint8_t body[128];
   struct neap_msg *m = neap_msg_new(p->stack);
@@ -27,7 +27,7 @@ static struct neap_msg *msg(struct proof *p, uint64_t len)
   return m;
 }
 
-static void add(struct proof *p, struct neap_window *w, struct model *model, uint64_t seqno)
+static void add(struct fixture *p, struct neap_window *w, struct model *model, uint64_t seqno)
 {
   struct neap_msg *m = msg(p, neap_random_below(&p->world.random, 100));
   enum neap_add_result expected = seqno - model->at <= model->hd - model->at ? NEAP_TOO_OLD
@@ -90,11 +90,11 @@ static void compare(struct neap_window *w, struct model *model)
 
 static void run_random_operations(uint64_t seed, uint64_t at)
 {
-  struct proof p;
+  struct fixture p;
   struct neap_window w;
   struct model *model = calloc(1, sizeof *model);
   NEAP_ASSERT(model);
-  proof_open(&p, seed);
+  fixture_open(&p, seed);
   struct neap_random *r = &p.world.random;
   *model = (struct model){.at = at, .low = at, .hd = at, .high = at};
   neap_window_init(&w, at, 1u << neap_random_below(r, 10));
@@ -114,15 +114,15 @@ static void run_random_operations(uint64_t seed, uint64_t at)
   }
   neap_window_deinit(&w);
   free(model);
-  proof_close(&p);
+  fixture_close(&p);
 }
 
 /* The ring grows to its maximum for a burst, and shrinks again under light traffic. */
 static void test_burst(void)
 {
-  struct proof p;
+  struct fixture p;
   struct neap_window w;
-  proof_open(&p, 1);
+  fixture_open(&p, 1);
   neap_window_init(&w, 0, 4096);
   for (uint64_t s = 4096; s; s--) NEAP_ASSERT(neap_window_add(&w, s, msg(&p, 10)) == NEAP_ADDED);
   NEAP_ASSERT(w.size == 4096 && w.bytes == 40960);
@@ -138,10 +138,10 @@ static void test_burst(void)
   }
   NEAP_ASSERT(w.size <= 32);
   neap_window_deinit(&w);
-  proof_close(&p);
+  fixture_close(&p);
 }
 
-void proof_window(void)
+void test_window(void)
 {
   static const uint64_t starts[] = {
     0, 1, (1ull << 31) - 10, (1ull << 32) - 10, (1ull << 53) - 10, (1ull << 63) - 11, -10ull};
@@ -149,13 +149,13 @@ void proof_window(void)
   test_burst();
 
   /* With the even seqnos 2 to 30 stored, a forced purge up to 15 leaves the eight from 16 on. */
-  struct proof p;
+  struct fixture p;
   struct neap_window w;
-  proof_open(&p, 1);
+  fixture_open(&p, 1);
   neap_window_init(&w, 0, 64);
   for (uint64_t s = 2; s <= 30; s += 2) neap_window_add(&w, s, msg(&p, 1));
   neap_window_purge(&w, 15, true);
   NEAP_ASSERT(w.low == 15 && w.hd == 15 && w.high == 30 && w.stored == 8);
   neap_window_deinit(&w);
-  proof_close(&p);
+  fixture_close(&p);
 }

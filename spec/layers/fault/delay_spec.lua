@@ -166,7 +166,7 @@ describe("delay", function()
     end
     local ok, text = built { ordered = false }
     assert.is_false(ok)
-    assert.truthy(text:find("frag needs 'mcast_fifo'", 1, true), text)
+    assert.truthy(text:find("frag requires 'mcast_fifo'", 1, true), text)
     assert.truthy(text:find("delay breaks it", 1, true), text)
     local _, g = built { ordered = true, up = "1ms" }
     assert.has_error(function() g.ann.stack.delay.ordered = false end)

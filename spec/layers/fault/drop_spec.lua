@@ -116,7 +116,7 @@ describe("drop", function()
 
   it("loses for good above what would have repaired it, and says so", function()
     local text = told(group.new, { stack = stack "stable" })
-    assert.truthy(text:find("gms needs 'mcast_reliable'", 1, true), text)
+    assert.truthy(text:find("gms requires 'mcast_reliable'", 1, true), text)
     assert.truthy(text:find("drop breaks it", 1, true), text)
     local g = group.new { stack = stack("rsvp", { when = "body=two way=up" }) }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end

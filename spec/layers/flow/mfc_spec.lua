@@ -17,7 +17,7 @@ describe("mfc", function()
       ok, text = pcall(group.new, { stack = text })
     end
     assert.is_false(ok)
-    assert.truthy(text:find("mfc needs 'mcast_reliable'", 1, true), text)
+    assert.truthy(text:find("mfc requires 'mcast_reliable'", 1, true), text)
   end)
 
   it("goes as fast as the slowest member, and never starves another sender", function()

@@ -44,7 +44,7 @@ describe("a toggle", function()
     local g = new { with = { nakack = { retransmission = "ack" }, stable = off } }
     local _, ok, code, detail = toggle(g, "ann", "nak")
     assert.same({ nil, "refused" }, { ok, code })
-    assert(detail:find("nakack hears 'stable'", 1, true), detail)
+    assert(detail:find("nakack requires a higher layer to provide 'stable'", 1, true), detail)
     assert(detail:find("bob takes no part in stability rounds", 1, true), detail)
     assert.equal("ack", nakack(g, "ann").retransmission)
     assert.is_true(g.ann.stack:set { nakack = { retransmission = "nak", force = true } })

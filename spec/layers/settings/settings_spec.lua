@@ -81,7 +81,7 @@ describe("settings", function()
     g.bob.stack:set { stable = { max_bytes = 0 } }
     local ok, code, why = set_all(g, "ann", { stable = { interval = 0 } })
     assert.same({ nil, "refused" }, { ok, code })
-    assert.truthy(why:match "^bob: nakack hears 'stable'", why)
+    assert.truthy(why:match "^bob: nakack requires a higher layer to provide 'stable'", why)
     assert.equal("20s", tostring(g.ann.stable.interval))
   end)
 
@@ -454,7 +454,7 @@ describe("a set of one member", function()
     assert.equal("ack", g.bob.nakack.retransmission)
     ok, why = pcall(function() g.bob.stable.interval = 0 end)
     assert.is_false(ok)
-    assert.truthy(why:find("nakack hears 'stable'", 1, true), why)
+    assert.truthy(why:find("nakack requires a higher layer to provide 'stable'", 1, true), why)
     g.sim:run "1s"
     assert.equal("nak", g.bob.nakack.retransmission)
     settings_group.assert_consistent(g)

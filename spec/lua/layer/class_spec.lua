@@ -51,6 +51,6 @@ describe("neap.layer", function()
     local needy = neap.layer "needy" { doc = "x", requires = "view" }
     local stack = neap.stack(function(s) return s.stack "t" { "S.", needy {}, s.udp {} } end)
     local sim = neap.sim { seed = 1 }
-    fails("needy needs 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })
+    fails("needy requires 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })
   end)
 end)

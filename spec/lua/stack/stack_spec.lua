@@ -93,9 +93,9 @@ return stack "x" { "S.",
 
   it("says what it lacks, where, and which layer would help", function()
     local problem = problems_of('return stack "x" { "S.",\n  gms {},\n  udp {} }')[1]
-    assert.truthy(problem:match "^mine.lua:2: gms needs 'mcast_reliable'", problem)
-    assert.truthy(problem:find("there holds: unicast multicast jgroups5", 1, true), problem)
-    assert.truthy(problem:find("it would be given by nakack", 1, true), problem)
+    assert.truthy(problem:match "^mine.lua:2: gms requires 'mcast_reliable'", problem)
+    assert.truthy(problem:find("available there: unicast multicast jgroups5", 1, true), problem)
+    assert.truthy(problem:find("it is provided by nakack", 1, true), problem)
   end)
 
   it("refuses ${NAME} and points there", function()
@@ -251,7 +251,7 @@ return extend("lan", {
 
   it("knows the lines of what is shipped, from wherever it is read", function()
     local problem = problems_of('return extend("lan", { remove "nakack" })')[1]
-    assert.truthy(problem:match "lan.lua:6: rsvp needs 'mcast_reliable'", problem)
+    assert.truthy(problem:match "lan.lua:6: rsvp requires 'mcast_reliable'", problem)
   end)
 
   it("cannot go on for ever", function()

@@ -1,6 +1,6 @@
 /* Tests the guarantee checker and its error messages, using stacks of dummy layer classes. */
 
-#include "proof.h"
+#include "unit.h"
 
 #include "core/guarantee.h"
 
@@ -51,31 +51,34 @@ static unsigned check(const struct neap_class *const *classes, const char *mode)
 
 #define STACK(...) ((const struct neap_class *const[]){__VA_ARGS__, NULL})
 
-void proof_promise(void)
+void test_guarantee(void)
 {
   NEAP_ASSERT(!check(STACK(&views, &votes, &orders, &wire), "nak"));
   NEAP_ASSERT(!check(STACK(&views, &orders, &wire), "ack"));
 
   /* "stable" is required in nak mode. */
   NEAP_ASSERT(check(STACK(&views, &orders, &wire), "nak") == 1);
-  NEAP_ASSERT(strstr(problems, "my.lua:3: orders hears 'stable' (because mode = nak)"));
+  NEAP_ASSERT(strstr(
+    problems, "my.lua:3: orders requires a higher layer to provide 'stable' (because mode = nak)"));
 
   NEAP_ASSERT(check(STACK(&views, &loses, &votes, &orders, &wire), "nak") == 1);
-  NEAP_ASSERT(strstr(problems, "my.lua:2: views needs 'mcast_reliable'"));
-  NEAP_ASSERT(strstr(problems, "there holds: unicast multicast digest stable; loses breaks it"));
+  NEAP_ASSERT(strstr(problems, "my.lua:2: views requires 'mcast_reliable'"));
+  NEAP_ASSERT(
+    strstr(problems, "available there: unicast multicast digest stable; loses breaks it"));
 
   NEAP_ASSERT(check(STACK(&orders, &views, &votes, &wire), "nak") == 4); /* Wrong layer order. */
-  NEAP_ASSERT(strstr(problems, "my.lua:4: votes needs 'digest'"));
-  NEAP_ASSERT(strstr(problems, "orders gives it, but stands above"));
+  NEAP_ASSERT(strstr(problems, "my.lua:4: votes requires 'digest'"));
+  NEAP_ASSERT(strstr(problems, "orders provides it but is higher in the stack"));
 
   /* Repeated terms are alternatives; the conditions within one term must all hold. */
   NEAP_ASSERT(!check(STACK(&picky, &maybe), "a"));
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);
-  NEAP_ASSERT(strstr(problems, "picky needs 'view' (because mode is not z and mode is not y)"));
+  NEAP_ASSERT(strstr(problems, "picky requires 'view' (because mode is not z and mode is not y)"));
 
   NEAP_ASSERT(check(STACK(&slips), "") == 1);
-  NEAP_ASSERT(strstr(problems, "'unicsat', which is no promise (did you mean 'unicast'?)"));
+  NEAP_ASSERT(
+    strstr(problems, "'unicsat', which is not a known guarantee (did you mean 'unicast'?)"));
 
   for (const struct neap_guarantee *w = neap_guarantees; w->name; w++) NEAP_ASSERT(*w->doc);
 }

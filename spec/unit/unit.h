@@ -1,0 +1,36 @@
+/* Unit tests for C code that Lua cannot reach. Each test is a function that aborts on failure. The
+ * specs run them by name, one per process, through spec/support/unit.lua. */
+
+#ifndef NEAP_UNIT_H
+#define NEAP_UNIT_H
+
+#include "base/random.h"
+#include "core/layer.h"
+
+/* A channel whose only layer discards all messages, in a world without a network. */
+struct fixture {
+  struct neap_world world;
+  struct neap_channel *channel;
+  struct neap_stack *stack;
+  struct neap_layer *layer;
+  uint64_t applied;             /* Number of NEAP_EVENT_APPLIED events that the layer received. */
+  struct neap_receipts *closes; /* If set, the layer closes this tracker when it gets its event. */
+};
+
+/* Creates the world and opens the channel. */
+void fixture_open(struct fixture *fixture, uint64_t seed);
+
+/* Frees the channel and the world, asserting that no slab has leaked. */
+void fixture_close(struct fixture *fixture);
+
+/* Runs turns until the stack is idle. */
+void fixture_run_turns(struct fixture *fixture);
+
+/* Returns the peer (borrowed) whose address is derived from `number`, creating it if necessary. */
+struct neap_peer *fixture_peer(struct fixture *fixture, unsigned number);
+
+typedef void test_fn(void);
+test_fn test_addr, test_digest, test_events, test_guarantee, test_quantity, test_receipt, test_text,
+  test_trace, test_view, test_window;
+
+#endif
