@@ -172,6 +172,7 @@ static void move_in(struct unicast *u, struct peer *p, uint64_t at)
   neap_receipts_close(in->run); /* What is still with the application was reported before. */
   in->run = neap_receipts_new(&u->layer, p->peer, at);
   in->reported = at;
+  if (in->report_at && !neap_seqno_after(in->report_at, at)) in->report_at = at + 1;
   if (neap_seqno_after(at, in->heard)) in->heard = at;
   if (neap_seqno_after(at, in->asked)) in->asked = at;
 }
