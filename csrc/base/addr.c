@@ -75,7 +75,7 @@ unsigned neap_addr_generation(const struct neap_addr *a)
 
 static void add_hex(struct neap_text *text, const uint8_t *bytes, uint32_t len)
 {
-  for (uint32_t i = 0; i < len && !text->cut; i++) neap_text_add(text, "%02x", bytes[i]);
+  for (uint32_t i = 0; i < len && !text->truncated; i++) neap_text_add(text, "%02x", bytes[i]);
 }
 
 static void add_uuid(struct neap_text *text, const uint8_t *bytes)

@@ -24,7 +24,7 @@ void neap_text_add(struct neap_text *text, const char *format, ...)
   int needed = vsnprintf(text->at + text->len, available, format, list);
   va_end(list);
   if (needed < 0) return; /* vsnprintf reported an encoding error. */
-  text->cut |= (size_t)needed >= available;
+  text->truncated |= (size_t)needed >= available;
   text->len += neap_min((size_t)needed, available - 1);
 }
 

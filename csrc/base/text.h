@@ -12,7 +12,7 @@
 struct neap_text {
   char *at;         /* Borrowed buffer. */
   size_t size, len; /* Buffer size and string length; len < size. */
-  bool cut;         /* Some output did not fit. */
+  bool truncated;   /* Some output did not fit. */
 };
 
 /* Returns an empty builder for the buffer `at`. `size` must be at least 1. */

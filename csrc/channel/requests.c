@@ -25,7 +25,7 @@ static int write_row(struct neap_text *text, const struct neap_change *change)
     neap_text_add(text, "=%s", value);
   }
   neap_text_add(text, "\n");
-  return text->cut ? NEAP_TOO_BIG : 0;
+  return text->truncated ? NEAP_TOO_BIG : 0;
 }
 
 /* Could this member ask for it, and follow? */

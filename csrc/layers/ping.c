@@ -142,7 +142,7 @@ static struct neap_msg *message(struct ping *p, struct neap_peer *to, struct nea
     .member = self->addr,
     .bits = (int8_t)my_bits(p),
     .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
-    .place = p->place,
+    .physical_addr = p->place,
     .wanted = wanted,
   };
   neap_write_u32(&w, 1);
@@ -206,10 +206,10 @@ static struct ping_known *learn(struct ping *p, const struct neap_ping_record *r
   if (!peer || peer->self) return NULL;
   struct ping_known *k = ping_known_of(p, peer);
   bool named = record->name.len && (own || !peer->name[0]);
-  bool placed = record->place.kind == NEAP_ADDR_IP && (own || !k->place.kind);
+  bool placed = record->physical_addr.kind == NEAP_ADDR_IP && (own || !k->place.kind);
   if (named) neap_peer_set_name(peer, (const char *)record->name.at, record->name.len);
   if (placed) {
-    k->place = record->place;
+    k->place = record->physical_addr;
     ping_tell_place(p, k);
   }
   if (k->asked && (named || placed)) ping_tell_named(p, k);

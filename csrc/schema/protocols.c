@@ -36,7 +36,8 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY_OLD, 54, neap_verify_hdr,
     "probe of a suspected member (legacy ids)"),
   NEAP_HEADER_DEF("fd_sock", NEAP_P_FD_SOCK, 93, neap_fd_sock_hdr, "failure detection over TCP"),
-  NEAP_HEADER_DEF("merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "discovery of subgroups to merge"),
+  NEAP_HEADER_DEF(
+    "merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "discovery of subgroups to merge"),
   NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "fragment (FRAG2)"),
   NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "fragment (FRAG4)"),
   NEAP_HEADER_DEF("frag3", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "fragment with a byte offset"),
@@ -146,11 +147,11 @@ const struct neap_type_name_table neap_type_name_tables[] = {
 
 const char *neap_header_type_name(const struct neap_header *header, int64_t type)
 {
-  for (const struct neap_type_name_table *entry = neap_type_name_tables; entry->words; entry++) {
+  for (const struct neap_type_name_table *entry = neap_type_name_tables; entry->names; entry++) {
     if (entry->protocol != header->protocol) continue;
-    for (int64_t at = entry->first; entry->words[at - entry->first]; at++)
+    for (int64_t at = entry->first; entry->names[at - entry->first]; at++)
       if (at == type)
-        return *entry->words[at - entry->first] ? entry->words[at - entry->first] : NULL;
+        return *entry->names[at - entry->first] ? entry->names[at - entry->first] : NULL;
   }
   return NULL;
 }

@@ -98,7 +98,7 @@ NEAP_HEADER(neap_ping_ext_hdr, NEAP_PING_EXT_HDR)
   FIELD(addr, member, "member that the record describes")                                          \
   FIELD(i8, bits, "1 has joined, 2 is coordinator")                                                \
   FIELD(str, name, "logical name")                                                                 \
-  FIELD(addr, place, "physical address of the member")                                             \
+  FIELD(addr, physical_addr, "physical address of the member")                                     \
   FIELD(addrs, wanted, "members that should respond; null for all")
 NEAP_HEADER(neap_ping_record, NEAP_PING_RECORD)
 
@@ -190,7 +190,7 @@ enum neap_state_type {
 #define NEAP_STREAM_STATE_HDR(FIELD, WHEN)                                                         \
   FIELD(i8, type, "1 request, 2 response, 3 part, 4 end, 5 exception")                             \
   FIELD(digest_opt, digest, "digest of the state provider")                                        \
-  FIELD(ip_opt, place, "TCP address from which to fetch the state")
+  FIELD(ip_opt, physical_addr, "TCP address from which to fetch the state")
 NEAP_HEADER(neap_stream_state_hdr, NEAP_STREAM_STATE_HDR)
 
 /* Reliable multicast. The variants are NAKACK2, NAKACK3 and NAKACK4; NAKACK2 has no acks. */
@@ -278,7 +278,7 @@ NEAP_HEADER(neap_fd_sock_hdr, NEAP_FD_SOCK_HDR)
   FIELD(i8, type, "0 info, 1 view request, 2 view response")                                       \
   FIELD(view_id_opt, view, "id of the sender's view")                                              \
   FIELD(str, name, "logical name")                                                                 \
-  FIELD(addr, place, "physical address of the sender")
+  FIELD(addr, physical_addr, "physical address of the sender")
 NEAP_HEADER(neap_merge_hdr, NEAP_MERGE_HDR)
 
 /* Fragmentation, as in JGroups FRAG2 and FRAG4. */
@@ -333,9 +333,9 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
   FIELD(clong, view, "number of the sender's view")                                                \
   FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
   FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
-  FIELD(cint, ticket, "id of the change, assigned by its requester")                               \
+  FIELD(cint, request_id, "id of the change, assigned by its requester")                           \
   WHEN(addr, creator, type, NEAP_SETTINGS_TABLES, "coordinator that created the settings table")   \
-  WHEN(addr, asker, type, NEAP_SETTINGS_TABLES, "member that requested the latest change")         \
+  WHEN(addr, requester, type, NEAP_SETTINGS_TABLES, "member that requested the latest change")     \
   WHEN(                                                                                            \
     clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
   WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
@@ -382,8 +382,8 @@ NEAP_HEADER(neap_fifo_hdr, NEAP_FIFO_HDR)
 
 /* Headers that checker layers add in order to verify guarantees at the receiver. */
 #define NEAP_CHECK_FIFO_HDR(FIELD, WHEN)                                                           \
-  FIELD(clong, place, "position of the message in its stream, starting at 0")                      \
-  FIELD(clong, life, "incarnation of the stream; positions restart with each one")
+  FIELD(clong, position, "position of the message in its stream, starting at 0")                   \
+  FIELD(clong, incarnation, "incarnation of the stream; positions restart with each one")
 NEAP_HEADER(neap_check_fifo_hdr, NEAP_CHECK_FIFO_HDR)
 
 #define NEAP_CHECK_FRAG_HDR(FIELD, WHEN)                                                           \
@@ -392,7 +392,7 @@ NEAP_HEADER(neap_check_fifo_hdr, NEAP_CHECK_FIFO_HDR)
   FIELD(flag, bare, "true if the body is null rather than empty")
 NEAP_HEADER(neap_check_frag_hdr, NEAP_CHECK_FRAG_HDR)
 
-#define NEAP_CHECK_RSVP_HDR(FIELD, WHEN) FIELD(cint, ticket, "id of the synchronous send")
+#define NEAP_CHECK_RSVP_HDR(FIELD, WHEN) FIELD(cint, request_id, "id of the synchronous send")
 NEAP_HEADER(neap_check_rsvp_hdr, NEAP_CHECK_RSVP_HDR)
 
 /* ---- lookup ---- */
@@ -408,7 +408,7 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 struct neap_type_name_table {
   uint16_t protocol;        /* Protocol id of the header. */
   int16_t first;            /* Type value of the first name. */
-  const char *const *words; /* NULL-terminated; "" for an unused value. */
+  const char *const *names; /* NULL-terminated; "" for an unused value. */
 };
 
 /* The type names of all protocols, terminated by a zeroed entry. */

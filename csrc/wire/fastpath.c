@@ -224,7 +224,7 @@ uint32_t neap_fastpath_write_batch(
 {
   const struct neap_pattern *p = &cache->pattern[cache->current];
   struct neap_writer local = *w; /* A local copy can stay in registers. */
-  uint64_t implicit = cache->given;
+  uint64_t implicit = cache->implicit;
   uint32_t count = 0;
   uint8_t all = NEAP_BACKGROUND;
   if (p->flags & NEAP_DONT_BUNDLE) return 0;
@@ -241,7 +241,7 @@ uint32_t neap_fastpath_write_batch(
 static __attribute__((noinline)) bool write_other(
   struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m)
 {
-  if (!write_message(&cache->pattern[!cache->current], w, m, cache->given)) return false;
+  if (!write_message(&cache->pattern[!cache->current], w, m, cache->implicit)) return false;
   cache->current = !cache->current;
   return true;
 }
@@ -251,7 +251,7 @@ bool neap_fastpath_write(
 {
   if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) return false;
   const struct neap_pattern *p = &cache->pattern[cache->current];
-  return write_message(p, w, m, cache->given) || write_other(cache, w, m);
+  return write_message(p, w, m, cache->implicit) || write_other(cache, w, m);
 }
 
 /* ---- learning ---- */
@@ -437,5 +437,5 @@ void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_regist
   struct learner learner = {
     .p = p, .m = m, .begin = bytes, .constant = constant, .r = neap_reader_of(bytes, len)};
   *p = (struct neap_pattern){0};
-  p->learned = learn(&learner, registry, cache->given);
+  p->learned = learn(&learner, registry, cache->implicit);
 }

@@ -77,7 +77,7 @@ struct neap_pattern {
 struct neap_fastpath {
   /* Bitmap of the slots of the transport's constant headers. They are encoded even if a message
    * lacks them, and are not set on decoded messages. */
-  uint64_t given;
+  uint64_t implicit;
   struct neap_pattern pattern[NEAP_PATTERNS];
   uint32_t current;        /* Index of the most recently matched pattern. */
   uint64_t missed_present; /* Header bitmap of the last message that matched no pattern. */

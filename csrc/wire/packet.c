@@ -144,8 +144,8 @@ static bool read_message(struct neap_packet *p, struct neap_msg *m, struct neap_
   if (lead & NEAP_LEAD_DEST) neap_read_addr(r, &info->dest);
   if (lead & NEAP_LEAD_SRC) neap_read_addr(r, &info->src);
   p->own_source = (lead & NEAP_LEAD_SRC) != 0;
-  if (p->patterns && type == NEAP_TYPE_BYTES && !r->fault &&
-      neap_fastpath_read_rest(p->patterns, r, m, m->flags, info->order, &info->order_count))
+  if (p->fastpath && type == NEAP_TYPE_BYTES && !r->fault &&
+      neap_fastpath_read_rest(p->fastpath, r, m, m->flags, info->order, &info->order_count))
     return true;
 
   int16_t headers = (int16_t)neap_read_u16(r);
@@ -167,7 +167,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   info->dest = p->dest;
   info->src = p->src;
   info->stray_protocol = info->skipped = 0;
-  if (p->patterns && neap_fastpath_read(p->patterns, &p->r, m, info->order, &info->order_count)) {
+  if (p->fastpath && neap_fastpath_read(p->fastpath, &p->r, m, info->order, &info->order_count)) {
     p->own_source = false;
     return true;
   }
@@ -178,8 +178,8 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   info->order_count = 0;
   bool used_fastpath = read_message(p, m, info);
   if (p->r.fault) return false;
-  if (p->patterns && !used_fastpath)
-    neap_fastpath_on_miss(p->patterns, p->registry, start, (size_t)(p->r.at - start), m, NULL);
+  if (p->fastpath && !used_fastpath)
+    neap_fastpath_on_miss(p->fastpath, p->registry, start, (size_t)(p->r.at - start), m, NULL);
   return true;
 }
 

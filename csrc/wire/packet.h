@@ -42,7 +42,7 @@ struct neap_packet {
   int32_t left;                   /* Number of messages not yet decoded. */
   struct neap_addr dest, src;     /* Addresses of the list; null for a single message. */
   struct neap_slice cluster;      /* Cluster name of the list; null for a single message. */
-  struct neap_fastpath *patterns; /* Optional pattern cache, set by the caller; borrowed. */
+  struct neap_fastpath *fastpath; /* Optional pattern cache, set by the caller; borrowed. */
 };
 
 /* Starts decoding a packet and reads up to its first message. `registry` and `bytes` are borrowed.
@@ -80,7 +80,7 @@ static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t ma
   const struct neap_batch_origin *origin, struct neap_batch *batch)
 {
   if (max > (uint32_t)p->left) max = (uint32_t)p->left;
-  uint32_t count = neap_fastpath_read_batch(p->patterns, &p->r, max, origin, batch);
+  uint32_t count = neap_fastpath_read_batch(p->fastpath, &p->r, max, origin, batch);
   p->left -= (int32_t)count;
   return count;
 }

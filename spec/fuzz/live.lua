@@ -223,10 +223,12 @@ function Round:start_sender(name)
         options.rsvp, options.timeout = true, "3s"
       end
       local body = ("%s %d %s"):format(name, n, ("x"):rep(r:below(10) == 0 and 3000 or 10))
+      local to = options.to
+      options.to = self.address_of[to] -- Forged views can make a name ambiguous.
       local accepted, code, detail = channel:send(body, options)
       -- An RSVP message that timed out was still sent, unless it never passed the send gate.
       if accepted or code == "timeout" and detail.sent ~= false then
-        self:expect_delivery(name, options.to, body)
+        self:expect_delivery(name, to, body)
       end
       if not channel:is_open() then return end
       if n % 10 == 0 and r:below(2) == 0 then

@@ -120,7 +120,7 @@ static void check_fastpath_read(
   memset(&writing, 0, sizeof writing);
   if (!neap_packet_open(&slow, registry, bytes, len, NEAP_VERSION)) return;
   NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_VERSION));
-  fast.patterns = &patterns;
+  fast.fastpath = &patterns;
   neap_fastpath_begin_packet(&patterns);
   while (neap_packet_next(&slow, first, &slow_info)) {
     uint32_t size = write_first(registry, written, slow_info.order, slow_info.order_count);

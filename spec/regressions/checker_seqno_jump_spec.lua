@@ -13,7 +13,7 @@ local function changed(sim, body, place)
     for _, message in ipairs(packet and packet.messages or {}) do
       for _, head in ipairs(message.headers) do
         if head.name == "check_fifo" and message.body == body then
-          head.fields.place = place
+          head.fields.position = place
           return (dissect.encode(packet))
         end
       end

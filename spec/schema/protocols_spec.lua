@@ -70,7 +70,7 @@ local plain = {
   digest_no_members = { "seq2s", function(entries) return golden.digest(entries, true) end },
   ping_data = { "record", function(value)
     return { member = golden.addr(value.sender), bits = value.flags,
-      name = golden.non_null(value.name), place = golden.addr(value.phys),
+      name = golden.non_null(value.name), physical_addr = golden.addr(value.phys),
       wanted = golden.addrs(value.mbrs) }
   end },
   exception = { "exception", function(value)
@@ -182,7 +182,7 @@ describe("headers and payloads", function()
     end
     for _, def in ipairs(dissect.headers()) do
       if def.protocol >= 1024 and def.protocol < 1100 then -- higher ids: examples and checkers
-        assert(seen[def.protocol], ("own.hex has no vector for %s %d"):format(def.name, def.protocol))
+        assert(seen[def.protocol], ("no vector for %s %d"):format(def.name, def.protocol))
       end
     end
   end)
@@ -222,7 +222,7 @@ describe("headers and payloads", function()
     assert(#adopted > 10)
     for _, def in ipairs(adopted) do
       local same = known[def.protocol .. " " .. def.class]
-      assert(same, ("header %s %d %d is not a known header"):format(def.name, def.protocol, def.class))
+      assert(same, ("%s %d %d is not a known header"):format(def.name, def.protocol, def.class))
       assert.same(same.fields, def.fields)
     end
   end)

@@ -116,7 +116,7 @@ local uni = { type = rename "type", seqno = rename "seqno", conn_id = rename "co
   first = rename "first", timestamp = rename "stamp" }
 local merge_types = { INFO = 0, VIEW_REQ = 1, VIEW_RSP = 2 }
 local stream = { type = rename "type", digest = rename("digest", golden.digest),
-  bind_addr = rename("place", golden.addr) }
+  bind_addr = rename("physical_addr", golden.addr) }
 local correlator = { type = rename "type", req_id = rename "id", corrId = rename "correlator",
   exclusion_list = rename("excluded", golden.addrs) }
 
@@ -146,7 +146,7 @@ golden.fields = {
   [68] = correlator,
   [75] = { type = rename("type", function(text) return merge_types[text] end),
     view_id = rename("view", golden.view_id), logical_name = rename "name",
-    physical_addr = rename("place", golden.addr) },
+    physical_addr = rename("physical_addr", golden.addr) },
   [76] = { type = rename "type", id = rename "id" },
   [78] = nak,
   [82] = uni,

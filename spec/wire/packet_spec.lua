@@ -22,7 +22,7 @@ function checks.ping_data(expected, message)
   for n, entry in ipairs(expected) do
     local record = message.payload[n]
     assert.same({ member = golden.addr(entry.sender), bits = entry.flags,
-      name = golden.non_null(entry.name), place = golden.addr(entry.phys),
+      name = golden.non_null(entry.name), physical_addr = golden.addr(entry.phys),
       wanted = golden.addrs(entry.mbrs) }, record)
   end
   assert.equal(#expected, #message.payload)

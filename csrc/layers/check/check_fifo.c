@@ -75,7 +75,7 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
     uint64_t *at = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
     if (p && !p->life) p->life = neap_now(layer) + 1;
     *neap_check_fifo_hdr_put(m, layer) =
-      (struct neap_check_fifo_hdr){.place = (*at)++, .life = p ? p->life : 1};
+      (struct neap_check_fifo_hdr){.position = (*at)++, .incarnation = p ? p->life : 1};
     c->marked++;
   }
   neap_pass_down(layer, batch);
@@ -86,14 +86,14 @@ static void compare(struct neap_layer *layer, struct got *got, const struct neap
 {
   char who[NEAP_ADDR_TEXT];
   const char *what = m->to ? "unicasts" : "multicasts";
-  uint64_t place = head->place;
+  uint64_t place = head->position;
   neap_peer_text(m->from, who);
-  if (head->life < got->life) {
+  if (head->incarnation < got->life) {
     neap_judge_complain(layer, "a message of an older life of %s came late", who);
     return;
   }
-  if (head->life > got->life) got->begun = false;
-  got->life = head->life;
+  if (head->incarnation > got->life) got->begun = false;
+  got->life = head->incarnation;
   if (!got->begun) got->next = place; /* This member joined in the middle. */
   got->begun = true;
   if (place < got->next)
@@ -110,13 +110,14 @@ static void compare_oob(struct neap_layer *layer, struct got *got, const struct 
   const struct neap_check_fifo_hdr *head)
 {
   char who[NEAP_ADDR_TEXT];
-  uint64_t place = head->place;
-  if (head->life < got->life_oob || place > UINT64_MAX / 2) return; /* Nobody counts that far. */
-  if (head->life > got->life_oob) {
+  uint64_t place = head->position;
+  if (head->incarnation < got->life_oob || place > UINT64_MAX / 2)
+    return; /* Nobody counts that far. */
+  if (head->incarnation > got->life_oob) {
     got->top = 0;
     memset(got->seen, 0, sizeof got->seen);
   }
-  got->life_oob = head->life;
+  got->life_oob = head->incarnation;
   if (place > got->top && place - got->top >= SEEN_MAX) { /* All that was seen is too long ago. */
     memset(got->seen, 0, sizeof got->seen);
     got->top = place;

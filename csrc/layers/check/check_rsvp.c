@@ -238,7 +238,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
     }
     (*at)->to = neap_peer_ref(m->to);
     (*at)->without_self = (m->marks & NEAP_NO_LOOPBACK) != 0;
-    *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.ticket = m->request_id};
+    *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.request_id = m->request_id};
   }
   neap_pass_down(layer, batch);
 }
@@ -248,7 +248,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
 static struct seen *recall(struct check_rsvp *c, const struct neap_msg *m)
 {
   const struct neap_check_rsvp_hdr *head = neap_check_rsvp_hdr_get(m, &c->layer);
-  return head ? *seen_at(c, &m->from->addr, head->ticket) : NULL;
+  return head ? *seen_at(c, &m->from->addr, head->request_id) : NULL;
 }
 
 static struct seen *remember(struct check_rsvp *c, const struct neap_msg *m)
@@ -258,7 +258,7 @@ static struct seen *remember(struct check_rsvp *c, const struct neap_msg *m)
   if (s || !head) return s;
   s = calloc(1, sizeof *s);
   NEAP_ASSERT(s);
-  *s = (struct seen){.next = c->seen, .from = m->from->addr, .ticket = head->ticket};
+  *s = (struct seen){.next = c->seen, .from = m->from->addr, .ticket = head->request_id};
   return c->seen = s;
 }
 

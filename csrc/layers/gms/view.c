@@ -403,7 +403,7 @@ static void remember(struct gms *g, const struct neap_view *view)
   gms_show(g);
   snprintf(past->id, sizeof past->id, "%s", g->view_buffer);
   past->size = view->count;
-  for (uint32_t i = 0; i < view->count && !names.cut; i++)
+  for (uint32_t i = 0; i < view->count && !names.truncated; i++)
     neap_text_add(&names, "%s%s", i ? " " : "", neap_peer_text(view->members[i], name));
   for (uint32_t i = 0; i < view->left_count; i++)
     g->formers[g->former_count++ % GMS_FORMERS] =

@@ -38,7 +38,7 @@ static void result(
 {
   struct neap_slice body = {(const uint8_t *)text, (uint32_t)strlen(text)};
   struct neap_settings_ext_hdr head = {
-    .type = NEAP_SETTINGS_RESULT, .epoch = epoch, .ticket = r->ticket, .code = (int16_t)code};
+    .type = NEAP_SETTINGS_RESULT, .epoch = epoch, .request_id = r->ticket, .code = (int16_t)code};
   if (r->asker->self)
     settings_agreed(s, &(struct ended){r->ticket, code, epoch, body, !code});
   else if (neap_in_view(s->layer.view, r->asker))
@@ -75,7 +75,7 @@ struct request *settings_request(struct settings *s, struct neap_peer *asker,
   struct request *r = calloc(1, sizeof *r + text.len + 1);
   NEAP_ASSERT(r);
   r->asker = neap_peer_ref(asker);
-  r->ticket = head->ticket;
+  r->ticket = head->request_id;
   r->undo = head->bits & NEAP_SETTINGS_UNDO;
   r->timeout = head->time ? head->time : s->timeout;
   r->due = neap_now(&s->layer) + r->timeout;

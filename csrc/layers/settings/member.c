@@ -64,7 +64,7 @@ void settings_agree(struct settings *s, struct neap_settings_request_event *even
   uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
   struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ASK,
-    .ticket = event->request_id,
+    .request_id = event->request_id,
     .bits = event->is_undo ? NEAP_SETTINGS_UNDO : 0,
     .time = timeout};
   unsigned free_at = 0;
@@ -122,7 +122,7 @@ void settings_resolve(struct settings *s)
 static void withdraw(struct settings *s, uint32_t ticket)
 {
   const struct neap_view *view = s->layer.view;
-  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .ticket = ticket};
+  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .request_id = ticket};
   if (view && !view->members[0]->self && view->members[0]->generation)
     settings_send(s, settings_message(s, view->members[0], &head, (struct neap_slice){0}));
 }

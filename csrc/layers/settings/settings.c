@@ -119,10 +119,10 @@ struct neap_settings_ext_hdr settings_head(unsigned type, const struct table *ta
 {
   return (struct neap_settings_ext_hdr){.type = (uint8_t)type,
     .epoch = table->epoch,
-    .ticket = table->ticket,
+    .request_id = table->ticket,
     .bits = table->undo ? NEAP_SETTINGS_UNDO : 0,
     .creator = table->creator,
-    .asker = table->asker};
+    .requester = table->asker};
 }
 
 struct neap_msg *settings_message(struct settings *s, struct neap_peer *to,
@@ -182,8 +182,8 @@ static bool read_table(
 {
   *table = (struct table){.epoch = head->epoch,
     .creator = head->creator,
-    .asker = head->asker,
-    .ticket = head->ticket,
+    .asker = head->requester,
+    .ticket = head->request_id,
     .undo = head->bits & NEAP_SETTINGS_UNDO,
     .len = m->len};
   if (m->len >= SETTINGS_TEXT || (m->len && memchr(m->body, 0, m->len))) return false;
@@ -232,9 +232,10 @@ static void take(struct settings *s, struct neap_msg *m)
   else if (head->type == NEAP_SETTINGS_ASK) /* Answered whoever it is meant for. */
     settings_ask(s, settings_request(s, m->from, head, body));
   else if (head->type == NEAP_SETTINGS_ABORT && s->leads)
-    settings_withdrawn(s, m->from, head->ticket);
+    settings_withdrawn(s, m->from, head->request_id);
   else if (head->type == NEAP_SETTINGS_RESULT)
-    settings_agreed(s, &(struct ended){head->ticket, head->code, head->epoch, body, !head->code});
+    settings_agreed(
+      s, &(struct ended){head->request_id, head->code, head->epoch, body, !head->code});
   else if (head->type == NEAP_SETTINGS_VOTE)
     settings_vote(s, m->from, head, body);
   else if (head->type == NEAP_SETTINGS_DONE)

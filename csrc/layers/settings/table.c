@@ -125,7 +125,7 @@ bool settings_merge(const struct table *table, const char *change, struct table 
     if (!old.own) add_row(&text, old);
   }
   into->len = (uint32_t)text.len;
-  return !text.cut;
+  return !text.truncated;
 }
 
 /* ---- what a table changes here ---- */
@@ -220,9 +220,9 @@ static void keep_own(struct settings *s, const char *text)
       row.value = (struct neap_slice){(const uint8_t *)is, (uint32_t)strlen(is)};
       add_row(&out, row);
     }
-    if (out.cut) {
+    if (out.truncated) {
       own[out.len = before] = 0;
-      out.cut = false;
+      out.truncated = false;
     }
   }
   memcpy(s->own, own, sizeof own);

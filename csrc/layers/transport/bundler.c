@@ -269,7 +269,8 @@ void neap_transport_bundles_begin(struct neap_transport *t)
 {
   t->all_len = write_head(t, t->all, NULL);
   t->one_len = write_head(t, t->one, &t->layer.stack->self->addr);
-  t->writing.given = t->reading.given = t->layer.hdr_mask; /* Its own header is always the same. */
+  t->writing.implicit = t->reading.implicit =
+    t->layer.hdr_mask; /* Its own header is always the same. */
 }
 
 void neap_transport_bundles_end(struct neap_transport *t)

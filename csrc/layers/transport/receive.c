@@ -150,7 +150,7 @@ void neap_transport_arrived(struct neap_transport *t, struct neap_slab *slab, co
     return;
   }
   if (!readable(t, &p, at, len)) return;
-  p.patterns = &t->reading;
+  p.fastpath = &t->reading;
   neap_fastpath_begin_packet(&t->reading);
   read_all(t, &p, slab);
   if (!slab->background) stack->foreground = true;

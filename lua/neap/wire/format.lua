@@ -48,7 +48,7 @@ local function number_text(number)
 end
 
 local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",
-  "member", "name", "place", "delivered", "received", "members", "parts", "left", "joined",
+  "member", "name", "physical_addr", "delivered", "received", "members", "parts", "left", "joined",
   "wanted", "view", "merge_view", "delta_view", "digest", "pairs", "failure", "first", "value" }
 
 -- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", and any other

@@ -1,0 +1,208 @@
+-- Well-formed packets with impossible values must be dropped and counted, and must never abort or
+-- hang the receiving process.
+
+local dissect = require "neap.wire.dissect"
+local field = require "neap.wire.field"
+local neap = require "neap"
+local payload = require "neap.wire.payload"
+
+local HALF_RANGE = 2ULL ^ 63
+local NEAR_WRAP = 0ULL - 2
+local OUTSIDER = "6e656170-0100-0000-0000-000000000001"
+
+describe("a member that receives forged packets", function()
+  local sim, ann, bob, cho
+
+  local function join(name) return sim:join("g", { stack = "state", name = name }) end
+
+  local function start(checking)
+    sim = neap.sim { latency = "5ms", log = 50, checking = checking }
+    local members = {}
+    for index, name in ipairs { "ann", "bob", "cho" } do
+      members[index] = join(name)
+      members[index]:on("message", function() end)
+      sim:run "3s"
+    end
+    ann, bob, cho = unpack(members)
+  end
+
+  after_each(function() sim:close() end)
+
+  local function find_header(packet, protocol, header_type)
+    for _, message in ipairs(packet.messages) do
+      for _, header in ipairs(message.headers) do
+        if header.protocol == protocol and header.fields.type == header_type then
+          return message, header.fields
+        end
+      end
+    end
+  end
+
+  -- Calls `trigger`, waits for a new message with the given header, applies `change` to a copy of
+  -- it, and lets the copy overtake the original.
+  local function forge(trigger, protocol, header_type, change)
+    local old = {}
+    for _, entry in ipairs(sim:log()) do old[entry.bytes] = true end
+    sim:spawn(trigger)
+    for _ = 1, 3000 do
+      sim:run "1ms"
+      for _, entry in ipairs(sim:log()) do
+        local packet = not old[entry.bytes] and dissect.packet(entry.bytes)
+        local message, fields = find_header(packet or { messages = {} }, protocol, header_type)
+        old[entry.bytes] = true
+        if message then
+          change(message, fields)
+          if message.payload then
+            message.body = payload.write(message.payload_kind, message.payload)
+          end
+          sim:set { latency = "1us" }
+          sim:inject { from = "eve", bytes = (dissect.encode(packet)) }
+          sim:set { latency = "5ms" }
+          sim:run "1s"
+          return
+        end
+      end
+    end
+    error "the message to forge was not sent"
+  end
+
+  local function forge_stable(header_type, delivered, received)
+    start()
+    ann:send "x"
+    sim:run "100ms"
+    forge(function() ann.stable:gossip_now() end, 13, header_type, function(message)
+      local entry = message.payload.value[1]
+      entry.delivered, entry.received = delivered, received
+    end)
+  end
+
+  it("drops a STABILITY digest whose range is too wide to compare", function()
+    forge_stable(2, 0, HALF_RANGE)
+    assert.equal(1, bob.stable.dropped)
+  end)
+
+  it("drops a vote that is close to the wraparound", function()
+    forge_stable(1, NEAR_WRAP, NEAR_WRAP)
+    assert.equal(1, ann.stable.dropped)
+  end)
+
+  it("discards a stability round whose votes are valid but cannot be combined", function()
+    forge_stable(1, HALF_RANGE + 100, HALF_RANGE + 100)
+    assert.equal(1, ann.stable.dropped)
+    assert(bob.stable.stability_received > 0, "the round was not repeated")
+  end)
+
+  it("drops a view whose number would make the next one wrap around", function()
+    start()
+    forge(function() cho:leave() end, 12, 5, function(message)
+      message.payload.delta_view.number = -1
+    end)
+    sim:spawn(function() ann:leave() end)
+    sim:run "10s"
+    assert.equal(1, bob.gms.malformed)
+  end)
+
+  local function forge_state_digest(seqno)
+    start()
+    ann:on("state_request", function() return "state" end)
+    bob:on("state", function() end)
+    forge(function() bob:get_state() end, 1029, 2, function(message)
+      local digest, length = field.read("digest", message.body)
+      for _, entry in ipairs(digest) do entry.delivered, entry.received = seqno, seqno end
+      message.body = field.write("digest", digest) .. message.body:sub(length + 1)
+    end)
+  end
+
+  it("drops a state digest that is close to the wraparound", function()
+    forge_state_digest(NEAR_WRAP)
+    assert.equal(1, bob.state_transfer.malformed)
+  end)
+
+  it("replays nothing for a state digest that is more than 2^63 ahead", function()
+    forge_state_digest(HALF_RANGE + 100)
+    assert.equal(0, bob.nakack.xmit_rsps_received)
+  end)
+
+  -- ---- packets built from scratch ----
+
+  local function header(protocol, class, fields)
+    return { protocol = protocol, class = class, fields = fields }
+  end
+
+  local function unicast_data(seqno, first)
+    return header(48, 82, { type = 0, conn = 1, seqno = seqno, first = first })
+  end
+
+  -- Encodes a packet to ann that holds one message with these headers, or no message.
+  local function encode(src, headers)
+    return (dissect.encode { version = 0x2946, list = true, cluster = "g", dest = ann.address,
+      src = src, messages = { headers and { type = "empty", flags = 0, headers = headers } } })
+  end
+
+  local function inject(bytes)
+    sim:inject { from = "eve", to = "ann", bytes = bytes }
+    sim:run "10us"
+  end
+
+  -- Sends `count` messages to ann. The seqno SEQNO in `headers` is replaced by `first`, `first` + 1
+  -- and so on. The bytes are patched directly, because the Lua encoder is too slow for this many.
+  local SEQNO, PER_PACKET = 0x515151, 1024
+  local function flood(src, headers, first, count)
+    local empty = encode(src)
+    local message = encode(src, headers):sub(#empty + 1)
+    local prefix = empty:sub(1, -5) .. field.write("i32", PER_PACKET)
+    local before, after = message:match "^(.*)QQQ(.*)$"
+    for base = first, first + count - 1, PER_PACKET do
+      local parts = { prefix }
+      for seqno = base, base + PER_PACKET - 1 do
+        local bytes = string.char(seqno % 256, bit.rshift(seqno, 8) % 256, bit.rshift(seqno, 16))
+        parts[#parts + 1] = before .. bytes .. after
+      end
+      inject(table.concat(parts))
+    end
+    sim:run "10ms"
+  end
+
+  it("does not open a unicast connection close to the wraparound", function()
+    start()
+    inject(encode(OUTSIDER, { unicast_data(NEAR_WRAP, true) }))
+    sim:run "10ms"
+    assert.equal(1, ann.unicast.malformed)
+  end)
+
+  it("keeps its invariants when a connection in NAK mode skips a pending ack", function()
+    start()
+    for _, high in ipairs { 0, 100 } do
+      local empty_window = { type = 3, conn = 1, base = 1, epoch = 1, mode = 1, high = high }
+      inject(encode(OUTSIDER, { header(1025, 1025, empty_window) }))
+    end
+    sim:run "10ms"
+    assert.equal(1, ann.unicast.window_skips)
+  end)
+
+  -- An incomplete fragmented message is never applied. gms discards messages of an unknown type.
+  local FRAGMENT = header(4, 52, { id = 1, index = 0, count = 2 })
+  local DISCARDED = header(12, 55, { type = 99 })
+
+  it("drops unicasts that are 2^20 ahead of an unapplied message #once", function()
+    start(false)
+    inject(encode(OUTSIDER, { FRAGMENT, unicast_data(1, true) }))
+    flood(OUTSIDER, { DISCARDED, unicast_data(SEQNO) }, 2, 2 ^ 20)
+    assert.equal(2, ann.unicast.dropped_out_of_window)
+  end)
+
+  it("drops multicasts that are 2^20 ahead of an unapplied message #once", function()
+    start(false)
+    inject(encode(bob.address, { FRAGMENT, header(41, 78, { type = 1, seqno = 1 }) }))
+    flood(bob.address, { DISCARDED, header(41, 78, { type = 1, seqno = SEQNO }) }, 2, 2 ^ 20)
+    assert.equal(2, ann.nakack.dropped_out_of_window)
+  end)
+
+  it("resets a connection whose window is full of unacknowledged replies #once", function()
+    start(false)
+    local get_view = header(12, 55, { type = 16 })
+    inject(encode(OUTSIDER, { get_view, unicast_data(1, true) }))
+    flood(OUTSIDER, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 18)
+    assert.equal(1, ann.unicast.resets)
+  end)
+end)
