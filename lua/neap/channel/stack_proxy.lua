@@ -1,11 +1,11 @@
--- attrs: ann.stack, its layers, and their attributes.
+-- Proxy objects for a running stack (channel.stack) and its layers.
 --
---     ann.stack.stable.interval            read
---     ann.stack.stable.interval = "5s"     set, with the checks of the stack file
---     ann.stack:set { ... }                several, all or nothing
---     ann.stack.nakack:trigger_xmit()      an operation
+--     ann.stack.stable.interval            -- read an attribute
+--     ann.stack.stable.interval = "5s"     -- set a parameter, validated as in a stack file
+--     ann.stack:set { ... }                -- set several parameters atomically
+--     ann.stack.nakack:windows()           -- run an operation
 --
--- Nothing is kept here: values are read where they are.
+-- A proxy looks up its C layer on every access, so it stays valid when a rejoin rebuilds the stack.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -17,6 +17,7 @@ local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
+local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local Record = require "neap.runtime.recorder"
 local result = require "neap.runtime.result"
@@ -24,33 +25,29 @@ local suggest = require "neap.base.suggest"
 
 local Stack = {}
 
-local GAUGE = C.NEAP_GAUGE
-
 local live_layer, read = attribute.layer, attribute.read
 
--- What other files of neap call.
-Stack.layer, Stack.read = attribute.LAYER, read
+--- The key of a stack proxy's layer lookup function; see attribute.LAYER.
+Stack.layer = attribute.LAYER
 
--- Attribute rows of a class, one after the other.
-local function rows(class)
+-- Iterates over the attribute definitions of a class and their names.
+local function each_attribute(class)
   local index = -1
   return function()
     if class.attrs == nil then return end
     index = index + 1
-    local row = class.attrs[index]
-    if row.kind ~= 0 then return row, ffi.string(row.name) end
+    local attr = class.attrs[index]
+    if attr.kind ~= 0 then return attr, ffi.string(attr.name) end
   end
 end
 
-local function names_of(class, kind)
+local function attribute_names(class)
   local names = {}
-  for row, name in rows(class) do
-    if not kind or row.kind == kind then names[#names + 1] = name end
-  end
+  for _, name in each_attribute(class) do names[#names + 1] = name end
   return names
 end
 
-local function op_of(class, name)
+local function find_operation(class, name)
   local index = 0
   while class.ops ~= nil and class.ops[index].name ~= nil do
     if ffi.string(class.ops[index].name) == name then return class.ops[index] end
@@ -58,7 +55,7 @@ local function op_of(class, name)
   end
 end
 
-local function ops_of(class)
+local function operation_names(class)
   local names, index = {}, 0
   while class.ops ~= nil and class.ops[index].name ~= nil do
     names[#names + 1] = ffi.string(class.ops[index].name)
@@ -67,8 +64,8 @@ local function ops_of(class)
   return names
 end
 
--- A run that is kept has operations, also those that only look.
-local function watch_op(inside, layer, name, ...)
+-- Records a call of an operation. Read-only operations are recorded too.
+local function record_operation(inside, layer, name, ...)
   local recorder, arguments = inside.world.recorder, { ... }
   inside.world:check_not_in_turn()
   if not recorder then return end
@@ -76,76 +73,81 @@ local function watch_op(inside, layer, name, ...)
   recorder:add { "op", inside.label, layer, name, arguments }
 end
 
--- ---- layers -------------------------------------------------------------------------------------
+-- ---- Layer proxies ------------------------------------------------------------------------------
 
-local Layer, Object = {}, {}
-local who, label = {}, {} -- private keys of a layer: its channel, its name
+local LayerProxy, StackProxy = {}, {}
+local CHANNEL, LAYER_NAME = {}, {} -- Private keys of a proxy.
 
--- By a colon: otherwise nobody is asked.
-local function called_right(value, name)
-  if debug.getmetatable(value) == Layer then return end
-  errors.raise("%s is called with a colon: ann.nakack:windows()", name)
+-- Raises a usage error if an operation was called with a dot instead of a colon.
+local function check_self(value, name)
+  if debug.getmetatable(value) == LayerProxy then return end
+  errors.raise("%s must be called with a colon, as in ann.nakack:windows()", name)
 end
 
-function Layer.__index(self, name)
-  local layer = live_layer(self[who], self[label])
+function LayerProxy.__index(self, name)
+  local layer = live_layer(self[CHANNEL], self[LAYER_NAME])
   local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
-  local instance = require("neap.layer").instance(layer)
+  local instance = lua_layer.instance(layer)
   name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
-  local op = op_of(layer.class, name)
+  local op = find_operation(layer.class, name)
   if op and instance then
     return function(layer_self, ...)
-      called_right(layer_self, name)
-      local channel = layer_self[who][PRIVATE]
-      watch_op(channel, layer_self[label], name, ...)
-      if instance.class.definition.prepare_op then -- C asks, and has a turn that brings the answers.
-        core.op(channel.world.handle, channel.id, layer_self[label], name, "")
+      check_self(layer_self, name)
+      local inside = layer_self[CHANNEL][PRIVATE]
+      record_operation(inside, layer_self[LAYER_NAME], name, ...)
+      if instance.class.definition.prepare_op then
+        -- C calls prepare_op and runs a turn, in which the other layers answer its queries.
+        core.op(inside.world.handle, inside.id, layer_self[LAYER_NAME], name, "")
       end
-      return require("neap.layer").operate(instance, name, ...)
+      return lua_layer.operate(instance, name, ...)
     end
   elseif op then
     return function(layer_self, argument)
-      called_right(layer_self, name)
-      return Stack.operate(layer_self[who], layer_self[label], name, argument)
+      check_self(layer_self, name)
+      return Stack.operate(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
     end
   end
-  local known = names_of(layer.class)
-  for _, op_name in ipairs(ops_of(layer.class)) do known[#known + 1] = op_name end
-  errors.raise("%s has no attribute '%s'%s", self[label], tostring(name),
+  local known = attribute_names(layer.class)
+  for _, op_name in ipairs(operation_names(layer.class)) do known[#known + 1] = op_name end
+  errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),
     suggest.nearest(name, known))
 end
 
-function Layer.__newindex(self, name, given)
-  changes.assign(self[who], self[label], name, given)
+function LayerProxy.__newindex(self, name, given)
+  changes.assign(self[CHANNEL], self[LAYER_NAME], name, given)
 end
 
-local WIDTH = 80 -- of what is printed
+local WIDTH = 80 -- Line width of a printed layer.
 
--- What there is: attributes with their values, then the operations.
-function Layer.__tostring(self)
-  local layer, lines = live_layer(self[who], self[label]), {}
-  local sentence = ("%s - %s"):format(self[label], ffi.string(layer.class.doc))
-  for row, name in rows(layer.class) do
-    local shown = read(layer, row)
-    shown = quantity.is(shown) and quantity.short(shown) or tostring(shown)
-    lines[#lines + 1] = { name, (" "):rep(10 - #shown) .. shown,
-      row.doc ~= nil and ffi.string(row.doc) or "" }
+-- Lists the layer's attributes with their values, followed by its operations.
+function LayerProxy.__tostring(self)
+  local layer, lines = live_layer(self[CHANNEL], self[LAYER_NAME]), {}
+  local title = ("%s - %s"):format(self[LAYER_NAME], ffi.string(layer.class.doc))
+  for attr, name in each_attribute(layer.class) do
+    local value = read(layer, attr)
+    value = quantity.is(value) and quantity.short(value) or tostring(value)
+    lines[#lines + 1] = { name, (" "):rep(10 - #value) .. value,
+      attr.doc ~= nil and ffi.string(attr.doc) or "" }
   end
-  for index, name in ipairs(ops_of(layer.class)) do
+  for index, name in ipairs(operation_names(layer.class)) do
     lines[#lines + 1] = { name .. "()", "", ffi.string(layer.class.ops[index - 1].doc) }
   end
-  sentence = format.wrap(sentence, WIDTH, "  ")
-  return lines[1] and sentence .. "\n" .. format.columns(lines, WIDTH) or sentence
+  title = format.wrap(title, WIDTH, "  ")
+  return lines[1] and title .. "\n" .. format.columns(lines, WIDTH) or title
 end
 
--- Is this the stack of a channel?
-function Stack.is_stack(value) return debug.getmetatable(value) == Object end
+--- Tests whether a value is a stack proxy.
+---@param value any
+---@return boolean
+function Stack.is_stack(value) return debug.getmetatable(value) == StackProxy end
 
--- The name of the class behind a layer's object; nil for anything else.
+--- Returns the class name of the layer behind a layer proxy.
+---@param value any
+---@return string|nil name nil if the value is not a layer proxy
 function Stack.class_of(value)
-  if debug.getmetatable(value) ~= Layer then return nil end
-  return ffi.string(live_layer(value[who], value[label]).class.name)
+  if debug.getmetatable(value) ~= LayerProxy then return nil end
+  return ffi.string(live_layer(value[CHANNEL], value[LAYER_NAME]).class.name)
 end
 
 --- Runs an operation of a C layer.
@@ -155,38 +157,83 @@ end
 ---@return string? detail
 function Stack.operate(channel, layer, name, argument)
   local inside = channel[PRIVATE]
-  live_layer(channel, layer) -- The function may have been taken while it was open.
-  if type(argument) == "table" then argument = require("neap.base.format").arguments(argument) end
-  watch_op(inside, layer, name, argument)
+  live_layer(channel, layer) -- Raises if the channel has closed since the operation was looked up.
+  if type(argument) == "table" then argument = format.arguments(argument) end
+  record_operation(inside, layer, name, argument)
   return result.decode(core.op(inside.world.handle, inside.id, layer, name,
     argument ~= nil and tostring(argument) or ""))
 end
 
--- ---- the stack ----------------------------------------------------------------------------------
+-- ---- Stack proxy --------------------------------------------------------------------------------
 
 local methods = {}
 
--- Several at once, all or nothing: { stable = { interval = "5s" } }.  With { all = true } at every
--- member of the group, or at none.
-function methods:set(shape, options)
-  if not (self and self[who]) then errors.raise("set is called with a colon: stack:set {...}") end
-  return changes.set(self[who], shape, options)
+--- Options of stack:set.
+---@class neap.SetOptions
+---@field all? boolean Apply the change at every member of the view, or at none.
+---@field timeout? string With `all`: time limit for the members to confirm.
+---@field wait? boolean With `all`: if false, return `true, handle` at once; `handle:wait()` returns
+---  the result. This is also the behaviour outside a coroutine.
+
+--- Changes several parameters of a running stack atomically.
+--- Values are validated as in a stack file. If any is invalid, all problems are raised together and
+--- nothing changes. A single parameter can also be assigned: `ann.stable.interval = "5s"`.
+---
+--- To toggle between NAK-based and ACK-based retransmission of this member's messages, set
+--- `retransmission` of nakack or unicast to "nak" or "ack". In a coroutine other than a message
+--- callback, the call then yields until all receivers have switched.
+---
+---     ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true, timeout = "5s" })
+---
+--- A group-wide change needs the settings layer. The coordinator has every member validate the
+--- change and commits it if all agree. Members that join later adopt the group's settings. A local
+--- change overrides them until they next change.
+---@api stack:set
+---@param values table new values, by layer name and parameter name
+---@param options? neap.SetOptions
+---@return true|nil ok
+---@return neap.JournalEntry|string entry Or an error code: "refused" (also if a member is not Neap
+---  or has no settings layer), "timeout", "reset" (the view changed and nothing was applied; try
+---  again), "too big", "would block", "not joined" or "closed".
+---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
+---  the members that did not answer, and `made` is true if the change was committed regardless.
+function methods:set(values, options)
+  if not (self and self[CHANNEL]) then
+    errors.raise("set must be called with a colon: stack:set {...}")
+  end
+  return changes.set(self[CHANNEL], values, options)
 end
 
--- Takes back the last set of this member that was not taken back.
-function methods:undo() return changes.undo(self[who]) end
+--- Reverts this member's most recent change that has not been reverted yet.
+--- A group-wide change is reverted at all members: to the group's previous value, or to each
+--- member's own if the group had none. Yields like stack:set.
+---@api stack:undo
+---@return true|nil ok
+---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
+---  nothing to undo or one of the parameters has been changed again since.
+---@return any detail
+function methods:undo() return changes.undo(self[CHANNEL]) end
 
--- What was set while running, oldest first, also by others for all.
-function methods:journal() return changes.journal(self[who]) end
+--- Returns the last 256 parameter changes, including group-wide changes made by other members.
+---@api stack:journal
+---@return neap.JournalEntry[] entries oldest first
+function methods:journal() return changes.journal(self[CHANNEL]) end
 
--- How far each member's multicasts are applied here, by name: { ann = 10, bob = 2 }.
+--- Returns the seqno up to which the application has processed each member's multicasts.
+---@api stack:applied
+---@return table|nil seqnos by member name, such as `{ ann = 10, bob = 2 }`; by address if a name is
+---  unknown or already taken
+---@return string? code "closed", or "refused" if no layer provides digests
+---@return string? detail
 function methods:applied()
-  return self[who][PRIVATE].state:applied()
+  return self[CHANNEL][PRIVATE].state:applied()
 end
 
--- Names of the layers, top first.
+--- Returns the names of the layers, from top to bottom.
+---@api stack:layers
+---@return string[] names empty if the channel is closed
 function methods:layers()
-  local pointer = self[who][PRIVATE].pointer
+  local pointer = self[CHANNEL][PRIVATE].pointer
   local names = {}
   if not pointer then return names end
   while true do
@@ -196,20 +243,22 @@ function methods:layers()
   end
 end
 
--- Gauges and counters: metrics.nakack.missing.
+--- Returns a snapshot of all gauges and counters.
+---@api stack:metrics
+---@return table metrics by layer name and attribute name, as in `metrics.nakack.sent`
 function methods:metrics()
   local all = {}
   for _, name in ipairs(self:layers()) do
-    local layer = live_layer(self[who], name)
+    local layer = live_layer(self[CHANNEL], name)
     all[name] = aliases.install(aliases.attributes[ffi.string(layer.class.name)] or {}, {})
-    for row, attr in rows(layer.class) do
-      if row.kind ~= C.NEAP_PARAM then all[name][attr] = read(layer, row) end
+    for attr, attr_name in each_attribute(layer.class) do
+      if attr.kind ~= C.NEAP_PARAM then all[name][attr_name] = read(layer, attr) end
     end
   end
   return all
 end
 
-function Object.__index(self, name)
+function StackProxy.__index(self, name)
   if methods[name] then return methods[name] end
   local layer = self[Stack.layer](name)
   if layer then return layer end
@@ -218,40 +267,46 @@ function Object.__index(self, name)
   errors.raise("the stack has no layer called '%s'%s", tostring(name), suggest.nearest(name, known))
 end
 
-function Object.__newindex(_, name)
-  errors.raise("a layer is not assigned to; its attributes are: stack.%s.name = value",
+function StackProxy.__newindex(_, name)
+  errors.raise("cannot assign to a layer; assign to a parameter: stack.%s.name = value",
     tostring(name))
 end
 
-function Object.__tostring(self)
+function StackProxy.__tostring(self)
   return ("stack %s: %s"):format(
-    self[who][PRIVATE].description.name, table.concat(self:layers(), " "))
+    self[CHANNEL][PRIVATE].description.name, table.concat(self:layers(), " "))
 end
 
--- The stack object of a channel.  Layers are made once and found by name.
+--- Creates the stack proxy of a channel, with one proxy per layer.
+---@param channel neap.Channel
+---@return table stack
 function Stack.new(channel)
   channel[PRIVATE].settlers, channel[PRIVATE].asked = {}, {}
   local layers = {}
   for _, layer in ipairs(channel[PRIVATE].description.layers) do
-    layers[layer.name] = setmetatable({ [who] = channel, [label] = layer.name }, Layer)
+    layers[layer.name] = setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = layer.name },
+      LayerProxy)
   end
   return setmetatable({
-    [who] = channel,
+    [CHANNEL] = channel,
     [Stack.layer] = function(name) return layers[name] end,
-  }, Object)
+  }, StackProxy)
 end
 
--- For help and the prompt: rows of a class as tables.
+--- Describes the attributes of a layer class.
+---@param class ffi.cdata* the C class
+---@return table[] attributes each `{ name, kind, unit, live, doc, attr }`; `attr` is the C struct
 function Stack.describe(class)
   local list = {}
-  for row, name in rows(class) do
+  for attr, name in each_attribute(class) do
     list[#list + 1] = {
       name = name,
-      kind = row.kind == C.NEAP_PARAM and "param" or row.kind == GAUGE and "gauge" or "counter",
-      unit = row.unit ~= nil and ffi.string(row.unit) or "",
-      live = ffi.string(C.neap_bind_live_text(row.live)),
-      doc = row.doc ~= nil and ffi.string(row.doc) or "",
-      row = row,
+      kind = attr.kind == C.NEAP_PARAM and "param"
+        or attr.kind == C.NEAP_GAUGE and "gauge" or "counter",
+      unit = attr.unit ~= nil and ffi.string(attr.unit) or "",
+      live = ffi.string(C.neap_bind_live_text(attr.live)),
+      doc = attr.doc ~= nil and ffi.string(attr.doc) or "",
+      attr = attr,
     }
   end
   return list

@@ -69,7 +69,7 @@ describe("an attribute", function()
     end)
     fails("stable has no parameter '5'", function() m.ann.stack.stable[5] = 5 end)
     fails("stable has no parameter '1'", function() m.ann.stack:set { stable = { "5s" } } end)
-    fails("a layer is not assigned to", function() m.ann.stack.stable = {} end)
+    fails("cannot assign to a layer", function() m.ann.stack.stable = {} end)
   end)
 
   it("is reached by the channel, too", function()
@@ -256,9 +256,9 @@ describe("stack:undo", function()
     m.ann.stack:undo()
     local journal = m.ann.stack:journal()
     assert.is_true(journal[1].undone and journal[2].undo)
-    assert.truthy(tostring(journal):match
+    assert.truthy(tostring(journal):match(
       "^[%d.]+m?s ann: stable.interval 20s %-> 5s %(.-%) %[undone%]\n"
-      .. "[%d.]+m?s ann, undo: stable.interval 5s %-> 20s %(.-%)$", tostring(journal))
+      .. "[%d.]+m?s ann, undo: stable.interval 5s %-> 20s %(.-%)$"), tostring(journal))
     for n = 1, 300 do m.ann.nakack.window_messages = 100 + n end
     journal = m.ann.stack:journal()
     assert.equal(256, #journal)

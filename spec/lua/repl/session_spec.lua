@@ -396,8 +396,8 @@ describe("a word", function()
   it("says what it takes, whatever it is given", function()
     local t = repl_session.new { "ann", "bob" }
     for line, answer in pairs {
-      ["ann.nakack.windows()"] = "windows is called with a colon",
-      ["ann.nakack.windows(bob)"] = "windows is called with a colon",
+      ["ann.nakack.windows()"] = "windows must be called with a colon",
+      ["ann.nakack.windows(bob)"] = "windows must be called with a colon",
       ["follow { from = {}, seqno = 1 }"] = "from and to are members",
       ["follow { from = ann, to = 5, seqno = 1 }"] = "from and to are members",
       ["ladder { last = 'x' }"] = "ladder: last is a number, not a string",
