@@ -1,12 +1,16 @@
--- state: from ann:get_state and the handlers "state" and "state_request" to C.
+-- The application side of state transfer. Connects channel:get_state and the "state" and
+-- "state_request" handlers to the state_transfer layer.
 --
---     taker    BEGIN   what came before is waited for, then C hears READY, and `begin`
---              PIECE   `chunk`, one after the other, each may wait; then C hears TOOK
---              WHOLE   `commit`, then C hears SET, and what was held comes
---              BROKEN  `abort`: forget what came; it begins again, or get_state returns
---     giver    ASKED   the digest is taken, and in the same breath the handler is called
+-- The requester processes the layer's events in order:
 --
--- A handler for "state" is a table of these four, or a function that gets the whole text at commit.
+--     event           action                                        reply to the layer
+--     state_begin     wait for message callbacks, then `begin`      state_ready
+--     state_chunk     `chunk`                                       state_consumed
+--     state_end       `commit`                                      state_installed
+--     state_aborted   `abort`; the transfer restarts or fails
+--
+-- On state_request, the provider takes a digest and calls its handler without yielding in between,
+-- so that the digest describes exactly the messages that the state reflects.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -26,46 +30,64 @@ State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "st
   "state_request", "state_credit", "state_stop" }
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
+
+--- Options of channel:get_state.
+---@class neap.StateOptions
+---@field from? string Name or address of the provider. Default: the first other member of the view.
+---@field timeout? string Time limit. By default, or with 0, there is none; note that a member
+---  without state_transfer never answers.
+---@field progress? function `f(done, total)` after each chunk, in bytes; `total` is 0 if unknown.
 local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 
+--- Creates the state transfer endpoint of a channel.
+---@param channel neap.Channel
+---@return table state
 function State.new(channel)
   return setmetatable({
-    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world, tickets = 0,
-    rows = {}, busy = false, -- what was told of a state, and not worked off yet
-    word = ffi.new "struct neap_state_args",
+    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world, last_request_id = 0,
+    queue = {}, busy = false, -- unprocessed requester events; whether a coroutine processes them
+    args = ffi.new "struct neap_state_args",
   }, State)
 end
 
--- A handler for "state" as it may be set.
+--- Raises a usage error if a "state" handler is a table with invalid fields.
+---@param handler any
 function State.check_handler(handler)
   if type(handler) == "table" then Options.check('on("state")', handler, HANDLER_FIELDS) end
 end
 
--- Tells C; 0 or a negative code.
-function State:tell(name, ticket, bytes, time, peer)
-  if self.inside.closed then return C.NEAP_REFUSED end
+--- Sends an event to the state_transfer layer.
+---@param name string event name
+---@param request_id integer
+---@param data? string a chunk, or the reason for a refusal
+---@param total_bytes? number size of the state, or the bytes consumed so far
+---@param provider? ffi.cdata* struct neap_peer
+---@return integer code 0 or a negative error code
+function State:send_event(name, request_id, data, total_bytes, provider)
+  if self.inside.closed then return C.NEAP_E_REFUSED end
   if self.world.tracks_input then
-    self.world:input { "state", self.inside.label, name, ticket, bytes = bytes,
-      time = time and tonumber(time), to = peer and message.address(peer) }
+    -- The recording format stores total_bytes under the key `time`.
+    self.world:input { "state", self.inside.label, name, request_id, bytes = data,
+      time = total_bytes and tonumber(total_bytes), to = provider and message.address(provider) }
   end
-  local word = self.word
-  word.request_id, word.provider, word.total_bytes = ticket, peer, time or 0
-  word.data, word.len = bytes, bytes and #bytes or 0
-  return C.neap_bind_state(self.inside.pointer, events.describe(name).kind, word)
+  local args = self.args
+  args.request_id, args.provider, args.total_bytes = request_id, provider, total_bytes or 0
+  args.data, args.len = data, data and #data or 0
+  return C.neap_bind_state(self.inside.pointer, events.describe(name).kind, args)
 end
 
--- ---- giving -------------------------------------------------------------------------------------
+-- == Provider
 
--- Writes one piece as soon as there is room for it; nil when nobody wants it any more.
-local function write_piece(self, session, piece)
-  while not session.stopped and session.written + #piece > session.room
-    and session.written > session.taken do
+-- Yields until there is credit for a chunk, then sends it. Fails if the transfer was cancelled.
+local function write_chunk(self, session, chunk)
+  while not session.stopped and session.written + #chunk > session.credit_limit
+    and session.written > session.consumed do
     session.waiter = self.world:waiter()
     self.world:wait(session.waiter)
   end
   if session.stopped then return nil, "closed" end
-  session.written = session.written + #piece
-  self:tell("state_write", session.ticket, piece, session.total)
+  session.written = session.written + #chunk
+  self:send_event("state_write", session.request_id, chunk, session.total)
   return true
 end
 
@@ -73,90 +95,90 @@ local function write(self, session, text)
   if session.stopped or not self.channel:is_open() then return nil, "closed" end
   local size = tonumber(self.channel.state_transfer.chunk_size.bytes)
   for at = 1, #text, size do
-    local ok, code = write_piece(self, session, text:sub(at, at + size - 1))
+    local ok, code = write_chunk(self, session, text:sub(at, at + size - 1))
     if not ok then return nil, code end
   end
   return true
 end
 
-local function out_of(self, session)
+local function new_writer(self, session)
   local out = {}
   function out.write(_, chunk)
     if type(chunk) ~= "string" then
-      errors.raise("out:write takes a string, not a %s", type(chunk))
+      errors.raise("out:write: expected a string, got %s", type(chunk))
     end
     return write(self, session, chunk)
   end
-  -- How many bytes it is going to be, for who shows progress.
+  -- Announces the total size, for the requester's progress reports.
   function out.size(_, bytes)
     if type(bytes) == "string" or not tonumber(bytes) or bytes < 0 then
-      errors.raise("out:size takes a number of bytes, not %s", tostring(bytes))
+      errors.raise("out:size: expected a non-negative number of bytes, got %s", tostring(bytes))
     end
     session.total = bytes
   end
   return out
 end
 
-local function digest(self, word, ticket)
-  if self.world.tracks_input then self.world:input { "digest", self.inside.label, word, ticket } end
-  return core.state_digest(self.world.handle, self.inside.id, events.describe(word).kind, ticket)
+local function digest(self, kind, request_id)
+  if self.world.tracks_input then self.world:input { "digest", self.inside.label, kind, request_id } end
+  return core.state_digest(self.world.handle, self.inside.id, events.describe(kind).kind, request_id)
 end
 
 local function serve(self, session, handler)
-  if digest(self, "state_read_begin", session.ticket) < 0 then return end
-  local ok, result = xpcall(handler, errors.traceback, out_of(self, session))
+  if digest(self, "state_read_begin", session.request_id) < 0 then return end
+  local ok, result = xpcall(handler, errors.traceback, new_writer(self, session))
   if self.inside.closed or session.stopped then return end
   if not ok then
     self.inside.receiving:report(result)
-    self:tell("state_refuse", session.ticket, "its handler for the state failed")
+    self:send_event("state_refuse", session.request_id, "the state_request handler raised an error")
     return
   end
   if result ~= nil and type(result) ~= "string" then
     self.inside.receiving:report(
-      ("a handler for \"state_request\" returns a string, not a %s"):format(type(result)))
-    self:tell("state_refuse", session.ticket, "its handler gave no state")
+      ("the state_request handler must return a string or nil, got %s"):format(type(result)))
+    self:send_event("state_refuse", session.request_id, "the state_request handler did not return a string")
     return
   end
-  digest(self, "state_read_end", session.ticket)
+  digest(self, "state_read_end", session.request_id)
   if result then
     session.total = #result
     write(self, session, result)
   end
-  if not session.stopped then self:tell("state_write_end", session.ticket) end
+  if not session.stopped then self:send_event("state_write_end", session.request_id) end
 end
 
-local function asked(self, payload)
+local function on_request(self, payload)
   local handler = self.inside.handlers.state_request
   if not handler then
-    self:tell("state_refuse", payload.request_id, "it has no handler for \"state_request\"")
+    self:send_event("state_refuse", payload.request_id, "no state_request handler is registered")
     return
   end
   local window = self.channel.state_transfer.window_bytes.bytes
-  local session = { ticket = payload.request_id, written = 0, taken = 0, total = 0,
-    room = tonumber(window) }
+  local session = { request_id = payload.request_id, written = 0, consumed = 0, total = 0,
+    credit_limit = tonumber(window) }
   self.session = session
   self.world:start(serve, self, session, handler)
 end
 
-local function room(self, payload)
+local function on_credit(self, payload)
   local session = self.session
-  if not session or session.ticket ~= payload.request_id then return end
-  session.room = tonumber(payload.max_bytes)
-  session.window = session.window or session.room -- The first is told before anything is taken.
-  session.taken = session.room - session.window
+  if not session or session.request_id ~= payload.request_id then return end
+  session.credit_limit = tonumber(payload.max_bytes)
+  session.window = session.window or session.credit_limit -- The first credit equals the window size.
+  session.consumed = session.credit_limit - session.window
   if session.waiter then session.waiter.wake(true) end
 end
 
-local function unwanted(self, payload)
+local function on_stop(self, payload)
   local session = self.session
-  if not session or session.ticket ~= payload.request_id then return end
+  if not session or session.request_id ~= payload.request_id then return end
   session.stopped = true
   if session.waiter then session.waiter.wake(true) end
 end
 
--- ---- taking -------------------------------------------------------------------------------------
+-- == Requester
 
--- Calls a function of the user's, if there is one; false: it raised.
+-- Calls an optional application function. Reports its error and returns false if it raises.
 local function try(self, f, ...)
   if not f then return true end
   local ok, text = xpcall(f, errors.traceback, ...)
@@ -169,151 +191,155 @@ local function call(self, name, ...)
   return try(self, type(handler) == "table" and handler[name], ...)
 end
 
--- The application cannot take it: whoever waits for it undoes the rest.
-local function give_up(fetch, why)
-  fetch.over, fetch.broken = true, why or "the handler for the state failed"
+-- Fails a transfer that the application cannot accept. State:finish then cancels it.
+local function fail_fetch(fetch, reason)
+  fetch.cancelled, fetch.failure = true, reason or "the state handler raised an error"
   fetch.waiter.wake(nil)
 end
 
 local steps = {}
 
-function steps.state_begin(self, fetch, row)
-  fetch.from, fetch.bytes, fetch.list = row.from, 0, {}
+function steps.state_begin(self, fetch, item)
+  fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
   local drained = self.inside.receiving:drained()
-  -- Given up while callbacks were waited for, or begun anew.
-  if fetch.over or row.round ~= fetch.round then return end
+  -- The transfer may have been cancelled or restarted in the meantime.
+  if fetch.cancelled or item.attempt ~= fetch.attempt then return end
   if not drained then
-    return give_up(fetch, "messages wait for a handler: set one before the state")
+    return fail_fetch(fetch, "messages are waiting for a handler; set one before get_state")
   end
-  self:tell("state_ready", fetch.ticket)
+  self:send_event("state_ready", fetch.request_id)
   fetch.begun = true
-  if not call(self, "begin", row.from) then give_up(fetch) end
+  if not call(self, "begin", item.from) then fail_fetch(fetch) end
 end
 
-function steps.state_chunk(self, fetch, row)
-  fetch.bytes = fetch.bytes + #row.body
+function steps.state_chunk(self, fetch, item)
+  fetch.bytes = fetch.bytes + #item.body
   if type(self.inside.handlers.state) == "function" then
-    fetch.list[#fetch.list + 1] = row.body
-  elseif not call(self, "chunk", row.body, fetch.bytes, row.total) then
-    return give_up(fetch)
+    fetch.chunks[#fetch.chunks + 1] = item.body
+  elseif not call(self, "chunk", item.body, fetch.bytes, item.total) then
+    return fail_fetch(fetch)
   end
-  if not try(self, fetch.progress, fetch.bytes, row.total) then fetch.progress = nil end
-  if row.round == fetch.round then self:tell("state_consumed", fetch.ticket, nil, fetch.bytes) end
+  if not try(self, fetch.progress, fetch.bytes, item.total) then fetch.progress = nil end
+  if item.attempt == fetch.attempt then self:send_event("state_consumed", fetch.request_id, nil, fetch.bytes) end
 end
 
 local function commit(self, fetch)
   local handler = self.inside.handlers.state
-  if type(handler) == "function" then return try(self, handler, table.concat(fetch.list)) end
+  if type(handler) == "function" then return try(self, handler, table.concat(fetch.chunks)) end
   return call(self, "commit")
 end
 
 function steps.state_end(self, fetch)
-  if not commit(self, fetch) then return give_up(fetch) end
-  if fetch.over then return end -- The stack went meanwhile; another state may be on its way.
-  self:tell("state_installed", fetch.ticket)
+  if not commit(self, fetch) then return fail_fetch(fetch) end
+  if fetch.cancelled then return end -- The stack closed or restarted during the commit.
+  self:send_event("state_installed", fetch.request_id)
   self.fetch = nil
   fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
 end
 
-function steps.state_aborted(self, fetch, row)
-  if fetch.begun then call(self, "abort", row.text) end
-  fetch.begun, fetch.list = false, {}
+function steps.state_aborted(self, fetch, item)
+  if fetch.begun then call(self, "abort", item.text) end
+  fetch.begun, fetch.chunks = false, {}
 end
 
-function steps.state_failed(self, fetch, row)
+function steps.state_failed(self, fetch, item)
   self.fetch = nil
-  fetch.waiter.wake(nil, row.code, row.text)
+  fetch.waiter.wake(nil, item.code, item.text)
 end
 
--- What was told, in order, in a coroutine of its own: handlers may wait.  One for all of them: the
--- end of what was given up comes before the beginning of what was asked for after it.
-local function work(self)
-  while #self.rows > 0 do
-    local row = table.remove(self.rows, 1)
-    local useless = self.inside.closed or row.fetch.over and row.word ~= "state_aborted"
-    if not useless then steps[row.word](self, row.fetch, row) end
+-- Processes the queued events. One coroutine serves all transfers, so that the `abort` of a
+-- cancelled transfer precedes the `begin` of the next even if handlers yield.
+local function process_queue(self)
+  while #self.queue > 0 do
+    local item = table.remove(self.queue, 1)
+    local obsolete = self.inside.closed or item.fetch.cancelled and item.kind ~= "state_aborted"
+    if not obsolete then steps[item.kind](self, item.fetch, item) end
   end
   self.busy = false
 end
 
-local function line_up(self, fetch, row)
-  row.fetch, row.round = fetch, fetch.round
-  if row.word == "state_aborted" then -- What was not looked at yet is of no use.
-    fetch.round = fetch.round + 1
-    for index = #self.rows, 1, -1 do
-      local other = self.rows[index]
-      if other.fetch == fetch and (other.word == "state_begin" or other.word == "state_chunk") then
-        table.remove(self.rows, index)
+local function enqueue(self, fetch, item)
+  item.fetch, item.attempt = fetch, fetch.attempt
+  if item.kind == "state_aborted" then -- Discard the queued events of the aborted attempt.
+    fetch.attempt = fetch.attempt + 1
+    for index = #self.queue, 1, -1 do
+      local other = self.queue[index]
+      if other.fetch == fetch and (other.kind == "state_begin" or other.kind == "state_chunk") then
+        table.remove(self.queue, index)
       end
     end
   end
-  table.insert(self.rows, row)
+  table.insert(self.queue, item)
   if self.busy then return end
   self.busy = true
-  self.world:start(work, self)
+  self.world:start(process_queue, self)
 end
 
-local function told(self, payload, word)
+local function on_requester_event(self, payload, kind)
   local fetch = self.fetch
-  if not fetch or fetch.ticket ~= payload.request_id then return end
-  local row = { word = word }
-  fetch.whole = fetch.whole or word == "state_end" -- From here on it is not given up.
-  if word == "state_begin" then
-    row.from = message.name(payload.peer)
-  elseif word == "state_chunk" then
-    row.body = ffi.string(payload.msg.body, payload.msg.len)
-    row.total = tonumber(payload.total_bytes)
-  elseif word == "state_aborted" or word == "state_failed" then
-    row.text = ffi.string(payload.reason)
-    if word == "state_failed" then row.code = ffi.string(C.neap_bind_code_text(payload.code)) end
+  if not fetch or fetch.request_id ~= payload.request_id then return end
+  local item = { kind = kind }
+  fetch.complete = fetch.complete or kind == "state_end" -- After this, it cannot time out.
+  if kind == "state_begin" then
+    item.from = message.name(payload.peer)
+  elseif kind == "state_chunk" then
+    item.body = ffi.string(payload.msg.body, payload.msg.len)
+    item.total = tonumber(payload.total_bytes)
+  elseif kind == "state_aborted" or kind == "state_failed" then
+    item.text = ffi.string(payload.reason)
+    if kind == "state_failed" then item.code = ffi.string(C.neap_bind_code_text(payload.code)) end
   end
-  line_up(self, fetch, row)
+  enqueue(self, fetch, item)
 end
 
-local words = { state_request = asked, state_credit = room, state_stop = unwanted }
+local provider_events = { state_request = on_request, state_credit = on_credit, state_stop = on_stop }
 
-function State:on_event(word, payload)
-  if self.world.player then return end -- Whose entries say it all.
-  local f = words[word]
+--- Handles one of State.EVENTS.
+---@param kind string event name
+---@param payload ffi.cdata* borrowed
+function State:on_event(kind, payload)
+  -- A replay takes the application's responses from the recording.
+  if self.world.player then return end
+  local f = provider_events[kind]
   if f then return f(self, payload) end
-  told(self, payload, word)
+  on_requester_event(self, payload, kind)
 end
 
--- The barrier below wants to know when callbacks are done with what they have.
-function State:on_drain(number)
+--- Notifies the barrier layer once the callbacks have processed all deliverable messages.
+---@param barrier_id integer
+function State:on_drain(barrier_id)
   if self.world.player then return end
   self.world:start(function()
     local ok = self.inside.receiving:drained()
     if self.inside.closed then return end
-    local code = ok and 0 or C.NEAP_TIMEOUT
+    local code = ok and 0 or C.NEAP_E_TIMEOUT
     if self.world.tracks_input then
-      self.world:input { "drained", self.inside.label, tonumber(number), code }
+      self.world:input { "drained", self.inside.label, tonumber(barrier_id), code }
     end
-    C.neap_bind_drained(self.inside.pointer, number, code)
+    C.neap_bind_drained(self.inside.pointer, barrier_id, code)
   end)
 end
 
--- Why this could not work, or nil.
-local function hopeless(self)
+-- Returns an error code and detail if a transfer cannot start now.
+local function refusal(self)
   if self.inside.closed then return "closed" end
   if not self.channel.state_transfer then
-    return "refused", "the stack has no layer that transfers state"
+    return "refused", "the stack has no state_transfer layer"
   end
   if not self.inside.handlers.state then
-    return "refused", "there is no handler for it: set one with on(\"state\", f)"
+    return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
   if self.inside.receiving:current() then
-    return "refused", "would wait for its own callback; use neap.spawn"
+    return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
   end
-  if self.fetch then return "refused", "a state is on its way already" end
+  if self.fetch then return "refused", "a state transfer is already in progress" end
 end
 
--- True and { from =, bytes = }, or nil, code, detail.
+--- Implements channel:get_state, which documents the parameters and results.
 function State:get(options)
-  options = options or {}
-  Options.check("get_state", options, OPTIONS)
+  options = Options.check("get_state", options, OPTIONS)
   local limit = tonumber(quantity.ns(options.timeout or 0))
-  local code, detail = hopeless(self)
+  local code, detail = refusal(self)
   if code then return nil, code, detail end
   self.world:check_can_wait "get_state"
   local peer
@@ -324,46 +350,47 @@ function State:get(options)
   end
   if not self.inside.view then return nil, "not joined" end
   if not peer and #self.inside.view.members == 1 then return true, { bytes = 0 } end
-  self.tickets = self.tickets + 1
-  local fetch = { ticket = self.tickets, list = {}, bytes = 0, round = 1,
+  self.last_request_id = self.last_request_id + 1
+  local fetch = { request_id = self.last_request_id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
-  self:tell("get_state", fetch.ticket, nil, 0, peer)
+  self:send_event("get_state", fetch.request_id, nil, 0, peer)
   return self:finish(fetch, limit > 0 and limit or nil)
 end
 
--- Waits for the end; what is late is given up, unless the state is being set already.
+-- Yields until a transfer ends. Cancels it on timeout, unless all chunks have already arrived.
 function State:finish(fetch, limit)
   local result = { self.world:wait(fetch.waiter, limit) }
-  if result[2] == "timeout" and fetch.whole and self.fetch == fetch and not fetch.over then
+  if result[2] == "timeout" and fetch.complete and self.fetch == fetch and not fetch.cancelled then
     fetch.waiter = self.world:waiter()
     result = { self.world:wait(fetch.waiter) }
   end
   if self.fetch == fetch then
-    self:tell("state_cancel", fetch.ticket)
-    self.fetch, fetch.over = nil, true
-    local why = fetch.broken or "it took too long"
-    if fetch.begun then line_up(self, fetch, { word = "state_aborted", text = why }) end
+    self:send_event("state_cancel", fetch.request_id)
+    self.fetch, fetch.cancelled = nil, true
+    local reason = fetch.failure or "the state transfer timed out"
+    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = reason }) end
   end
-  if fetch.broken then return nil, "refused", fetch.broken end
+  if fetch.failure then return nil, "refused", fetch.failure end
   return result[1], result[2], result[3]
 end
 
--- How far each member's multicasts are applied here, by name (by address where there is none, or
--- another of that name); nil: no layer knows.
+--- Implements stack:applied, which documents the results.
 function State:applied()
   if self.inside.closed then return nil, "closed" end
-  local rows = core.applied(self.world.handle, self.inside.id)
-  if not rows then return nil, "refused", "the stack has no layer that gives digests" end
+  local triples = core.applied(self.world.handle, self.inside.id)
+  if not triples then return nil, "refused", "the stack has no layer that provides digests" end
   local positions = {}
-  for at = 1, #rows, 3 do
-    local name = rows[at + 1]
-    positions[(name == "" or positions[name]) and rows[at] or name] = rows[at + 2]
+  for at = 1, #triples, 3 do
+    local address, name, seqno = unpack(triples, at, at + 2)
+    positions[(name == "" or positions[name]) and address or name] = seqno
   end
   return positions
 end
 
--- The stack is gone: nobody waits any longer.
+--- Ends the transfers in both roles, because the stack has closed, failed or restarted.
+---@param code string
+---@param detail? string
 function State:reset(code, detail)
   local fetch, session = self.fetch, self.session
   self.fetch, self.session = nil, nil
@@ -372,8 +399,8 @@ function State:reset(code, detail)
     if session.waiter then session.waiter.wake(true) end
   end
   if fetch then
-    fetch.over = true
-    if fetch.begun then line_up(self, fetch, { word = "state_aborted", text = code }) end
+    fetch.cancelled = true
+    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = code }) end
     fetch.waiter.wake(nil, code, detail)
   end
 end
