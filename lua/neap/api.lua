@@ -9,12 +9,12 @@ local PRIVATE = require "neap.runtime.private"
 local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
-local stdin = require "neap.runtime.stdin"
+local errors = require "neap.base.errors"
 local layer = require "neap.layer"
 local map = require "neap.blocks.map"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
+local stdin = require "neap.runtime.stdin"
 
 local neap = {}
 
@@ -54,11 +54,11 @@ function neap.map(group, options)
 end
 
 local function rpc_of(channel, operation)
-  local inside = type(channel) == "table" and channel[PRIVATE]
-  if not inside then
+  local private = type(channel) == "table" and channel[PRIVATE]
+  if not private then
     errors.raise("%s: expected a channel: neap.%s(ann, ...)", operation, operation)
   end
-  return inside.calls
+  return private.rpc
 end
 
 --- Calls a service at one member or at all members, and yields until they have replied.

@@ -8,7 +8,7 @@ describe("of members that left", function()
     local g = group.new { with = { unicast = { window_messages = 8 } } }
     repeat until not g.ann:send("x", { to = "cho", block = false })
     g:call(function() g.cho:leave() end)
-    local sending = g.ann[PRIVATE].sending
+    local sending = g.ann[PRIVATE].sender
     assert.same({ {}, {}, {}, {} },
       { sending.used, sending.is_used, sending.streams, sending.queues })
   end)

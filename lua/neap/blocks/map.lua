@@ -17,8 +17,8 @@
 -- the group lacks. When two isolated members meet, the one that rejoins may be the one with data.
 
 local PRIVATE = require "neap.runtime.private"
-local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 
 local Map = {}
 Map.__index = Map
@@ -73,7 +73,7 @@ end
 -- Reports the errors of watchers. They are deferred so that they cannot interrupt an update.
 local function report_errors(replica)
   while replica.channel and #replica.problems > 0 do
-    replica.channel[PRIVATE].receiving:report(table.remove(replica.problems, 1))
+    replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1))
   end
 end
 

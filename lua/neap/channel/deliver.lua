@@ -10,36 +10,36 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local is_rpc = require("neap.channel.rpc").is
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 
-local Receiving = {}
-Receiving.__index = Receiving
+local Dispatcher = {}
+Dispatcher.__index = Dispatcher
 
 local BATCH_MAX = 256 -- Maximum number of messages per call of a batch handler.
 
 --- Creates the dispatcher of a channel.
 ---@param channel neap.Channel
 ---@return table dispatcher
-function Receiving.new(channel)
-  local inside = channel[PRIVATE]
+function Dispatcher.new(channel)
+  local private = channel[PRIVATE]
   return setmetatable({
-    channel = channel, inside = inside, world = inside.world, handlers = inside.handlers,
-    calls = inside.calls, -- consumes RPC requests and replies
+    channel = channel, private = private, world = private.world, handlers = private.handlers,
+    rpc = private.rpc, -- consumes RPC requests and replies
     workers = {}, top = -1, -- by the sender's peer slot; `top` is the highest slot in use
     busy = 0,               -- workers whose callback has not returned
     errors = 0, called = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
-  }, Receiving)
+  }, Dispatcher)
 end
 
 -- ---- Errors -------------------------------------------------------------------------------------
 
 --- Passes an error to the channel's "error" handler, or to the world if there is no handler.
 ---@param text string
-function Receiving:report(text)
+function Dispatcher:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
   if not handler then return self.world:report_error(text) end
@@ -50,7 +50,7 @@ end
 --- Calls an application handler and reports any error that it raises.
 ---@param handler function
 ---@param value any its argument
-function Receiving:call(handler, value)
+function Dispatcher:call(handler, value)
   local ok, text = xpcall(handler, errors.traceback, value)
   if not ok then self:report(text) end
 end
@@ -80,7 +80,7 @@ local function begin_delivery(self, worker)
   local recorder = self.world.recorder
   self.deliveries = self.deliveries + 1
   worker.delivery = self.deliveries
-  return recorder and recorder:begin_delivery(self.inside.label, self.deliveries)
+  return recorder and recorder:begin_delivery(self.private.label, self.deliveries)
 end
 
 -- Ends a delivery: frees its messages, then reports the callback's error, if any.
@@ -89,7 +89,7 @@ local function end_delivery(self, worker, token, ok, text)
   if token then recorder:callback_returned(token) end
   C.neap_bind_hand_done(worker.hand)
   finished(worker)
-  if player then player:late(self.inside, delivery) end
+  if player then player:late(self.private, delivery) end
   if not ok then self:report(text) end
   if token then recorder:end_delivery(token) end
   return true
@@ -98,7 +98,7 @@ end
 -- Handles an RPC request or reply, which message callbacks never see.
 local function deliver_rpc(self, m)
   local player = self.world.player
-  if player then player:called(self.inside) else self.calls:take(m) end
+  if player then player:called(self.private) else self.rpc:take(m) end
 end
 
 -- Delivers the sender's next message. Returns false if there is none.
@@ -153,7 +153,7 @@ end
 
 -- Tests whether the sender's next message is an RPC, which needs no message handler.
 local function next_is_rpc(self, slot)
-  local m = C.neap_bind_peek(self.inside.pointer, slot)
+  local m = C.neap_bind_peek(self.private.pointer, slot)
   return m ~= nil and is_rpc(m)
 end
 
@@ -176,7 +176,7 @@ local function work(self, worker)
       self.busy = self.busy - 1
       if worker.retired then
         C.neap_bind_hand_free(worker.hand)
-        return self.channel:bury()
+        return self.channel:destroy()
       end
       coroutine.yield()
     end
@@ -186,7 +186,7 @@ end
 local function worker_of(self, slot)
   local worker = self.workers[slot]
   if not worker then
-    worker = { slot = slot, hand = C.neap_bind_hand_new(self.inside.pointer), taken = 0,
+    worker = { slot = slot, hand = C.neap_bind_hand_new(self.private.pointer), taken = 0,
       finished = 0, watches = {} }
     worker.co = coroutine.create(function() return work(self, worker) end)
     self.by_coroutine[worker.co] = worker
@@ -197,8 +197,8 @@ end
 
 --- Starts delivering a sender's messages, unless its worker is already busy.
 ---@param slot integer the sender's peer slot
-function Receiving:on_messages(slot)
-  if self.inside.closed then return end
+function Dispatcher:on_messages(slot)
+  if self.private.closed then return end
   if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
     local worker = worker_of(self, slot)
     if not worker.busy then
@@ -207,18 +207,18 @@ function Receiving:on_messages(slot)
       self.world:resume(worker.co)
     end
   end
-  self.calls:pick(slot)
+  self.rpc:pick(slot)
 end
 
 --- Delivers the messages that were held back, for example because there was no handler.
-function Receiving:deliver_waiting()
-  if self.inside.closed then return end
+function Dispatcher:deliver_waiting()
+  if self.private.closed then return end
   local slot = ffi.new "uint32_t[1]"
   while true do
-    local inbox = C.neap_bind_waiting(self.inside.pointer, slot)
+    local inbox = C.neap_bind_waiting(self.private.pointer, slot)
     if inbox == nil then break end
     self:on_messages(inbox.peer.slot)
-    if self.inside.closed then break end -- The callback closed the channel.
+    if self.private.closed then break end -- The callback closed the channel.
   end
 end
 
@@ -231,7 +231,7 @@ local function drain_targets(self)
     if worker and worker.busy then targets[at] = worker.taken end
   end
   while true do
-    local inbox = C.neap_bind_waiting(self.inside.pointer, slot)
+    local inbox = C.neap_bind_waiting(self.private.pointer, slot)
     if inbox == nil then return targets end
     if not (self.handlers.message or self.handlers.batch) then return end
     local worker = worker_of(self, inbox.peer.slot)
@@ -241,8 +241,8 @@ end
 
 --- Yields until the callbacks have processed all messages that are deliverable now.
 ---@return boolean ok false if messages have no handler or the channel is closed
-function Receiving:drained()
-  local targets = not self.inside.closed and drain_targets(self)
+function Dispatcher:drain()
+  local targets = not self.private.closed and drain_targets(self)
   if not targets then return false end
   for at = 0, self.top do
     local worker, target = self.workers[at], targets[at] or 0
@@ -252,11 +252,11 @@ function Receiving:drained()
       self.world:wait(watch.waiter)
     end
   end
-  return not self.inside.closed
+  return not self.private.closed
 end
 
 --- Ends all workers when the stack closes or restarts. A busy one ends when its callback returns.
-function Receiving:retire()
+function Dispatcher:retire()
   for slot = 0, self.top do
     local worker = self.workers[slot]
     if worker then
@@ -270,9 +270,9 @@ end
 
 --- Returns the worker whose callback is running in the calling coroutine.
 ---@return table|nil worker
-function Receiving:current()
+function Dispatcher:current()
   local co = coroutine.running()
   return co and self.by_coroutine[co]
 end
 
-return Receiving
+return Dispatcher

@@ -8,23 +8,23 @@
 -- using its messages any more.
 
 local C = require "neap.base.cdef"
-local Calls = require "neap.channel.rpc"
-local Handle = require "neap.channel.pending_send"
+local Dispatcher = require "neap.channel.deliver"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local Receiving = require "neap.channel.deliver"
-local Sending = require "neap.channel.send"
+local PendingSend = require "neap.channel.pending_send"
+local Rpc = require "neap.channel.rpc"
+local Sender = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
-local aliases = require "neap.base.aliases"
-local changes = require "neap.channel.reconfig"
 local State = require "neap.channel.state"
+local aliases = require "neap.base.aliases"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local policy = require "neap.channel.policy"
+local reconfig = require "neap.channel.reconfig"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
@@ -80,7 +80,7 @@ local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
 
 local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
--- == Opening
+-- ---- Opening ------------------------------------------------------------------------------------
 
 local IS_EVENT = keys.set(EVENTS)
 
@@ -150,12 +150,12 @@ function Channel.open(world, cluster, options)
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     views = {}, -- views not yet passed to the view handler
     peers = {}, by_address = {}, -- peers of the current view: lists by name, and by address
-    tickets = {}, -- synchronous sends, by request id
+    pending_sends = {}, -- synchronous sends, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
   }
-  channel[PRIVATE].sending, channel[PRIVATE].calls = Sending.new(channel), Calls.new(channel)
-  channel[PRIVATE].receiving = Receiving.new(channel)
+  channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
+  channel[PRIVATE].dispatcher = Dispatcher.new(channel)
   channel[PRIVATE].state = State.new(channel)
   channel.stack = Stack.new(channel)
   refresh_address(channel)
@@ -178,12 +178,12 @@ function Channel.join(world, cluster, options)
   return nil, code, detail
 end
 
--- == Public methods
+-- ---- Public methods -----------------------------------------------------------------------------
 
 local methods = {}
 
 -- Returns the private state of a method's `self`. Raises if the method was called with a dot.
-local function inside_of(channel, method)
+local function private_of(channel, method)
   if type(channel) ~= "table" or not channel[PRIVATE] then
     errors.raise("%s must be called with a colon: channel:%s(...)", method, method)
   end
@@ -191,11 +191,11 @@ local function inside_of(channel, method)
 end
 
 -- Records whether a handler is present, for the handlers whose presence affects the stack.
-local function record_handler(inside, event, present)
+local function record_handler(private, event, present)
   if event == "message" or event == "batch" then
-    inside.world:input { "takes", inside.label, event, present }
+    private.world:input { "takes", private.label, event, present }
   elseif event == "membership" then
-    inside.world:input { "policy", inside.label, present }
+    private.world:input { "policy", private.label, present }
   end
 end
 
@@ -205,23 +205,23 @@ end
 ---@param event string a field name of neap.Handlers
 ---@param handler function|table|nil nil removes the handler
 function methods:on(event, handler)
-  local inside = inside_of(self, "on")
+  local private = private_of(self, "on")
   event = aliases.resolve(aliases.channel_events, event)
   check_handler(event, handler)
   if handler and (event == "message" or event == "batch") then
     local other = event == "message" and "batch" or "message"
-    if inside.handlers[other] then
+    if private.handlers[other] then
       errors.raise("on: 'message' and 'batch' are mutually exclusive; '%s' is already set", other)
     end
-    inside.world:defer(function()
-      if inside.world.tracks_input then inside.world:input { "serve", inside.label } end
-      inside.receiving:deliver_waiting()
+    private.world:defer(function()
+      if private.world.tracks_input then private.world:input { "serve", private.label } end
+      private.dispatcher:deliver_waiting()
     end)
   end
-  inside.handlers[event] = handler or nil
-  if inside.world.tracks_input then record_handler(inside, event, handler ~= nil) end
-  if event == "membership" and inside.pointer then
-    C.neap_bind_policy(inside.pointer, handler ~= nil)
+  private.handlers[event] = handler or nil
+  if private.world.tracks_input then record_handler(private, event, handler ~= nil) end
+  if event == "membership" and private.pointer then
+    C.neap_bind_policy(private.pointer, handler ~= nil)
   end
 end
 
@@ -229,7 +229,7 @@ end
 ---@api channel:view
 ---@return neap.View|nil view nil before the first view
 function methods:view()
-  return inside_of(self, "view").view
+  return private_of(self, "view").view
 end
 
 --- Sends a message to all members, or to one.
@@ -252,7 +252,7 @@ end
 ---  partition) or "reset" (the connection to it was reset).
 ---@return neap.SendResult|string|nil detail
 function methods:send(body, options)
-  return inside_of(self, "send").sending:send(body, options)
+  return private_of(self, "send").sender:send(body, options)
 end
 
 --- Yields until all messages sent so far, multicast and unicast, have reached their destinations.
@@ -261,7 +261,7 @@ end
 ---  (default: rsvp.timeout)
 ---@return any ... the results of a synchronous channel:send
 function methods:flush_sent(options)
-  return inside_of(self, "flush_sent").sending:flush(options)
+  return private_of(self, "flush_sent").sender:flush(options)
 end
 
 --- Fetches the application state from another member and passes it to the "state" handler.
@@ -284,21 +284,21 @@ end
 ---  "refused" (also if a handler raised an error)
 ---@return string? detail
 function methods:get_state(options)
-  return inside_of(self, "get_state").state:get(options)
+  return private_of(self, "get_state").state:get(options)
 end
 
 -- Flushes earlier sends on a best-effort basis, then leaves the group.
 local function leave(channel)
-  local inside, gms = channel[PRIVATE], channel.gms
-  if channel:is_open() and inside.view then
+  local private, gms = channel[PRIVATE], channel.gms
+  if channel:is_open() and private.view then
     channel:flush_sent { timeout = gms and gms.leave_timeout or "1s" }
   end
-  if inside.closed then return true end
-  if inside.world.tracks_input then inside.world:input { "leave", inside.label } end
-  core.leave(inside.world.handle, inside.id)
-  local waiter = inside.world:waiter()
-  table.insert(inside.leavers, waiter)
-  return inside.world:wait(waiter)
+  if private.closed then return true end
+  if private.world.tracks_input then private.world:input { "leave", private.label } end
+  core.leave(private.world.handle, private.id)
+  local waiter = private.world:waiter()
+  table.insert(private.leavers, waiter)
+  return private.world:wait(waiter)
 end
 
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
@@ -309,14 +309,14 @@ end
 ---@return string? code "closed" if a Lua layer fails in the meantime
 ---@return string? detail
 function methods:leave(options)
-  local inside = inside_of(self, "leave")
-  if inside.closed then return true end
-  if inside.broken then return self:close() end
+  local private = private_of(self, "leave")
+  if private.closed then return true end
+  if private.layer_error then return self:close() end
   if type(options) == "table" and options.wait == false then
-    inside.world:spawn(leave, nil, self)
+    private.world:spawn(leave, nil, self)
     return true
   end
-  inside.world:check_can_wait "leave"
+  private.world:check_can_wait "leave"
   return leave(self)
 end
 
@@ -324,11 +324,11 @@ end
 ---@api channel:close
 ---@return true ok
 function methods:close()
-  local inside = inside_of(self, "close")
-  if inside.closed then return true end
-  if inside.world.tracks_input then inside.world:input { "close", inside.label } end
-  core.close(inside.world.handle, inside.id)
-  if inside.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.shut(self) end
+  local private = private_of(self, "close")
+  if private.closed then return true end
+  if private.world.tracks_input then private.world:input { "close", private.label } end
+  core.close(private.world.handle, private.id)
+  if private.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.shut(self) end
   return true
 end
 
@@ -336,25 +336,25 @@ end
 ---@api channel:is_open
 ---@return boolean open
 function methods:is_open()
-  local inside = inside_of(self, "is_open")
-  return not inside.closed and inside.pointer.state ~= C.NEAP_CHANNEL_CLOSED
+  local private = private_of(self, "is_open")
+  return not private.closed and private.pointer.state ~= C.NEAP_CHANNEL_CLOSED
 end
 
--- == Events from the stack
+-- ---- Events from the stack ----------------------------------------------------------------------
 
 -- Queues a view for the view handler. A single coroutine delivers them, to preserve their order.
 local function deliver_view(channel, view)
-  local inside = channel[PRIVATE]
-  if not inside.handlers.view then return end
-  table.insert(inside.views, view)
-  if inside.viewing then return end
-  inside.viewing = true
-  inside.world:start(function()
-    while #inside.views > 0 do
-      local next_view = table.remove(inside.views, 1)
-      if inside.handlers.view then inside.receiving:call(inside.handlers.view, next_view) end
+  local private = channel[PRIVATE]
+  if not private.handlers.view then return end
+  table.insert(private.views, view)
+  if private.viewing then return end
+  private.viewing = true
+  private.world:start(function()
+    while #private.views > 0 do
+      local next_view = table.remove(private.views, 1)
+      if private.handlers.view then private.dispatcher:call(private.handlers.view, next_view) end
     end
-    inside.viewing = false
+    private.viewing = false
   end)
 end
 
@@ -364,15 +364,15 @@ end
 
 -- Indexes the members by name and address. The retained view event keeps the peers alive.
 local function index_peers(channel, pointer)
-  local inside = channel[PRIVATE]
-  inside.peers, inside.by_address = {}, {}
+  local private = channel[PRIVATE]
+  private.peers, private.by_address = {}, {}
   for index = 1, pointer.count do
     local peer = pointer.members[index - 1]
     local name, address = message.name(peer), message.address(peer)
-    inside.by_address[address] = peer
-    local known_peers = inside.peers[name] or {}
+    private.by_address[address] = peer
+    local known_peers = private.peers[name] or {}
     known_peers[#known_peers + 1] = peer
-    inside.peers[name] = known_peers
+    private.peers[name] = known_peers
   end
 end
 
@@ -380,28 +380,28 @@ end
 local on_event = {}
 
 function on_event.view(channel, payload, event)
-  local inside = channel[PRIVATE]
-  inside.view = view_of(payload.view)
+  local private = channel[PRIVATE]
+  private.view = view_of(payload.view)
   index_peers(channel, payload.view)
-  C.neap_bind_view_keep(inside.pointer, event)
+  C.neap_bind_view_keep(private.pointer, event)
   -- Take the local address from the view, because the stack may have restarted since.
   for index = 1, payload.view.count do
     local peer = payload.view.members[index - 1]
     if peer.self then channel.address = message.address(peer) end
   end
-  wake_all(inside.joiners, true)
-  inside.sending:view_changed()
-  inside.calls:view_changed()
-  if inside.world.collector then inside.world.collector:view(channel, inside.view) end
-  if inside.world.repl_server then inside.world.repl_server:view(channel, inside.view) end
-  deliver_view(channel, inside.view)
+  wake_all(private.joiners, true)
+  private.sender:view_changed()
+  private.rpc:view_changed()
+  if private.world.collector then private.world.collector:view(channel, private.view) end
+  if private.world.repl_server then private.world.repl_server:view(channel, private.view) end
+  deliver_view(channel, private.view)
   return true
 end
 
 function on_event.connect_failed(channel, payload)
-  local inside = channel[PRIVATE]
-  inside.failure = { code_text(payload.code), ffi.string(payload.reason) }
-  wake_all(inside.joiners, nil, inside.failure[1], inside.failure[2])
+  local private = channel[PRIVATE]
+  private.failure = { code_text(payload.code), ffi.string(payload.reason) }
+  wake_all(private.joiners, nil, private.failure[1], private.failure[2])
 end
 
 function on_event.disconnected(channel)
@@ -413,67 +413,67 @@ function on_event.closed(channel)
 end
 
 function on_event.rsvp_ack(channel, payload)
-  local handle = channel[PRIVATE].tickets[payload.request_id]
+  local handle = channel[PRIVATE].pending_sends[payload.request_id]
   if handle then handle:on_acked(message.name(payload.peer), tonumber(payload.elapsed)) end
 end
 
 function on_event.rsvp_done(channel, payload)
-  local tickets = channel[PRIVATE].tickets
-  local handle = tickets[payload.request_id]
-  tickets[payload.request_id] = nil
+  local pending_sends = channel[PRIVATE].pending_sends
+  local handle = pending_sends[payload.request_id]
+  pending_sends[payload.request_id] = nil
   if not handle then return end
-  handle:on_done(payload.code, Handle.found(payload.members))
+  handle:on_done(payload.code, PendingSend.read_outcomes(payload.members))
   if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
-    channel[PRIVATE].sending:warn_no_handler "a synchronous send timed out"
+    channel[PRIVATE].sender:warn_no_handler "a synchronous send timed out"
   end
 end
 
 function on_event.reconfig_done(channel, payload)
-  changes.settled(channel, ffi.string(payload.layer), payload.code,
-    Handle.found(payload.missing))
+  reconfig.on_mode_switched(channel, ffi.string(payload.layer), payload.code,
+    PendingSend.read_outcomes(payload.missing))
 end
 
 function on_event.settings_done(channel, payload)
-  changes.agreed(channel, payload)
+  reconfig.on_group_result(channel, payload)
 end
 
 function on_event.warning(channel, payload)
-  local inside = channel[PRIVATE]
+  local private = channel[PRIVATE]
   local warning = { text = ffi.string(payload.text) }
   if payload.peer ~= nil then warning.peer = message.name(payload.peer) end
-  inside.last_warning = warning
-  if inside.world.collector then inside.world.collector:warning(channel, warning.text) end
-  if inside.world.repl_server then inside.world.repl_server:warning(channel, warning.text) end
-  local handler = inside.handlers.warning
-  if handler then inside.world:start(function() inside.receiving:call(handler, warning) end) end
+  private.last_warning = warning
+  if private.world.collector then private.world.collector:warning(channel, warning.text) end
+  if private.world.repl_server then private.world.repl_server:warning(channel, warning.text) end
+  local handler = private.handlers.warning
+  if handler then private.world:start(function() private.dispatcher:call(handler, warning) end) end
 end
 
 function on_event.decision(channel, payload)
-  local inside = channel[PRIVATE]
-  local handler = inside.handlers.decision
+  local private = channel[PRIVATE]
+  local handler = private.handlers.decision
   if not handler then return end
   local decision = { text = ffi.string(payload.text), peer = message.name(payload.peer) }
-  inside.world:start(function() inside.receiving:call(handler, decision) end)
+  private.world:start(function() private.dispatcher:call(handler, decision) end)
 end
 
 function on_event.order_view(channel, payload)
-  local inside = channel[PRIVATE]
-  local handler = inside.handlers.membership
+  local private = channel[PRIVATE]
+  local handler = private.handlers.membership
   if not handler then return end -- The stack was notified when the handler was removed.
-  local ranks = policy.answer(payload, handler, function(text) inside.receiving:report(text) end)
+  local ranks = policy.run(payload, handler, function(text) private.dispatcher:report(text) end)
   local proposal_id = tonumber(payload.proposal_id)
-  if inside.world.tracks_input then
-    inside.world:input { "ordered", inside.label, proposal_id, ranks }
+  if private.world.tracks_input then
+    private.world:input { "ordered", private.label, proposal_id, ranks }
   end
-  policy.order(inside.pointer, proposal_id, ranks)
+  policy.order(private.pointer, proposal_id, ranks)
 end
 
 function on_event.writable(channel, payload)
-  channel[PRIVATE].sending:on_room(payload.peer)
+  channel[PRIVATE].sender:on_writable(payload.peer)
 end
 
 function on_event.connection_reset(channel, payload)
-  if payload.peer ~= nil then channel[PRIVATE].calls:on_reset(message.address(payload.peer)) end
+  if payload.peer ~= nil then channel[PRIVATE].rpc:on_reset(message.address(payload.peer)) end
 end
 
 for _, name in ipairs(State.EVENTS) do
@@ -485,17 +485,17 @@ function on_event.drain(channel, payload)
 end
 
 function on_event.resume_delivery(channel)
-  channel[PRIVATE].receiving:deliver_waiting()
+  channel[PRIVATE].dispatcher:deliver_waiting()
 end
 
 -- The member was excluded and its stack restarts under a new address. Pending requests fail.
 function on_event.rejoin(channel)
-  channel[PRIVATE].receiving:retire()
+  channel[PRIVATE].dispatcher:retire()
   C.neap_bind_view_keep(channel[PRIVATE].pointer, nil)
   channel[PRIVATE].peers, channel[PRIVATE].by_address = {}, {}
-  channel[PRIVATE].sending:reset "reset"
-  channel[PRIVATE].calls:reset "reset"
-  changes.reset(channel, "reset")
+  channel[PRIVATE].sender:reset "reset"
+  channel[PRIVATE].rpc:reset "reset"
+  reconfig.reset(channel, "reset")
   channel[PRIVATE].state:reset "reset"
   refresh_address(channel)
 end
@@ -504,7 +504,7 @@ end
 ---@package
 ---@param slot integer the sender's peer slot
 function Channel:on_messages(slot)
-  self[PRIVATE].receiving:on_messages(slot)
+  self[PRIVATE].dispatcher:on_messages(slot)
 end
 
 --- Called by the world for each event from the stack.
@@ -522,36 +522,36 @@ end
 ---@param text string error message
 ---@param layer string name of the layer
 function Channel:on_layer_failure(text, layer)
-  local inside = self[PRIVATE]
-  inside.broken = text
-  inside.failed_layer = layer
-  inside.sending:reset("closed", text)
-  inside.calls:reset("closed", text)
-  inside.state:reset("closed", text)
-  wake_all(inside.joiners, nil, "closed", text)
-  wake_all(inside.leavers, nil, "closed", text)
-  inside.receiving:report(text)
+  local private = self[PRIVATE]
+  private.layer_error = text
+  private.failed_layer = layer
+  private.sender:reset("closed", text)
+  private.rpc:reset("closed", text)
+  private.state:reset("closed", text)
+  wake_all(private.joiners, nil, "closed", text)
+  wake_all(private.leavers, nil, "closed", text)
+  private.dispatcher:report(text)
 end
 
--- == Closing
+-- ---- Closing ------------------------------------------------------------------------------------
 
 --- Marks the channel as closed after its stack has closed, and wakes all waiters. Idempotent.
 ---@package
 function Channel:shut()
-  local inside = self[PRIVATE]
-  if inside.closed then return end
-  if inside.world.collector then inside.world.collector:ends(self) end
-  inside.closed = true
-  inside.peers, inside.by_address = {}, {} -- The peers were freed with the stack.
-  inside.world.open_channels = inside.world.open_channels - 1
-  inside.receiving:retire()
-  inside.sending:reset "closed"
-  inside.calls:reset "closed"
-  inside.state:reset "closed"
-  wake_all(inside.joiners, nil, "closed", inside.failure and inside.failure[2])
-  wake_all(inside.leavers, true)
-  changes.reset(self, "closed")
-  inside.world:defer(function() Channel.bury(self) end)
+  local private = self[PRIVATE]
+  if private.closed then return end
+  if private.world.collector then private.world.collector:ends(self) end
+  private.closed = true
+  private.peers, private.by_address = {}, {} -- The peers were freed with the stack.
+  private.world.open_channels = private.world.open_channels - 1
+  private.dispatcher:retire()
+  private.sender:reset "closed"
+  private.rpc:reset "closed"
+  private.state:reset "closed"
+  wake_all(private.joiners, nil, "closed", private.failure and private.failure[2])
+  wake_all(private.leavers, true)
+  reconfig.reset(self, "closed")
+  private.world:defer(function() Channel.destroy(self) end)
 end
 
 --- Closes the Lua side of the channel when the world ends. The world frees the C channel.
@@ -564,15 +564,15 @@ end
 
 --- Frees a closed C channel. Does nothing while a callback is active; its worker calls again later.
 ---@package
-function Channel:bury()
-  local inside = self[PRIVATE]
-  if not inside.closed or inside.receiving.busy > 0 or not inside.pointer then return end
-  core.free(inside.world.handle, inside.id)
-  inside.world.channels[inside.id] = nil
-  inside.pointer = nil
+function Channel:destroy()
+  local private = self[PRIVATE]
+  if not private.closed or private.dispatcher.busy > 0 or not private.pointer then return end
+  core.free(private.world.handle, private.id)
+  private.world.channels[private.id] = nil
+  private.pointer = nil
 end
 
--- == Metamethods
+-- ---- Metamethods --------------------------------------------------------------------------------
 
 -- Methods take precedence over layer names.
 function Channel.__index(channel, key)

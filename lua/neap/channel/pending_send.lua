@@ -1,9 +1,9 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
-local message = require "neap.runtime.message"
-local quantity = require "neap.base.quantity"
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
+local message = require "neap.runtime.message"
+local quantity = require "neap.base.quantity"
 
 --- The details of a finished synchronous send. All lists contain member names.
 ---@class neap.SendResult
@@ -18,8 +18,8 @@ local ffi = require "ffi"
 ---@class neap.PendingSend
 ---@field missing string[] Names of the targets that have not acknowledged yet.
 ---@field acked table The time each acknowledgement took, by member name.
-local Handle = {}
-Handle.__index = Handle
+local PendingSend = {}
+PendingSend.__index = PendingSend
 
 local function without(list, name)
   local rest = {}
@@ -30,13 +30,14 @@ local function without(list, name)
 end
 
 --- Converts the per-member outcomes of a request from C.
----@param found ffi.cdata* may be NULL
+---@param list ffi.cdata* may be NULL
 ---@return table[] outcomes each `{ name, left, split, by_own_setting }`
-function Handle.found(found)
+---@package
+function PendingSend.read_outcomes(list)
   local outcomes = {}
-  if found == nil then return outcomes end
-  for index = 1, found.count do
-    local outcome = found.entries[index - 1]
+  if list == nil then return outcomes end
+  for index = 1, list.count do
+    local outcome = list.entries[index - 1]
     outcomes[index] = {
       name = message.name(outcome.peer),
       left = outcome.left,
@@ -51,21 +52,24 @@ end
 ---@param world table
 ---@param targets string[] names of the members that must acknowledge
 ---@return neap.PendingSend handle
-function Handle.new(world, targets)
-  return setmetatable({ world = world, missing = targets, acked = {}, waiters = {} }, Handle)
+---@package
+function PendingSend.new(world, targets)
+  return setmetatable({ world = world, missing = targets, acked = {}, waiters = {} }, PendingSend)
 end
 
 --- Records an acknowledgement.
 ---@param name string the member that sent it
 ---@param time number nanoseconds since the send
-function Handle:on_acked(name, time)
+---@package
+function PendingSend:on_acked(name, time)
   self.acked[name] = quantity.time(time)
   self.missing = without(self.missing, name)
 end
 
 --- Completes the send and wakes its waiters. Only the first call has an effect.
 ---@param ... any the results for handle:wait
-function Handle:finish(...)
+---@package
+function PendingSend:finish(...)
   if self.result then return end
   self.result = { n = select("#", ...), ... }
   for _, waiter in ipairs(self.waiters) do waiter.wake() end
@@ -74,7 +78,8 @@ end
 --- Completes the send with the stack's result. Members that left do not count as missing.
 ---@param code integer 0 or a negative error code
 ---@param outcomes table[] per-member outcomes
-function Handle:on_done(code, outcomes)
+---@package
+function PendingSend:on_done(code, outcomes)
   local result = { left = {}, split = {}, by_own_setting = {}, missing = {} }
   for _, outcome in ipairs(outcomes) do
     if outcome.by_own_setting then
@@ -101,11 +106,11 @@ end
 ---@return true|nil ok
 ---@return neap.SendResult|string result or an error code, as for a synchronous channel:send
 ---@return neap.SendResult|string|nil detail
-function Handle:wait(limit)
+function PendingSend:wait(limit)
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:check_can_wait "wait"
-    local reason = self.hopeless and self.hopeless(limit)
+    local reason = self.deadlock_reason and self.deadlock_reason(limit)
     if reason then return nil, "refused", reason end
     local waiter = self.world:waiter()
     table.insert(self.waiters, waiter)
@@ -117,9 +122,9 @@ function Handle:wait(limit)
   return unpack(self.result, 1, self.result.n)
 end
 
-function Handle:__tostring()
+function PendingSend:__tostring()
   return ("send: %s, missing %s"):format(self.result and "done" or "pending",
     #self.missing > 0 and table.concat(self.missing, " ") or "none")
 end
 
-return Handle
+return PendingSend

@@ -9,8 +9,8 @@
 -- once, by name or address. Otherwise an error is reported and the default order (by age) applies.
 
 local C = require "neap.base.cdef"
-local ffi = require "ffi"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local view_of = require "neap.runtime.view"
 
 local policy = {}
@@ -54,10 +54,11 @@ function policy.ranks(members, addresses, answer)
 end
 
 --- Runs a policy on a proposed view.
+---@param payload ffi.cdata* of the order_view event
 ---@param handler function the policy
 ---@param report function called with a message if the policy raises or its result is invalid
 ---@return integer[] ranks empty for the default order
-function policy.answer(payload, handler, report)
+function policy.run(payload, handler, report)
   local change = view_of(payload.view)
   local members, addresses = {}, {} -- Copies, because the handler may modify `change`.
   for index = 1, #change.members do

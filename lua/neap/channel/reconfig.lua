@@ -11,24 +11,22 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
-local Record = require "neap.runtime.recorder"
 local suggest = require "neap.base.suggest"
 
-local changes = {}
+local reconfig = {}
 
 local OPTIONS = { all = "any", timeout = "any", wait = "any" }
 
-local MODE = "applies per stream as receivers switch"
+local MODE_SWITCH_EFFECT = "applies per stream as receivers switch"
 
-local value, why = ffi.new "struct neap_value", ffi.new "char[512]"
-
-local function inside_of(channel) return channel[PRIVATE] end
+local value, error_text = ffi.new "struct neap_value", ffi.new "char[512]"
 
 local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
@@ -39,8 +37,8 @@ local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
-    C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), why, 512)
-    return nil, ffi.string(why)
+    C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), error_text, 512)
+    return nil, ffi.string(error_text)
   end
   name = ffi.string(attr.name)
   if attr.kind ~= C.NEAP_PARAM then
@@ -67,13 +65,13 @@ local function raise_all(problems)
 end
 
 -- Converts { layer = { parameter = value } } to a list of plans, in alphabetical order.
-local function plans_of(channel, shape)
-  if type(shape) ~= "table" then
+local function plans_of(channel, values)
+  if type(values) ~= "table" then
     errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }")
   end
   local plans, problems = {}, {}
-  for _, layer in ipairs(keys.sorted(shape)) do
-    local settings = shape[layer]
+  for _, layer in ipairs(keys.sorted(values)) do
+    local settings = values[layer]
     if not channel.stack[attribute.LAYER](layer) then
       problems[#problems + 1] = ("the stack has no layer called '%s'%s"):format(tostring(layer),
         layer == "all" and ": options come second, set({ ... }, { all = true })"
@@ -83,8 +81,8 @@ local function plans_of(channel, shape)
         :format(layer, layer)
     else
       for _, name in ipairs(keys.sorted(settings)) do
-        local row, problem = plan(channel, layer, name, settings[name])
-        table.insert(row and plans or problems, row or problem)
+        local item, problem = plan(channel, layer, name, settings[name])
+        table.insert(item and plans or problems, item or problem)
       end
     end
   end
@@ -95,29 +93,29 @@ end
 -- ---- Submitting ---------------------------------------------------------------------------------
 
 -- Records a change with the values as the application gave them.
-local function watch(inside, plans, options)
-  local rows = {}
-  for index, row in ipairs(plans) do
-    rows[index] = { row.layer, row.name, Record.plain(row.given), own = row.own }
+local function record_change(private, plans, options)
+  local items = {}
+  for index, item in ipairs(plans) do
+    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.own }
   end
-  inside.world:input { "change", inside.label, rows, all = options.all, undo = options.undo,
-    timeout = options.timeout and Record.plain(options.timeout) }
+  private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
+    timeout = options.timeout and Recorder.plain(options.timeout) }
 end
 
 -- Passes the plans to C. Returns a result code (the request id, if group-wide) and an error text.
-local function hand_over(channel, plans, options)
-  local inside = inside_of(channel)
-  if inside.world.tracks_input then watch(inside, plans, options) end
+local function submit(channel, plans, options)
+  local private = channel[PRIVATE]
+  if private.world.tracks_input then record_change(private, plans, options) end
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
-  for index, row in ipairs(plans) do
+  for index, item in ipairs(plans) do
     local change = list[index - 1]
-    change.layer, change.attr, change.is_local = row.pointer, row.attr, row.own or false
-    change.value.type, change.value.number, change.value.real = row.type, row.number, row.real
-    if row.text then change.value.text = row.text end
+    change.layer, change.attr, change.is_local = item.pointer, item.attr, item.own or false
+    change.value.type, change.value.number, change.value.real = item.type, item.number, item.real
+    if item.text then change.value.text = item.text end
   end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.timeout = options.timeout and quantity.ns(options.timeout) or 0
-  return core.set(inside.world.handle, inside.id, set, options.all or false)
+  return core.set(private.world.handle, private.id, set, options.all or false)
 end
 
 -- ---- Journal ------------------------------------------------------------------------------------
@@ -133,30 +131,30 @@ end
 ---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
 
-local function effect(row)
-  return row.name == "retransmission" and MODE or attribute.TAKES_EFFECT[row.live]
+local function effect(item)
+  return item.name == "retransmission" and MODE_SWITCH_EFFECT or attribute.TAKES_EFFECT[item.live]
 end
 
-local function shown(given)
+local function format_value(given)
   return quantity.is(given) and quantity.short(given) or tostring(given)
 end
 
 local MS = 1e6 -- ns
 
 -- Formats the time of an entry, rounded to milliseconds.
-local function when(entry)
+local function format_time(entry)
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
 
 function Entry.__tostring(entry)
-  local rows = {}
-  for index, row in ipairs(entry) do
-    rows[index] = ("%s.%s %s -> %s (%s)"):format(row.layer, row.name, shown(row.from),
-      shown(row.to), row.effect)
+  local items = {}
+  for index, item in ipairs(entry) do
+    items[index] = ("%s.%s %s -> %s (%s)"):format(item.layer, item.name, format_value(item.from),
+      format_value(item.to), item.effect)
   end
-  return ("%s %s%s%s: %s%s"):format(when(entry), entry.by,
+  return ("%s %s%s%s: %s%s"):format(format_time(entry), entry.by,
     entry.all and (" for all (epoch %d)"):format(entry.epoch) or "", entry.undo and ", undo" or "",
-    #rows > 0 and table.concat(rows, ", ") or "no change at this member",
+    #items > 0 and table.concat(items, ", ") or "no change at this member",
     entry.undone and " [undone]" or "")
 end
 
@@ -166,83 +164,85 @@ function Journal.__tostring(journal)
   return #lines > 0 and table.concat(lines, "\n") or "nothing was set"
 end
 
-local function entry_of(row)
+local function entry_of(item)
   return setmetatable({
-    set = tonumber(row.set), time = tonumber(row.time), by = ffi.string(row.by),
-    all = row.epoch ~= 0, epoch = row.epoch ~= 0 and tonumber(row.epoch) or nil,
-    undo = row.undo, undone = row.undone, mine = row.mine,
+    set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
+    all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
+    undo = item.undo, undone = item.undone, mine = item.mine,
   }, Entry)
 end
 
 --- Reads the journal. C stores one record per parameter; this groups them by change.
 ---@param channel neap.Channel
 ---@return neap.JournalEntry[] entries oldest first
-function changes.journal(channel)
-  local pointer = inside_of(channel).pointer
+function reconfig.journal(channel)
+  local pointer = channel[PRIVATE].pointer
   local entries, back = {}, 0
-  local row = pointer and C.neap_bind_journal(pointer, back) or nil
-  while row ~= nil do
+  local item = pointer and C.neap_bind_journal(pointer, back) or nil
+  while item ~= nil do
     local last = entries[1]
-    if not last or last.set ~= tonumber(row.set) then
-      last = entry_of(row)
+    if not last or last.set ~= tonumber(item.set) then
+      last = entry_of(item)
       table.insert(entries, 1, last)
     end
-    local layer, name = ffi.string(row.layer), ffi.string(row.attr)
-    local line = { layer = layer, name = name, from_text = ffi.string(row.from),
-      to_text = ffi.string(row.to), live = ffi.string(C.neap_bind_live_text(row.live)),
-      was_local = row.was_local }
+    local layer, name = ffi.string(item.layer), ffi.string(item.attr)
+    local line = { layer = layer, name = name, from_text = ffi.string(item.from),
+      to_text = ffi.string(item.to), live = ffi.string(C.neap_bind_live_text(item.live)),
+      was_local = item.was_local }
     line.from = attribute.from_text(channel, layer, name, line.from_text)
     line.to = attribute.from_text(channel, layer, name, line.to_text)
     line.effect = effect(line)
     table.insert(last, 1, line)
     back = back + 1
-    row = C.neap_bind_journal(pointer, back)
+    item = C.neap_bind_journal(pointer, back)
   end
   return setmetatable(entries, Journal)
 end
 
 -- Returns the newest journal entry that satisfies a predicate, or nil.
-local function last_entry(channel, fits)
-  local journal = changes.journal(channel)
+local function last_entry(channel, predicate)
+  local journal = reconfig.journal(channel)
   for index = #journal, 1, -1 do
-    if fits(journal[index]) then return journal[index] end
+    if predicate(journal[index]) then return journal[index] end
   end
 end
 
 -- Marks the change with the given number as reverted.
 local function undone(channel, set)
-  local inside = inside_of(channel)
-  if inside.world.tracks_input then inside.world:input { "undone", inside.label, tonumber(set) } end
-  C.neap_bind_journal_undone(inside.pointer, set)
+  local private = channel[PRIVATE]
+  if private.world.tracks_input then
+    private.world:input { "undone", private.label, tonumber(set) }
+  end
+  C.neap_bind_journal_undone(private.pointer, set)
 end
 
 -- ---- Mode switches ------------------------------------------------------------------------------
 
 -- Returns the name of a changed layer whose mode switch is still in progress, or nil if there is
 -- none. Returns nil, "closed" if the stack no longer exists.
-local function pending(channel, plans)
-  local pointer = inside_of(channel).pointer
-  for _, row in ipairs(plans) do
-    if row.name == "retransmission" then
+local function switching_layer(channel, plans)
+  local pointer = channel[PRIVATE].pointer
+  for _, item in ipairs(plans) do
+    if item.name == "retransmission" then
       if not pointer or pointer.stack == nil then return nil, "closed" end
-      local layer = attribute.layer(channel, row.layer)
+      local layer = attribute.layer(channel, item.layer)
       local gauge = C.neap_bind_attr_find(layer.class, "mode_pending")
-      if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return row.layer end
+      if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return item.layer end
     end
   end
 end
 
 -- Yields until all receivers have switched mode. Message callbacks do not wait.
-local function settle(channel, plans)
-  local inside = inside_of(channel)
-  if not inside.world:can_wait() or inside.receiving:current() then return true end
-  local layer, gone = pending(channel, plans)
+local function await_mode_switch(channel, plans)
+  local private = channel[PRIVATE]
+  if not private.world:can_wait() or private.dispatcher:current() then return true end
+  local layer, gone = switching_layer(channel, plans)
   while layer do
-    local waiter = inside.world:waiter()
-    table.insert(inside.settlers, { layer = layer, waiter = waiter })
-    local ok, code, detail = inside.world:wait(waiter)
+    local waiter = private.world:waiter()
+    table.insert(private.mode_waiters, { layer = layer, waiter = waiter })
+    local ok, code, detail = private.world:wait(waiter)
     if not ok then return nil, code, detail end
-    layer, gone = pending(channel, plans)
+    layer, gone = switching_layer(channel, plans)
   end
   if gone then return nil, gone end
   return true
@@ -250,24 +250,24 @@ end
 
 --- Wakes the coroutines that wait for a mode switch.
 ---@param channel neap.Channel
----@param text string|nil names the layer whose switch ended; "" for any, nil if the stack is gone
+---@param text string|nil the parameter, as "layer.name"; "" for any, nil if the stack is gone
 ---@param code? integer 0 or a negative error code
 ---@param unconfirmed? table[] the members that did not confirm the switch
-function changes.settled(channel, text, code, rows_missing)
-  local inside = inside_of(channel)
-  local settlers = inside.settlers
-  inside.settlers = {}
-  for _, settler in ipairs(settlers) do
+function reconfig.on_mode_switched(channel, text, code, unconfirmed)
+  local private = channel[PRIVATE]
+  local waiting = private.mode_waiters
+  private.mode_waiters = {}
+  for _, entry in ipairs(waiting) do
     if text == nil then
-      settler.waiter.wake(nil, "closed")
-    elseif text ~= "" and text ~= settler.layer then
-      table.insert(inside.settlers, settler)
+      entry.waiter.wake(nil, "closed")
+    elseif text ~= "" and text:match "^[^.]*" ~= entry.layer then
+      table.insert(private.mode_waiters, entry)
     elseif code < 0 then
       local missing = {}
-      for index, row in ipairs(rows_missing) do missing[index] = row.name end
-      settler.waiter.wake(nil, code_text(code), { missing = missing })
+      for index, item in ipairs(unconfirmed) do missing[index] = item.name end
+      entry.waiter.wake(nil, code_text(code), { missing = missing })
     else
-      settler.waiter.wake(true)
+      entry.waiter.wake(true)
     end
   end
 end
@@ -275,24 +275,25 @@ end
 -- ---- Group-wide changes -------------------------------------------------------------------------
 
 -- The handle of a group-wide change that is in progress.
-local Asked = {}
-Asked.__index = Asked
+local Request = {}
+Request.__index = Request
 
 --- Yields until the change ends.
 ---@return any ... the results of stack:set
-function Asked:wait()
+function Request:wait()
   self.world:check_can_wait "wait"
   self.world:wait(self.waiter)
   if self.ok then return true, self.entry end
   return nil, self.code, self.detail
 end
 
-function Asked.__tostring(asked)
-  if not asked.ended then return "group-wide change in progress" end
-  return asked.ok and tostring(asked.entry) or ("%s: %s"):format(asked.code, tostring(asked.detail))
+function Request.__tostring(request)
+  if not request.ended then return "group-wide change in progress" end
+  return request.ok and tostring(request.entry)
+    or ("%s: %s"):format(request.code, tostring(request.detail))
 end
 
-local function named(text)
+local function missing_members(text)
   local names = {}
   for name in text:gmatch "[^\n]+" do names[#names + 1] = name end
   return setmetatable({ missing = names }, { __tostring = function()
@@ -300,73 +301,75 @@ local function named(text)
   end })
 end
 
-local function finish(channel, asked, code, epoch, text)
-  asked.ended, asked.ok = true, code >= 0
-  if asked.ok then
-    asked.entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
-      or setmetatable({ time = inside_of(channel).world:now(), by = channel.name, all = true,
+local function finish(channel, request, code, epoch, text)
+  request.ended, request.ok = true, code >= 0
+  if request.ok then
+    request.entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
+      or setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = true,
         epoch = epoch }, Entry)
-    if asked.undoes then undone(channel, asked.undoes) end
+    if request.undoes then undone(channel, request.undoes) end
   else
-    asked.code = code_text(code)
-    asked.detail = text ~= "" and text or nil
-    if asked.code == "timeout" then
-      asked.detail = named(text)
-      asked.detail.made = epoch > 0
+    request.code = code_text(code)
+    request.detail = text ~= "" and text or nil
+    if request.code == "timeout" then
+      request.detail = missing_members(text)
+      request.detail.made = epoch > 0
     end
   end
-  asked.waiter.wake()
+  request.waiter.wake()
 end
 
 --- Completes a group-wide change with the result that the settings layer reported.
-function changes.agreed(channel, payload)
-  local asked = inside_of(channel).asked
-  local one = asked[payload.request_id]
-  asked[payload.request_id] = nil
+---@param channel neap.Channel
+---@param payload ffi.cdata* of the settings_done event
+function reconfig.on_group_result(channel, payload)
+  local requests = channel[PRIVATE].pending_changes
+  local request = requests[payload.request_id]
+  requests[payload.request_id] = nil
   local m = payload.detail
   local text = m ~= nil and m.len > 0 and ffi.string(m.body, m.len) or ""
-  if one then finish(channel, one, payload.code, tonumber(payload.epoch), text) end
+  if request then finish(channel, request, payload.code, tonumber(payload.epoch), text) end
 end
 
 --- Fails all pending changes, because the stack has closed or restarted.
 ---@param channel neap.Channel
 ---@param code string
-function changes.reset(channel, code)
-  local inside = inside_of(channel)
-  changes.settled(channel, nil)
-  for _, ticket in ipairs(keys.sorted(inside.asked)) do
-    local asked = inside.asked[ticket]
-    inside.asked[ticket] = nil
-    asked.ended, asked.code = true, code
-    asked.waiter.wake()
+function reconfig.reset(channel, code)
+  local private = channel[PRIVATE]
+  reconfig.on_mode_switched(channel, nil)
+  for _, request_id in ipairs(keys.sorted(private.pending_changes)) do
+    local request = private.pending_changes[request_id]
+    private.pending_changes[request_id] = nil
+    request.ended, request.code = true, code
+    request.waiter.wake()
   end
 end
 
-local function agree(channel, plans, options)
-  local inside = inside_of(channel)
-  local ticket, problem = hand_over(channel, plans, options)
-  if ticket < 0 then return nil, code_text(ticket), problem ~= "" and problem or nil end
-  local asked = setmetatable({ world = inside.world, waiter = inside.world:waiter(),
-    undoes = options.undoes }, Asked)
-  inside.asked[ticket] = asked
-  if options.wait == false or not inside.world:can_wait() then return true, asked end
-  local ok, code, detail = asked:wait()
+local function apply_to_group(channel, plans, options)
+  local private = channel[PRIVATE]
+  local request_id, problem = submit(channel, plans, options)
+  if request_id < 0 then return nil, code_text(request_id), problem ~= "" and problem or nil end
+  local request = setmetatable({ world = private.world, waiter = private.world:waiter(),
+    undoes = options.undoes }, Request)
+  private.pending_changes[request_id] = request
+  if options.wait == false or not private.world:can_wait() then return true, request end
+  local ok, code, detail = request:wait()
   if not ok then return nil, code, detail end
-  ok, code, detail = settle(channel, plans)
+  ok, code, detail = await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
-  return true, asked.entry
+  return true, request.entry
 end
 
 -- ---- Set and undo -------------------------------------------------------------------------------
 
-local function make(channel, plans, options)
-  if options.all then return agree(channel, plans, options) end
-  local code, problem = hand_over(channel, plans, options)
+local function apply(channel, plans, options)
+  if options.all then return apply_to_group(channel, plans, options) end
+  local code, problem = submit(channel, plans, options)
   if code < 0 then return nil, code_text(code), problem end
   local entry = last_entry(channel, function() return true end)
   if options.undoes then undone(channel, options.undoes) end
   local ok, detail
-  ok, code, detail = settle(channel, plans)
+  ok, code, detail = await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
   return true, entry
 end
@@ -377,56 +380,56 @@ end
 ---@param layer string
 ---@param name string
 ---@param given any
-function changes.assign(channel, layer, name, given)
-  local row, problem = plan(channel, layer, name, given)
-  if not row then errors.raise("%s", problem) end
+function reconfig.assign(channel, layer, name, given)
+  local item, problem = plan(channel, layer, name, given)
+  if not item then errors.raise("%s", problem) end
   local code
-  code, problem = hand_over(channel, { row }, {})
+  code, problem = submit(channel, { item }, {})
   if code < 0 then errors.raise("%s", problem ~= "" and problem or code_text(code)) end
-  local told = inside_of(channel).world.on_assign
-  if told then told(last_entry(channel, function() return true end)) end
+  local on_assign = channel[PRIVATE].world.on_assign
+  if on_assign then on_assign(last_entry(channel, function() return true end)) end
 end
 
 --- Repeats a recorded change.
 ---@param channel neap.Channel
 ---@param entry table a "change" entry of a recording
-function changes.again(channel, entry)
+function reconfig.replay(channel, entry)
   local plans = {}
-  for index, row in ipairs(entry[3]) do
-    plans[index] = plan(channel, row[1], row[2], row[3])
-    plans[index].own = row.own
+  for index, item in ipairs(entry[3]) do
+    plans[index] = plan(channel, item[1], item[2], item[3])
+    plans[index].own = item.own
   end
-  hand_over(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
+  submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
 end
 
 --- Implements stack:set, which documents the parameters and results.
-function changes.set(channel, shape, options)
+function reconfig.set(channel, values, options)
   options = Options.check("set", options, OPTIONS)
   for _, key in ipairs { "timeout", "wait" } do
     if options[key] ~= nil and not options.all then
       errors.raise("set: option '%s' requires all = true", key)
     end
   end
-  local plans = plans_of(channel, shape)
+  local plans = plans_of(channel, values)
   if #plans == 0 then return true end
-  return make(channel, plans, options)
+  return apply(channel, plans, options)
 end
 
 -- Returns an explanation if a parameter no longer has the value that a journal item gave it.
-local function changed_since(channel, row)
-  local _, now = attribute.read_text(channel, row.layer, row.name)
-  if now == row.to_text then return end
+local function changed_since(channel, item)
+  local _, now = attribute.read_text(channel, item.layer, item.name)
+  if now == item.to_text then return end
   local newest = last_entry(channel, function(entry)
     for _, line in ipairs(entry) do
-      if line.layer == row.layer and line.name == row.name then return true end
+      if line.layer == item.layer and line.name == item.name then return true end
     end
   end)
-  return ("%s.%s has since been set to %s by %s"):format(row.layer, row.name, now,
+  return ("%s.%s has since been set to %s by %s"):format(item.layer, item.name, now,
     newest and newest.by or "an unknown member")
 end
 
 --- Implements stack:undo, which documents the results.
-function changes.undo(channel)
+function reconfig.undo(channel)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
@@ -434,14 +437,14 @@ function changes.undo(channel)
     return nil, "refused", ("%s has no change to undo"):format(channel.name)
   end
   local plans, problems = {}, {}
-  for _, row in ipairs(entry) do
-    local problem = changed_since(channel, row)
-    local back = not problem and plan(channel, row.layer, row.name, row.from_text)
-    if back then back.own = row.was_local end
+  for _, item in ipairs(entry) do
+    local problem = changed_since(channel, item)
+    local back = not problem and plan(channel, item.layer, item.name, item.from_text)
+    if back then back.own = item.was_local end
     table.insert(back and plans or problems, back or problem)
   end
   if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
-  return make(channel, plans, { all = entry.all, undo = true, undoes = entry.set })
+  return apply(channel, plans, { all = entry.all, undo = true, undoes = entry.set })
 end
 
-return changes
+return reconfig

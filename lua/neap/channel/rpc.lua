@@ -18,16 +18,16 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
-local suggest = require "neap.base.suggest"
 local serialize = require "neap.base.serialize"
+local suggest = require "neap.base.suggest"
 
-local Calls = {}
-Calls.__index = Calls
+local Rpc = {}
+Rpc.__index = Rpc
 
 local PREFIX = "\0neap call "
 local HEADER_SIZE = #PREFIX + 1
@@ -47,14 +47,14 @@ local SCAN_INTERVAL = 100e6 -- Minimum nanoseconds between full scans of a block
 --- Creates the RPC endpoint of a channel.
 ---@param channel neap.Channel
 ---@return table rpc
-function Calls.new(channel)
+function Rpc.new(channel)
   return setmetatable({
-    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
+    channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     served = {}, names = {}, serving = 0, scanned = {},
     pending = {}, count = 0, last = 0, -- outgoing calls by id, their count, and the last id used
     replied = {}, -- by caller address: ring buffer of the ids most recently replied to
     malformed = 0, -- requests and replies that could not be decoded
-  }, Calls)
+  }, Rpc)
 end
 
 -- ---- Client -------------------------------------------------------------------------------------
@@ -99,13 +99,13 @@ local function targets(self, to, loopback)
     results[#results + 1], by_address[address] = result, result
   end
   if to ~= nil then
-    local peer, code, detail = self.inside.sending:peer(to)
+    local peer, code, detail = self.private.sender:peer(to)
     if not peer then return nil, code, detail end
     add(message.name(peer), message.address(peer))
     return results, by_address
   end
-  local view = self.inside.view
-  if self.inside.closed then return nil, "closed" elseif not view then return nil, "not joined" end
+  local view = self.private.view
+  if self.private.closed then return nil, "closed" elseif not view then return nil, "not joined" end
   for index, name in ipairs(view.members) do
     if loopback ~= false or view.addresses[index] ~= self.channel.address then
       add(name, view.addresses[index])
@@ -140,7 +140,7 @@ local function outcome(to, results)
 end
 
 --- Implements neap.call, which documents the parameters and results.
-function Calls:call(to, name, args, options)
+function Rpc:call(to, name, args, options)
   options = options or {}
   check(name, options)
   local limit = quantity.ns(options.timeout or TIMEOUT)
@@ -170,7 +170,7 @@ end
 -- ---- Server -------------------------------------------------------------------------------------
 
 --- Implements neap.serve, which documents the parameters.
-function Calls:serve(name, f)
+function Rpc:serve(name, f)
   check(name, {})
   if f ~= nil and type(f) ~= "function" then
     errors.raise("serve: expected a function or nil, got %s", type(f))
@@ -181,7 +181,7 @@ end
 
 -- Remembers a reply for Rpc:on_reset. A caller never waits for more than PENDING_MAX replies.
 local function remember_reply(self, to, id)
-  if not self.inside.by_address[to] then return end
+  if not self.private.by_address[to] then return end
   local ring = self.replied[to] or { at = 0 }
   self.replied[to] = ring
   ring.at = ring.at % PENDING_MAX + 1
@@ -207,12 +207,12 @@ end
 
 --- Services that every channel offers unless the application replaces or removes them, by name.
 --- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
-Calls.default_services = {}
+Rpc.default_services = {}
 
 -- Runs a service and replies. An error, or a result that cannot be sent, becomes an error reply.
 local function serve(self, to, from, id, name, args)
   local f = self.served[name]
-  local default = Calls.default_services[name]
+  local default = Rpc.default_services[name]
   if f == nil and default then f = function() return default(self.channel, args) end end
   if not f then
     local served = {}
@@ -259,7 +259,7 @@ end
 --- Tests whether a message is an RPC request or reply.
 ---@param m ffi.cdata* struct neap_msg
 ---@return boolean
-function Calls.is(m)
+function Rpc.is(m)
   return m.len >= HEADER_SIZE and m.body[0] == 0 and ffi.string(m.body, #PREFIX) == PREFIX
 end
 
@@ -281,16 +281,16 @@ end
 
 --- Handles a request or reply that was delivered in order.
 ---@param m ffi.cdata* struct neap_msg, borrowed
-function Calls:take(m)
+function Rpc:take(m)
   read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
 end
 
 -- Removes all RPC messages of one type from a sender's inbox and handles them.
 local function pick_all(self, slot, kind)
-  while not self.inside.closed do
-    local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
+  while not self.private.closed do
+    local m = C.neap_bind_pick(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
     if m == nil then return end
-    if self.world.tracks_input then self.world:input { "pick", self.inside.label, slot, kind } end
+    if self.world.tracks_input then self.world:input { "pick", self.private.label, slot, kind } end
     local text, from, name = ffi.string(m.body, m.len), message.address(m.from),
       message.name(m.from)
     C.neap_bind_msg_free(m)
@@ -301,7 +301,7 @@ end
 -- Decides whether to scan an inbox for inspection requests. The inbox may be long, so it is scanned
 -- only if its newest message is such a request, or once per SCAN_INTERVAL.
 local function should_scan(self, slot)
-  local last = C.neap_bind_last(self.inside.pointer, slot, PREFIX .. "@", HEADER_SIZE)
+  local last = C.neap_bind_last(self.private.pointer, slot, PREFIX .. "@", HEADER_SIZE)
   if last ~= 1 then return last == 2 end
   local now = self.world:now()
   if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end
@@ -311,16 +311,16 @@ end
 
 --- Handles the replies and inspection requests that wait behind a sender's undelivered messages.
 ---@param slot integer the sender's peer slot
-function Calls:pick(slot)
+function Rpc:pick(slot)
   if self.count > 0 then pick_all(self, slot, "!") end
-  if not self.inside.closed and should_scan(self, slot) then pick_all(self, slot, "@") end
+  if not self.private.closed and should_scan(self, slot) then pick_all(self, slot, "@") end
 end
 
 --- Replays one removal by Rpc:pick. The message is discarded, since a replay has no application.
 ---@param slot integer the sender's peer slot
 ---@param kind string type character
-function Calls:replay_pick(slot, kind)
-  local m = C.neap_bind_pick(self.inside.pointer, slot, PREFIX .. kind, HEADER_SIZE)
+function Rpc:replay_pick(slot, kind)
+  local m = C.neap_bind_pick(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
   if m ~= nil then C.neap_bind_msg_free(m) end
 end
 
@@ -330,7 +330,7 @@ end
 --- Fails the calls to that member, and sends it an error for each request recently replied to. The
 --- member ignores the error if the original reply did arrive.
 ---@param address string
-function Calls:on_reset(address)
+function Rpc:on_reset(address)
   for _, id in ipairs(keys.sorted(self.pending)) do
     local call = self.pending[id]
     if call and call.sent_to == address then
@@ -348,14 +348,14 @@ function Calls:on_reset(address)
 end
 
 --- Fails the calls to members that are no longer in the view.
-function Calls:view_changed()
+function Rpc:view_changed()
   for _, address in ipairs(keys.sorted(self.replied)) do
-    if not self.inside.by_address[address] then self.replied[address] = nil end
+    if not self.private.by_address[address] then self.replied[address] = nil end
   end
   for _, id in ipairs(keys.sorted(self.pending)) do
     local call = self.pending[id]
     for _, address in ipairs(keys.sorted(call.by_address)) do
-      if not self.inside.by_address[address] then
+      if not self.private.by_address[address] then
         resolve(self, call, call.by_address[address], { code = "left" })
       end
     end
@@ -365,10 +365,10 @@ end
 --- Fails all pending calls, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
-function Calls:reset(code, detail)
+function Rpc:reset(code, detail)
   for _, id in ipairs(keys.sorted(self.pending)) do
     fail_call(self, self.pending[id], code, detail)
   end
 end
 
-return Calls
+return Rpc

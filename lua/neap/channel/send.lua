@@ -11,18 +11,18 @@
 -- Invariant: while a queue is not empty, no new send on that stream bypasses it.
 
 local C = require "neap.base.cdef"
-local Handle = require "neap.channel.pending_send"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local PendingSend = require "neap.channel.pending_send"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
-local Sending = {}
-Sending.__index = Sending
+local Sender = {}
+Sender.__index = Sender
 
 local QUEUE_MAX = 64 -- Maximum number of messages that callbacks may queue per stream.
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
@@ -51,12 +51,12 @@ local NONE = {}
 --- Creates the sender of a channel.
 ---@param channel neap.Channel
 ---@return table sender
-function Sending.new(channel)
+function Sender.new(channel)
   return setmetatable({
-    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world,
+    channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
     used = {}, is_used = {}, -- unicast streams used since the last flush, as list and set
-  }, Sending)
+  }, Sender)
 end
 
 -- ---- Arguments ----------------------------------------------------------------------------------
@@ -72,18 +72,18 @@ end
 ---@return ffi.cdata*|nil peer valid until the next view
 ---@return string? code "closed", "not joined" or "not a member"
 ---@return string? detail
-function Sending:peer(to)
+function Sender:peer(to)
   if type(to) == "table" and to.stack then to = to.address end -- a channel
   if type(to) ~= "string" then
     errors.raise("expected a member name or address, got %s", type(to))
   end
-  local peer = self.inside.by_address[to]
+  local peer = self.private.by_address[to]
   if peer then return peer end
-  local found = self.inside.peers[to]
+  local found = self.private.peers[to]
   if not found then
-    if self.inside.closed then return nil, "closed" end
-    if not self.inside.view then return nil, "not joined" end
-    return nil, "not a member", ("'%s' is not in view %s"):format(to, self.inside.view.id)
+    if self.private.closed then return nil, "closed" end
+    if not self.private.view then return nil, "not joined" end
+    return nil, "not a member", ("'%s' is not in view %s"):format(to, self.private.view.id)
   end
   if #found == 1 then return found[1] end
   local addresses = {}
@@ -104,7 +104,7 @@ local function ack_on_of(value, rsvp)
 end
 
 -- Validates the arguments of a send. Returns an entry that can be queued, or nil, code, detail.
-function Sending:entry(body, options)
+function Sender:entry(body, options)
   local entry = { body = text_of(body), flags = 0, stream = "all" }
   if options == NONE then return entry end
   Options.check("send", options, SEND_OPTIONS)
@@ -117,7 +117,7 @@ function Sending:entry(body, options)
   if options.reliable == false then entry.flags = entry.flags + C.NEAP_NO_RELIABILITY end
   entry.no_loopback = options.loopback == false
   if options.rsvp then
-    local rsvp = not self.inside.closed and self.channel.rsvp or nil
+    local rsvp = not self.private.closed and self.channel.rsvp or nil
     local timeout = options.timeout or rsvp and rsvp.timeout
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, rsvp)
     entry.timeout = timeout and quantity.ns(timeout)
@@ -130,10 +130,10 @@ end
 -- ---- Synchronous sends --------------------------------------------------------------------------
 
 -- Lists the names of the members that must acknowledge a send.
-function Sending:targets(entry)
+function Sender:targets(entry)
   if entry.to then return { message.name(entry.to) } end
   local targets = {}
-  local view = self.inside.view
+  local view = self.private.view
   for index, name in ipairs(view and view.members or NONE) do
     if not (entry.no_loopback and view.addresses[index] == self.channel.address) then
       targets[#targets + 1] = name
@@ -142,16 +142,16 @@ function Sending:targets(entry)
   return targets
 end
 
-local function acks_on_delivery(sending, entry)
+local function acks_on_delivery(sender, entry)
   if entry.ack_on ~= DEFAULT_ACK_ON then return entry.ack_on == ACK_ON.delivery end
-  local rsvp = sending.channel.rsvp
+  local rsvp = sender.channel.rsvp
   return rsvp and rsvp.ack_on == "delivery"
 end
 
 -- Returns an explanation if waiting for a send in the current message callback could deadlock.
 -- `sent_in` is the id of the callback that made the send; nil means the current one.
-function Sending:hopeless(entry, sent_in, limit)
-  local worker = self.inside.receiving:current()
+function Sender:deadlock_reason(entry, sent_in, limit)
+  local worker = self.private.dispatcher:current()
   if not worker or not acks_on_delivery(self, entry) then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
   if worker.from_self and to_self and (not sent_in or sent_in == worker.call) then
@@ -164,12 +164,12 @@ function Sending:hopeless(entry, sent_in, limit)
 end
 
 -- Creates the handle for a synchronous send that the stack has accepted.
-function Sending:handle(entry)
-  local handle = Handle.new(self.world, self:targets(entry))
+function Sender:handle(entry)
+  local handle = PendingSend.new(self.world, self:targets(entry))
   handle.channel, handle.began = self.channel, self.world:now()
-  local worker = self.inside.receiving:current()
+  local worker = self.private.dispatcher:current()
   local sent_in = worker and worker.call or 0
-  function handle.hopeless(limit) return self:hopeless(entry, sent_in, limit) end
+  function handle.deadlock_reason(limit) return self:deadlock_reason(entry, sent_in, limit) end
   if entry.flush then handle.refusal_reason = "flush_sent is not supported by non-Neap members" end
   return handle
 end
@@ -179,7 +179,7 @@ end
 -- Records every attempt, including those that the stack refuses.
 local function record_send(self, entry, timeout)
   self.world:input {
-    "send", self.inside.label, body = entry.body, to = entry.to and message.address(entry.to),
+    "send", self.private.label, body = entry.body, to = entry.to and message.address(entry.to),
     flags = entry.flags ~= 0 and entry.flags or nil, no_loopback = entry.no_loopback or nil,
     rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush,
     timeout = timeout ~= DEFAULT_TIMEOUT and tonumber(timeout) or nil,
@@ -189,14 +189,14 @@ end
 --- Offers a message to the stack, bypassing the queues. Never yields.
 ---@param entry table
 ---@return integer result 0, the request id of a synchronous send, or a negative error code
-function Sending:try(entry)
+function Sender:try(entry)
   local send = self.scratch
-  if self.inside.closed or self.inside.broken then return C.NEAP_CLOSED end
+  if self.private.closed or self.private.layer_error then return C.NEAP_CLOSED end
   local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
   if self.world.tracks_input then record_send(self, entry, timeout) end
   if entry.flush then
-    return C.neap_bind_flush_sent(self.inside.pointer, entry.to, timeout)
+    return C.neap_bind_flush_sent(self.private.pointer, entry.to, timeout)
   end
   local body = entry.body
   send.to, send.flags = entry.to, entry.flags
@@ -206,7 +206,7 @@ function Sending:try(entry)
     send.ack_on = entry.ack_on
     send.timeout = timeout
   end
-  local code = C.neap_bind_send(self.inside.pointer, send)
+  local code = C.neap_bind_send(self.private.pointer, send)
   if code >= 0 and self.world.collector then self.world.collector:sent(self.channel, send.len) end
   if entry.to and code >= 0 and not self.is_used[entry.stream] and not entry.to.self then
     self.is_used[entry.stream] = true
@@ -216,15 +216,15 @@ function Sending:try(entry)
 end
 
 -- Converts the result of Sender:try to true, a handle, or nil, code, detail.
-function Sending:outcome(entry, code)
+function Sender:outcome(entry, code)
   if code < 0 then
     local name = ffi.string(C.neap_bind_code_text(code))
     local detail
     if name == "too big" then
       detail = ("%d bytes; this stack carries at most %s"):format(#entry.body,
-        tostring(quantity.exact(self.inside.pointer.stack.max_body)))
+        tostring(quantity.exact(self.private.pointer.stack.max_body)))
     elseif name == "closed" then
-      detail = self.inside.broken
+      detail = self.private.layer_error
     elseif name == "refused" and entry.rsvp then
       detail = entry.flags >= C.NEAP_NO_RELIABILITY and "rsvp needs a reliable message" or
         "the stack has no layer that provides rsvp"
@@ -233,12 +233,12 @@ function Sending:outcome(entry, code)
   end
   if not entry.rsvp then return true end
   local handle = self:handle(entry)
-  self.inside.tickets[code] = handle
+  self.private.pending_sends[code] = handle
   return handle
 end
 
 -- Returns the queue of a stream, creating it on first use.
-function Sending:queue(stream)
+function Sender:queue(stream)
   local queue = self.queues[stream]
   if not queue then
     queue = { stream = stream, first = 1, last = 0, from_callbacks = 0 }
@@ -254,18 +254,18 @@ local function enqueue(queue, entry)
 end
 
 local function has_handler(self)
-  local handlers = self.inside.handlers
+  local handlers = self.private.handlers
   return handlers.message or handlers.batch
 end
 
 --- Warns once if messages are waiting for a handler. They eventually block all senders, which
 --- otherwise looks like a hang.
 ---@param symptom string the start of the warning
-function Sending:warn_no_handler(symptom)
-  local inside = self.inside
-  local handlers = inside.handlers
-  if has_handler(self) or inside.warned_no_handler or inside.pointer.rx_bytes == 0 then return end
-  inside.warned_no_handler = true
+function Sender:warn_no_handler(symptom)
+  local private = self.private
+  local handlers = private.handlers
+  if has_handler(self) or private.warned_no_handler or private.pointer.rx_bytes == 0 then return end
+  private.warned_no_handler = true
   local text = ("%s, and messages at %s are waiting for a handler: set one with "
     .. "%s:on(\"message\", f)"):format(symptom, self.channel.name, self.channel.name)
   if handlers.warning then
@@ -276,7 +276,7 @@ function Sending:warn_no_handler(symptom)
 end
 
 -- Returns the timeout of a synchronous send in nanoseconds, or nil if there is none.
-function Sending:limit(entry)
+function Sender:limit(entry)
   local rsvp = self.channel.rsvp
   local limit = entry.timeout or rsvp and rsvp.timeout.ns
   return limit ~= 0 and limit or nil
@@ -291,11 +291,11 @@ local function would_block(queue, entry)
 end
 
 -- Handles a send that cannot proceed now: fails it, queues it, or queues it and yields.
-function Sending:blocked(entry, may_block)
+function Sender:blocked(entry, may_block)
   local queue = self:queue(entry.stream)
   self:warn_no_handler "sends are blocked"
   if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
-  if self.inside.receiving:current() and not entry.rsvp then
+  if self.private.dispatcher:current() and not entry.rsvp then
     if queue.from_callbacks >= QUEUE_MAX then return would_block(queue, entry) end
     queue.from_callbacks = queue.from_callbacks + 1
     entry.from_callback = true
@@ -307,7 +307,7 @@ function Sending:blocked(entry, may_block)
   if limit then entry.deadline = self.world:now() + limit end
   enqueue(queue, entry)
   -- The inbox may still be empty, so check for a missing handler again later.
-  if not has_handler(self) and not self.inside.warned_no_handler then
+  if not has_handler(self) and not self.private.warned_no_handler then
     self.world:spawn(function()
       self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
       if not entry.waiter.done then self:warn_no_handler "sends are blocked" end
@@ -323,7 +323,7 @@ end
 local function has_entries(queue) return queue and queue.first <= queue.last end
 
 -- Sends an entry after those already queued. Returns true, a handle, or nil, code, detail.
-function Sending:push(entry, may_block)
+function Sender:push(entry, may_block)
   local code = C.NEAP_WOULD_BLOCK
   if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
   if code == 0 then return true end
@@ -332,10 +332,10 @@ function Sending:push(entry, may_block)
 end
 
 --- Implements channel:send, which documents the parameters and results.
-function Sending:send(body, options)
+function Sender:send(body, options)
   options = options or NONE
   -- For example while rejoining.
-  if not self.inside.closed and self.inside.pointer.stack == nil then
+  if not self.private.closed and self.private.pointer.stack == nil then
     return nil, self.channel:is_open() and "not joined" or "closed"
   end
   local entry, code, detail = self:entry(body, options)
@@ -343,7 +343,7 @@ function Sending:send(body, options)
   if not entry.rsvp then return self:push(entry, options.block ~= false) end
   local waits = options.wait ~= false
   if waits then self.world:check_can_wait "a synchronous send" end
-  local reason = waits and self:hopeless(entry)
+  local reason = waits and self:deadlock_reason(entry)
   if reason then return nil, "refused", reason end
   local handle
   handle, code, detail = self:push(entry, options.block ~= false)
@@ -354,16 +354,16 @@ end
 -- ---- Backpressure -------------------------------------------------------------------------------
 
 -- Emits "writable" if a send on this stream failed with "would block" and the queue is now empty.
-function Sending:notify_writable(queue)
-  local handler, name = self.inside.handlers.writable, queue.name
+function Sender:notify_writable(queue)
+  local handler, name = self.private.handlers.writable, queue.name
   if not queue.writable_wanted or has_entries(queue) then return end
   queue.writable_wanted, queue.needs_rsvp_slot = false, false
   if not handler then return end
-  self.world:start(function() self.inside.receiving:call(handler, name) end)
+  self.world:start(function() self.private.dispatcher:call(handler, name) end)
 end
 
 -- Sends queued entries until the queue is empty or the stack would block.
-function Sending:send_queued(queue)
+function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
   while has_entries(queue) do
     local entry = queue[queue.first]
@@ -379,7 +379,7 @@ end
 
 --- Resumes sending when the stack reports free capacity.
 ---@param peer ffi.cdata* the destination, or NULL for multicasts
-function Sending:on_room(peer)
+function Sender:on_writable(peer)
   local named = self.queues[peer ~= nil and message.address(peer) or "all"]
   if named then
     self:send_queued(named)
@@ -399,17 +399,17 @@ end
 local function prune(self, list, set)
   local rest = {}
   for _, stream in ipairs(list) do
-    local reachable = stream == "all" or self.inside.by_address[stream]
+    local reachable = stream == "all" or self.private.by_address[stream]
     if reachable then table.insert(rest, stream) else set[stream] = nil end
   end
   return rest
 end
 
 --- Fails the queued sends to departed members with "not a member", and retries the others.
-function Sending:view_changed()
+function Sender:view_changed()
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
-    if stream ~= "all" and not self.inside.by_address[stream] then
+    if stream ~= "all" and not self.private.by_address[stream] then
       self:fail_queued(queue, "not a member")
       self:notify_writable(queue)
     else
@@ -421,7 +421,7 @@ function Sending:view_changed()
 end
 
 -- Empties a queue and returns the error to the coroutines that wait in it.
-function Sending:fail_queued(queue, code, detail)
+function Sender:fail_queued(queue, code, detail)
   while has_entries(queue) do
     local entry = queue[queue.first]
     queue[queue.first] = nil
@@ -434,15 +434,15 @@ end
 --- Fails all queued and pending sends, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
-function Sending:reset(code, detail)
+function Sender:reset(code, detail)
   self.used, self.is_used = {}, {}
   for _, stream in ipairs(self.streams) do
     self:fail_queued(self.queues[stream], code, detail)
     self.queues[stream].writable_wanted = false
   end
-  for _, ticket in ipairs(keys.sorted(self.inside.tickets)) do
-    local handle = self.inside.tickets[ticket]
-    self.inside.tickets[ticket] = nil
+  for _, request_id in ipairs(keys.sorted(self.private.pending_sends)) do
+    local handle = self.private.pending_sends[request_id]
+    self.private.pending_sends[request_id] = nil
     handle:finish(nil, code, { missing = handle.missing })
   end
 end
@@ -473,7 +473,7 @@ local function flush_all(self, timeout)
   for index = 0, #streams do
     local left = limit and limit > 0 and math.max(limit - (self.world:now() - began), 1)
     -- Index 0 is the multicast stream. Streams of departed members are skipped.
-    if index == 0 or self.inside.by_address[streams[index]] then
+    if index == 0 or self.private.by_address[streams[index]] then
       local handle, code, detail = flush_one(self, streams[index],
         left and quantity.time(left) or timeout)
       if handle then table.insert(handles, handle) else table.insert(results, { code, detail }) end
@@ -501,7 +501,7 @@ local function flush_all(self, timeout)
 end
 
 --- Implements channel:flush_sent, which documents the parameters and results.
-function Sending:flush(options)
+function Sender:flush(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:check_can_wait "flush_sent"
   if options.to == nil then return flush_all(self, options.timeout) end
@@ -510,4 +510,4 @@ function Sending:flush(options)
   return handle:wait()
 end
 
-return Sending
+return Sender

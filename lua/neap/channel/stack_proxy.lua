@@ -9,17 +9,17 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local Recorder = require "neap.runtime.recorder"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
-local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
-local Record = require "neap.runtime.recorder"
+local reconfig = require "neap.channel.reconfig"
 local result = require "neap.runtime.result"
 local suggest = require "neap.base.suggest"
 
@@ -65,12 +65,12 @@ local function operation_names(class)
 end
 
 -- Records a call of an operation. Read-only operations are recorded too.
-local function record_operation(inside, layer, name, ...)
-  local recorder, arguments = inside.world.recorder, { ... }
-  inside.world:check_not_in_turn()
+local function record_operation(private, layer, name, ...)
+  local recorder, arguments = private.world.recorder, { ... }
+  private.world:check_not_in_turn()
   if not recorder then return end
-  for index = 1, #arguments do arguments[index] = Record.plain(arguments[index]) end
-  recorder:add { "op", inside.label, layer, name, arguments }
+  for index = 1, #arguments do arguments[index] = Recorder.plain(arguments[index]) end
+  recorder:add { "op", private.label, layer, name, arguments }
 end
 
 -- ---- Layer proxies ------------------------------------------------------------------------------
@@ -94,11 +94,11 @@ function LayerProxy.__index(self, name)
   if op and instance then
     return function(layer_self, ...)
       check_self(layer_self, name)
-      local inside = layer_self[CHANNEL][PRIVATE]
-      record_operation(inside, layer_self[LAYER_NAME], name, ...)
+      local private = layer_self[CHANNEL][PRIVATE]
+      record_operation(private, layer_self[LAYER_NAME], name, ...)
       if instance.class.definition.prepare_op then
         -- C calls prepare_op and runs a turn, in which the other layers answer its queries.
-        core.op(inside.world.handle, inside.id, layer_self[LAYER_NAME], name, "")
+        core.op(private.world.handle, private.id, layer_self[LAYER_NAME], name, "")
       end
       return lua_layer.operate(instance, name, ...)
     end
@@ -115,7 +115,7 @@ function LayerProxy.__index(self, name)
 end
 
 function LayerProxy.__newindex(self, name, given)
-  changes.assign(self[CHANNEL], self[LAYER_NAME], name, given)
+  reconfig.assign(self[CHANNEL], self[LAYER_NAME], name, given)
 end
 
 local WIDTH = 80 -- Line width of a printed layer.
@@ -156,11 +156,11 @@ end
 ---@return string? code
 ---@return string? detail
 function Stack.operate(channel, layer, name, argument)
-  local inside = channel[PRIVATE]
+  local private = channel[PRIVATE]
   live_layer(channel, layer) -- Raises if the channel has closed since the operation was looked up.
   if type(argument) == "table" then argument = format.arguments(argument) end
-  record_operation(inside, layer, name, argument)
-  return result.decode(core.op(inside.world.handle, inside.id, layer, name,
+  record_operation(private, layer, name, argument)
+  return result.decode(core.op(private.world.handle, private.id, layer, name,
     argument ~= nil and tostring(argument) or ""))
 end
 
@@ -201,7 +201,7 @@ function methods:set(values, options)
   if not (self and self[CHANNEL]) then
     errors.raise("set must be called with a colon: stack:set {...}")
   end
-  return changes.set(self[CHANNEL], values, options)
+  return reconfig.set(self[CHANNEL], values, options)
 end
 
 --- Reverts this member's most recent change that has not been reverted yet.
@@ -212,12 +212,12 @@ end
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
 ---  nothing to undo or one of the parameters has been changed again since.
 ---@return any detail
-function methods:undo() return changes.undo(self[CHANNEL]) end
+function methods:undo() return reconfig.undo(self[CHANNEL]) end
 
 --- Returns the last 256 parameter changes, including group-wide changes made by other members.
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
-function methods:journal() return changes.journal(self[CHANNEL]) end
+function methods:journal() return reconfig.journal(self[CHANNEL]) end
 
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied
@@ -281,7 +281,6 @@ end
 ---@param channel neap.Channel
 ---@return table stack
 function Stack.new(channel)
-  channel[PRIVATE].settlers, channel[PRIVATE].asked = {}, {}
   local layers = {}
   for _, layer in ipairs(channel[PRIVATE].description.layers) do
     layers[layer.name] = setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = layer.name },

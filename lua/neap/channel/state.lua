@@ -16,10 +16,10 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local State = {}
@@ -44,7 +44,8 @@ local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 ---@return table state
 function State.new(channel)
   return setmetatable({
-    channel = channel, inside = channel[PRIVATE], world = channel[PRIVATE].world, last_request_id = 0,
+    channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
+      last_request_id = 0,
     queue = {}, busy = false, -- unprocessed requester events; whether a coroutine processes them
     args = ffi.new "struct neap_state_args",
   }, State)
@@ -64,19 +65,19 @@ end
 ---@param provider? ffi.cdata* struct neap_peer
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, data, total_bytes, provider)
-  if self.inside.closed then return C.NEAP_E_REFUSED end
+  if self.private.closed then return C.NEAP_E_REFUSED end
   if self.world.tracks_input then
     -- The recording format stores total_bytes under the key `time`.
-    self.world:input { "state", self.inside.label, name, request_id, bytes = data,
+    self.world:input { "state", self.private.label, name, request_id, bytes = data,
       time = total_bytes and tonumber(total_bytes), to = provider and message.address(provider) }
   end
   local args = self.args
   args.request_id, args.provider, args.total_bytes = request_id, provider, total_bytes or 0
   args.data, args.len = data, data and #data or 0
-  return C.neap_bind_state(self.inside.pointer, events.describe(name).kind, args)
+  return C.neap_bind_state(self.private.pointer, events.describe(name).kind, args)
 end
 
--- == Provider
+-- ---- Provider -----------------------------------------------------------------------------------
 
 -- Yields until there is credit for a chunk, then sends it. Fails if the transfer was cancelled.
 local function write_chunk(self, session, chunk)
@@ -120,23 +121,27 @@ local function new_writer(self, session)
 end
 
 local function digest(self, kind, request_id)
-  if self.world.tracks_input then self.world:input { "digest", self.inside.label, kind, request_id } end
-  return core.state_digest(self.world.handle, self.inside.id, events.describe(kind).kind, request_id)
+  if self.world.tracks_input then
+    self.world:input { "digest", self.private.label, kind, request_id }
+  end
+  return core.state_digest(self.world.handle, self.private.id, events.describe(kind).kind,
+    request_id)
 end
 
 local function serve(self, session, handler)
   if digest(self, "state_read_begin", session.request_id) < 0 then return end
   local ok, result = xpcall(handler, errors.traceback, new_writer(self, session))
-  if self.inside.closed or session.stopped then return end
+  if self.private.closed or session.stopped then return end
   if not ok then
-    self.inside.receiving:report(result)
+    self.private.dispatcher:report(result)
     self:send_event("state_refuse", session.request_id, "the state_request handler raised an error")
     return
   end
   if result ~= nil and type(result) ~= "string" then
-    self.inside.receiving:report(
+    self.private.dispatcher:report(
       ("the state_request handler must return a string or nil, got %s"):format(type(result)))
-    self:send_event("state_refuse", session.request_id, "the state_request handler did not return a string")
+    self:send_event("state_refuse", session.request_id,
+      "the state_request handler did not return a string")
     return
   end
   digest(self, "state_read_end", session.request_id)
@@ -148,7 +153,7 @@ local function serve(self, session, handler)
 end
 
 local function on_request(self, payload)
-  local handler = self.inside.handlers.state_request
+  local handler = self.private.handlers.state_request
   if not handler then
     self:send_event("state_refuse", payload.request_id, "no state_request handler is registered")
     return
@@ -164,7 +169,7 @@ local function on_credit(self, payload)
   local session = self.session
   if not session or session.request_id ~= payload.request_id then return end
   session.credit_limit = tonumber(payload.max_bytes)
-  session.window = session.window or session.credit_limit -- The first credit equals the window size.
+  session.window = session.window or session.credit_limit -- The first credit is one window.
   session.consumed = session.credit_limit - session.window
   if session.waiter then session.waiter.wake(true) end
 end
@@ -176,18 +181,18 @@ local function on_stop(self, payload)
   if session.waiter then session.waiter.wake(true) end
 end
 
--- == Requester
+-- ---- Requester ----------------------------------------------------------------------------------
 
 -- Calls an optional application function. Reports its error and returns false if it raises.
 local function try(self, f, ...)
   if not f then return true end
   local ok, text = xpcall(f, errors.traceback, ...)
-  if not ok then self.inside.receiving:report(text) end
+  if not ok then self.private.dispatcher:report(text) end
   return ok
 end
 
 local function call(self, name, ...)
-  local handler = self.inside.handlers.state
+  local handler = self.private.handlers.state
   return try(self, type(handler) == "table" and handler[name], ...)
 end
 
@@ -201,7 +206,7 @@ local steps = {}
 
 function steps.state_begin(self, fetch, item)
   fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
-  local drained = self.inside.receiving:drained()
+  local drained = self.private.dispatcher:drain()
   -- The transfer may have been cancelled or restarted in the meantime.
   if fetch.cancelled or item.attempt ~= fetch.attempt then return end
   if not drained then
@@ -214,17 +219,19 @@ end
 
 function steps.state_chunk(self, fetch, item)
   fetch.bytes = fetch.bytes + #item.body
-  if type(self.inside.handlers.state) == "function" then
+  if type(self.private.handlers.state) == "function" then
     fetch.chunks[#fetch.chunks + 1] = item.body
   elseif not call(self, "chunk", item.body, fetch.bytes, item.total) then
     return fail_fetch(fetch)
   end
   if not try(self, fetch.progress, fetch.bytes, item.total) then fetch.progress = nil end
-  if item.attempt == fetch.attempt then self:send_event("state_consumed", fetch.request_id, nil, fetch.bytes) end
+  if item.attempt == fetch.attempt then
+    self:send_event("state_consumed", fetch.request_id, nil, fetch.bytes)
+  end
 end
 
 local function commit(self, fetch)
-  local handler = self.inside.handlers.state
+  local handler = self.private.handlers.state
   if type(handler) == "function" then return try(self, handler, table.concat(fetch.chunks)) end
   return call(self, "commit")
 end
@@ -252,7 +259,7 @@ end
 local function process_queue(self)
   while #self.queue > 0 do
     local item = table.remove(self.queue, 1)
-    local obsolete = self.inside.closed or item.fetch.cancelled and item.kind ~= "state_aborted"
+    local obsolete = self.private.closed or item.fetch.cancelled and item.kind ~= "state_aborted"
     if not obsolete then steps[item.kind](self, item.fetch, item) end
   end
   self.busy = false
@@ -292,7 +299,8 @@ local function on_requester_event(self, payload, kind)
   enqueue(self, fetch, item)
 end
 
-local provider_events = { state_request = on_request, state_credit = on_credit, state_stop = on_stop }
+local provider_events = { state_request = on_request, state_credit = on_credit,
+  state_stop = on_stop }
 
 --- Handles one of State.EVENTS.
 ---@param kind string event name
@@ -310,26 +318,26 @@ end
 function State:on_drain(barrier_id)
   if self.world.player then return end
   self.world:start(function()
-    local ok = self.inside.receiving:drained()
-    if self.inside.closed then return end
+    local ok = self.private.dispatcher:drain()
+    if self.private.closed then return end
     local code = ok and 0 or C.NEAP_E_TIMEOUT
     if self.world.tracks_input then
-      self.world:input { "drained", self.inside.label, tonumber(barrier_id), code }
+      self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
     end
-    C.neap_bind_drained(self.inside.pointer, barrier_id, code)
+    C.neap_bind_drained(self.private.pointer, barrier_id, code)
   end)
 end
 
 -- Returns an error code and detail if a transfer cannot start now.
 local function refusal(self)
-  if self.inside.closed then return "closed" end
+  if self.private.closed then return "closed" end
   if not self.channel.state_transfer then
     return "refused", "the stack has no state_transfer layer"
   end
-  if not self.inside.handlers.state then
+  if not self.private.handlers.state then
     return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
-  if self.inside.receiving:current() then
+  if self.private.dispatcher:current() then
     return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
   end
   if self.fetch then return "refused", "a state transfer is already in progress" end
@@ -344,12 +352,12 @@ function State:get(options)
   self.world:check_can_wait "get_state"
   local peer
   if options.from ~= nil then
-    peer, code, detail = self.inside.sending:peer(options.from)
+    peer, code, detail = self.private.sender:peer(options.from)
     if not peer then return nil, code, detail end
     if peer.self then return true, { from = self.channel.name, bytes = 0 } end
   end
-  if not self.inside.view then return nil, "not joined" end
-  if not peer and #self.inside.view.members == 1 then return true, { bytes = 0 } end
+  if not self.private.view then return nil, "not joined" end
+  if not peer and #self.private.view.members == 1 then return true, { bytes = 0 } end
   self.last_request_id = self.last_request_id + 1
   local fetch = { request_id = self.last_request_id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
@@ -377,8 +385,8 @@ end
 
 --- Implements stack:applied, which documents the results.
 function State:applied()
-  if self.inside.closed then return nil, "closed" end
-  local triples = core.applied(self.world.handle, self.inside.id)
+  if self.private.closed then return nil, "closed" end
+  local triples = core.applied(self.world.handle, self.private.id)
   if not triples then return nil, "refused", "the stack has no layer that provides digests" end
   local positions = {}
   for at = 1, #triples, 3 do

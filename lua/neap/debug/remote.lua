@@ -120,7 +120,7 @@ local function asker(channel, name, limit)
   local deadline = world:now() + quantity.ns(limit)
   return function(path)
     local left = quantity.time(math.max(tonumber(deadline) - world:now(), 1))
-    local value, code, detail = inside_of(channel).calls:call(name, look.NAME, path,
+    local value, code, detail = inside_of(channel).rpc:call(name, look.NAME, path,
       { timeout = left })
     if not code then return value end
     if code == "no answer" or code == "timeout" then

@@ -208,7 +208,7 @@ function Witness:ends(channel)
     end
   end
   self:read_journal(channel)
-  if not row.killed then self:mark("end", channel.name, own_of(channel).broken or "") end
+  if not row.killed then self:mark("end", channel.name, own_of(channel).layer_error or "") end
   row.channel, row.killed = nil, nil
 end
 

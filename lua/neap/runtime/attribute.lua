@@ -3,8 +3,8 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
-local ffi = require "ffi"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
 
 local attribute = {}
@@ -24,13 +24,13 @@ local reading, error_text = ffi.new "struct neap_reading", ffi.new "char[512]"
 ---@param name string
 ---@return ffi.cdata* layer struct neap_layer, valid until the stack closes
 function attribute.layer(channel, name)
-  local inside = channel[PRIVATE]
-  if not inside.pointer or inside.pointer.stack == nil then
-    local rejoining = inside.pointer and channel:is_open()
+  local private = channel[PRIVATE]
+  if not private.pointer or private.pointer.stack == nil then
+    local rejoining = private.pointer and channel:is_open()
     errors.raise(rejoining and "%s has no stack while it is trying to rejoin" or "%s is closed",
       channel.name)
   end
-  local layer = C.neap_bind_layer_of(inside.pointer, name)
+  local layer = C.neap_bind_layer_of(private.pointer, name)
   if layer == nil then errors.raise("%s has no layer '%s'", channel.name, name) end
   return layer
 end
@@ -113,8 +113,8 @@ local parsed = ffi.new "struct neap_value"
 ---@param text string
 ---@return any value `text` itself if the layer no longer exists or the text cannot be parsed
 function attribute.from_text(channel, layer_name, name, text)
-  local inside = channel[PRIVATE]
-  local layer = inside.pointer and C.neap_bind_layer_of(inside.pointer, layer_name) or nil
+  local private = channel[PRIVATE]
+  local layer = private.pointer and C.neap_bind_layer_of(private.pointer, layer_name) or nil
   local attr = layer ~= nil and C.neap_bind_attr_find(layer.class, name) or nil
   if attr == nil or attribute.parse(attr, text, parsed) then return text end
   C.neap_bind_attr_value(attr, parsed, reading)

@@ -9,9 +9,9 @@
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 

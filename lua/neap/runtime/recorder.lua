@@ -19,15 +19,15 @@
 -- before every engine step, so it is complete even if an assertion aborts the process.
 
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
-local Record = {}
-Record.__index = Record
+local Recorder = {}
+Recorder.__index = Recorder
 
-Record.VERSION = 1
+Recorder.VERSION = 1
 
 local recorders = setmetatable({}, { __mode = "k" }) -- the set of active recorders
 
@@ -69,7 +69,7 @@ local function literal(value)
   end
   return #parts > 0 and "{ " .. table.concat(parts, ", ") .. " }" or "{}"
 end
-Record.text = literal
+Recorder.text = literal
 
 --- Makes a deep copy of an argument, with channels replaced by their names and quantities by text.
 ---@param value any
@@ -82,7 +82,7 @@ local function plain(value)
   for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key]) end
   return copy
 end
-Record.plain = plain
+Recorder.plain = plain
 
 -- ---- Stacks and layers --------------------------------------------------------------------------
 
@@ -104,7 +104,7 @@ local function source_of(class)
   if file then file:close() end
   return path, text and is_layer_file(text) and text or nil
 end
-Record.source_of = source_of
+Recorder.source_of = source_of
 
 -- Embeds the source of Lua layers, so that a replay does not need their files.
 local function add_layers(self, description)
@@ -121,7 +121,7 @@ end
 
 --- Records the new code of a reloaded layer in every recording that uses the layer.
 ---@param class table
-function Record.reloaded(class)
+function Recorder.reloaded(class)
   local _, text = source_of(class)
   for recorder in pairs(recorders) do -- any order: recorders are independent
     if recorder.layers[class.name] then
@@ -154,10 +154,10 @@ end
 --- Attaches a recorder to a world in which nothing has happened yet.
 ---@param world table
 ---@return table recorder
-function Record.new(world)
+function Recorder.new(world)
   local self = setmetatable({ world = world, entries = {}, written = 0, layers = {}, stacks = {},
-    stack_count = 0, names = {}, delivery = nil }, Record)
-  self.entries[1] = { "neap run", Record.VERSION, seed = world.seed,
+    stack_count = 0, names = {}, delivery = nil }, Recorder)
+  self.entries[1] = { "neap run", Recorder.VERSION, seed = world.seed,
     checking = world.pointer.checking, direct = world.pointer.direct or nil }
   world.recorder, world.tracks_input = self, true
   recorders[self] = true
@@ -184,7 +184,7 @@ end
 --- Appends an entry and adds the current position to it.
 ---@param entry table owned by the recorder afterwards
 ---@return table entry as stored
-function Record:add(entry)
+function Recorder:add(entry)
   local world, delivery = self.world, self.delivery
   if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
   if world.between_steps then return add_between(self, entry) end
@@ -202,7 +202,7 @@ end
 
 --- Appends a copy of an entry that is being replayed, with its position in the current run.
 ---@param entry table
-function Record:add_replayed(entry)
+function Recorder:add_replayed(entry)
   local copy = {}
   for _, key in ipairs(keys.sorted(entry)) do copy[key] = entry[key] end
   copy.after, copy.at, copy.by, copy.call, copy.late = nil, nil, nil, nil, nil
@@ -214,14 +214,14 @@ end
 ---@param name string method name
 ---@param ... any arguments; copied, because the caller may modify them later
 ---@return table entry
-function Record.call(name, ...)
+function Recorder.call(name, ...)
   local entry = { name }
   for index = 1, select("#", ...) do entry[index + 1] = plain((select(index, ...))) end
   return entry
 end
 
 --- Records the start of a drive. The parameters are those of World:drive.
-function Record:drive(goal, settle)
+function Recorder:drive(goal, settle)
   self.delivery = nil
   if not self.world.is_sim then return end
   self.drive_entry = self:add { settle and "settle" or "run", to = goal < math.huge and goal
@@ -229,16 +229,16 @@ function Record:drive(goal, settle)
 end
 
 --- Records that the drive halted at the given position (see sim:position).
-function Record:halt(steps, items) self:add { "halt", steps = steps, items = items } end
+function Recorder:halt(steps, items) self:add { "halt", steps = steps, items = items } end
 
 --- Records that an otherwise idle simulation advanced in order to wake a sleeping coroutine.
 ---@param limit number the time it advanced to
-function Record:idle(limit) self:add { "idle", to = limit } end
+function Recorder:idle(limit) self:add { "idle", to = limit } end
 
 --- Records the error that ended a drive. Flushes the file, since the process may be about to exit.
 ---@param text string
 ---@param time? number when the error occurred (default: now)
-function Record:failed(text, time)
+function Recorder:failed(text, time)
   if self.entries[#self.entries][1] == "raised" then return end
   self:add { "raised", text, time = time or self.world:now() }
   self:flush()
@@ -246,7 +246,7 @@ end
 
 --- Records an error that terminates the program in all active recordings.
 ---@param text string
-function Record.ended_by(text)
+function Recorder.ended_by(text)
   for recorder in pairs(recorders) do recorder:failed(text) end -- any order: independent
 end
 
@@ -256,14 +256,14 @@ end
 ---@param label string the channel's label
 ---@param call integer number of the delivery at that channel
 ---@return table delivery
-function Record:begin_delivery(label, call)
+function Recorder:begin_delivery(label, call)
   self.delivery = { by = label, call = call }
   return self.delivery
 end
 
 --- Called when a resumed coroutine gives up control. Records whether it yielded inside a delivery.
 ---@param delivery? table the delivery that was current before the resume
-function Record:after_resume(delivery)
+function Recorder:after_resume(delivery)
   if self.delivery == delivery then return end
   self:add { "waits" }
   self.delivery = delivery
@@ -271,7 +271,7 @@ end
 
 --- Marks the return of the callback. Subsequent entries are `late`: the messages have been freed.
 ---@param delivery table
-function Record:callback_returned(delivery)
+function Recorder:callback_returned(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
   delivery.late = true
   self.delivery = delivery
@@ -279,7 +279,7 @@ end
 
 --- Marks the end of a delivery, including its error handling.
 ---@param delivery table
-function Record:end_delivery(delivery)
+function Recorder:end_delivery(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
   self.delivery = nil
 end
@@ -289,7 +289,7 @@ end
 local FILE_HEADER = "-- Neap recording, one Lua table per line. Replay it with: neap replay FILE\n"
 
 --- Appends new entries to the file, if there is one. A write error is printed and closes the file.
-function Record:flush()
+function Recorder:flush()
   if not self.file or #self.entries == self.written then return end
   local problem
   for index = self.written + 1, #self.entries do
@@ -310,7 +310,7 @@ end
 
 --- Serializes all entries so far, followed by the current hash and time.
 ---@return string text
-function Record:contents()
+function Recorder:contents()
   local lines = { FILE_HEADER }
   for index, entry in ipairs(self.entries) do lines[index + 1] = literal(entry) .. "\n" end
   lines[#lines + 1] = literal(end_entry(self)) .. "\n"
@@ -319,14 +319,14 @@ end
 
 --- Writes the recording so far to a file. Raises an error if that fails.
 ---@param path string
-function Record:save(path)
+function Recorder:save(path)
   local ok, problem = fs.write_file(path, self:contents())
   if not ok then errors.raise("cannot write the recording: %s", problem) end
 end
 
 --- Writes the recording to a file and keeps appending to it. Raises if the file cannot be opened.
 ---@param path string
-function Record:stream_to(path)
+function Recorder:stream_to(path)
   local file, problem = io.open(path, "wb")
   if not file then errors.raise("cannot write the recording: %s", problem) end
   file:write(FILE_HEADER)
@@ -335,7 +335,7 @@ function Record:stream_to(path)
 end
 
 --- Records the final hash and closes the file.
-function Record:finish()
+function Recorder:finish()
   recorders[self] = nil
   self:add(end_entry(self))
   self:flush()
@@ -344,4 +344,4 @@ function Record:finish()
   self.file = nil
 end
 
-return Record
+return Recorder

@@ -15,9 +15,9 @@
 local C = require "neap.base.cdef"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
-local errors = require "neap.base.errors"
 
 local World = {}
 World.__index = World

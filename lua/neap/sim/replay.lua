@@ -117,7 +117,7 @@ end
 
 function acts.serve(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.receiving:deliver_waiting()
+  inside.dispatcher:deliver_waiting()
 end
 
 function acts.policy(self, entry)
@@ -137,7 +137,7 @@ end
 
 function acts.send(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.sending:try {
+  inside.sender:try {
     body = entry.body, flags = entry.flags or 0, class = entry.to or "all",
     to = peer_of(self, inside, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
     ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush,
@@ -152,7 +152,7 @@ end
 function acts.close(self, entry) channel_of(self, entry):close() end
 
 function acts.change(self, entry)
-  require("neap.channel.reconfig").again(channel_of(self, entry), entry)
+  require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
 end
 
 function acts.undone(self, entry)
@@ -168,7 +168,7 @@ end
 
 function acts.state(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.state:tell(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
+  inside.state:send_event(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
     entry.bytes, entry.time, peer_of(self, inside, entry.to))
 end
 
@@ -185,7 +185,7 @@ end
 
 function acts.pick(self, entry)
   local _, inside = channel_of(self, entry)
-  inside.calls:replay_pick(entry[3], entry[4])
+  inside.rpc:replay_pick(entry[3], entry[4])
 end
 
 function acts.stop(self) self.world:stop() end
@@ -281,7 +281,7 @@ local function taking(self, inside, call, late, given)
 end
 
 function Player:called(inside, given)
-  taking(self, inside, inside.receiving.deliveries, false, given)
+  taking(self, inside, inside.dispatcher.deliveries, false, given)
 end
 
 function Player:late(inside, call) taking(self, inside, call, true) end

@@ -111,7 +111,7 @@ local function troubles(scene, channel)
   local function add(answer)
     if answer and answer.stuck then list[#list + 1] = answer end
   end
-  if Scene.inside(channel).broken or not channel:view() then add(join.explain(scene, channel)) end
+  if Scene.inside(channel).layer_error or not channel:view() then add(join.explain(scene, channel)) end
   for _, row in ipairs(scene:waiting(channel)) do add(send.explain(scene, channel, row)) end
   local blocks = send.blocks(scene, channel)
   for _, answer in ipairs(blocks) do add(answer) end

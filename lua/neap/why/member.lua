@@ -107,7 +107,7 @@ end
 
 -- Callbacks that have not returned: { sender, seqno, since, place }.
 function member.callbacks(channel)
-  local receiving, list = Scene.inside(channel).receiving, {}
+  local receiving, list = Scene.inside(channel).dispatcher, {}
   for slot = 0, receiving.top do
     local worker = receiving.workers[slot]
     local box = worker and worker.busy and worker.box
@@ -207,7 +207,7 @@ end
 
 -- A stack whose layer in Lua raised stands still.
 local function broken(list, channel)
-  local text = Scene.inside(channel).broken
+  local text = Scene.inside(channel).layer_error
   if not text then return false end
   local layer = text:match "^layer (%S+) stopped"
   add(list, layer and ("mend %s, close %s and join it again"):format(layer, channel.name),

@@ -46,7 +46,7 @@ end
 -- The ticket of a handle that is under way.
 local function row_of(scene, channel, handle)
   for _, row in ipairs(scene:waiting(channel)) do
-    if Scene.inside(channel).tickets[row.request_id] == handle then return row end
+    if Scene.inside(channel).pending_sends[row.request_id] == handle then return row end
   end
 end
 
@@ -163,7 +163,7 @@ end
 
 -- Sends that stand in line in Lua, to all or to one.
 local function standing(channel, class)
-  local queue = Scene.inside(channel).sending.queues[class]
+  local queue = Scene.inside(channel).sender.queues[class]
   return queue and math.max(queue.last - queue.first + 1, 0) or 0
 end
 
@@ -188,7 +188,7 @@ function send.blocks(scene, channel)
   for _, to in ipairs { false, unpack(view and view.members or {}) } do
     local answer = blocked(scene, channel, to or nil)
     if answer then
-      local index = to and Scene.inside(channel).sending:peer(to)
+      local index = to and Scene.inside(channel).sender:peer(to)
       local waiting = standing(channel, not to and "all" or require("neap.runtime.message").address(index))
       if waiting > 1 then answer:add("%d sends stand in line", waiting) end
       list[#list + 1] = answer

@@ -142,7 +142,7 @@ describe("callbacks", function()
   end)
 
   it("take either messages or batches", function()
-    fails("a message goes to one of the two", m.bob.on, m.bob, "batch", function() end)
+    fails("mutually exclusive; 'message' is already set", m.bob.on, m.bob, "batch", function() end)
   end)
 
   it("get what waited for them", function()
@@ -180,9 +180,9 @@ describe("callbacks", function()
   end)
 
   it("are known by name", function()
-    fails("the event 'mesage' is not known (did you mean 'message'?)", m.ann.on, m.ann, "mesage",
+    fails("unknown event 'mesage' (did you mean 'message'?)", m.ann.on, m.ann, "mesage",
       print)
-    fails("takes a function", m.ann.on, m.ann, "view", 5)
+    fails("handler must be a function", m.ann.on, m.ann, "view", 5)
   end)
 end)
 
@@ -254,7 +254,7 @@ describe("the end of a channel", function()
       for _, bad in ipairs { "x", 5, {} } do
         local function slip() m.ann[method](bad) end
         local line = debug.getinfo(slip, "S").linedefined
-        fails(("channel_spec.lua:%d: %s is called with a colon"):format(line, method), slip)
+        fails(("channel_spec.lua:%d: %s must be called with a colon"):format(line, method), slip)
       end
     end
     assert.is_true(m.ann:leave { wait = false })
@@ -266,7 +266,7 @@ end)
 describe("get_state", function()
   it("is refused by a stack that has no layer for it", function()
     local _, m = members.group { "ann", "bob" }
-    assert.same({ nil, "refused", "the stack has no layer that transfers state" },
+    assert.same({ nil, "refused", "the stack has no state_transfer layer" },
       { m.ann:get_state { from = "bob" } })
   end)
 end)
@@ -279,16 +279,16 @@ describe("join", function()
     fails("join: unknown option 'stak' (did you mean 'stack'?)", sim.join, sim, "g",
       { stak = "lan" })
     fails("join: option 'stack' is required", sim.join, sim, "g", {})
-    fails("a group has a name", sim.join, sim, "", { stack = "bare" })
+    fails("the group name must be a string", sim.join, sim, "", { stack = "bare" })
     fails("option 'name' must be a string", sim.join, sim, "g", { stack = "bare", name = 5 })
   end)
 
   it("opens nothing when a handler is wrong", function()
-    fails("the event 'mesage' is not known", sim.join, sim, "g",
+    fails("unknown event 'mesage'", sim.join, sim, "g",
       { stack = "bare", name = "ann", on = { mesage = print } })
-    fails("takes a function", sim.join, sim, "g",
+    fails("handler must be a function", sim.join, sim, "g",
       { stack = "bare", name = "ann", on = { view = 5 } })
-    fails("one of the two", sim.join, sim, "g",
+    fails("mutually exclusive", sim.join, sim, "g",
       { stack = "bare", name = "ann", on = { message = print, batch = print } })
     assert.same({ nil, "not a member", "nobody is called 'ann'" }, { sim:pause "ann" })
   end)

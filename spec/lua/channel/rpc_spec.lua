@@ -228,7 +228,7 @@ describe("neap.call", function()
       m.ann:send("\0neap call " .. text, { to = "bob" })
     end
     sim:run "1s"
-    assert.equal(8, m.bob[PRIVATE].calls.malformed)
+    assert.equal(8, m.bob[PRIVATE].rpc.malformed)
     assert.same({}, m.bob.got)
     assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
   end)

@@ -18,7 +18,7 @@ describe("get_state", function()
           g.sim:run "2ms"
         end
         g.sim:run "1s"
-        assert.same({ code = "refused", detail = "the handler for the state failed" }, result)
+        assert.same({ code = "refused", detail = "the state handler raised an error" }, result)
         assert.equal(1, #g.errors)
         assert.equal(part == "the function" and 0 or 1, aborts)
         assert.equal("1 2 3 4 5", g:got "bob")
@@ -78,6 +78,6 @@ describe("who gives a state", function()
     local g = state_group.new {}
     g.ann:on("state_request", function(out) out:size "much" end)
     state_group.assert_transferred(g, state_group.get(g, "bob"))
-    assert.matches("out:size takes a number", g.errors[1])
+    assert.matches("out:size: expected a non%-negative number", g.errors[1])
   end)
 end)
