@@ -250,17 +250,17 @@ end
 
 --- Wakes the coroutines that wait for a mode switch.
 ---@param channel neap.Channel
----@param text string|nil the parameter, as "layer.name"; "" for any, nil if the stack is gone
+---@param layer string|nil the layer whose switch ended; "" for any, nil if the stack is gone
 ---@param code? integer 0 or a negative error code
 ---@param unconfirmed? table[] the members that did not confirm the switch
-function reconfig.on_mode_switched(channel, text, code, unconfirmed)
+function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
   local private = channel[PRIVATE]
   local waiting = private.mode_waiters
   private.mode_waiters = {}
   for _, entry in ipairs(waiting) do
-    if text == nil then
+    if layer == nil then
       entry.waiter.wake(nil, "closed")
-    elseif text ~= "" and text:match "^[^.]*" ~= entry.layer then
+    elseif layer ~= "" and layer ~= entry.layer then
       table.insert(private.mode_waiters, entry)
     elseif code < 0 then
       local missing = {}

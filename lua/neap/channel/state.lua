@@ -65,7 +65,7 @@ end
 ---@param provider? ffi.cdata* struct neap_peer
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, data, total_bytes, provider)
-  if self.private.closed then return C.NEAP_E_REFUSED end
+  if self.private.closed then return C.NEAP_REFUSED end
   if self.world.tracks_input then
     -- The recording format stores total_bytes under the key `time`.
     self.world:input { "state", self.private.label, name, request_id, bytes = data,
@@ -320,7 +320,7 @@ function State:on_drain(barrier_id)
   self.world:start(function()
     local ok = self.private.dispatcher:drain()
     if self.private.closed then return end
-    local code = ok and 0 or C.NEAP_E_TIMEOUT
+    local code = ok and 0 or C.NEAP_TIMEOUT
     if self.world.tracks_input then
       self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
     end

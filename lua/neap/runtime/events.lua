@@ -8,24 +8,27 @@ local ffi = require "ffi"
 
 local events = {}
 
--- Field types by number and by name: { id, name, ctype }.
+-- Field types by number and by name: { id, name, cname, ctype }.
 events.types = {}
 for id = 0, C.NEAP_EVT_COUNT - 1 do
   local name = ffi.string(C.neap_bind_event_type_name(id))
-  local info = { id = id, name = name, ctype = ffi.typeof(ffi.string(C.neap_bind_event_ctype(id))) }
+  local cname = ffi.string(C.neap_bind_event_ctype(id))
+  local info = { id = id, name = name, cname = cname, ctype = ffi.typeof(cname) }
   events.types[id], events.types[name] = info, info
 end
 
--- Builds the FFI type "pointer to the payload struct" from the field offsets.
+-- Builds the FFI type "pointer to the payload struct" from the field offsets. The declaration has
+-- no "$" parameters, because busted caches ffi.typeof by its first argument alone.
 local function payload_type(fields)
-  local members, parameters, size = {}, {}, 0
+  local members, size = {}, 0
   for index, field in ipairs(fields) do
-    local ctype = events.types[field.type].ctype
-    members[index] = ("char _pad%d[%d]; $ $;"):format(index, field.offset - size)
-    parameters[2 * index - 1], parameters[2 * index] = ctype, field.name
-    size = field.offset + ffi.sizeof(ctype)
+    local info = events.types[field.type]
+    local element, dimension = info.cname:match "^([^[]*)(.*)$"
+    members[index] = ("char _pad%d[%d]; %s %s%s;"):format(index, field.offset - size, element,
+      field.name, dimension)
+    size = field.offset + ffi.sizeof(info.ctype)
   end
-  return ffi.typeof("struct { " .. table.concat(members, " ") .. " } *", unpack(parameters))
+  return ffi.typeof("struct { " .. table.concat(members, " ") .. " } *")
 end
 
 local function read_definition(kind, c)

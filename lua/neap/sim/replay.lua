@@ -138,7 +138,7 @@ end
 function acts.send(self, entry)
   local _, inside = channel_of(self, entry)
   inside.sender:try {
-    body = entry.body, flags = entry.flags or 0, class = entry.to or "all",
+    body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
     to = peer_of(self, inside, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
     ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush,
   }
