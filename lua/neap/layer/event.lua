@@ -62,13 +62,14 @@ end
 
 -- ---- From C to Lua ------------------------------------------------------------------------------
 
+local function identity(value) return value end
+
 -- By field type: function(value, instance) that converts a C value other than NULL.
 local readers = {
-  int = tonumber, u32 = tonumber, u64 = quantity.exact, duration = quantity.exact,
-  peer = message.name, view = view_of,
+  boolean = identity, int = identity, u32 = identity,
+  u64 = quantity.exact, duration = quantity.exact, peer = message.name, view = view_of,
 }
 
-function readers.boolean(value) return value end
 function readers.text(text) return text[0] ~= 0 and ffi.string(text) or nil end
 function readers.message(m) return message.box(m, event.IN_EVENT) end
 function readers.receipts(pointer, instance) return instance.runs[tostring(pointer)] end
