@@ -9,6 +9,8 @@
 
 package.path = "spec/?.lua;" .. package.path
 
+local json = require "neap.base.json"
+
 local bench = {}
 
 local ROW, GOAL = "instructions, a layer in Lua", 150
@@ -69,68 +71,64 @@ local function counted(form, rounds)
   return nil, text:match "neap: ([^\n]*)" or "valgrind is not installed"
 end
 
--- As neap-bench prints a row.  A figure: name, value, nil or what it may be at most.
-local function print_row(json, row, figures)
-  local parts = {}
-  for index, figure in ipairs(figures) do
+-- Prints a result in the format of neap-bench. Each figure is { name, value, optional maximum }.
+local function print_row(as_json, row, figures)
+  local record, text = { row = row }, ("%-34s"):format(row)
+  for _, figure in ipairs(figures) do
     local name, value, goal = unpack(figure)
-    if json then
-      parts[index] = (',"%s":%.6g'):format(name, value)
-        .. (goal and (',"%s_goal":%.6g'):format(name, goal) or "")
-    else
-      parts[index] = ("  %s %.4g"):format(name, value)
-        .. (goal and (" (at most %.4g%s)"):format(goal, value <= goal and "" or ": missed") or "")
-    end
+    record[name], record[name .. "_goal"] = value, goal
+    text = text .. ("  %s %.4g"):format(name, value)
+      .. (goal and (" (at most %.4g%s)"):format(goal, value <= goal and "" or ": missed") or "")
   end
-  local form = json and '{"row":"%s"%s}\n' or "%-34s%s\n"
-  io.write(form:format(row, table.concat(parts)))
+  io.write(as_json and json.encode(record) or text, "\n")
   io.flush()
 end
 
 -- A message passes two layers: one going down, one coming up.
-function bench.layers(json)
+function bench.layers(as_json)
   local figures = {}
   for index, row in ipairs(FORMS) do
     local short, why = counted(row[1], SHORT)
     local long = short and counted(row[1], LONG)
     if not long then
-      return io.write((json and '{"row":"%s","skipped":"%s"}\n' or "%-34s  skipped: %s\n")
-        :format(ROW, why or "it does not end"))
+      local reason = why or "the longer run failed"
+      return print(as_json and json.encode { row = ROW, skipped = reason }
+        or ("%-34s  skipped: %s"):format(ROW, reason))
     end
     figures[index] = { row[1], (long - short) / ((LONG - SHORT) * BATCH * 2), GOAL }
   end
-  print_row(json, ROW, figures)
+  print_row(as_json, ROW, figures)
 end
 
 -- ---- in virtual time ----------------------------------------------------------------------------
 
 -- 1 ms one way; times in ms.
-function bench.gates(json)
+function bench.gates(as_json)
   local gates = require "bench.latency"
   for _, first in ipairs { "nak", "ack" } do
     local pause = gates.toggle { first = first }
-    print_row(json, ("toggle from %s, longest pause"):format(first),
+    print_row(as_json, ("toggle from %s, longest pause"):format(first),
       { { "live", pause.live, 3 }, { "drain_and_switch", pause.drained } })
   end
   local late = {}
   for index, mode in ipairs { "nak", "ack" } do
     late[index] = { mode, gates.last_lost { mode = mode }, 7.4 }
   end
-  print_row(json, "last message lost, late", late)
+  print_row(as_json, "last message lost, late", late)
   for _, mode in ipairs { "nak", "ack" } do
     local said = gates.idle { mode = mode }
-    print_row(json, ("3 idle members, 10 min, %s"):format(mode),
+    print_row(as_json, ("3 idle members, 10 min, %s"):format(mode),
       { { "packets", said.packets, said.known }, { "repairs", said.repairs, 0 } })
   end
-  print_row(json, "synchronous, 5 members", { { "round_trips", gates.synchronous {}, 1 } })
+  print_row(as_json, "synchronous, 5 members", { { "round_trips", gates.synchronous {}, 1 } })
   for _, sync in ipairs { "timestamp", "handshake" } do
     local lost = gates.table_lost { sync = sync }
-    print_row(json, ("table lost, %s"):format(sync),
+    print_row(as_json, ("table lost, %s"):format(sync),
       { { "late", lost.late, 4.25 }, { "asked", lost.asked, 1 }, { "sent_again", lost.again, 1 } })
   end
   for _, latency in ipairs { "50us", "1ms", "5ms" } do
     local lost = gates.crowd { latency = latency }
-    print_row(json, ("64 members lost one, %s away"):format(latency),
+    print_row(as_json, ("64 members lost one, %s away"):format(latency),
       { { "requests", lost.requests, 2 }, { "answers", lost.answers, 2 } })
   end
 end

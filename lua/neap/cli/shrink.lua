@@ -96,7 +96,7 @@ function command.main(options)
   end
   local out = options.out or options.file:gsub("%.run$", "") .. "_small.lua"
   write(out, loose.text(small, title))
-  io.write(("%s\n%d of %d steps, in %d runs: neap run %s\n")
+  io.write(("%s\nreduced to %d of %d steps in %d runs; to reproduce: neap run %s\n")
     :format(failure, #small.steps, small.whole, small.tries, out))
   return 0
 end

@@ -35,10 +35,11 @@ end
 
 -- Returns the events that a C layer's source mentions, which are those it sends or handles.
 local function event_names(name, path)
+  local declarations = assert(fs.read_file "csrc/core/events.def"):lower()
   local directory, found = path:match("^(.*/" .. name .. ")/"), {}
   for _, file in ipairs(directory and fs.find(directory, "%.c$") or { path }) do
-    for event in fs.read_file(file):gmatch "NEAP_EVENT_([A-Z_]+)" do
-      found[code(event:lower())] = true
+    for event in fs.read_file(file):lower():gmatch "neap_event[_(]%s*([%l_]+)" do
+      if declarations:find("\n[%l_]+%(%s*" .. event .. ",") then found[code(event)] = true end
     end
   end
   return keys.sorted(found)

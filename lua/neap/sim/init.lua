@@ -3,6 +3,7 @@
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
+local Options = require "neap.base.options"
 local Record = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
@@ -88,8 +89,7 @@ end
 -- neap.sim { seed = 7, loss = 0.1 }
 function Sim.new(options)
   options = aliases.translate(aliases.options.sim, options)
-  options = options or {}
-  if type(options) ~= "table" then errors.raise("sim takes a table: { seed = 7 }") end
+  options = Options.check("sim", options, { ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or options.report and REPORT_LOG or 0
   if type(seed) ~= "number" or seed < 0 or seed ~= math.floor(seed) then
@@ -203,7 +203,7 @@ end
 
 local function rule(sim, act, what, options)
   if type(options) ~= "table" then
-    errors.raise("%s takes a table: { from = \"ann\", to = \"bob\" }", what)
+    errors.raise("%s: options must be a table, got %s", what, type(options))
   end
   options = Record.plain(options)
   local rows = {}

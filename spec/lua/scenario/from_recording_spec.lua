@@ -114,7 +114,8 @@ describe("a kept run in its loose form", function()
     local path, small = run_file(kept(watched, talk))
     local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(0, code, text)
-    local steps, whole = text:match "\n(%d+) of (%d+) steps, in %d+ runs: neap run "
+    local steps, whole = text:match(
+      "\nreduced to (%d+) of (%d+) steps in %d+ runs; to reproduce: neap run ")
     assert.is_true(tonumber(steps) <= 3 and tonumber(whole) > 15, text)
     assert.truthy(text:find("a checker: ", 1, true), text)
     assert.truthy(text:find('{ "send", "ann", "7" }', 1, true), text)

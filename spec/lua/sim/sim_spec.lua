@@ -224,7 +224,7 @@ describe("a sim's network", function()
 
   it("says what is wrong with a rule", function()
     fails("drop", sim.drop, sim, { frm = "ann" })
-    fails("drop takes a table", sim.drop, sim, "ann")
+    fails("drop: options must be a table, got string", sim.drop, sim, "ann")
   end)
 
   it("says when nobody has the name that a rule or a cut is about", function()

@@ -4,6 +4,7 @@
 -- by lua/neap/debug/remote.lua: the function runs here, with a member that is read like a channel.  Nothing
 -- is changed, and who does not answer in time is a row that says so.
 
+local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
@@ -70,10 +71,8 @@ end
 
 -- The time that others have.
 local function limit_of(options)
-  if options ~= nil and type(options) ~= "table" then
-    errors.raise("the options are a table: { timeout = \"2s\" }")
-  end
-  local timeout = options and options.timeout or TIMEOUT
+  local timeout = Options.check("remote inspection", options, { timeout = "any" }).timeout
+    or TIMEOUT
   quantity.ns(timeout) -- It raises what is none.
   return timeout
 end
