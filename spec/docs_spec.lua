@@ -66,7 +66,7 @@ describe("README.md #once", function()
     local typed = build.write("readme-session.txt", table.concat(lines, "\n") .. "\n")
     local text = build.run(("timeout 60 %s repl <%s"):format(build.neap, typed))
     for _, expected in ipairs { "a rule dropped nakack msg", "xmit_req",
-      "waits for bob: has not acknowledged ann#4", "nakack msg seqno=5", "held",
+      "waiting for bob to acknowledge ann#4", "nakack msg seqno=5", "held",
       "nakack %- Multicasts arrive", "did you mean 'interval'", "nakack.gap_delay %- " } do
       assert(text:find(expected), ("no %q in:\n%s"):format(expected, text))
     end

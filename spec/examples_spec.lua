@@ -160,9 +160,9 @@ describe("examples", function()
 
   it("16 asks itself what holds it up, and says so", function()
     local text = example "16-why.lua"
-    has(text, "4%.0 s  waits for bob: has not acknowledged ann#%d+ for 1%.0 s")
+    has(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
     has(text, 'Try: sim:resume "bob"')
-    has(text, "a callback of cho has ann#%d+ .* it waits at .*16%-why%.lua:")
+    has(text, "cho's callback for ann#%d+ .* it is suspended at .*16%-why%.lua:")
     has(text, "13%.0 s  ann goes on")
   end)
 

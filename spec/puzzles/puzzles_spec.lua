@@ -1,17 +1,16 @@
--- puzzles: groups in trouble, as `neap repl` offers them, each understood at the prompt.  How is
--- told beside this file, as text, and typed again.
+-- Replays the solution of each REPL puzzle from the transcripts in this directory.
 
 local transcript = require "support.transcript"
 
-local SOLVED = {
-  ["1-credits"] = "credits of another size at one member",
-  ["2-acks"] = "a member whose answers are lost on one way",
+local CAUSES = {
+  ["1-credits"] = "unequal max_credits",
+  ["2-acks"] = "acks lost on a one-way cut",
   ["3-callback"] = "a callback that does not return",
-  ["4-clusters"] = "two groups on one port",
-  ["5-layer"] = "a layer in Lua with a bug",
+  ["4-clusters"] = "a mistyped cluster name",
+  ["5-layer"] = "a Lua layer that holds messages",
 }
 
-local function text_of(name)
+local function read_transcript(name)
   local file = assert(io.open(("spec/puzzles/%s.txt"):format(name)))
   local text = file:read "*a"
   file:close()
@@ -20,24 +19,24 @@ end
 
 for _, name in ipairs { "1-credits", "2-acks", "3-callback", "4-clusters", "5-layer" } do
   describe("the puzzle #once " .. name, function()
-    it("is solved by looking: " .. SOLVED[name], function()
-      transcript.check(text_of(name))
+    it("is diagnosed as " .. CAUSES[name], function()
+      transcript.check(read_transcript(name))
     end)
   end)
 end
 
 describe("a puzzle #once", function()
-  it("is one a session, and there are five", function()
+  it("is rejected for an unknown number, a second call or missing members", function()
     transcript.check([[
 neap> puzzle(6)
-there are puzzles 1 to 5
+puzzle: expected a number from 1 to 5, got 6
 neap> puzzle(4)
-dee has joined, on the same network, and is alone.
+dee has joined on the same network, but is alone in its view.
 Why?
 neap> puzzle(1)
-puzzle(4) is being solved here: neap repl begins anew]])
+puzzle 4 is already active; restart the REPL to try another]])
     transcript.check([[
 neap> puzzle(2)
-a puzzle is for ann, bob and cho, as in: neap repl]], "--nodes ann,bob")
+puzzle: requires the members ann, bob and cho; run `neap repl` without --nodes]], "--nodes ann,bob")
   end)
 end)

@@ -1,24 +1,23 @@
--- puzzle: groups in trouble, to be understood at the prompt: puzzle(1) to puzzle(5).
+-- Debugging exercises for the simulated REPL: puzzle(1) to puzzle(5).
 --
--- Each does to ann, bob and cho what happens to people: one session, one puzzle.  What it says is
--- what a user would say; why(), trace and ladder() say the rest, and spec/puzzles/ has for each how
--- it was solved.
+-- Each puzzle introduces a common fault into the session's group and describes only its symptom.
+-- The user finds the cause with why(), trace and ladder(). Solutions are in spec/puzzles/.
 
 local errors = require "neap.base.errors"
 local neap = require "neap.api"
 
 local puzzle = {}
 
-local function silent(session)
+local function discard_messages(session)
   for _, name in ipairs(session.names()) do session.members[name]:on("message", function() end) end
 end
 
--- A callback with a place of its own, as users' have.
+-- The application code is loaded from strings so that `why` attributes it to a user's file.
 local CALLBACK = [[
 local neap = ...
 return function(msg)
   if msg.body == "report" then
-    neap.sleep "1h" -- until the printer is free
+    neap.sleep "1h" -- Waits for a busy printer.
   end
 end
 ]]
@@ -26,7 +25,7 @@ end
 local LAYER = [[
 local neap = ...
 return neap.layer "pairs_up" {
-  doc = "Messages of a sender rise two by two.",
+  doc = "Delivers each sender's messages in pairs.",
   peer = function() return {} end,
   each_up = function(self, m, p)
     if not p.first then
@@ -40,18 +39,17 @@ return neap.layer "pairs_up" {
 }
 ]]
 
-local function loaded(text, name)
+local function load_as_file(text, name)
   return assert(loadstring(text, "@" .. name))(neap)
 end
 
--- ---- the puzzles --------------------------------------------------------------------------------
+-- Each entry has the symptom and a function that sets up the fault.
+local puzzles = {}
 
-local rows = {}
-
-rows[1] = {
-  "ann sends large messages one after the other.  They come in bursts, with seconds between them.",
+puzzles[1] = {
+  "ann sends large messages continuously, but they arrive in bursts several seconds apart.",
   function(session)
-    silent(session)
+    discard_messages(session)
     local ann = session.members.ann
     session.members.bob.stack:set { mfc = { max_credits = "40MB" } }
     session.sim:spawn(function()
@@ -61,11 +59,11 @@ rows[1] = {
   end,
 }
 
-rows[2] = {
-  "Everybody gets what ann sends, and still `late`, a synchronous send of hers, does not return.",
+puzzles[2] = {
+  "All members receive ann's messages, but her synchronous send `late` does not complete.",
   function(session)
-    silent(session)
-    session.ask(function() -- Where nobody waits for those who follow.
+    discard_messages(session)
+    session.ask(function() -- Outside a coroutine, set() does not wait for acks.
       session.members.ann.stack:set { nakack = { retransmission = "ack" } }
       session.sim:run "100ms"
     end)
@@ -77,11 +75,11 @@ rows[2] = {
   end,
 }
 
-rows[3] = {
-  "cho prints what the others send her.  Since ann sent a report she prints nothing of ann's.",
+puzzles[3] = {
+  "cho prints incoming messages, but has printed none from ann since ann sent a report.",
   function(session)
-    silent(session)
-    session.members.cho:on("message", loaded(CALLBACK, "printer.lua"))
+    discard_messages(session)
+    session.members.cho:on("message", load_as_file(CALLBACK, "printer.lua"))
     session.members.ann:send "report"
     session.env.late = session.members.ann:send("hello", { rsvp = true, wait = false,
       timeout = "60s" })
@@ -89,20 +87,20 @@ rows[3] = {
   end,
 }
 
-rows[4] = {
-  "dee has joined, on the same network, and is alone.",
+puzzles[4] = {
+  "dee has joined on the same network, but is alone in its view.",
   function(session)
     session.env.dee = session.sim:join("caht", { stack = "lan", name = "dee" })
     session.ask(function() session.sim:run "4s" end)
   end,
 }
 
-rows[5] = {
-  "eve and fay have a layer of their own.  eve sent 5 messages; the programs have got 4.",
+puzzles[5] = {
+  "eve and fay use a custom layer. eve sent 5 messages, but only 4 were delivered.",
   function(session)
-    local layer = loaded(LAYER, "pairs_up.lua")
+    local layer = load_as_file(LAYER, "pairs_up.lua")
     local stack = neap.stack(function(s)
-      return s.extend("lan", { "lan, two by two.", s.before("gms", layer {}),
+      return s.extend("lan", { "lan with pairwise delivery.", s.before("gms", layer {}),
         s.udp { group = "239.7.7.7:7605" } })
     end)
     for _, name in ipairs { "eve", "fay" } do
@@ -116,29 +114,33 @@ rows[5] = {
   end,
 }
 
--- ---- the word -----------------------------------------------------------------------------------
-
 local function list()
   local lines = {}
-  for number, row in ipairs(rows) do lines[number] = ("puzzle(%d)  %s"):format(number, row[1]) end
+  for number, entry in ipairs(puzzles) do
+    lines[number] = ("puzzle(%d)  %s"):format(number, entry[1])
+  end
   return table.concat(lines, "\n")
 end
 
--- Makes the trouble, and says what a user would say of it.
+--- Sets up a puzzle. Raises an error if the session already has one or lacks ann, bob or cho.
+---@param session table a simulated REPL session
+---@param number? integer nil to list the puzzles instead
+---@return string text the symptom, or the list
 function puzzle.begin(session, number)
   if number == nil then return list() end
-  local row = rows[number] or errors.raise("there are puzzles 1 to %d", #rows)
+  local entry = puzzles[number]
+    or errors.raise("puzzle: expected a number from 1 to %d, got %s", #puzzles, tostring(number))
   if session.puzzle then
-    errors.raise("puzzle(%d) is being solved here: neap repl begins anew", session.puzzle)
+    errors.raise("puzzle %d is already active; restart the REPL to try another", session.puzzle)
   end
   for _, name in ipairs { "ann", "bob", "cho" } do
     if not session.members[name] then
-      errors.raise("a puzzle is for ann, bob and cho, as in: neap repl")
+      errors.raise("puzzle: requires the members ann, bob and cho; run `neap repl` without --nodes")
     end
   end
   session.puzzle = number
-  row[2](session)
-  return row[1] .. "\nWhy?"
+  entry[2](session)
+  return entry[1] .. "\nWhy?"
 end
 
 return puzzle

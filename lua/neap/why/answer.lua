@@ -1,60 +1,102 @@
--- answer: what a question comes to.  As text:
+-- The result of a `why` query. It prints as a summary, indented evidence, and suggestions:
 --
---     waits for bob: has not acknowledged ann#6 for 1.0 s; ...        sentence
---       bob is paused: its packets and timers wait                    evidence, a line each
---     Try: sim:resume "bob"                                           what may help
+--     waiting for bob to acknowledge ann#6, sent 1.0 s ago
+--       bob is paused and processes no packets or timers
+--     Try: sim:resume "bob"
 --
--- For scripts: answer.sentence, .evidence, .who (names of those who hold it back), .try, and
--- .stuck, false when nothing is.
+-- The lists of an answer keep their insertion order and contain no duplicates.
 
+--- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
+--- between releases, so programs should test `stuck` and `who`.
+---@class neap.Answer
+---@field sentence string one-line summary
+---@field stuck boolean false if no problem was found
+---@field who string[] names of the members that are responsible
+---@field evidence string[] observations that support the summary
+---@field try string[] suggested commands or actions
 local Answer = {}
-local meta = { __index = Answer } -- Apart: who has an answer cannot change all others.
 
-local SHOWN = 24 -- lines of evidence that are printed
+-- Separate from the methods, so that a sandboxed REPL cannot reach them through `answer.__index`.
+local meta = { __index = Answer }
 
-function Answer.new(sentence, stuck)
-  return setmetatable({ sentence = sentence, stuck = stuck ~= false, evidence = {}, who = {},
-    try = {} }, meta)
+local MAX_PRINTED_EVIDENCE = 24 -- About one terminal screen.
+
+--- Creates an answer that reports a problem.
+---@param format? string the summary, formatted with `...`; the caller sets it later if omitted
+---@return neap.Answer answer
+function Answer.problem(format, ...)
+  return setmetatable({ sentence = format and format:format(...), stuck = true, evidence = {},
+    who = {}, try = {} }, meta)
 end
 
-local function add_once(list, text)
+--- Creates an answer that reports no problem.
+---@param format string the summary, formatted with `...`
+---@return neap.Answer answer
+function Answer.ok(format, ...)
+  local answer = Answer.problem(format, ...)
+  answer.stuck = false
+  return answer
+end
+
+local function add_unique(list, text)
   for _, other in ipairs(list) do
     if other == text then return end
   end
   list[#list + 1] = text
 end
 
+--- Adds a line of evidence and returns the answer.
+---@param format string formatted with `...`
 function Answer:add(format, ...)
-  add_once(self.evidence, select("#", ...) > 0 and format:format(...) or format)
+  add_unique(self.evidence, format:format(...))
   return self
 end
 
-function Answer:held_by(name)
-  add_once(self.who, name)
+--- Marks a member as responsible and returns the answer.
+---@param name string
+function Answer:blame(name)
+  add_unique(self.who, name)
   return self
 end
 
-function Answer:attempt(text)
-  if text then add_once(self.try, text) end
+--- Adds a suggestion and returns the answer.
+---@param format string formatted with `...`
+function Answer:suggest(format, ...)
+  add_unique(self.try, format:format(...))
   return self
 end
 
--- What was found out about somebody: { text =, try = }.
-function Answer:found(findings)
+--- Adds findings as evidence and suggestions, and returns the answer.
+---@param findings Finding[] see member.lua
+function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
-    self:add("%s", finding.text)
-    self:attempt(finding.try)
+    add_unique(self.evidence, finding.text)
+    if finding.try then add_unique(self.try, finding.try) end
   end
   return self
+end
+
+--- Combines answers. The first one provides the summary; the other summaries become evidence.
+---@param answers neap.Answer[]
+---@return neap.Answer merged has no summary if the list is empty
+function Answer.merge(answers)
+  local merged = Answer.problem()
+  for index, answer in ipairs(answers) do
+    if index == 1 then merged.sentence = answer.sentence else merged:add("%s", answer.sentence) end
+    for _, field in ipairs { "who", "evidence", "try" } do
+      for _, text in ipairs(answer[field]) do add_unique(merged[field], text) end
+    end
+  end
+  return merged
 end
 
 function meta:__tostring()
-  local lines = { self.sentence }
-  for index = 1, math.min(#self.evidence, SHOWN) do
+  local lines, omitted = { self.sentence }, #self.evidence - MAX_PRINTED_EVIDENCE
+  for index = 1, math.min(#self.evidence, MAX_PRINTED_EVIDENCE) do
     lines[#lines + 1] = "  " .. self.evidence[index]
   end
-  if #self.evidence > SHOWN then
-    lines[#lines + 1] = ("  ... and %d more, in its evidence"):format(#self.evidence - SHOWN)
+  if omitted > 0 then
+    lines[#lines + 1] = ("  ... and %d more in the answer's `evidence` field"):format(omitted)
   end
   for index, line in ipairs(self.try) do
     lines[#lines + 1] = (index == 1 and "Try: " or "     ") .. line

@@ -1,210 +1,192 @@
--- why: what holds a group up, in a sentence, with the evidence and what to try.
+-- Diagnoses a group that makes no progress. README.md in this directory is the user's guide.
 --
---     local why = require "neap.why"
---     print(why(handle))                a synchronous send: for whom it waits
---     print(why(ann))                   everything that holds up this member
---     print(why.blocked(ann))           why there is no room for a send
---     print(why.not_purged(ann))        why what was sent is kept
---     print(why.message(ann, 6))        where ann's multicast #6 is
---     print(why.suspected("bob", ann))  who suspects bob, or put it out, and why
---     print(why.not_joined(ann))        why it has no view, or one without the others
---     print(why.settings(ann))          why a change has not settled
---     print(why.no_state(ann))          why no state comes
---     print(why(nil, ann))              everything that can be seen from where ann is
+-- Each query takes a snapshot of the world, determines from the layers' state which members are
+-- being waited for, and examines those members with member.lua. In a simulation every member and
+-- link can be inspected; in a live group, only the channels of this process.
 --
--- An answer is answer.lua's.  In a simulation the truth is looked at, of every member; of a live
--- group what this member itself knows.  Nothing is sent and nothing waits: a run is the same
--- whether one asked or not.
+-- Queries send no messages and never yield, so they do not affect the run.
 
 local Answer = require "neap.why.answer"
-local Handle = require "neap.channel.pending_send"
 local PRIVATE = require "neap.runtime.private"
-local Scene = require "neap.why.snapshot"
-local change = require "neap.why.change"
+local PendingSend = require "neap.channel.pending_send"
+local Snapshot = require "neap.why.snapshot"
+local errors = require "neap.base.errors"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local message = require "neap.why.message"
-local errors = require "neap.base.errors"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
+local settings = require "neap.why.settings"
+local state = require "neap.why.state"
 local suspect = require "neap.why.suspect"
 
 local why = {}
 
-local KEPT_LONG = 0.5 -- of the window: then what is kept is worth a word
-
--- ---- what is asked about ------------------------------------------------------------------------
+-- Retaining messages is normal. A general query reports it only from this fraction of the window.
+local RETENTION_THRESHOLD = 0.5
 
 local function is_channel(value)
   return type(value) == "table" and rawget(value, PRIVATE) ~= nil
 end
 
-local function channel_of(value, question)
-  if is_channel(value) then return value end
-  errors.raise("%s takes a member: %s(ann)", question, question)
-end
-
--- Where a member is looked at that has closed its channel.
-local function closed(channel)
-  local inside = Scene.inside(channel)
-  if not inside.closed and inside.pointer.stack ~= nil then return end
-  local answer = Answer.new(("%s is closed"):format(channel.name))
-  local scene = Scene.of(inside.world)
-  if scene:fate(channel.name) == "killed" then answer:add "it was killed" end
-  return answer:attempt(("join %q"):format(channel.name))
-end
-
-local function ask(question, f)
-  why[question] = function(value, detail)
-    local channel = channel_of(value, "why." .. question)
-    return closed(channel) or f(Scene.of(Scene.inside(channel).world), channel, detail)
+local function take_snapshot(operation, channel)
+  if not is_channel(channel) then
+    errors.raise("%s: expected a channel, got %s", operation, type(channel))
   end
+  return Snapshot.of(channel[PRIVATE].world)
 end
 
-ask("blocked", send.blocked)
-ask("not_purged", purge.explain)
-ask("not_joined", join.explain)
-ask("no_state", change.no_state)
+-- Calls explain(snapshot, channel, ...), or reports that the channel is closed.
+local function query(operation, explain, channel, ...)
+  local snapshot = take_snapshot(operation, channel)
+  if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
+  local answer = Answer.problem("%s is closed", channel.name)
+  if snapshot:stopped(channel.name) == "killed" then answer:add "it was killed" end
+  return answer:suggest("join %q", channel.name)
+end
 
-ask("settings", function(scene, channel)
-  local list = change.pending(scene, channel)
-  return list[1] or Answer.new(("nothing that %s set waits for others"):format(channel.name), false)
-end)
+--- Explains why sends block: which layer has reached its limit, and which receiver is slow.
+---@api why.blocked
+---@param channel neap.Channel the sender
+---@return neap.Answer answer
+function why.blocked(channel) return query("why.blocked", send.blocked, channel) end
 
--- seqno: of one of its multicasts.
-ask("message", function(scene, channel, seqno)
+--- Explains why a member still retains messages that it has sent.
+---@api why.not_purged
+---@param channel neap.Channel the sender
+---@return neap.Answer answer
+function why.not_purged(channel) return query("why.not_purged", purge.explain, channel) end
+
+--- Explains why a member has no view, or a view without the other members of its cluster.
+---@api why.not_joined
+---@param channel neap.Channel
+---@return neap.Answer answer
+function why.not_joined(channel) return query("why.not_joined", join.explain, channel) end
+
+--- Explains why a state transfer has not completed.
+---@api why.no_state
+---@param channel neap.Channel the requester
+---@return neap.Answer answer
+function why.no_state(channel) return query("why.no_state", state.explain, channel) end
+
+--- Explains which members a configuration change is waiting for.
+---@api why.settings
+---@param channel neap.Channel the member that made the change
+---@return neap.Answer answer
+function why.settings(channel) return query("why.settings", settings.explain, channel) end
+
+--- Reports which members have received and applied a multicast.
+--- In a simulation with a packet log, also lists the packets that carried it.
+---@api why.message
+---@param channel neap.Channel the sender
+---@param seqno integer the seqno of the multicast, as in `msg.seqno`
+---@return neap.Answer answer
+function why.message(channel, seqno)
   if type(seqno) ~= "number" or seqno < 1 or seqno > 2 ^ 53 or seqno % 1 ~= 0 then
-    errors.raise("why.message takes a member and a seqno: why.message(ann, 6)")
+    errors.raise("why.message: seqno must be an integer from 1 to 2^53, got %s", tostring(seqno))
   end
-  return message.explain(scene, channel, seqno)
-end)
+  return query("why.message", message.explain, channel, seqno)
+end
 
--- name: of a member, or itself; at: any channel of its group.
-function why.suspected(name, at)
-  if is_channel(name) then name, at = name.name, at or name end
+--- Reports which members suspect or have excluded a member, and for what reason.
+---@api why.suspected
+---@param name string|neap.Channel the member in question
+---@param channel? neap.Channel any channel of its cluster; required if `name` is a string
+---@return neap.Answer answer
+function why.suspected(name, channel)
+  if is_channel(name) then name, channel = name.name, channel or name end
   if type(name) ~= "string" then
-    errors.raise("why.suspected takes a name, and a member to ask: why.suspected(\"bob\", ann)")
+    errors.raise("why.suspected: expected a member name or a channel, got %s", type(name))
   end
-  local channel = channel_of(at, "why.suspected")
-  local scene, watchers = Scene.of(Scene.inside(channel).world), {}
-  for _, other in ipairs(scene.channels) do
-    if other.cluster == channel.cluster and other.name ~= name and not scene:fate(other.name) then
-      watchers[#watchers + 1] = other
-    end
-  end
-  return suspect.explain(scene, watchers, name)
+  local snapshot = take_snapshot("why.suspected", channel)
+  return suspect.explain(snapshot, channel.cluster, name)
 end
 
--- ---- everything ---------------------------------------------------------------------------------
-
--- What only its fill says: the window is half full, or a hold lasts.
-local function kept_long(scene, channel)
-  local used, room = scene:number(channel, "nakack", "retained_bytes"),
-    scene:number(channel, "nakack", "effective_window_bytes")
-  if room == 0 or used < room * KEPT_LONG then return end
-  return purge.explain(scene, channel)
+local function has_high_retention(snapshot, channel)
+  local capacity = snapshot:number(channel, "nakack", "effective_window_bytes")
+  return capacity > 0
+    and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
 end
 
--- All that holds this member up; a list of answers.
-local function troubles(scene, channel)
-  local list = {}
+-- Appends an answer for each stalled activity of the channel, and returns the list.
+local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
-    if answer and answer.stuck then list[#list + 1] = answer end
+    if answer and answer.stuck then answers[#answers + 1] = answer end
   end
-  if Scene.inside(channel).layer_error or not channel:view() then add(join.explain(scene, channel)) end
-  for _, row in ipairs(scene:waiting(channel)) do add(send.explain(scene, channel, row)) end
-  local blocks = send.blocks(scene, channel)
-  for _, answer in ipairs(blocks) do add(answer) end
-  for _, answer in ipairs(change.pending(scene, channel)) do add(answer) end
-  add(change.state(scene, channel))
-  if #blocks == 0 then add(kept_long(scene, channel)) end
-  return list
+  if channel[PRIVATE].layer_error or not channel:view() then
+    add(join.explain(snapshot, channel))
+  end
+  for _, request in ipairs(snapshot:pending_sends(channel)) do
+    add(send.explain(snapshot, channel, request))
+  end
+  local blockages = send.blockages(snapshot, channel)
+  for _, answer in ipairs(blockages) do add(answer) end
+  for _, answer in ipairs(settings.pending(snapshot, channel)) do add(answer) end
+  add(state.pending(snapshot, channel))
+  if #blockages == 0 and has_high_retention(snapshot, channel) then
+    add(purge.explain(snapshot, channel))
+  end
+  return answers
 end
 
--- Is a line of the evidence this, with or without what follows from it?
-local function said(answer, text)
-  for _, line in ipairs(answer.evidence) do
-    if line:sub(1, #text) == text then return true end
+-- Adds the faults of a member and its links, even if no activity is waiting for it yet.
+local function add_faults(answer, snapshot, channel)
+  local findings = member.findings(snapshot, channel, channel.name)
+  if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
+  local is_active = not snapshot:stopped(channel.name) and channel:view()
+  if is_active and not join.is_complete(snapshot, channel) then
+    answer:add("%s", join.explain(snapshot, channel).sentence)
+    answer:suggest("why.not_joined(%s)", channel.name)
   end
-  return false
-end
-
--- What is wrong with members themselves: { text, try }, each once.
-local function wrongs(scene, answer)
-  for _, channel in ipairs(scene.channels) do
-    local fate = scene:fate(channel.name)
-    local findings = fate and member.findings(scene, channel, channel.name)
-      or member.inside(scene, channel)
-    for _, finding in ipairs(findings) do answer:held_by(channel.name):found { finding } end
-    if not fate and channel:view() and not join.is_in(scene, channel) then
-      local apart = join.explain(scene, channel)
-      answer:add("%s", apart.sentence):attempt(("why.not_joined(%s)"):format(channel.name))
+  for _, name in ipairs(member.peers(snapshot, channel)) do
+    local heard = snapshot:last_heard(channel, name)
+    if heard and heard.suspected then
+      answer:blame(name):add("%s suspects %s", channel.name, name):suggest("why.suspected %q", name)
     end
-    for _, name in ipairs(member.others(scene, channel)) do
-      local _, is = scene:heard(channel, name)
-      if is then
-        answer:held_by(name):add("%s suspects %s", channel.name, name)
-        answer:attempt(("why.suspected %q"):format(name))
-      end
-      local cut = ("the way from %s to %s is cut"):format(channel.name, name)
-      if scene:is_cut(channel.name, name) and not said(answer, cut) then
-        answer:add("%s", cut):attempt "sim:heal()"
-      end
-    end
-  end
-  for _, line in ipairs(scene.sim and scene.sim:violations() or {}) do
-    answer:add("a checker complains: %s", line):attempt "ladder()"
+    answer:add_findings(member.cuts(snapshot, channel.name, name))
   end
 end
 
-local function together(list, answer)
-  for index, one in ipairs(list) do
-    if index == 1 then answer.sentence = one.sentence else answer:add("%s", one.sentence) end
-    for _, name in ipairs(one.who) do answer:held_by(name) end
-    for _, line in ipairs(one.evidence) do answer:add("%s", line) end
-    for _, try in ipairs(one.try) do answer:attempt(try) end
-  end
-  return answer
+-- Uses the first line of evidence as the summary if there is none. Returns nil for an empty answer.
+local function summarize(answer)
+  answer.sentence = answer.sentence or table.remove(answer.evidence, 1)
+  return answer.sentence and answer
 end
 
-local function of_member(channel)
-  local gone = closed(channel)
-  if gone then return gone end
-  local scene = Scene.of(Scene.inside(channel).world)
-  local answer = together(troubles(scene, channel), Answer.new "")
-  local own = scene:fate(channel.name) and member.findings(scene, channel, channel.name)
-    or member.inside(scene, channel)
-  for _, finding in ipairs(own) do
-    answer:found { finding }
-  end
-  if answer.sentence == "" and #own > 0 then answer.sentence = table.remove(answer.evidence, 1) end
-  if answer.sentence ~= "" then return answer end
-  return Answer.new(("nothing holds %s up"):format(channel.name), false)
+local function explain_member(snapshot, channel)
+  local answer = Answer.merge(collect_stalls({}, snapshot, channel))
+  answer:add_findings(member.findings(snapshot, channel, channel.name))
+  return summarize(answer) or Answer.ok("%s is not stuck", channel.name)
 end
 
-local function everything(world)
-  local scene, list = Scene.of(world), {}
-  for _, channel in ipairs(scene.channels) do
-    for _, answer in ipairs(troubles(scene, channel)) do list[#list + 1] = answer end
+local function explain_world(snapshot)
+  local stalls = {}
+  for _, channel in ipairs(snapshot.channels) do collect_stalls(stalls, snapshot, channel) end
+  local answer = Answer.merge(stalls)
+  for _, channel in ipairs(snapshot.channels) do add_faults(answer, snapshot, channel) end
+  for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
+    answer:add("guarantee violated: %s", violation):suggest "ladder()"
   end
-  local answer = together(list, Answer.new "")
-  wrongs(scene, answer)
-  if answer.sentence == "" and #answer.evidence > 0 then
-    answer.sentence = table.remove(answer.evidence, 1)
-  end
-  if answer.sentence ~= "" then return answer end
-  return Answer.new("nothing is stuck", false)
+  return summarize(answer) or Answer.ok "nothing is stuck"
 end
 
--- A handle, a member, or nil: everything that can be seen from `at`.
-local function whatever(_, value, at)
-  if getmetatable(value) == Handle then return send.handle(
-    Scene.of(value.world), value.channel, value) end
-  if is_channel(value) then return of_member(value) end
-  if value ~= nil then
-    errors.raise("why takes a member, or a send that is under way: why(ann), why(send)")
+--- Explains what a send, a member or the whole group is waiting for.
+--- Like all `why` queries, it sends no messages and does not yield.
+---
+---     local why = require "neap.why"
+---     print(why(ann))
+---@api why
+---@param subject? table a channel, the handle of a send with `wait = false`, or nil for all
+---  channels of this process or simulation
+---@param channel? neap.Channel any one of those channels; required if `subject` is nil
+---@return neap.Answer answer
+local function explain(_, subject, channel)
+  if subject == nil then return explain_world(take_snapshot("why", channel)) end
+  if is_channel(subject) then return query("why", explain_member, subject) end
+  if getmetatable(subject) ~= PendingSend then
+    errors.raise("why: expected a channel or a send handle, got %s", type(subject))
   end
-  return everything(Scene.inside(channel_of(at, "why")).world)
+  return send.explain_handle(Snapshot.of(subject.world), subject)
 end
 
-return setmetatable(why, { __call = whatever })
+return setmetatable(why, { __call = explain })

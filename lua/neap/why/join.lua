@@ -1,128 +1,144 @@
--- join: why has a member no view, or one without the others?
+-- Explains why a member has no view, or a view that lacks other members of its cluster.
+--
+-- The evidence comes from the state of gms, the counters of discovery and the transport, and a
+-- comparison with the cluster names and multicast addresses of the other local channels.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.snapshot"
+local PRIVATE = require "neap.runtime.private"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
+local text = require "neap.why.text"
 
 local join = {}
 
--- Packets that a transport dropped because they were none of its group's.
-local STRANGE = { bad_cluster = "of another group on the same port",
-  bad_version = "of another version", bad_header = "with headers that no layer here knows" }
-local ORDER = { "bad_cluster", "bad_version", "bad_header" }
+-- Transport counters that indicate a configuration mismatch.
+local MISMATCHES = {
+  { counter = "bad_cluster", description = "from another cluster on the same port" },
+  { counter = "bad_version", description = "with a different wire version" },
+  { counter = "bad_header", description = "with headers that its stack does not know" },
+}
 
-local function strange(scene, channel, answer)
-  for _, name in ipairs(ORDER) do
-    local count = scene:number(channel, "udp", name)
+-- Descriptions of the states that gms:status() reports.
+local STATES = {
+  idle = "the join has not started",
+  discovering = "discovery is running",
+  backoff = "waiting to repeat discovery",
+  joining = "waiting for a join response",
+  member = "the first view is being installed",
+  leaving = "it is leaving the group",
+  left = "it has left, was refused or is about to rejoin",
+}
+
+local function add_dropped_packets(answer, snapshot, channel)
+  for _, mismatch in ipairs(MISMATCHES) do
+    local count = snapshot:number(channel, "udp", mismatch.counter)
     if count > 0 then
-      answer:add("%s has dropped %d packet%s %s (udp.%s)", channel.name, count,
-        count == 1 and "" or "s", STRANGE[name], name)
+      answer:add("%s has dropped %s %s (udp.%s)", channel.name, text.count(count, "packet"),
+        mismatch.description, mismatch.counter)
     end
   end
 end
 
-local function searches(scene, channel, answer)
-  if not scene:layer(channel, "ping") then return end
-  answer:add("ping has asked %d times and was answered %d times",
-    scene:number(channel, "ping", "requests_sent"),
-    scene:number(channel, "ping", "responses_received"))
-end
+local function group_address(snapshot, channel) return snapshot:read(channel, "udp", "group") end
 
-local function same_place(scene, a, b)
-  return scene:read(a, "udp", "group") == scene:read(b, "udp", "group")
-end
-
--- Groups of other names at its place: neither hears the other.
-local function strangers(scene, channel, answer)
-  local clusters, names = {}, {}
-  for _, other in ipairs(scene.channels) do
-    local cluster = other.cluster
-    if cluster ~= channel.cluster and same_place(scene, channel, other) then
-      if not names[cluster] then
-        names[cluster] = {}
-        clusters[#clusters + 1] = cluster
-      end
-      table.insert(names[cluster], other.name)
-      answer:held_by(other.name)
+-- Reports other clusters on the same multicast address, which suggest a mistyped cluster name.
+local function add_other_clusters(answer, snapshot, channel)
+  local members, address = {}, group_address(snapshot, channel)
+  for _, other in ipairs(snapshot.channels) do
+    if other.cluster ~= channel.cluster and group_address(snapshot, other) == address then
+      members[other.cluster] = members[other.cluster] or {}
+      table.insert(members[other.cluster], other.name)
+      answer:blame(other.name)
     end
   end
-  for _, cluster in ipairs(clusters) do
-    local list = names[cluster]
-    answer:add("%s %s at the same place in another group, %q: neither hears the other",
-      Scene.names(list), #list == 1 and "is" or "are", cluster)
-    strange(scene, scene:member(list[1], cluster), answer)
-    answer:attempt(("join %q there, if they belong together; else give one group a udp.group of "
-      .. "its own"):format(cluster))
+  for _, cluster in ipairs(keys.sorted(members)) do
+    answer:add("cluster %q (%s) uses the same address", cluster, text.names(members[cluster]))
+    add_dropped_packets(answer, snapshot, snapshot:member(members[cluster][1], cluster))
+    answer:suggest("join cluster %q instead, or give each cluster its own udp.group", cluster)
   end
 end
 
--- Members of its own group that it has not found: in a simulation they are all to be seen.
-local function unmet(scene, channel, answer)
-  for _, other in ipairs(scene.channels) do
+local function add_same_cluster(answer, snapshot, channel)
+  for _, other in ipairs(snapshot.channels) do
     if other ~= channel and other.cluster == channel.cluster then
-      answer:held_by(other.name)
-      if not same_place(scene, channel, other) then
-        answer:add("%s is in the same group at another place, %s", other.name,
-          tostring(scene:read(other, "udp", "group")))
-        answer:attempt "give both the same udp.group"
+      local address = group_address(snapshot, other)
+      if address ~= group_address(snapshot, channel) then
+        answer:add("%s uses the same cluster name but the address %s", other.name, address)
+        answer:suggest "set the same udp.group at all members"
       end
-      answer:found(member.findings(scene, channel, other.name))
+      answer:blame(other.name):add_findings(member.findings(snapshot, channel, other.name))
     end
   end
 end
 
-local function sentence_of(scene, channel)
-  local view = channel:view()
-  local doing = scene:inspect(channel, "gms", "status")
-  if not view then return ("%s has not joined: %s"):format(channel.name, doing) end
-  if #view.members == 1 then return ("%s is alone: %s"):format(channel.name, doing) end
-  return ("%s is a member of view %s { %s }"):format(channel.name, view.id,
-    table.concat(view.members, " "))
+local function summary(snapshot, channel)
+  local view, status = channel:view(), snapshot:inspect(channel, "gms", "status")
+  if view and #view.members > 1 then
+    return ("%s is a member of %s"):format(channel.name, text.view(view))
+  end
+  local parts = { channel.name, view and " is alone in view " .. view.id or " has not joined" }
+  local function append(condition, format, ...)
+    if condition then parts[#parts + 1] = format:format(...) end
+  end
+  append(not view or status.state ~= "member", ": %s", STATES[status.state])
+  append(status.coordinator, " from %s", status.coordinator)
+  append(status.attempt, " (attempt %d)", status.attempt)
+  append(status.awaiting_names, "; waiting for member names")
+  append(status.awaiting_digest, "; waiting for a digest")
+  append(status.awaiting_view_acks, "; waiting for view acks")
+  append(status.discovering, "; discovery is running")
+  append(status.retry_in, "; next join attempt in %s", text.elapsed(status.retry_in or 0))
+  return table.concat(parts)
 end
 
--- Does it lack somebody of its group who can be seen?
-local function lacks(scene, channel)
-  local view, list = channel:view(), {}
-  local known = keys.set(view and view.members or {})
-  for _, other in ipairs(scene.channels) do
-    if other ~= channel and other.cluster == channel.cluster and not known[other.name] then
-      list[#list + 1] = other.name
+-- Returns the names of the local channels of the same cluster that are not in the view.
+local function missing_members(snapshot, channel)
+  local names, in_view = {}, keys.set(member.view_members(channel))
+  for _, other in ipairs(snapshot.channels) do
+    if other ~= channel and other.cluster == channel.cluster and not in_view[other.name] then
+      names[#names + 1] = other.name
     end
   end
-  return list
+  return names
 end
 
--- Has it what it wanted?
-function join.is_in(scene, channel)
-  if not scene:layer(channel, "gms") then return true end
+--- Returns true if the stack has no membership, or if the view contains all local channels of the
+--- cluster. A singleton view counts only if the process has no other channel.
+function join.is_complete(snapshot, channel)
+  if not snapshot:layer_name(channel, "gms") then return true end
   local view = channel:view()
-  return view ~= nil and #lacks(scene, channel) == 0 and (#view.members > 1 or #scene.channels == 1)
+  return view ~= nil and #missing_members(snapshot, channel) == 0
+    and (#view.members > 1 or #snapshot.channels == 1)
 end
 
-function join.explain(scene, channel)
-  if not scene:layer(channel, "gms") then
-    return Answer.new(("the stack of %s has no membership (no layer gms): nobody joins, and who is "
-      .. "there is heard"):format(channel.name), false)
+--- Implements why.not_joined.
+---@return neap.Answer answer
+function join.explain(snapshot, channel)
+  if not snapshot:layer_name(channel, "gms") then
+    return Answer.ok("%s does not need to join: its stack has no gms layer", channel.name)
   end
-  local answer = Answer.new(sentence_of(scene, channel), not join.is_in(scene, channel))
-  local place = scene:read(channel, "udp", "group")
-  local inside, missing = Scene.inside(channel), lacks(scene, channel)
-  if inside.failure then
-    answer:add("it was told: %s, %s", inside.failure[1], inside.failure[2])
+  local answer, failure = Answer.ok("%s", summary(snapshot, channel)), channel[PRIVATE].failure
+  if failure then answer:add("the join failed: %s (%s)", failure[1], failure[2]) end
+  if join.is_complete(snapshot, channel) then return answer end
+
+  answer.stuck = true
+  local address, missing = group_address(snapshot, channel), missing_members(snapshot, channel)
+  if address then answer:add("%s uses cluster %q at %s", channel.name, channel.cluster, address) end
+  if channel:view() and #missing > 0 then
+    answer:add("its view does not include %s", text.names(missing))
   end
-  if not answer.stuck then return answer end
-  if place then answer:add("%s is in group %q, at %s", channel.name, channel.cluster, place) end
-  if channel:view() and #missing > 0 then answer:add("not with %s", Scene.names(missing)) end
-  answer:found(member.inside(scene, channel))
-  if scene:fate(channel.name) then answer:found(member.findings(scene, channel, channel.name)) end
-  strangers(scene, channel, answer)
-  unmet(scene, channel, answer)
-  searches(scene, channel, answer)
-  strange(scene, channel, answer)
-  if not scene.sim and #answer.try == 0 then
-    answer:attempt "is the group's name the same everywhere, and udp.group; is a firewall between?"
-    answer:attempt "set udp.bind_addr to an address that members on other hosts can reach"
+  answer:add_findings(member.findings(snapshot, channel, channel.name))
+  add_other_clusters(answer, snapshot, channel)
+  add_same_cluster(answer, snapshot, channel)
+  if snapshot:layer_name(channel, "ping") then
+    answer:add("discovery requests sent: %d, responses received: %d",
+      snapshot:number(channel, "ping", "requests_sent"),
+      snapshot:number(channel, "ping", "responses_received"))
+  end
+  add_dropped_packets(answer, snapshot, channel)
+  if not snapshot.sim and #answer.try == 0 then
+    answer:suggest "check that all members use the same cluster name and udp.group"
+    answer:suggest "check that udp.bind_addr can reach the other hosts and no firewall blocks it"
   end
   return answer
 end

@@ -1,284 +1,280 @@
--- member: what holds up one member, as far as it can be seen from another.
+-- Finds the reasons why one member makes no progress. All queries use this module once they have
+-- determined which member they are waiting for.
 --
--- Findings, the plainest first: { text =, try =, afar = true where nothing is wrong for sure }.
--- In a simulation the truth about a member is looked at (paused, killed, cut off, a callback that
--- does not return); of a live one only what the asking member knows itself.
+-- The checks run from the most basic cause to the most specific: the process, the network, the
+-- application, the layers, and finally the member's window and view. For a member in another
+-- process, only the observer's failure detector and membership decisions are available.
 
-local Scene = require "neap.why.snapshot"
-local quantity = require "neap.base.quantity"
+local PRIVATE = require "neap.runtime.private"
 local format_arguments = require("neap.base.format").arguments
+local quantity = require "neap.base.quantity"
+local text = require "neap.why.text"
+
+--- One observation about a member.
+---@class Finding
+---@field text string
+---@field try? string a suggested remedy
+---@field is_fault boolean false if the finding only describes progress
 
 local member = {}
 
-local time, set_to = Scene.time, Scene.set_to
-local CALLBACK_LONG = 100e6 -- ns; a callback that takes less is at work, not stuck
-local LOSS_MUCH = 0.3 -- of the packets: repairs come, and late
-local SLACK = 1.2 -- of the time that detection takes at most
+-- These thresholds are guesses.
+local SLOW_CALLBACK_NS = 100e6 -- A callback that has been running for less is not reported.
+local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
+local EXCLUSION_MARGIN = 1.2 -- Factor on the detection time that allows for the view change.
 
-local function add(list, try, format, ...)
-  list[#list + 1] = { text = format:format(...), try = try }
+-- Appends a finding. A finding that has a remedy counts as a fault.
+local function add(findings, try, format, ...)
+  findings[#findings + 1] = { text = format:format(...), try = try, is_fault = try ~= nil }
 end
 
--- ---- how it is watched --------------------------------------------------------------------------
-
--- "last heard 1.0 s ago, fd_all suspects at 40 s", or nil where nobody watches.
-function member.heard(scene, from, name)
-  local age, suspected = scene:heard(from, name)
-  if not age then return end
-  local limit = set_to(scene:read(from, "fd_all", "timeout"))
-  if suspected then return ("last heard %s ago, suspected (fd_all.timeout %s)"):format(time(age),
-    limit) end
-  return ("last heard %s ago, fd_all suspects at %s"):format(time(age), limit)
+--- Describes when the observer's failure detector last heard from the named member.
+---@return string|nil text nil if the observer does not monitor that member
+function member.last_heard(snapshot, observer, name)
+  local heard = snapshot:last_heard(observer, name)
+  return heard and ("last heard %s ago%s (fd_all.timeout is %s)"):format(text.elapsed(heard.age),
+    heard.suspected and ", suspected" or "", snapshot:read(observer, "fd_all", "timeout"))
 end
 
-function member.in_view(channel, name)
+--- Returns the names in the channel's view, or an empty list if it has no view.
+function member.view_members(channel)
   local view = channel:view()
-  for _, other in ipairs(view and view.members or {}) do
+  return view and view.members or {}
+end
+
+--- Returns true if the named member is in the channel's view.
+function member.in_view(channel, name)
+  for _, other in ipairs(member.view_members(channel)) do
     if other == name then return true end
   end
   return false
 end
 
--- Until when a silent member is put out, at most: "50s"; nil where nobody watches.
-local function detection(scene, from)
-  local timeout = scene:number(from, "fd_all", "timeout")
-  if timeout == 0 then return end
-  local pace = math.min(scene:number(from, "fd_all", "interval"), timeout / 4)
-  local all = timeout + pace + 2 * scene:number(from, "verify_suspect", "timeout")
-  return tostring(quantity.time(math.ceil(all * SLACK / 1e9) * 1e9))
+-- Returns an upper bound on the time to exclude a silent member, or nil without failure detection.
+local function exclusion_time(snapshot, observer)
+  local timeout = snapshot:number(observer, "fd_all", "timeout")
+  if timeout == 0 then return nil end
+  local interval = math.min(snapshot:number(observer, "fd_all", "interval"), timeout / 4)
+  local total = timeout + interval + 2 * snapshot:number(observer, "verify_suspect", "timeout")
+  return quantity.time(math.ceil(total * EXCLUSION_MARGIN / 1e9) * 1e9)
 end
 
--- ---- what was done to it ------------------------------------------------------------------------
-
-local function fate(scene, list, from, name)
-  local what = scene:fate(name)
-  if what == "paused" then
-    add(list, ("sim:resume %q"):format(name), "%s is paused: its packets and its timers wait", name)
-  elseif what == "killed" and not member.in_view(from, name) then
-    add(list, ("join %q"):format(name), "%s was killed", name)
-  elseif what == "killed" then
-    local out = detection(scene, from)
-    add(list, out and ("sim:run %q (by then it is put out)"):format(out),
-      "%s was killed, and %s has not put it out so far", name, from.name)
-  end
-  return what
-end
-
-local function ways(scene, list, from, name)
-  local there, back = scene:is_cut(from.name, name), scene:is_cut(name, from.name)
-  if there and back then
-    add(list, "sim:heal()", "%s and %s are cut off from each other", from.name, name)
-  elseif there then
-    add(list, "sim:heal()", "the way from %s to %s is cut: %s hears nothing from it", from.name,
-      name, name)
-  elseif back then
-    add(list, "sim:heal()", "the way from %s to %s is cut: what %s answers is lost", name,
-      from.name, name)
-  end
-  for _, ends in ipairs { { from.name, name }, { name, from.name } } do
-    local loss = scene:loss(ends[1], ends[2])
-    if loss >= LOSS_MUCH then
-      add(list, ("sim:set { from = %q, to = %q, loss = 0 }"):format(ends[1], ends[2]),
-        "from %s to %s %.0f %% of the packets get lost", ends[1], ends[2], loss * 100)
-    end
-    for _, rule in ipairs(scene:rules(ends[1], ends[2])) do
-      add(list, ("sim:clear(%d)"):format(rule.id),
-        "rule %d of the network, %s { %s }, has hit %s", rule.id, rule.what,
-        format_arguments(rule.given), rule.hits == 1 and "once" or rule.hits .. " times")
-    end
+local function check_process(findings, snapshot, observer, name)
+  local state = snapshot:stopped(name)
+  if state == "paused" then
+    add(findings, ("sim:resume %q"):format(name),
+      "%s is paused and processes no packets or timers", name)
+  elseif state == "killed" and not member.in_view(observer, name) then
+    add(findings, ("join %q"):format(name), "%s was killed", name)
+  elseif state == "killed" then
+    local wait = exclusion_time(snapshot, observer)
+    add(findings, wait and ('sim:run "%s" -- long enough to exclude it'):format(wait),
+      "%s was killed but is still in the view of %s", name, observer.name)
   end
 end
 
--- ---- what its application does ------------------------------------------------------------------
+--- Checks whether the simulated link between two named members is cut in either direction.
+--- The text does not depend on the order of the names, so an answer lists each cut once.
+---@return Finding[] findings
+function member.cuts(snapshot, a, b)
+  if a > b then a, b = b, a end
+  local findings, forward, backward = {}, snapshot:is_cut(a, b), snapshot:is_cut(b, a)
+  if forward and backward then
+    add(findings, "sim:heal()", "the link between %s and %s is cut in both directions", a, b)
+  elseif forward or backward then
+    add(findings, "sim:heal()", "the link from %s to %s is cut; the other direction works",
+      forward and a or b, forward and b or a)
+  end
+  return findings
+end
 
--- Files of neap's own lie in the folder above this one.
-local OURS = debug.getinfo(1, "S").source:match "^(.*/)why/[^/]*$" or "@neap/"
+local function check_link(findings, snapshot, from, to)
+  local loss = snapshot:loss(from, to)
+  if loss >= HIGH_LOSS then
+    add(findings, ("sim:set { from = %q, to = %q, loss = 0 }"):format(from, to),
+      "the link from %s to %s loses %.0f %% of its packets", from, to, loss * 100)
+  end
+  for _, rule in ipairs(snapshot:fault_rules(from, to)) do
+    add(findings, ("sim:clear(%d)"):format(rule.id), "fault rule %d, %s { %s }, matched %s",
+      rule.id, rule.action, format_arguments(rule.match), text.count(rule.hits, "time"))
+  end
+end
 
--- Where a callback waits: the first place that is the user's.
-local function place_of(co)
-  for level = 0, 20 do
-    local info = debug.getinfo(co, level, "Sl")
-    if not info then return end
-    if info.what ~= "C" and info.source:sub(1, #OURS) ~= OURS then
-      return ("%s:%d"):format(info.short_src, info.currentline)
+local NEAP_SOURCE_PREFIX = debug.getinfo(1, "S").source:match "^(.*/)why/[^/]*$" or "@neap/"
+
+-- Returns "file:line" of the innermost frame of a coroutine that is outside Neap, or nil.
+local function application_frame(co)
+  for level = 0, math.huge do
+    local frame = debug.getinfo(co, level, "Sl")
+    if not frame then return nil end
+    if frame.what ~= "C" and frame.source:sub(1, #NEAP_SOURCE_PREFIX) ~= NEAP_SOURCE_PREFIX then
+      return ("%s:%d"):format(frame.short_src, frame.currentline)
     end
   end
 end
 
--- Callbacks that have not returned: { sender, seqno, since, place }.
-function member.callbacks(channel)
-  local receiving, list = Scene.inside(channel).dispatcher, {}
-  for slot = 0, receiving.top do
-    local worker = receiving.workers[slot]
-    local box = worker and worker.busy and worker.box
-    if box and box.m ~= nil then
-      list[#list + 1] = { sender = box.from, seqno = box.seqno, to = box.to, since = worker.since,
-        place = place_of(worker.co) }
-    end
-  end
-  return list
+-- A message has a seqno only if it has passed through a reliable layer.
+local function describe_message(message)
+  if (message.seqno or 0) == 0 then return "a message from " .. message.from end
+  return ("%s#%d%s"):format(message.from, message.seqno, message.to and " to " .. message.to or "")
 end
 
-local function message_name(callback)
-  if not callback.seqno then return "a message of " .. callback.sender end
-  return ("%s#%s%s"):format(callback.sender, tostring(callback.seqno), callback.to and " to "
-    .. callback.to or "")
-end
-
-local function callbacks(scene, list, channel)
-  for _, callback in ipairs(member.callbacks(channel)) do
-    local age = scene.world:now() - callback.since
-    if age >= CALLBACK_LONG then
-      add(list, ("let the callback of %s return; what waits belongs into neap.spawn"):format(
-        channel.name), "a callback of %s has %s and has not returned for %s%s", channel.name,
-        message_name(callback), time(age), callback.place and ", it waits at " .. callback.place
-        or "")
+local function check_callbacks(findings, snapshot, channel)
+  local dispatcher = channel[PRIVATE].dispatcher
+  for slot = 0, dispatcher.top do
+    local worker = dispatcher.workers[slot]
+    local message = worker and worker.busy and worker.box
+    local age = message and message.m ~= nil and snapshot.world:now() - worker.since
+    if age and age >= SLOW_CALLBACK_NS then
+      local location = application_frame(worker.co)
+      add(findings, ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
+        "%s's callback for %s has not returned for %s%s", channel.name, describe_message(message),
+        text.elapsed(age), location and "; it is suspended at " .. location or "")
     end
   end
 end
 
-local function deaf(scene, list, channel)
-  local handlers = Scene.inside(channel).handlers
+local function check_handler(findings, snapshot, channel)
+  local handlers = channel[PRIVATE].handlers
   if handlers.message or handlers.batch then return end
   local count, bytes = 0, 0
-  for _, inbox in ipairs(scene:inboxes(channel)) do
+  for _, inbox in ipairs(snapshot:inboxes(channel)) do
     count, bytes = count + inbox.count, bytes + inbox.bytes
   end
   if count == 0 then return end
-  add(list, ("%s:on(\"message\", f)"):format(channel.name),
-    "nothing takes messages at %s: %d wait for a handler (%s)", channel.name, count,
-    tostring(quantity.size(bytes)))
+  add(findings, ('%s:on("message", f)'):format(channel.name),
+    "%s has no message handler: %s queued (%s)", channel.name, text.count(count, "message"),
+    quantity.size(bytes))
 end
 
--- ---- what its layers do -------------------------------------------------------------------------
-
--- Layers written in Lua that keep messages.
-local function holding(list, channel)
-  for _, layer in ipairs(Scene.instances(channel)) do
+local function check_layers(findings, snapshot, channel)
+  if snapshot:read(channel, "barrier", "closed") then
+    add(findings, ("%s.%s:open()"):format(channel.name, snapshot:layer_name(channel, "barrier")),
+      "the barrier of %s is closed and holds %s", channel.name,
+      text.count(snapshot:number(channel, "barrier", "buffered"), "message"))
+  end
+  for _, layer in ipairs(snapshot:lua_layers(channel)) do
     local held = layer.instance.held
     if #held > 0 then
-      local first = held[1]
-      add(list, ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),
-        "layer %s of %s holds %d message%s, the first is of %s", layer.name, channel.name, #held,
-        #held == 1 and "" or "s",
-        (first.seqno or 0) == 0 and first.from -- No reliable layer below has numbered it.
-          or message_name { sender = first.from, seqno = first.seqno, to = first.to })
+      add(findings, ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),
+        "layer %s of %s holds %s, starting with %s", layer.name, channel.name,
+        text.count(#held, "message"), describe_message(held[1]))
     end
   end
 end
 
-local function barrier(scene, list, channel)
-  if not scene:read(channel, "barrier", "closed") then return end
-  add(list, ("%s.%s:open()"):format(channel.name, scene:layer(channel, "barrier")),
-    "the barrier of %s is closed: %d messages wait", channel.name,
-    scene:number(channel, "barrier", "buffered"))
-end
-
--- How far `channel` is with the multicasts of `sender`, which has sent up to `last`.
-local function stream(list, scene, channel, sender, last)
-  local row = scene:stream(channel, sender)
-  if not row then
-    add(list, nil, "%s does not know the stream of %s", channel.name, sender)
-  elseif row.unrecoverable then
-    add(list, ("%s:close(), and join it again"):format(channel.name),
-      "%s lacks %s#%d, which nobody has any more, and asks no longer", channel.name, sender,
-      row.received + 1)
-  elseif row.received < last or row.missing > 0 then
-    add(list, nil, "%s has %s of %s#%d%s", channel.name, row.received > 0 and "#" .. row.received
-      or "nothing", sender, last, row.missing > 0 and (", and lacks %d before that"):format(row.missing)
-      or "")
-  elseif row.applied < last then
-    add(list, nil, "%s has received %s#%d, and is done with #%d", channel.name, sender,
-      row.received, row.applied)
+local function check_window(findings, snapshot, channel, sender, expected_seqno)
+  local window = snapshot:window(channel, sender)
+  if not window then
+    add(findings, nil, "%s has no receive window for %s", channel.name, sender)
+  elseif window.unrecoverable then
+    add(findings, ("%s:close() -- then join again"):format(channel.name),
+      "%s is missing %s#%d, which was purged and cannot be retransmitted", channel.name, sender,
+      window.received + 1)
+  elseif window.received < expected_seqno or window.missing > 0 then
+    add(findings, nil, "%s needs %s#%d and has received %s%s", channel.name, sender, expected_seqno,
+      window.received > 0 and ("up to #%d"):format(window.received) or "nothing from " .. sender,
+      window.missing > 0 and (", with %d missing"):format(window.missing) or "")
+  elseif window.applied < expected_seqno then
+    add(findings, nil, "%s has received up to %s#%d but applied only up to #%d", channel.name,
+      sender, window.received, window.applied)
   end
 end
 
-local function views(list, from, channel)
-  local mine, its = from:view(), channel:view()
-  if not its then
-    add(list, nil, "%s has no view yet", channel.name)
-  elseif mine and mine.id ~= its.id then
-    add(list, nil, "%s is in view %s { %s }, %s in view %s { %s }", from.name, mine.id,
-      table.concat(mine.members, " "), channel.name, its.id, table.concat(its.members, " "))
+local function check_view(findings, observer, channel)
+  local expected, actual = observer:view(), channel:view()
+  if not actual then
+    add(findings, nil, "%s has no view yet", channel.name)
+  elseif expected and expected.id ~= actual.id then
+    add(findings, nil, "%s is in %s, but %s is in %s", observer.name, text.view(expected),
+      channel.name, text.view(actual))
   end
 end
 
--- ---- all of it ----------------------------------------------------------------------------------
-
--- A stack whose layer in Lua raised stands still.
-local function broken(list, channel)
-  local text = Scene.inside(channel).layer_error
-  if not text then return false end
-  local layer = text:match "^layer (%S+) stopped"
-  add(list, layer and ("mend %s, close %s and join it again"):format(layer, channel.name),
-    "the stack of %s stands still: %s", channel.name, text:match "^[^\n]*")
-  return true
-end
-
--- What a member does to what it got: callbacks, handlers, layers that keep messages.
-function member.inside(scene, channel)
-  local list = {}
-  if broken(list, channel) then return list end
-  callbacks(scene, list, channel)
-  deaf(scene, list, channel)
-  barrier(scene, list, channel)
-  holding(list, channel)
-  return list
-end
-
--- What only the asking member knows of one that is elsewhere.
-local function from_afar(scene, list, from, name)
-  local heard = member.heard(scene, from, name)
-  if heard then add(list, nil, "%s: %s", name, heard) end
-  for _, line in ipairs(scene:inspect(from, "gms", "decisions")) do
-    if line.member == name then add(list, nil, "decided: %s", line) end
+local function check_remote(findings, snapshot, observer, name)
+  local heard = member.last_heard(snapshot, observer, name)
+  if heard then add(findings, nil, "%s: %s", name, heard) end
+  for _, decision in ipairs(snapshot:decisions(observer, name)) do
+    add(findings, nil, "%s", text.decision(observer.name, decision))
   end
-  add(list, ("on(%q, \"why\"), or neap repl --attach where it runs"):format(name),
-    "what %s does is not seen from here", name)
-  list[#list].afar = true
+  add(findings, ('on(%q, "why") -- or run `neap repl --attach` on its host'):format(name),
+    "%s runs in another process, so its state is not visible here", name)
+  findings[#findings].is_fault = false
 end
 
--- What holds up `name`, seen from `from`.  last: the seqno of from's stream that it should have.
-function member.findings(scene, from, name, last)
-  local list = {}
-  local what = fate(scene, list, from, name)
-  if name ~= from.name then ways(scene, list, from, name) end
-  if what == "killed" then return list end
-  local channel = name == from.name and from:is_open() and from
-    or scene:member(name, from.cluster)
-  if not channel and scene.sim then
-    add(list, nil, "%s has closed its channel, or never opened one", name)
-  elseif not channel then
-    from_afar(scene, list, from, name)
+--- Checks for causes inside a member: a failed layer, a slow or absent callback, held messages.
+---@param findings? Finding[] a list to append to
+---@return Finding[] findings
+function member.local_findings(snapshot, channel, findings)
+  findings = findings or {}
+  local private = channel[PRIVATE]
+  if private.layer_error then
+    add(findings, ("fix layer %s, then close %s and join again"):format(private.failed_layer,
+      channel.name), "%s has stopped: %s", channel.name, private.layer_error:match "^[^\n]*")
+    return findings
+  end
+  check_callbacks(findings, snapshot, channel)
+  check_handler(findings, snapshot, channel)
+  check_layers(findings, snapshot, channel)
+  return findings
+end
+
+--- Runs all checks on a member.
+---@param observer table the channel that is waiting for the member
+---@param name string the member; may be the observer itself
+---@param expected_seqno? integer the observer's multicast that the member should have applied
+---@return Finding[] findings
+function member.findings(snapshot, observer, name, expected_seqno)
+  local findings = {}
+  check_process(findings, snapshot, observer, name)
+  if name ~= observer.name then
+    for _, cut in ipairs(member.cuts(snapshot, observer.name, name)) do
+      findings[#findings + 1] = cut
+    end
+    check_link(findings, snapshot, observer.name, name)
+    check_link(findings, snapshot, name, observer.name)
+  end
+  if snapshot:stopped(name) == "killed" then return findings end
+
+  local channel = name == observer.name and observer:is_open() and observer
+    or snapshot:member(name, observer.cluster)
+  if channel then
+    member.local_findings(snapshot, channel, findings)
+    if expected_seqno then
+      check_window(findings, snapshot, channel, observer.name, expected_seqno)
+    end
+    if channel ~= observer then check_view(findings, observer, channel) end
+  elseif snapshot.sim then
+    add(findings, nil, "%s has closed its channel or never opened one", name)
   else
-    for _, finding in ipairs(member.inside(scene, channel)) do list[#list + 1] = finding end
-    if last then stream(list, scene, channel, from.name, last) end
-    if channel ~= from then views(list, from, channel) end
+    check_remote(findings, snapshot, observer, name)
   end
-  return list
+  return findings
 end
 
--- Does one of them say that something is wrong, rather than how far things are?
-function member.are_wrong(findings)
+--- Returns true if any of the findings is a fault.
+---@param findings Finding[]
+function member.has_fault(findings)
   for _, finding in ipairs(findings) do
-    if finding.try and not finding.afar then return true end
+    if finding.is_fault then return true end
   end
   return false
 end
 
--- Names of a channel's group that can be seen, or that it believes in: each once, in order.
-function member.others(scene, channel)
-  local list, seen = {}, { [channel.name] = true }
-  local function learn(name)
-    if not seen[name] then list[#list + 1] = name end
+--- Returns the names of the other members of the channel's view, followed by those of the other
+--- local channels of its cluster.
+---@return string[] names without duplicates
+function member.peers(snapshot, channel)
+  local names, seen = {}, { [channel.name] = true }
+  local function include(name)
+    if not seen[name] then names[#names + 1] = name end
     seen[name] = true
   end
-  local view = channel:view()
-  for _, name in ipairs(view and view.members or {}) do learn(name) end
-  for _, other in ipairs(scene.channels) do
-    if other.cluster == channel.cluster then learn(other.name) end
+  for _, name in ipairs(member.view_members(channel)) do include(name) end
+  for _, other in ipairs(snapshot.channels) do
+    if other.cluster == channel.cluster then include(other.name) end
   end
-  return list
+  return names
 end
 
 return member

@@ -1,68 +1,81 @@
--- message: where is a multicast of this member: with whom, on its way, lost where and sent again?
+-- Locates one multicast: which members have received and applied it, whether the sender still
+-- retains it, and, in a simulation with a packet log, what happened to the packets that carried it.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.snapshot"
+local dissect = require "neap.wire.dissect"
 local member = require "neap.why.member"
+local text = require "neap.why.text"
 
 local message = {}
 
-local PACKETS = 12 -- of the network's log that are told, the last ones
+local MAX_PACKETS = 12 -- Half of the evidence that an answer prints.
 
--- What one member has of it; true: its callback has returned.
-local function at_member(scene, channel, name, seqno, answer)
-  local other = scene:member(name, channel.cluster)
-  local row = other and scene:stream(other, channel.name)
-  local report = scene:stream(channel, name)
-  if row and row.applied >= seqno then return true end
-  answer:held_by(name)
-  if row and row.received >= seqno and row.missing == 0 then
-    answer:add("%s has it, and is done with #%d", name, row.applied)
-  elseif row then
-    answer:add("%s lacks it, or one before it: it has %s, %d missing", name, row.received > 0
-      and "up to #" .. row.received or "nothing", math.max(row.missing, seqno - row.received))
-  elseif not scene.sim and name ~= channel.name and report and report.acked >= seqno then
-    return true
+-- Adds evidence about the named receiver unless it has applied the message.
+local function check_receiver(answer, snapshot, sender, name, seqno)
+  local receiver = snapshot:member(name, sender.cluster)
+  local window = receiver and snapshot:window(receiver, sender.name)
+  if not window then
+    local acks = snapshot:window(sender, name)
+    if not snapshot.sim and acks and acks.acked >= seqno then return end
+    answer:add("%s has not acknowledged it", name)
+  elseif window.applied >= seqno then
+    return
+  elseif window.received >= seqno and window.missing == 0 then
+    answer:add("%s has received it but applied only up to #%d", name, window.applied)
   else
-    answer:add("%s has not reported it", name)
+    answer:add("%s is missing it or an earlier message (highest received: #%d, missing: %d)", name,
+      window.received, math.max(window.missing, seqno - window.received))
   end
-  answer:found(member.findings(scene, channel, name))
+  answer:blame(name):add_findings(member.findings(snapshot, sender, name))
 end
 
--- What became of the packets that carried it.
-local function packets(scene, channel, seqno, answer)
-  local lines = {}
-  for _, row in ipairs(scene.sim and scene.sim:log() or {}) do
-    local first = row.text:find(("nakack msg seqno=%d%%f[%%D]"):format(seqno))
-    local again = row.text:find(("nakack xmit_rsp seqno=%d%%f[%%D]"):format(seqno))
-    local other = (row.from == channel.name or again) and row.to ~= row.from
-    if (first or again) and other then
-      local lost = row.lost and (row.lost:find "^lost" and row.lost or "lost, " .. row.lost)
-      lines[#lines + 1] = ("at %.1f ms from %s to %s%s%s"):format(row.sent / 1e6, row.from,
-        row.to, again and ", again" or "", lost and ": " .. lost or "")
+-- Returns "sent" or "retransmitted" if a logged packet carries the sender's multicast, else nil.
+local function transmission_kind(packet, sender, seqno)
+  for _, decoded in ipairs(dissect.packet(packet.bytes).messages) do
+    for _, header in ipairs(decoded.headers) do
+      if header.name == "nakack" and header.fields.seqno == seqno then
+        if header.type_name == "xmit_rsp" then return "retransmitted" end
+        if header.type_name == "msg" and packet.from == sender then return "sent" end
+      end
     end
   end
-  for index = math.max(1, #lines - PACKETS + 1), #lines do answer:add("%s", lines[index]) end
 end
 
-function message.explain(scene, channel, seqno)
-  local own, view = scene:stream(channel, channel.name), channel:view()
-  if not own or not view then
-    return Answer.new(own and channel.name .. " has sent nothing: it has no view"
-      or "this stack does not number multicasts (no layer nakack)", false)
+local function add_packets(answer, sim, sender, seqno)
+  local lines = {}
+  for _, packet in ipairs(sim:log()) do
+    local kind = packet.to ~= packet.from and transmission_kind(packet, sender, seqno)
+    if kind then
+      lines[#lines + 1] = ("%s from %s to %s at %.1f ms%s"):format(kind, packet.from, packet.to,
+        packet.sent / 1e6, packet.lost and ", did not arrive: " .. packet.lost or "")
+    end
   end
+  for index = math.max(1, #lines - MAX_PACKETS + 1), #lines do answer:add("%s", lines[index]) end
+end
+
+--- Implements why.message.
+---@param seqno integer one of the channel's multicasts
+---@return neap.Answer answer
+function message.explain(snapshot, channel, seqno)
+  local sender = channel.name
+  if not snapshot:layer_name(channel, "nakack") then
+    return Answer.ok("multicasts of %s have no seqnos: its stack has no nakack layer", sender)
+  end
+  local own, view = snapshot:window(channel, sender), channel:view()
+  if not (own and view) then return Answer.ok("%s has sent nothing: it has no view", sender) end
   if seqno > own.received then
-    return Answer.new(("%s has sent no #%d so far: its last is #%d"):format(channel.name, seqno,
-      own.received), false)
+    return Answer.ok("%s has not sent #%d yet; its highest seqno is %d", sender, seqno,
+      own.received)
   end
-  local answer = Answer.new ""
-  for _, name in ipairs(view.members) do at_member(scene, channel, name, seqno, answer) end
+
+  local answer = Answer.problem()
+  for _, name in ipairs(view.members) do check_receiver(answer, snapshot, channel, name, seqno) end
   answer.stuck = #answer.who > 0
-  answer.sentence = ("%s#%d: %s"):format(channel.name, seqno, #answer.who == 0
-    and "everybody is done with it" or Scene.names(answer.who) .. (#answer.who == 1 and " is" or
-    " are") .. " not done with it")
-  answer:add("%s", seqno <= own.low and channel.name .. " has freed it: all have reported it"
-    or channel.name .. " keeps it, and sends it again to who asks")
-  packets(scene, channel, seqno, answer)
+  answer.sentence = ("%s#%d has %s"):format(sender, seqno, answer.stuck
+    and "not been applied by " .. text.names(answer.who) or "been applied by all members")
+  answer:add(seqno <= own.low and "%s has purged it because all members acknowledged it"
+    or "%s retains it for retransmission", sender)
+  if snapshot.sim then add_packets(answer, snapshot.sim, sender, seqno) end
   return answer
 end
 

@@ -1,106 +1,112 @@
--- purge: why does a member keep what it has sent?
+-- Explains why a member retains messages that it has sent.
 --
--- What was multicast is kept until every member of the view has reported it: in ack mode each
--- receiver does, in nak mode by the votes of `stable`.  What goes to one, until that one reports.
+-- A multicast is retained until every member of the view has acknowledged it: directly in ack
+-- mode, or through a stability round in nak mode. A unicast is retained until its receiver acks.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
+local text = require "neap.why.text"
 
 local purge = {}
 
-local time, set_to = Scene.time, Scene.set_to
+-- Templates for the records of stable:held_back_by(), by reason. $name is a field of the record.
+local BLOCKERS = {
+  lagging = "$member has applied $sender#$applied of #$sent, with no progress for $age",
+  no_vote = "$member has not voted in this round; its last vote was $age ago",
+  suspended = "stability rounds were suspended $age ago and resume within $expires_in",
+  unconfirmed_digest = "$layer handed out a digest $age ago that not all members have confirmed",
+  ask_coordinator = "only the coordinator, $member, knows which votes are missing",
+}
 
--- Where votes are what frees, and nobody is behind, the next round will do.
-local function by_votes(scene, channel, answer)
-  local name = scene:layer(channel, "stable")
-  if not name then
-    return answer:add "nothing below it collects votes: the stack has no layer stable"
+local function add_blockers(answer, snapshot, channel)
+  for _, blocker in ipairs(snapshot:inspect(channel, "stable", "held_back_by")) do
+    local line = BLOCKERS[blocker.reason]:gsub("%$([%a_]+)", function(field)
+      return tostring(blocker[field])
+    end)
+    answer:add("at %s: %s", channel.name, line)
   end
-  local interval, bytes = scene:read(channel, "stable", "interval"),
-    scene:read(channel, "stable", "max_bytes")
-  answer:add("%s.%s asks everybody: each %s or so (interval), and after %s (max_bytes); %s so far",
-    channel.name, name, set_to(interval), set_to(bytes),
-    set_to(scene:read(channel, "stable", "bytes_since_vote")))
+end
+
+local function explain_stability(answer, snapshot, channel)
+  local layer = snapshot:layer_name(channel, "stable")
+  if not layer then return answer:add "no stability rounds run: the stack has no stable layer" end
+  answer:add("a round starts about every %s (%s.interval) or after %s (max_bytes; now at %s)",
+    snapshot:read(channel, "stable", "interval"), layer,
+    snapshot:read(channel, "stable", "max_bytes"),
+    snapshot:read(channel, "stable", "bytes_since_vote"))
+  add_blockers(answer, snapshot, channel)
   local view = channel:view()
-  local coordinator = view and scene:member(view.coordinator, channel.cluster)
-  for _, one in ipairs(coordinator and coordinator ~= channel and { channel, coordinator }
-    or { channel }) do
-    for _, line in ipairs(scene:inspect(one, "stable", "held_back_by")) do
-      answer:add("%s says: %s", one.name, line)
+  local coordinator = view and snapshot:member(view.coordinator, channel.cluster)
+  if coordinator then
+    add_blockers(answer, snapshot, coordinator)
+  elseif view then
+    answer:add("only the coordinator, %s, knows which votes are missing", view.coordinator)
+  end
+  answer:suggest("%s.%s:gossip_now()", channel.name, layer)
+end
+
+-- In nak mode a missing ack is normal between rounds, so the receiver is blamed only if it has not
+-- applied the messages, has another problem, or cannot be inspected.
+local function explain_receiver(answer, snapshot, channel, own, window)
+  local receiver = snapshot:member(window.member, channel.cluster)
+  local actual = receiver and snapshot:window(receiver, channel.name)
+  local is_remote = not receiver and not snapshot.sim
+  local is_behind = actual and actual.applied < own.received
+  local findings = member.findings(snapshot, channel, window.member, own.received)
+  if own.mode == "ack" or is_remote or is_behind or #findings > 0 then
+    answer:blame(window.member)
+  end
+  answer:add("%s%s", text.ack_progress(window),
+    actual and not is_behind and "; it has applied everything" or "")
+  answer:add_findings(findings)
+end
+
+local function explain_multicasts(snapshot, channel)
+  local own = snapshot:window(channel, channel.name)
+  if not own or own.low == own.received then return nil end
+
+  -- Only the receivers with the lowest ack determine how far the window can be purged.
+  local windows, lowest = snapshot:inspect(channel, "nakack", "windows"), nil
+  for _, window in ipairs(windows) do
+    if window.unacked and (not lowest or window.acked < lowest) then lowest = window.acked end
+  end
+  local answer, others = Answer.problem(), 0
+  for _, window in ipairs(windows) do
+    if window.unacked and window.acked == lowest then
+      explain_receiver(answer, snapshot, channel, own, window)
+    elseif window.unacked then
+      others = others + 1
     end
   end
-  if coordinator ~= channel and not coordinator then
-    answer:add("who has not voted only the coordinator knows, %s", view and view.coordinator or "?")
+  if others > 0 then
+    answer:add("later acks are also outstanding from %s", text.count(others, "other member"))
   end
-  answer:attempt(("%s.%s:gossip_now()"):format(channel.name, name))
-end
-
--- Is this member behind, as far as anybody can see?  In nak mode it may just not have been asked.
-local function is_behind(scene, channel, row, last)
-  local other = scene:member(row.member, channel.cluster)
-  local its = other and scene:stream(other, channel.name)
-  if not its then return other == nil and not scene.sim, nil end
-  return its.applied < last, its.applied
-end
-
--- The lowest report, which is what is freed up to, and how many have said more, but not all.
-local function least(scene, channel)
-  local lowest, more, rows = nil, 0, scene:inspect(channel, "nakack", "windows")
-  for _, row in ipairs(rows) do
-    if row.unacked and (not lowest or row.acked < lowest) then lowest = row.acked end
-  end
-  for _, row in ipairs(rows) do
-    if row.unacked and row.acked > lowest then more = more + 1 end
-  end
-  return lowest, more
-end
-
-local function multicasts(scene, channel)
-  local own = scene:stream(channel, channel.name)
-  if not own or own.low == own.received then return end
-  local answer = Answer.new(("%s keeps %s#%d..#%d (%s)"):format(channel.name, channel.name,
-    own.low + 1, own.received, tostring(quantity.size(own.bytes))))
-  local last, more = least(scene, channel)
-  for _, row in ipairs((scene:inspect(channel, "nakack", "windows"))) do
-    if row.unacked and row.acked == last then
-      local behind, applied = is_behind(scene, channel, row, own.received)
-      local findings = member.findings(scene, channel, row.member, own.received)
-      if own.mode == "ack" or behind or #findings > 0 then answer:held_by(row.member) end
-      answer:add("%s has reported #%d of #%d, and no more for %s%s", row.member, row.acked,
-        own.received, time(quantity.ns(row.stalled_for)), applied == own.received
-        and ("; it is done with #%d"):format(applied) or "")
-      answer:found(findings)
-    end
-  end
-  if more > 0 then answer:add("%d others have reported more, but not all of it", more) end
   if own.applied < own.received then
-    answer:held_by(channel.name):found(member.findings(scene, channel, channel.name, own.received))
+    answer:blame(channel.name)
+    answer:add_findings(member.findings(snapshot, channel, channel.name, own.received))
   end
-  if own.mode == "nak" and #answer.who == 0 then by_votes(scene, channel, answer) end
-  local who = #answer.who > 0 and Scene.names(answer.who)
-    or "nobody: the next round of votes frees it"
-  answer.sentence = ("%s; held back by %s"):format(answer.sentence, who)
+  if own.mode == "nak" and #answer.who == 0 then explain_stability(answer, snapshot, channel) end
+  answer.sentence = ("%s retains multicasts #%d..#%d (%s), waiting for %s"):format(channel.name,
+    own.low + 1, own.received, quantity.size(own.bytes),
+    #answer.who > 0 and text.names(answer.who) or "the next stability round")
   return answer
 end
 
-local function unicasts(scene, channel, answer)
-  for _, row in ipairs((scene:inspect(channel, "unicast", "windows"))) do
-    if row.send and row.send.low < row.send.high then
-      local findings = member.findings(scene, channel, row.member)
-      answer = answer or Answer.new(("%s keeps what it sent to %s"):format(channel.name, row.member))
-      answer:held_by(row.member):add("#%d..#%d to %s (%s) are not reported", row.send.low + 1, row.send.high,
-        row.member, tostring(quantity.size(row.send.bytes))):found(findings)
+--- Implements why.not_purged.
+---@return neap.Answer answer
+function purge.explain(snapshot, channel)
+  local answer = explain_multicasts(snapshot, channel)
+  for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
+    local name, window = connection.member, connection.send
+    if window and window.low < window.high then
+      answer = answer or Answer.problem("%s retains unicasts to %s", channel.name, name)
+      answer:add("unicasts #%d..#%d to %s (%s) are unacknowledged", window.low + 1, window.high,
+        name, quantity.size(window.bytes))
+      answer:blame(name):add_findings(member.findings(snapshot, channel, name))
     end
   end
-  return answer
-end
-
-function purge.explain(scene, channel)
-  local answer = unicasts(scene, channel, multicasts(scene, channel))
-  if answer then return answer end
-  return Answer.new(("%s keeps nothing: all it sent is free"):format(channel.name), false)
+  return answer or Answer.ok("%s retains no messages", channel.name)
 end
 
 return purge

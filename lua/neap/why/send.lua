@@ -1,222 +1,197 @@
--- send: why does a send not return, and why is there no room for one?
+-- Explains why a synchronous send has not completed and why the send gate blocks new sends.
+--
+-- For a synchronous send, rsvp lists the members whose acks are missing. For a blocked send, the
+-- gate names the layer whose limit was reached, and that layer's state names the slow receiver.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.snapshot"
+local PRIVATE = require "neap.runtime.private"
 local member = require "neap.why.member"
+local peer_address = require("neap.runtime.message").address
 local quantity = require "neap.base.quantity"
+local text = require "neap.why.text"
 
 local send = {}
 
-local ON_ITS_WAY = 1e9 -- ns; a send that waits for longer is stuck, whatever it waits for
+-- A send that is this old counts as stuck even if no fault is found. Far above a LAN round trip.
+local STUCK_AFTER = "1s"
 
-local time, names, set_to = Scene.time, Scene.names, Scene.set_to
-
--- ---- a synchronous send -------------------------------------------------------------------------
-
--- "bob: has not acknowledged ann#6 for 1.0 s"; a list of names.
-local function sentence(scene, channel, row)
-  local of = row.seqno and ("%s#%d"):format(channel.name, row.seqno) or "a send of " .. channel.name
-  if row.to then of = of .. " to " .. row.to end
-  local text = ("waits for %s: %s not acknowledged %s for %s"):format(names(row.missing),
-    #row.missing == 1 and "has" or "have", of, time(row.age))
-  local heard = #row.missing == 1 and member.heard(scene, channel, row.missing[1])
-  return heard and text .. "; " .. heard or text
-end
-
--- row: as Scene:waiting gives it.
-function send.explain(scene, channel, row)
-  local answer = Answer.new(sentence(scene, channel, row))
-  local wrong = false
-  for _, name in ipairs(row.missing) do
-    local heard = #row.missing > 1 and member.heard(scene, channel, name)
-    if heard then answer:add("%s: %s", name, heard) end
-    local findings = member.findings(scene, channel, name, not row.to and row.seqno or nil)
-    wrong = wrong or member.are_wrong(findings)
-    answer:held_by(name):found(findings)
+--- Explains a synchronous send that is waiting for acks.
+---@param request table a record of rsvp:list_pending()
+---@return neap.Answer answer
+function send.explain(snapshot, channel, request)
+  local answer = Answer.problem("waiting for %s to acknowledge %s%s, sent %s ago",
+    text.names(request.missing), request.seqno and ("%s#%d"):format(channel.name, request.seqno)
+      or "a message from " .. channel.name,
+    request.to and " to " .. request.to or "", text.elapsed(request.age))
+  local has_fault = false
+  for _, name in ipairs(request.missing) do
+    local heard = member.last_heard(snapshot, channel, name)
+    if heard and #request.missing == 1 then
+      answer.sentence = answer.sentence .. "; " .. heard
+    elseif heard then
+      answer:add("%s: %s", name, heard)
+    end
+    local findings = member.findings(snapshot, channel, name, not request.to and request.seqno)
+    has_fault = has_fault or member.has_fault(findings)
+    answer:blame(name):add_findings(findings)
   end
-  answer:add("it wants %s%s", row.ack_on, row.expires_in and (", for %s more"):format(time(row.expires_in))
-    or ", without a time limit")
-  answer.stuck = wrong or row.age.ns >= ON_ITS_WAY
-  if not wrong and scene.sim then
-    answer:attempt "sim:run \"10ms\" (what it waits for is on its way)"
+  if request.ack_on then
+    answer:add("the send requires acks on %s and %s", request.ack_on, request.expires_in
+      and "times out in " .. text.elapsed(request.expires_in) or "has no timeout")
+  else
+    answer:add "the send is queued and has not reached the rsvp layer yet"
+  end
+  answer.stuck = has_fault or request.age >= STUCK_AFTER
+  if not has_fault and snapshot.sim then
+    answer:suggest 'sim:run "10ms" -- the message or its acks may still be in flight'
   end
   return answer
 end
 
--- The ticket of a handle that is under way.
-local function row_of(scene, channel, handle)
-  for _, row in ipairs(scene:waiting(channel)) do
-    if Scene.inside(channel).pending_sends[row.request_id] == handle then return row end
+--- Explains a send that was started with `wait = false`, whether or not it has completed.
+---@param handle table the value that channel:send returned
+---@return neap.Answer answer
+function send.explain_handle(snapshot, handle)
+  local channel = handle.channel
+  for _, request in ipairs(snapshot:pending_sends(channel)) do
+    if channel[PRIVATE].pending_sends[request.request_id] == handle then
+      return send.explain(snapshot, channel, request)
+    end
   end
-end
-
--- A handle: what send gave with { wait = false }.
-function send.handle(scene, channel, handle)
-  local row = row_of(scene, channel, handle)
-  if row then return send.explain(scene, channel, row) end
   if not handle.result then
-    return send.explain(scene, channel, { missing = handle.missing,
-      age = quantity.time(scene.world:now() - handle.began), ack_on = "its place in a turn" })
+    return send.explain(snapshot, channel,
+      { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.began) })
   end
-  if handle.result[1] then return Answer.new("it has ended well", false) end
-  local answer = Answer.new(("it has ended: %s, missing %s"):format(tostring(handle.result[2]),
-    names(handle.missing)), false)
+  if handle.result[1] then return Answer.ok "the send completed successfully" end
+  local answer = Answer.ok("the send failed: %s%s", handle.result[2],
+    #handle.missing > 0 and "; no ack from " .. text.names(handle.missing) or "")
   for _, name in ipairs(handle.missing) do
-    answer:held_by(name):found(member.findings(scene, channel, name))
+    answer:blame(name):add_findings(member.findings(snapshot, channel, name))
   end
   return answer
 end
 
--- ---- room ---------------------------------------------------------------------------------------
-
--- All members may have the same credits, or one gives them back later than others need them.
-local function unequal(scene, channel, name, class)
-  local other = scene:member(name, channel.cluster)
-  local mine = scene:read(channel, class, "max_credits")
-  local its = other and scene:read(other, class, "max_credits")
-  if not its or its == mine then return end
-  return { text = ("%s.%s.max_credits is %s, %s's is %s: all should have the same, or credits come "
-      .. "back late"):format(name, class, set_to(its), channel.name, set_to(mine)),
-    try = ("%s.%s.max_credits = %q"):format(name, class, tostring(mine)) }
-end
-
--- Whose credits are used up most.
-local function least_credits(scene, channel, class)
-  local least, who
-  for _, line in ipairs(scene:inspect(channel, class, "credits")) do
-    local name, left = line.member, line.remaining
-    left = tonumber(left)
-    if left and (not least or left < least) then least, who = left, name end
+local function explain_credits(answer, snapshot, channel, to, class)
+  local lowest
+  for _, credit in ipairs(snapshot:inspect(channel, class, "credits")) do
+    local is_candidate = credit.remaining and (not to or credit.member == to)
+    if is_candidate and (not lowest or credit.remaining < lowest.remaining) then lowest = credit end
   end
-  return who, least
-end
+  if not lowest then return end
 
-local function by_credits(scene, channel, answer, class, to)
-  local name, left = to, nil
-  if not to then name, left = least_credits(scene, channel, class) end
-  if not name then return end
-  answer:add("%s: %s%s", class, left and ("%d B of %s left towards "):format(left,
-    set_to(scene:read(channel, class, "max_credits"))) or "no credits left towards ", name)
-  if not scene:member(name, channel.cluster) then
-    answer:attempt(("diff(%s, %q): credits of another size come back late"):format(channel.name,
-      name))
+  local name, max_credits = lowest.member, snapshot:read(channel, class, "max_credits")
+  answer:blame(name)
+  answer:add("%s: %dB of %s in credits left for %s", class, lowest.remaining, max_credits, name)
+  -- A receiver replenishes after a fraction of its own max_credits, which a sender with a smaller
+  -- value may never reach.
+  local receiver = snapshot:member(name, channel.cluster)
+  local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
+  if not receiver then
+    answer:suggest("diff(%s, %q) -- check that max_credits is the same", channel.name, name)
+  elseif receiver_max and receiver_max ~= max_credits then
+    answer:add("%s.max_credits is %s at %s but %s at %s; unequal values delay replenishment",
+      class, receiver_max, name, max_credits, channel.name)
+    answer:suggest('%s.%s.max_credits = "%s"', name, class, max_credits)
   end
-  local odd = unequal(scene, channel, name, class)
-  answer:held_by(name):found(odd and { odd } or {}):found(member.findings(scene, channel, name,
-    not to and scene:number(channel, "nakack", "current_seqno") or nil))
+  answer:add_findings(member.findings(snapshot, channel, name,
+    not to and snapshot:number(channel, "nakack", "current_seqno")))
 end
 
-local function by_window(scene, channel, answer)
-  local own = scene:stream(channel, channel.name)
-  answer:add("nakack keeps %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
-    tostring(quantity.size(own.bytes)))
-  for _, row in ipairs(scene:inspect(channel, "nakack", "windows")) do
-    if row.unacked then
-      answer:held_by(row.member)
-      answer:add("%s has reported #%d, and no more for %s", row.member, row.acked,
-        time(quantity.ns(row.stalled_for)))
-      answer:found(member.findings(scene, channel, row.member, own.received))
+local function explain_multicast_window(answer, snapshot, channel)
+  local own = snapshot:window(channel, channel.name)
+  answer:add("nakack retains %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
+    quantity.size(own.bytes))
+  for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
+    if window.unacked then
+      answer:blame(window.member):add("%s", text.ack_progress(window))
+      answer:add_findings(member.findings(snapshot, channel, window.member, own.received))
     end
   end
 end
 
-local function by_connection(scene, channel, answer, to)
-  local rows = scene:inspect(channel, "unicast", "windows")
-  local row = (rows:get(to) or {}).send
-  if not row then return end
-  answer:held_by(to)
-  answer:add("unicast keeps #%d..#%d to %s (%s)", row.low + 1, row.high, to,
-    tostring(quantity.size(row.bytes)))
-  answer:found(member.findings(scene, channel, to))
+local function explain_unicast_window(answer, snapshot, channel, to)
+  local connection = snapshot:inspect(channel, "unicast", "windows"):get(to)
+  local window = connection and connection.send
+  if not window then return end
+  answer:add("unicast retains #%d..#%d to %s (%s)", window.low + 1, window.high, to,
+    quantity.size(window.bytes))
+  answer:blame(to):add_findings(member.findings(snapshot, channel, to))
 end
 
--- Who has no room: those with nothing, else those with less than half of what they had at best,
--- for which a message larger than the room waits.
-local function owners(gate)
-  local empty, low = {}, {}
-  for _, owner in ipairs(gate) do
-    if owner.bytes == 0 or owner.messages == 0 then empty[#empty + 1] = owner end
-    if owner.bytes < owner.best / 2 then low[#low + 1] = owner end
+-- The built-in layers that limit the send gate, by class name.
+local EXPLAINERS = { nakack = explain_multicast_window, unicast = explain_unicast_window,
+  mfc = explain_credits, ufc = explain_credits }
+
+-- Returns the names of the layers that have no capacity left. If there are none but a send is
+-- waiting, the message is larger than the free space; layers below half their peak are returned.
+local function blocking_layers(gate)
+  local exhausted, low = {}, {}
+  for _, limit in ipairs(gate) do
+    if limit.bytes == 0 or limit.messages == 0 then exhausted[#exhausted + 1] = limit.layer end
+    if limit.bytes < limit.best / 2 then low[#low + 1] = limit.layer end
   end
-  return #empty > 0 and empty or gate.wanted and low or {}
+  return #exhausted > 0 and exhausted or gate.wanted and low or {}
 end
 
--- Why sends to `to` (nil: all) find no room; nil when they do.
-local function blocked(scene, channel, to)
-  local gate = scene:gate(channel, to)
-  local tight = gate and owners(gate) or {}
-  if #tight == 0 then return end
-  local layers = {}
-  for index, owner in ipairs(tight) do layers[index] = owner.layer end
-  local answer = Answer.new(("%s cannot send to %s: no room in %s%s"):format(channel.name,
-    to or "all", names(layers), gate.wanted and "; a send waits" or ""))
-  for _, owner in ipairs(tight) do
-    local class = owner.layer
-    if class == scene:layer(channel, "nakack") then by_window(scene, channel, answer)
-    elseif class == scene:layer(channel, "unicast") then by_connection(scene, channel, answer, to)
-    elseif class == scene:layer(channel, "mfc") then by_credits(scene, channel, answer, "mfc", to)
-    elseif class == scene:layer(channel, "ufc") then by_credits(scene, channel, answer, "ufc", to)
+local function queued_sends(channel, to)
+  local sender = channel[PRIVATE].sender
+  local queue = sender.queues[to and peer_address(sender:peer(to)) or "all"]
+  return queue and queue.last - queue.first + 1 or 0
+end
+
+-- Explains why sends to the member `to` (nil for multicasts) block. Returns nil if they do not.
+local function explain_gate(snapshot, channel, to)
+  local gate = snapshot:gate(channel, to) or {}
+  local layers = blocking_layers(gate)
+  if #layers == 0 then return nil end
+  local answer = Answer.problem("%s cannot %s: blocked by %s%s", channel.name,
+    to and "send to " .. to or "multicast", text.names(layers),
+    gate.wanted and "; a send is waiting" or "")
+  for _, layer in ipairs(layers) do
+    for class, explain in pairs(EXPLAINERS) do -- any order: at most one class matches
+      if snapshot:layer_name(channel, class) == layer then
+        explain(answer, snapshot, channel, to, class)
+      end
     end
   end
+  local queued = queued_sends(channel, to)
+  if queued > 1 then answer:add("%d sends are queued", queued) end
   return answer
 end
 
--- Sends that stand in line in Lua, to all or to one.
-local function standing(channel, class)
-  local queue = Scene.inside(channel).sender.queues[class]
-  return queue and math.max(queue.last - queue.first + 1, 0) or 0
+--- Explains each destination that the channel cannot send to, and a full rsvp table.
+---@return neap.Answer[] answers empty if no send would block
+function send.blockages(snapshot, channel)
+  local answers = { explain_gate(snapshot, channel) }
+  for _, name in ipairs(member.view_members(channel)) do
+    answers[#answers + 1] = explain_gate(snapshot, channel, name)
+  end
+  local pending = snapshot:number(channel, "rsvp", "pending")
+  local max_pending = snapshot:number(channel, "rsvp", "max_pending")
+  if max_pending > 0 and pending >= max_pending then
+    answers[#answers + 1] = Answer.problem("%s has reached rsvp.max_pending with %s", channel.name,
+      text.count(pending, "synchronous send")):suggest("why(%s)", channel.name)
+  end
+  return answers
 end
 
--- There is room: how much, and whose is the least.
-local function roomy(scene, channel)
-  local gate = scene:gate(channel)
-  local least
-  for _, owner in ipairs(gate or {}) do
-    if not least or owner.bytes < least.bytes then least = owner end
-  end
-  local answer = Answer.new(("nothing blocks %s"):format(channel.name), false)
-  if least then
-    answer:add("room for %s to all, then %s would wait", tostring(quantity.size(least.bytes)),
-      least.layer)
-  end
-  return answer
-end
-
--- Everything that turns sends of this member away; a list of answers.
-function send.blocks(scene, channel)
-  local list, view = {}, channel:view()
-  for _, to in ipairs { false, unpack(view and view.members or {}) } do
-    local answer = blocked(scene, channel, to or nil)
-    if answer then
-      local index = to and Scene.inside(channel).sender:peer(to)
-      local waiting = standing(channel, not to and "all" or require("neap.runtime.message").address(index))
-      if waiting > 1 then answer:add("%d sends stand in line", waiting) end
-      list[#list + 1] = answer
-    end
-  end
-  local pending, most = scene:number(channel, "rsvp", "pending"),
-    scene:number(channel, "rsvp", "max_pending")
-  if most > 0 and pending >= most then
-    list[#list + 1] = Answer.new(("%s has %d synchronous sends under way, as many as "
-      .. "rsvp.max_pending allows"):format(channel.name, pending))
-      :attempt(("why(%s)"):format(channel.name))
-  end
-  return list
-end
-
-function send.blocked(scene, channel)
+--- Implements why.blocked.
+---@return neap.Answer answer
+function send.blocked(snapshot, channel)
   if not channel:view() then
-    return Answer.new(("%s has not joined: nothing can be sent"):format(channel.name))
-      :attempt(("why.not_joined(%s)"):format(channel.name))
+    return Answer.problem("%s cannot send because it has not joined", channel.name)
+      :suggest("why.not_joined(%s)", channel.name)
   end
-  local list = send.blocks(scene, channel)
-  if #list == 0 then return roomy(scene, channel) end
-  local answer = list[1]
-  for index = 2, #list do
-    answer:add("%s", list[index].sentence):found {}
-    for _, name in ipairs(list[index].who) do answer:held_by(name) end
-    for _, line in ipairs(list[index].evidence) do answer:add("%s", line) end
-    for _, try in ipairs(list[index].try) do answer:attempt(try) end
+  local answers = send.blockages(snapshot, channel)
+  if #answers > 0 then return Answer.merge(answers) end
+
+  local answer, tightest = Answer.ok("%s is not blocked", channel.name), nil
+  for _, limit in ipairs(snapshot:gate(channel) or {}) do
+    if not tightest or limit.bytes < tightest.bytes then tightest = limit end
+  end
+  if tightest then
+    answer:add("it can multicast %s before %s blocks", quantity.size(tightest.bytes),
+      tightest.layer)
   end
   return answer
 end

@@ -1,177 +1,176 @@
--- scene: what can be seen from here.
+-- Read-only access to the state of a world for the duration of one query.
 --
--- Of a simulated world that is everything: each member, and what was done to it.  Of a live one it
--- is the members of this process, and what they know of others.  All of it is only looked at: no
--- message is sent and no stack runs, so a run is the same whether somebody asked or not.
+-- A snapshot covers the channels of this process. In a simulation these are all members, and the
+-- injected faults are visible too. Layers are selected by class name, so a renamed layer is found.
+--
+-- Invariant: no method sends a message, runs a turn or yields. Results can therefore be cached,
+-- and a query does not change the hash of a simulated run.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
+local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
 
-local Scene = {}
-Scene.__index = Scene
+local Snapshot = {}
+Snapshot.__index = Snapshot
 
-local NAMED = 6 -- members that a sentence names
-
-local function own_of(channel) return channel[PRIVATE] end
-Scene.inside = own_of
-
-function Scene.of(world)
-  local scene = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
-    channels = {}, by_name = {}, read_once = {} }, Scene)
-  for id = 1, world.last_id or 0 do
-    local channel = world.channels[id]
-    local inside = channel and own_of(channel)
-    if inside and not inside.closed and inside.pointer.stack ~= nil then
-      table.insert(scene.channels, channel)
-      local key = channel.cluster .. "\0" .. channel.name
-      scene.by_name[key] = scene.by_name[key] or channel
-    end
-  end
-  return scene
+--- Returns true if the channel is open and has a stack.
+function Snapshot.is_running(channel)
+  return not channel[PRIVATE].closed and channel[PRIVATE].pointer.stack ~= nil
 end
 
--- The member of this name in that group, if it can be seen.
-function Scene:member(name, cluster)
+--- Creates a snapshot. It is valid until the world runs again.
+---@param world table
+---@return table snapshot has `world`, `channels` (in order of creation) and, if simulated, `sim`
+function Snapshot.of(world)
+  local self = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
+    channels = {}, by_name = {}, cache = {} }, Snapshot)
+  for id = 1, world.last_id or 0 do
+    local channel = world.channels[id]
+    if channel and Snapshot.is_running(channel) then
+      table.insert(self.channels, channel)
+      local key = channel.cluster .. "\0" .. channel.name
+      self.by_name[key] = self.by_name[key] or channel
+    end
+  end
+  return self
+end
+
+--- Returns the channel of the named member of a cluster, or nil if it is not in this process.
+function Snapshot:member(name, cluster)
   return self.by_name[cluster .. "\0" .. name]
 end
 
--- What f gives, once for each channel and key: while one looks nothing changes.
-local function once(scene, channel, key, f)
-  local known = scene.read_once[channel] or {}
-  scene.read_once[channel] = known
-  if known[key] == nil then known[key] = f() end
-  return known[key]
-end
-
--- ---- layers -------------------------------------------------------------------------------------
-
--- The layer made from this class, by the name it has in the stack; or nil.
-local function layer_of(channel, class)
-  local pointer, index = own_of(channel).pointer, 0
-  local layer = pointer and C.neap_bind_layer_at(pointer, index)
-  while layer ~= nil do
-    if ffi.string(layer.class.name) == class then return layer, ffi.string(layer.name) end
+-- Iterates over the `struct neap_layer` pointers of a channel.
+local function layers(channel)
+  local pointer, index = channel[PRIVATE].pointer, -1
+  return function()
     index = index + 1
-    layer = C.neap_bind_layer_at(pointer, index)
+    local layer = pointer and C.neap_bind_layer_at(pointer, index)
+    return layer ~= nil and layer or nil
   end
 end
 
-function Scene.layer(_, channel, class)
-  local _, name = layer_of(channel, class)
-  return name
+local function find_layer(channel, class)
+  for layer in layers(channel) do
+    if ffi.string(layer.class.name) == class then return layer end
+  end
 end
 
--- Layers of a channel that are written in Lua: { name, instance }.
-function Scene.instances(channel)
-  local pointer, list, index = own_of(channel).pointer, {}, 0
-  local layer = pointer and C.neap_bind_layer_at(pointer, index)
-  while layer ~= nil do
-    local instance = require("neap.layer").instance(layer)
+--- Returns the name of the channel's layer of the given class, or nil if it has none.
+function Snapshot.layer_name(_, channel, class)
+  local layer = find_layer(channel, class)
+  return layer and ffi.string(layer.name)
+end
+
+--- Returns `{ name, instance }` for each of the channel's layers that is written in Lua.
+function Snapshot.lua_layers(_, channel)
+  local list = {}
+  for layer in layers(channel) do
+    local instance = lua_layer.instance(layer)
     if instance then list[#list + 1] = { name = ffi.string(layer.name), instance = instance } end
-    index = index + 1
-    layer = C.neap_bind_layer_at(pointer, index)
   end
   return list
 end
 
--- An attribute as one reads it at the prompt; nil where there is no such layer.
-function Scene.read(_, channel, class, name)
-  local layer = layer_of(channel, class)
-  local attr = layer and C.neap_bind_attr_find(layer.class, name)
-  if attr ~= nil and layer then return attribute.read(layer, attr) end
+--- Returns the value of an attribute, or nil if the stack has no layer of that class.
+--- Raises an error if the class has no such attribute.
+function Snapshot.read(_, channel, class, name)
+  local layer = find_layer(channel, class)
+  if not layer then return nil end
+  local attr = C.neap_bind_attr_find(layer.class, name)
+  if attr == nil then error(("why: layer %s has no attribute '%s'"):format(class, name)) end
+  return attribute.read(layer, attr)
 end
 
--- The same as a plain number: nanoseconds, bytes, a count; 0 where there is none.
-function Scene:number(channel, class, name)
+--- Like read(), but returns a plain number (nanoseconds, bytes or a count), and 0 instead of nil.
+function Snapshot:number(channel, class, name)
   local value = self:read(channel, class, name)
   if quantity.is(value) then value = value.number end
   return tonumber(value) or 0
 end
 
-function Scene:inspect(channel, class, op)
-  return once(self, channel, class .. "." .. op, function()
-    local name = self:layer(channel, class)
-    return name and result.decode(core.inspect(self.world.handle, own_of(channel).id, name, op))
+--- Runs a read-only operation of a C layer.
+---@return neap.Result result empty if the stack has no such layer or the operation fails
+function Snapshot:inspect(channel, class, operation)
+  local id = channel[PRIVATE].id
+  local key = ("%d %s %s"):format(id, class, operation)
+  if not self.cache[key] then
+    local name = self:layer_name(channel, class)
+    self.cache[key] = name and result.decode(core.inspect(self.world.handle, id, name, operation))
       or result.wrap {}
-  end)
+  end
+  return self.cache[key]
 end
 
-function Scene:stream(channel, sender)
+--- Returns the channel's nakack window for the named sender, or nil if it has none.
+function Snapshot:window(channel, sender)
   return self:inspect(channel, "nakack", "windows"):get(sender)
 end
 
-function Scene:waiting(channel) return self:inspect(channel, "rsvp", "list_pending") end
-
-function Scene:heard(channel, name)
-  local found = self:inspect(channel, "fd_all", "last_heard"):get(name)
-  if found then return found.age.ns, found.suspected end
+--- Returns the channel's synchronous sends that await acks, oldest first.
+function Snapshot:pending_sends(channel)
+  return self:inspect(channel, "rsvp", "list_pending")
 end
 
--- Where sends to `name` (nil: to all) are bounded; rows as core.gate gives them, or nil.
-function Scene:gate(channel, name)
-  local inside = own_of(channel)
-  if not name then return core.gate(self.world.handle, inside.id) end
-  local view = inside.view
-  for index, member in ipairs(view and view.members or {}) do
-    if member == name then return core.gate(self.world.handle, inside.id, view.addresses[index]) end
+--- Returns `{ age, suspected }` for the named member, or nil if the channel does not monitor it.
+function Snapshot:last_heard(channel, name)
+  return self:inspect(channel, "fd_all", "last_heard"):get(name)
+end
+
+--- Returns the channel's recent membership decisions about the named member, oldest first.
+function Snapshot:decisions(channel, name)
+  local list = {}
+  for _, decision in ipairs(self:inspect(channel, "gms", "decisions")) do
+    if decision.member == name then list[#list + 1] = decision end
+  end
+  return list
+end
+
+--- Returns the limit that each layer imposes on the send gate, as core.gate does.
+---@param to? string the destination; nil for multicasts
+---@return table|nil gate nil if the destination is not in the view
+function Snapshot:gate(channel, to)
+  local id, view = channel[PRIVATE].id, channel[PRIVATE].view
+  if not to then return core.gate(self.world.handle, id) end
+  for index, name in ipairs(view and view.members or {}) do
+    if name == to then return core.gate(self.world.handle, id, view.addresses[index]) end
   end
 end
 
-function Scene:inboxes(channel) return core.inboxes(self.world.handle, own_of(channel).id) end
+--- Returns the channel's per-sender delivery queues, each with `count` and `bytes`.
+function Snapshot:inboxes(channel) return core.inboxes(self.world.handle, channel[PRIVATE].id) end
 
--- ---- what was done to a simulation --------------------------------------------------------------
+--- Returns "paused" or "killed" if the simulator has stopped the named member, otherwise nil.
+function Snapshot:stopped(name) return self.sim and core.sim_fate(self.world.handle, name) end
 
--- "paused", "killed", or nil.
-function Scene:fate(name) return self.sim and core.sim_fate(self.world.handle, name) end
-
-function Scene:is_cut(from, to)
+--- Returns true if the simulated link from one named member to another is cut.
+function Snapshot:is_cut(from, to)
   return self.sim ~= nil and core.sim_is_cut(self.world.handle, from, to)
 end
 
--- The share of packets that get lost on this way.
-function Scene:loss(from, to)
+--- Returns the loss probability of a simulated link, or 0 on a real network.
+function Snapshot:loss(from, to)
   return self.sim and tonumber(core.sim_get(self.world.handle, "loss", from, to)) or 0
 end
 
--- Rules that have hit between these two, and may again: { id, what, given, hits }.
-function Scene:rules(from, to)
+--- Returns `{ id, action, match, hits }` for each active fault rule that applies to a simulated
+--- link and has matched at least once.
+function Snapshot:fault_rules(from, to)
   local list = {}
   for id, rule in ipairs(self.sim and self.sim.ruled or {}) do
-    local given = rule.given
-    local fits = (given.from == nil or given.from == from) and (given.to == nil or given.to == to)
-    local hits = fits and core.sim_hits(self.world.handle, id) or 0
-    if hits > 0 and hits < (given.times or math.huge) and not rule.cleared then
-      list[#list + 1] = { id = id, what = rule.what, given = given, hits = hits }
+    local match = rule.given
+    local applies = (match.from or from) == from and (match.to or to) == to
+    local hits = applies and core.sim_hits(self.world.handle, id) or 0
+    if hits > 0 and hits < (match.times or math.huge) and not rule.cleared then
+      list[#list + 1] = { id = id, action = rule.what, match = match, hits = hits }
     end
   end
   return list
 end
 
--- ---- words --------------------------------------------------------------------------------------
-
--- 1.0 s, 12.3 ms: how long something has been so.
-function Scene.time(ns)
-  ns = tonumber(quantity.is(ns) and ns.ns or ns)
-  if ns >= 1e9 then return ("%.1f s"):format(ns / 1e9) end
-  return ("%.1f ms"):format(ns / 1e6)
-end
-
--- 40 s: what something is set to.
-function Scene.set_to(value)
-  return (tostring(value):gsub("(%d)(%a)", "%1 %2", 1))
-end
-
-function Scene.names(list)
-  if #list < 2 then return list[1] or "nobody" end
-  if #list > NAMED then
-    return ("%s and %d more"):format(table.concat(list, ", ", 1, NAMED - 1), #list - NAMED + 1)
-  end
-  return table.concat(list, ", ", 1, #list - 1) .. " and " .. list[#list]
-end
-
-return Scene
+return Snapshot

@@ -1,79 +1,84 @@
--- suspect: why is a member suspected, or put out; and if not, who heard it when?
+-- Explains why a member is suspected or was excluded, from the failure detectors and the recent
+-- membership decisions of the other members.
 
 local Answer = require "neap.why.answer"
-local Scene = require "neap.why.snapshot"
 local member = require "neap.why.member"
+local text = require "neap.why.text"
 
 local suspect = {}
 
-local time, names, in_view = Scene.time, Scene.names, member.in_view
-local DECISIONS = 3 -- of each member
+local MAX_DECISIONS = 3 -- Per observer; enough for an admission, a suspicion and an exclusion.
 
--- What others decided about it, the last few, oldest first: { by, text }.
-local function decisions(scene, watchers, name)
-  local list = {}
-  for _, channel in ipairs(watchers) do
-    local texts = {}
-    for _, line in ipairs(scene:inspect(channel, "gms", "decisions")) do
-      if line.member == name then texts[#texts + 1] = line.action .. ": " .. line.reason end
-    end
-    for index = math.max(1, #texts - DECISIONS + 1), #texts do
-      list[#list + 1] = { by = channel.name, text = texts[index] }
+-- Adds each observer's last contact with the member. Returns the names of the observers that
+-- suspect it, and the longest silence among them in nanoseconds.
+local function add_last_heard(answer, snapshot, observers, name)
+  local suspecting, silence = {}, 0
+  for _, observer in ipairs(observers) do
+    local heard = member.in_view(observer, name) and snapshot:last_heard(observer, name)
+    if heard then
+      local verifying = heard.suspected
+        and snapshot:number(observer, "verify_suspect", "pending_verifications") > 0
+      answer:add("at %s: %s%s", observer.name, member.last_heard(snapshot, observer, name),
+        verifying and "; verification is in progress" or "")
+      if heard.suspected then
+        suspecting[#suspecting + 1] = observer.name
+        silence = math.max(silence, heard.age.ns)
+      end
     end
   end
-  return list
+  return suspecting, silence
 end
 
--- Why it was put out, as whoever suspected it said.
-local function reason(said)
-  for index = #said, 1, -1 do
-    local text = said[index].text:match "^suspected: (.*)"
-    if text then return text end
-  end
-  return said[1] and said[#said].text or "it left, or never came"
-end
-
-local function ages(scene, watchers, name, answer)
-  local suspected = {}
-  for _, channel in ipairs(watchers) do
-    local age, is = scene:heard(channel, name)
-    local trial = scene:number(channel, "verify_suspect", "pending_verifications")
-    if age and in_view(channel, name) then
-      answer:add("%s: %s%s", channel.name, member.heard(scene, channel, name), is and trial > 0
-        and "; verify_suspect waits for its answer" or "")
-    end
-    if is and in_view(channel, name) then
-      suspected[#suspected + 1] = channel.name
-      suspected.age = math.max(suspected.age or 0, age)
+-- Adds the recent decisions about the member. Returns the most likely reason for its absence.
+local function add_decisions(answer, snapshot, observers, name)
+  local suspicion, latest
+  for _, observer in ipairs(observers) do
+    local decisions = snapshot:decisions(observer, name)
+    for index = math.max(1, #decisions - MAX_DECISIONS + 1), #decisions do
+      local decision = decisions[index]
+      answer:add("%s", text.decision(observer.name, decision))
+      latest = ("%s (%s)"):format(decision.action, decision.reason)
+      if decision.action == "suspected" then suspicion = decision.reason end
     end
   end
-  return suspected
+  return suspicion or latest or "it left or never joined"
 end
 
--- watchers: the members that can be asked.
-function suspect.explain(scene, watchers, name)
-  if watchers[1] and not scene:layer(watchers[1], "gms") then
-    return Answer.new("this stack has no membership (no layer gms): nobody is suspected", false)
+local function is_absent_everywhere(observers, name)
+  for _, observer in ipairs(observers) do
+    if not observer:view() or member.in_view(observer, name) then return false end
   end
-  local answer = Answer.new ""
-  local suspected = ages(scene, watchers, name, answer)
-  local out = {}
-  for _, channel in ipairs(watchers) do
-    if channel:view() and not in_view(channel, name) then out[#out + 1] = channel.name end
+  return #observers > 0
+end
+
+--- Implements why.suspected.
+---@param cluster string
+---@param name string the member in question
+---@return neap.Answer answer
+function suspect.explain(snapshot, cluster, name)
+  local observers = {}
+  for _, other in ipairs(snapshot.channels) do
+    if other.cluster == cluster and other.name ~= name and not snapshot:stopped(other.name) then
+      observers[#observers + 1] = other
+    end
   end
-  local said = decisions(scene, watchers, name)
-  for _, decision in ipairs(said) do answer:add("%s decided: %s", decision.by, decision.text) end
-  if #suspected > 0 then
-    answer.sentence = ("%s is suspected by %s: silent for %s"):format(name, names(suspected),
-      time(suspected.age))
-  elseif #watchers > 0 and #out == #watchers then
-    answer.sentence = ("%s is in the view of nobody: %s"):format(name, reason(said))
+  if observers[1] and not snapshot:layer_name(observers[1], "gms") then
+    return Answer.ok("%s is not suspected: the stack has no gms layer", name)
+  end
+
+  local answer = Answer.problem()
+  local suspecting, silence = add_last_heard(answer, snapshot, observers, name)
+  local reason = add_decisions(answer, snapshot, observers, name)
+  local findings = observers[1] and member.findings(snapshot, observers[1], name) or {}
+  if #suspecting > 0 then
+    answer.sentence = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
+      text.elapsed(silence))
+  elseif is_absent_everywhere(observers, name) then
+    answer.sentence = ("%s is not in any member's view: %s"):format(name, reason)
   else
-    answer.sentence, answer.stuck = ("nobody suspects %s"):format(name), false
+    answer.sentence, answer.stuck = name .. " is not suspected", member.has_fault(findings)
   end
-  local findings = watchers[1] and member.findings(scene, watchers[1], name) or {}
-  answer:found(findings).stuck = answer.stuck or member.are_wrong(findings)
-  return answer:held_by(name)
+  return answer:blame(name):add_findings(findings)
 end
 
 return suspect

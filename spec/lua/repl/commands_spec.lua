@@ -15,7 +15,7 @@ end
 describe("why", function()
   it("answers about a send whose sender is gone", function()
     has(answer { "pause(bob) h = ann:send('x', { rsvp = true, wait = false })", "run '9ms'",
-      "kill(ann) run '9ms'", "why(h)" }, "it has ended: closed")
+      "kill(ann) run '9ms'", "why(h)" }, "the send failed: closed")
   end)
 end)
 
@@ -83,7 +83,7 @@ describe("a word that names no member", function()
     assert.equal("3s", answer { "kill(cho) run '60s' kill(ann) run '60s'",
       "set { stable = { interval = '3s' } }", "run '1s'", "bob.stable.interval" })
     has(answer { "kill(ann) run '1s'", "stack()" }, "nakack")
-    has(answer { "kill(ann) run '1s'", "why.blocked()" }, "nothing blocks bob")
+    has(answer { "kill(ann) run '1s'", "why.blocked()" }, "bob is not blocked")
     has(answer { "view { stack = 1, view = print }" }, "that is no member")
     has(answer { "diff(nil, bob)" }, "that is no member")
   end)

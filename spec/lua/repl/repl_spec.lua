@@ -150,7 +150,7 @@ describe("the prompt at a terminal #real", function()
       has(t:ask(line), "Default: 20s")
     end
     has(t:ask "?stop.when", "stops time before this happens")
-    has(t:ask "help(why.blocked)", "why there is no room for a send")
+    has(t:ask "help(why.blocked)", "explain why sends block")
   end)
 
   it("shows what members hear, unless it is muted", function()
@@ -202,7 +202,7 @@ describe("a story at the prompt #real", function()
     t:ask "pause 'bob'"
     t:ask "sent = ann:send('now', { rsvp = true, wait = false })"
     t:ask "run '1s'"
-    has(t:ask "why(sent)", "waits for bob: has not acknowledged ann#6")
+    has(t:ask "why(sent)", "waiting for bob to acknowledge ann#6")
     t:ask "resume 'bob'"
     t:ask "run '2s'"
     t:ask "set { nakack = { retransmission = 'ack' } }"

@@ -407,7 +407,7 @@ describe("a word", function()
       ["trace { print = 5 }"] = "option 'print' must be a function",
       ["trace { time = '9000000000s' }"] = "duration 9000000000s is too large",
       ["run '9000000000s'"] = "duration 9000000000s is too large",
-      ["why.message(ann, 1e300)"] = "why.message takes a member and a seqno",
+      ["why.message(ann, 1e300)"] = "why.message: seqno must be an integer",
       ["neap.map()"] = "map: options must be a table",
       ["error(setmetatable({}, { __index = error, __tostring = error }))"] = "cannot be shown",
       ["run_until(function() coroutine.yield() end)"] = "this function cannot wait",

@@ -46,7 +46,7 @@ describe("at the prompt", function()
       "<-------|-------o        nakack xmit_req, asks 5   [request]",
       "o-------|------->        nakack xmit_rsp seqno=5, 2 B   [repair]",
       "<-------|-------o        nakack ack seqno=5",
-      "waits for bob: has not acknowledged ann#6", "bob is paused", 'sim:resume "bob"',
+      "waiting for bob to acknowledge ann#6", "bob is paused", 'sim:resume "bob"',
       "done, missing nobody",
       "[cho: a rule dropped nakack msg seqno=12]",
       "<-------o       |        nakack ack seqno=12",

@@ -1,12 +1,12 @@
--- lua/neap/why/README.md: what it shows happens.
+-- Runs the REPL sessions and the script in the troubleshooting guide.
 
 local build = require "support.build"
 local transcript = require "support.transcript"
 
 local PAGE = "lua/neap/why/README.md"
 
-describe("the page of why", function()
-  it("has sessions that come out as they stand", function()
+describe("the troubleshooting guide", function()
+  it("shows REPL sessions that match the actual output", function()
     local blocks = transcript.blocks(PAGE)
     assert.equal(4, #blocks)
     for _, block in ipairs(blocks) do transcript.check(block) end
@@ -17,7 +17,7 @@ describe("the page of why", function()
     for block in file:read "*a":gmatch "```lua\n(.-)\n```" do
       local text, code = build.run(("timeout 60 %s run %s"):format(build.neap,
         build.write("why-page.lua", block)))
-      assert(code == 0 and text:find "^a callback of bob", text)
+      assert(code == 0 and text:find "^bob's callback for", text)
       ran = ran + 1
     end
     file:close()

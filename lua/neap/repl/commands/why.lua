@@ -1,54 +1,57 @@
--- why: what holds the group up.  The questions are those of lua/neap/why; names may stand for
--- members here.
+-- The REPL commands `why` and `puzzle`. They wrap neap.why, and accept a member's name wherever it
+-- expects a channel.
 
 local puzzle = require "neap.repl.puzzle"
 local why = require "neap.why"
 
-local words = { title = "Ask" }
+local words = { title = "Diagnose" }
 
 words.rows = {
-  { "why", "why()", "what is stuck, who holds it up, and what to try" },
-  { "why", "why(ann)", "the same of one member" },
-  { "why", "why(send)", "for whom a synchronous send waits",
+  { "why", "why()", "show what is stuck, the cause, and what to try" },
+  { "why", "why(ann)", "show what one member is waiting for" },
+  { "why", "why(send)", "show which acks a synchronous send is waiting for",
     example = "why(ann:send(\"now\", { rsvp = true, wait = false }))" },
-  { "why", "why.blocked(ann)", "why there is no room for a send" },
-  { "why", "why.not_purged(ann)", "why what was sent is kept" },
-  { "why", "why.message(ann, 1)", "where ann's multicast #1 is, and what became of it" },
-  { "why", "why.suspected \"bob\"", "who suspects bob, or put it out, and why" },
-  { "why", "why.not_joined()", "why somebody has no view, or one without the others" },
-  { "why", "why.settings(ann)", "why a change has not settled" },
-  { "why", "why.no_state(ann)", "why no state comes" },
-  { "puzzle", "puzzle(1)", "a group in trouble, to be understood; puzzle() lists them",
+  { "why", "why.blocked(ann)", "explain why sends block" },
+  { "why", "why.not_purged(ann)", "explain why sent messages are retained" },
+  { "why", "why.message(ann, 1)", "show which members have ann's multicast #1" },
+  { "why", "why.suspected \"bob\"", "explain why bob is suspected or was excluded" },
+  { "why", "why.not_joined()", "explain why a member has not joined the others" },
+  { "why", "why.settings(ann)", "explain why a configuration change is pending" },
+  { "why", "why.no_state(ann)", "explain why a state transfer has not completed" },
+  { "puzzle", "puzzle(1)", "start a debugging exercise; puzzle() lists them",
     simulated = true },
 }
 
-local QUESTIONS = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
+local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
 
-function words.add(session, word)
-  local first = session.member
-  local function given(value)
+--- Registers the commands in a session by calling `register(name, f)` for each.
+function words.add(session, register)
+  local default_member = session.member
+  local function resolve(value)
     if type(value) ~= "string" then return (session.raw(value)) end
     return session.member(value)
   end
-  word("why", function(value) return why(given(value), first()) end)
-  if session.sim then word("puzzle", function(number) return puzzle.begin(session, number) end) end
-  local questions = session.words.why
-  for _, question in ipairs(QUESTIONS) do
-    -- Without a member: of the first whom the answer is about.
-    questions[question] = function(value)
-      if value ~= nil then return why[question](given(value)) end
-      local quiet
+  register("why", function(value) return why(resolve(value), default_member()) end)
+  if session.sim then
+    register("puzzle", function(number) return puzzle.begin(session, number) end)
+  end
+  local queries = session.words.why
+  for _, query in ipairs(QUERIES) do
+    -- Without an argument, reports on the first member that has this problem.
+    queries[query] = function(value)
+      if value ~= nil then return why[query](resolve(value)) end
+      local first_answer
       for _, name in ipairs(session.names()) do
-        local answer = session.members[name]:is_open() and why[question](session.members[name])
+        local answer = session.members[name]:is_open() and why[query](session.members[name])
         if answer and answer.stuck then return answer end
-        quiet = quiet or answer
+        first_answer = first_answer or answer
       end
-      return quiet or why[question](first())
+      return first_answer or why[query](default_member())
     end
   end
-  questions.message = function(value, seqno) return why.message(given(value), seqno) end
-  questions.suspected = function(value)
-    return why.suspected(type(value) == "table" and value.name or value, first())
+  queries.message = function(value, seqno) return why.message(resolve(value), seqno) end
+  queries.suspected = function(value)
+    return why.suspected(type(value) == "table" and value.name or value, default_member())
   end
 end
 

@@ -1,0 +1,75 @@
+-- Explains configuration changes that are waiting for other members: a change of the multicast or
+-- unicast retransmission mode, which receivers acknowledge, and a group-wide change, on which
+-- they vote.
+
+local Answer = require "neap.why.answer"
+local member = require "neap.why.member"
+local text = require "neap.why.text"
+
+local settings = {}
+
+local function explain_multicast_mode(snapshot, channel)
+  if snapshot:number(channel, "nakack", "mode_pending") == 0 then return nil end
+  local answer, own = Answer.problem(), snapshot:window(channel, channel.name)
+  local seqno = own.mode_change_seqno or 0
+  for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
+    if window.member ~= channel.name and window.acked < seqno then
+      answer:blame(window.member):add("%s", text.ack_progress(window))
+      answer:add_findings(member.findings(snapshot, channel, window.member, seqno))
+    end
+  end
+  answer.sentence = ("%s.nakack switched to %s mode at #%d and is waiting for %s"):format(
+    channel.name, own.mode, seqno, text.names(answer.who))
+  return answer
+end
+
+local function explain_unicast_mode(snapshot, channel)
+  if snapshot:number(channel, "unicast", "mode_pending") == 0 then return nil end
+  local answer = Answer.problem()
+  for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
+    if connection.send and connection.send.changing_mode then
+      answer:blame(connection.member)
+      answer:add_findings(member.findings(snapshot, channel, connection.member))
+    end
+  end
+  answer.sentence = ("a change of %s.unicast.retransmission is waiting for %s"):format(
+    channel.name, text.names(answer.who))
+  return answer
+end
+
+local function explain_group_change(snapshot, channel)
+  local pending, view = snapshot:number(channel, "settings", "pending"), channel:view()
+  if pending == 0 then return nil end
+  local answer = Answer.problem("%s has %s pending (coordinator: %s)", channel.name,
+    text.count(pending, "group-wide change"), view and view.coordinator or "unknown")
+  local coordinator = view and snapshot:member(view.coordinator, channel.cluster)
+  if not coordinator then return answer end
+
+  local missing = snapshot:number(coordinator, "settings", "missing_responses")
+  if missing > 0 then
+    answer:add("the coordinator is waiting for %s", text.count(missing, "response"))
+  end
+  for _, name in ipairs(view.members) do
+    local findings = member.findings(snapshot, coordinator, name)
+    if #findings > 0 then answer:blame(name):add_findings(findings) end
+  end
+  return answer
+end
+
+--- Explains each kind of change that the channel has in progress.
+---@return neap.Answer[] answers empty if no change is pending
+function settings.pending(snapshot, channel)
+  local answers = { explain_multicast_mode(snapshot, channel) }
+  answers[#answers + 1] = explain_unicast_mode(snapshot, channel)
+  answers[#answers + 1] = explain_group_change(snapshot, channel)
+  return answers
+end
+
+--- Implements why.settings.
+---@return neap.Answer answer
+function settings.explain(snapshot, channel)
+  return settings.pending(snapshot, channel)[1]
+    or Answer.ok("%s has no pending configuration changes", channel.name)
+end
+
+return settings

@@ -1,0 +1,54 @@
+-- Explains why a state transfer has not completed, by checking the provider and the requester.
+
+local Answer = require "neap.why.answer"
+local PRIVATE = require "neap.runtime.private"
+local member = require "neap.why.member"
+local quantity = require "neap.base.quantity"
+local text = require "neap.why.text"
+
+local state = {}
+
+local function check_provider(answer, snapshot, channel, name)
+  local provider = snapshot:member(name, channel.cluster)
+  if not provider then return end
+  answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  if not provider[PRIVATE].handlers.state_request then
+    answer:add('%s has no "state_request" handler', name)
+    answer:suggest('%s:on("state_request", function() return state end)', name)
+  end
+  local queued = snapshot:number(provider, "state_transfer", "queued")
+  if queued > 0 then answer:add("%s has %s queued", name, text.count(queued, "state request")) end
+end
+
+--- Explains the state transfer that the channel has requested.
+---@return neap.Answer|nil answer nil if no transfer is in progress
+function state.pending(snapshot, channel)
+  local fetch, view = channel[PRIVATE].state.fetch, channel:view()
+  if not fetch then return nil end
+  local provider = fetch.from or view and view.coordinator ~= channel.name and view.coordinator
+  local answer = Answer.problem("%s is waiting for state from %s (received so far: %s)",
+    channel.name, provider or "another member", quantity.size(fetch.bytes or 0))
+  if provider then check_provider(answer, snapshot, channel, provider) end
+  answer:add_findings(member.local_findings(snapshot, channel))
+  local restarts = snapshot:number(channel, "state_transfer", "restarts")
+  if restarts > 0 then answer:add("transfers have restarted %s", text.count(restarts, "time")) end
+  return answer
+end
+
+--- Implements why.no_state.
+---@return neap.Answer answer
+function state.explain(snapshot, channel)
+  local answer = state.pending(snapshot, channel)
+  if answer then return answer end
+  if not snapshot:layer_name(channel, "state_transfer") then
+    return Answer.problem("%s cannot fetch state: its stack has no state_transfer layer",
+      channel.name):suggest 'join with stack = "state"'
+  end
+  answer = Answer.ok("%s has no state request in progress", channel.name)
+  if not channel[PRIVATE].handlers.state then
+    answer:add('it has no "state" handler'):suggest('%s:on("state", f)', channel.name)
+  end
+  return answer
+end
+
+return state

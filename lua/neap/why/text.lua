@@ -1,0 +1,62 @@
+-- Formats values for the sentences of an answer.
+
+local quantity = require "neap.base.quantity"
+
+local text = {}
+
+local MAX_NAMES = 6 -- Keeps a summary on one line in a large group.
+
+--- Formats a measured duration, such as "1.0 s" or "12.3 ms".
+---@param duration number|neap.Duration a number is in nanoseconds
+---@return string text
+function text.elapsed(duration)
+  local ns = tonumber(quantity.is(duration) and duration.ns or duration)
+  if ns >= 1e9 then return ("%.1f s"):format(ns / 1e9) end
+  return ("%.1f ms"):format(ns / 1e6)
+end
+
+--- Formats a count with a regular noun, such as "1 message" or "2 messages".
+---@param count integer
+---@param noun string singular
+---@return string text
+function text.count(count, noun)
+  return ("%d %s%s"):format(count, noun, count == 1 and "" or "s")
+end
+
+--- Formats a list such as "ann, bob and cho". Long lists are abbreviated.
+---@param names string[]
+---@return string text
+function text.names(names)
+  if #names < 2 then return names[1] or "no member" end
+  if #names > MAX_NAMES then
+    local shown = MAX_NAMES - 1
+    return ("%s and %d more"):format(table.concat(names, ", ", 1, shown), #names - shown)
+  end
+  return table.concat(names, ", ", 1, #names - 1) .. " and " .. names[#names]
+end
+
+--- Formats a view, such as "view ann|2 { ann bob }".
+---@param view neap.View
+---@return string text
+function text.view(view)
+  return ("view %s { %s }"):format(view.id, table.concat(view.members, " "))
+end
+
+--- Describes how far a receiver has acknowledged the multicasts of a sender.
+---@param window table the receiver's record in the sender's nakack:windows()
+---@return string text
+function text.ack_progress(window)
+  return ("%s has acknowledged up to #%d, with no progress for %s"):format(window.member,
+    window.acked, text.elapsed(window.stalled_for or 0))
+end
+
+--- Describes a membership decision.
+---@param decider string name of the member that made it
+---@param decision table a record of gms:decisions()
+---@return string text
+function text.decision(decider, decision)
+  return ("decision at %s: %s %s (%s)"):format(decider, decision.member, decision.action,
+    decision.reason)
+end
+
+return text
