@@ -47,7 +47,7 @@ describe("at the prompt", function()
       "o-------|------->        nakack xmit_rsp seqno=5, 2 B   [repair]",
       "<-------|-------o        nakack ack seqno=5",
       "waiting for bob to acknowledge ann#6", "bob is paused", 'sim:resume "bob"',
-      "done, missing nobody",
+      "done, missing none",
       "[cho: a rule dropped nakack msg seqno=12]",
       "<-------o       |        nakack ack seqno=12",
       "nakack highest seqno=12, 0 B   [announcement]",
