@@ -128,7 +128,8 @@ struct neap_bind_layer {
   X(void, neap_bind_batch_push, (struct neap_batch * batch, struct neap_msg * m))                  \
   X(struct neap_msg *, neap_bind_take, (struct neap_batch * batch))                                \
   X(void, neap_bind_batch_free, (struct neap_batch * batch))                                       \
-  X(struct neap_channel *, neap_bind_next, (struct neap_world * world, struct neap_row * row))     \
+  X(struct neap_channel *, neap_bind_next,                                                         \
+    (struct neap_world * world, struct neap_delivery * row))                                       \
   X(struct neap_hand *, neap_bind_hand_new, (struct neap_channel * channel))                       \
   X(struct neap_msg *, neap_bind_hand_take, (struct neap_hand * hand, int slot))                   \
   X(const struct neap_msg *, neap_bind_peek, (struct neap_channel * channel, int slot))            \

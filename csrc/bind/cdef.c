@@ -121,13 +121,12 @@ static const struct shape shapes[] = {
   FIELD(neap_inbox, peer, "struct neap_peer *peer")
   FIELD(neap_inbox, first, "struct neap_msg *first")
   FIELD(neap_inbox, count, "uint32_t count")
-  FIELD(neap_inbox, allowed, "uint32_t allowed")
-  FIELD(neap_inbox, busy, "bool busy")
+  FIELD(neap_inbox, deliverable, "uint32_t deliverable")
 
-  BEGIN(neap_row)
-  FIELD(neap_row, event, "struct neap_event *event")
-  FIELD(neap_row, inbox, "struct neap_inbox *inbox")
-  FIELD(neap_row, count, "uint32_t count")
+  BEGIN(neap_delivery)
+  FIELD(neap_delivery, event, "struct neap_event *event")
+  FIELD(neap_delivery, inbox, "struct neap_inbox *inbox")
+  FIELD(neap_delivery, count, "uint32_t count")
 
   BEGIN(neap_state_args)
   FIELD(neap_state_args, request_id, "uint32_t request_id")

@@ -14,7 +14,7 @@
 
 /* ---- rows and messages ---- */
 
-struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_row *row)
+struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_delivery *row)
 {
   while (!neap_list_empty(&world->busy)) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
@@ -36,7 +36,7 @@ struct neap_hand *neap_bind_hand_new(struct neap_channel *channel)
 
 static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
 {
-  return slot >= 0 && (uint32_t)slot < channel->inboxes_room ? channel->inboxes[slot] : NULL;
+  return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
 }
 
 /* The next message of the sender in this slot, now in hand; NULL when none is allowed yet.  By
@@ -53,14 +53,14 @@ struct neap_msg *neap_bind_hand_take(struct neap_hand *hand, int slot)
 const struct neap_msg *neap_bind_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
-  return inbox && inbox->allowed && !channel->frozen ? inbox->first : NULL;
+  return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
 }
 
 /* The first one there that begins so, wherever it stands: the caller's, to free. */
 struct neap_msg *neap_bind_pick(struct neap_channel *channel, int slot, const char *bytes, int len)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
-  return inbox ? neap_inbox_pick(channel, inbox, bytes, (uint32_t)len) : NULL;
+  return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
 }
 
 /* Does the last message that waits begin with these bytes?  2: yes; 1: no; 0: nothing waits. */
@@ -89,7 +89,7 @@ void neap_bind_hand_free(struct neap_hand *hand)
 
 struct neap_inbox *neap_bind_waiting(struct neap_channel *channel, uint32_t *slot)
 {
-  return neap_channel_waiting(channel, slot);
+  return neap_channel_next_inbox(channel, slot);
 }
 
 void neap_bind_free_event(struct neap_event *note)
@@ -334,7 +334,7 @@ static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
 /* A word that needs no digest; 0, or negative. */
 int neap_bind_state(struct neap_channel *channel, int word, const struct neap_state_args *what)
 {
-  return neap_channel_state(channel, (unsigned)word, what);
+  return neap_channel_send_state(channel, (unsigned)word, what);
 }
 
 void neap_bind_drained(struct neap_channel *channel, uint64_t number, int code)
@@ -344,13 +344,13 @@ void neap_bind_drained(struct neap_channel *channel, uint64_t number, int code)
 
 void neap_bind_policy(struct neap_channel *channel, bool on)
 {
-  neap_channel_policy(channel, on);
+  neap_channel_set_policy(channel, on);
 }
 
 int neap_bind_ordered(
   struct neap_channel *channel, uint64_t number, const uint16_t *places, int count)
 {
-  return neap_channel_ordered(channel, number, places, (uint32_t)count);
+  return neap_channel_order_view(channel, number, places, (uint32_t)count);
 }
 
 /* core.state_digest(world, id, word, ticket): the state is read from now on, or was read now. */
@@ -359,7 +359,7 @@ static int state_digest(lua_State *L)
   unsigned word = (unsigned)luaL_checkinteger(L, 3);
   struct neap_state_args what = {.request_id = (uint32_t)luaL_checkinteger(L, 4)};
   struct neap_bind *bind = neap_bind_enter(L);
-  int code = neap_channel_state(channel_of(bind, L), word, &what);
+  int code = neap_channel_send_state(channel_of(bind, L), word, &what);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
   return 1;
@@ -369,7 +369,7 @@ static int state_digest(lua_State *L)
 static int applied(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_digest *digest = neap_channel_applied(channel_of(bind, L), false);
+  struct neap_digest *digest = neap_channel_get_digest(channel_of(bind, L), false);
   int n = 0;
   neap_bind_leave(bind);
   if (!digest) return 0;

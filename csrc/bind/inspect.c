@@ -125,7 +125,7 @@ static int inboxes(lua_State *L)
   int n = 0;
   neap_bind_leave(bind);
   lua_newtable(L);
-  for (uint32_t slot = 0; slot < channel->inboxes_room; slot++) {
+  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
     const struct neap_inbox *inbox = channel->inboxes[slot];
     if (!inbox || !inbox->count) continue;
     lua_newtable(L);
@@ -135,7 +135,7 @@ static int inboxes(lua_State *L)
     lua_pushstring(L, *inbox->peer->name ? inbox->peer->name : address);
     lua_setfield(L, -2, "name");
     set_number(L, "count", inbox->count);
-    set_number(L, "allowed", inbox->allowed);
+    set_number(L, "deliverable", inbox->deliverable);
     set_number(L, "bytes", inbox->bytes);
     lua_rawseti(L, -2, ++n);
   }

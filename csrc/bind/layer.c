@@ -53,7 +53,7 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   if (lua_pcall(L, 3, 0, 0)) lua_pop(L, 1);
   if (stack->closing || stack->closed || !neap_channel_of(stack)) return;
   neap_stack_pause(stack);
-  neap_channel_event(neap_channel_of(stack), &trouble);
+  neap_channel_handle_event(neap_channel_of(stack), &trouble);
 }
 
 /* Calls one of the instance's functions; its result is left on the stack if it returns true. */

@@ -118,7 +118,7 @@ static int stack_set(lua_State *L)
   char why[NEAP_RESULT_ERROR_SIZE] = "";
   int64_t code = NEAP_CLOSED;
   if (channel->stack && lua_toboolean(L, 5))
-    code = neap_channel_agree(channel, set, why, sizeof why);
+    code = neap_channel_set_group(channel, set, why, sizeof why);
   else if (channel->stack)
     code = neap_stack_set(channel->stack, set, why, sizeof why);
   neap_bind_leave(bind);

@@ -1,16 +1,19 @@
-/* channel: one member's handle on a group, above the top layer.
+/* A channel is one member's connection to a group. It sits above the top layer and owns the stack.
  *
- * It owns a stack, the inbox per sender, and the queue of notes for the application.  It never
- * calls the application: whoever drives the world (the Lua side, a C program) takes what is there
- * after each step.  So application code can never re-enter a turn.
+ * The channel never calls the application, so application code cannot re-enter a turn. Instead, the
+ * code that drives the world polls the delivery queue after each step. An entry in that queue is
+ * either an event (one with NEAP_EVF_APP in events.def) or a number of messages from one sender.
+ * The messages themselves wait in the sender's inbox and become deliverable when their entry is
+ * dequeued. A slow callback therefore delays only its own sender:
  *
- * One queue of rows, in the order in which things rose: either a note (a view, the end of a
- * synchronous send, trouble) or "so many messages of this sender".  Messages wait in an inbox per
- * sender; the next one is handed out when the one before was freed, so a callback that waits holds
- * back its own sender only, and views pass it:
+ *     queue:        [ann: 3] [view] [bob: 1] [ann: 1]
+ *     ann's inbox:  m m m m      three are deliverable before the view, the fourth after it
  *
- *     rows:   ann 3 | view | bob 1 | ann 1        inbox ann: m m m . m   (3 allowed, then 1)
- */
+ * Lifecycle:
+ *
+ *     JOINING --first view--> JOINED --leave--> LEAVING --disconnected--> CLOSED
+ *        ^                      |
+ *        +--rejoin: new stack---+        neap_channel_close leads to CLOSED from any state. */
 
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
@@ -25,146 +28,175 @@ enum neap_channel_state {
   NEAP_CHANNEL_CLOSED,
 };
 
-/* Messages of one sender for the application. */
+/* The messages from one sender that the application has not taken yet. */
 struct neap_inbox {
-  struct neap_peer *peer; /* counted while there are messages */
-  struct neap_msg *first, *last;
-  uint32_t count, allowed; /* waiting; of these, those whose row was taken */
-  uint64_t bytes;
-  uint64_t handed; /* highest numbered multicast that a callback got; 0: none */
-  bool busy;       /* for who drives the application: a callback has not returned */
+  struct neap_peer *peer;        /* Borrowed. The inbox is freed together with the peer. */
+  struct neap_msg *first, *last; /* Owned, in arrival order. */
+  uint32_t count;                /* Length of the list. */
+  uint32_t deliverable;          /* Messages at the front whose queue entry was dequeued. */
+  uint64_t bytes;                /* This inbox's share of the channel's rx_bytes. */
+  uint64_t highest_taken;        /* Highest reliable multicast seqno taken; 0 if none. */
 };
 
-/* What waits for the application. */
-struct neap_row {
-  struct neap_row *next;
-  struct neap_event *event; /* NULL: messages */
-  struct neap_inbox *inbox;
-  uint32_t count;
+/* An entry of the delivery queue. Exactly one of `event` and `inbox` is set. */
+struct neap_delivery {
+  struct neap_delivery *next;
+  struct neap_event *event; /* Owned. */
+  struct neap_inbox *inbox; /* Borrowed. */
+  uint32_t count;           /* Number of messages that the entry makes deliverable. */
 };
 
 struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
-  struct neap_link busy;         /* in world->busy: notes or messages wait for the application */
+  struct neap_link busy;         /* Linked into world->busy while the queue needs polling. */
   struct neap_world *world;
-  struct neap_stack *stack; /* NULL once closed */
+  struct neap_stack *stack; /* Owned. NULL when closed, and between attempts to rejoin. */
   uint8_t state;            /* enum neap_channel_state */
   char name[NEAP_NAME_MAX], cluster[NEAP_NAME_MAX];
-  struct neap_journal journal; /* of what was set */
-  struct neap_stack_spec spec; /* kept for a rejoin; deep copy */
-  struct neap_row *rows, *rows_last;
-  struct neap_row *spare;      /* a row to be used again, or NULL */
-  struct neap_inbox **inboxes; /* by peer slot */
-  uint32_t inboxes_room;
-  bool frozen;         /* no callback gets a message until NOTE_THAW */
-  uint64_t rx_bytes;   /* waiting in inboxes */
-  uint64_t rx_limit;   /* beyond it reliable layers drop what is new (protocols 4) */
-  uint64_t rx_dropped; /* unreliable messages dropped because rx_limit was reached */
-  uint32_t next_ticket;
-  bool membership;       /* the stack gives views: only members can be sent to */
-  bool policy;           /* the application orders the members of views: NOTE_ORDER */
-  bool rejoin;           /* open a new stack as soon as this one is closed */
-  uint64_t reopen_pause; /* it could not be opened: until the next try; 0 otherwise */
+  struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
+  struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
+
+  struct neap_delivery *queue, *queue_last;
+  struct neap_delivery *spare; /* A cached queue entry, or NULL. */
+  struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
+  uint32_t inboxes_capacity;
+  bool suspended;      /* No message may be taken until the resume_delivery event. */
+  uint64_t rx_bytes;   /* Bytes in all inboxes, including a fixed overhead per message. */
+  uint64_t rx_limit;   /* Above this, new messages are dropped; reliable ones are retransmitted. */
+  uint64_t rx_dropped; /* Unreliable messages dropped because of rx_limit. */
+
+  uint32_t last_request_id;
+  bool has_membership;     /* The stack provides views, so a destination must be a member. */
+  bool has_policy;         /* The application answers order_view events. */
+  bool rejoining;          /* Open a new stack as soon as the current one has closed. */
+  uint64_t reopen_backoff; /* Current retry interval in ns; 0 unless opening the stack failed. */
   struct neap_timer reopen;
-  void *host;  /* for bindings */
-  uint32_t id; /* number in the world, for bindings */
+
+  void *host;  /* Private data of the language binding. */
+  uint32_t id; /* Assigned by the language binding; unique in the world. */
 };
 
-/* Opens a stack and begins to join.  NULL and a trail when a layer cannot open. */
+/* ---- Lifecycle ---- */
+
+/* Opens a stack and starts to join `cluster`. A view or connect_failed event reports the outcome.
+ * Copies `spec` and the names. Returns NULL with a message in `error` if a layer cannot open. */
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  const char *cluster, const char *name, struct neap_error *trail);
+  const char *cluster, const char *name, struct neap_error *error);
 
-/* What a send is asked for. */
-struct neap_send {
-  struct neap_peer *to; /* NULL: everybody */
-  const void *body;
-  uint32_t len;
-  bool null_body;
-  unsigned flags; /* NEAP_OOB, NEAP_NO_RELIABILITY */
-  bool no_loopback;
-  bool rsvp;
-  uint8_t ack_on;   /* enum neap_ack_on */
-  uint64_t timeout; /* ns; UINT64_MAX as the stack says, 0 for ever */
-};
-
-/* 0, a positive ticket for a synchronous send, or a negative code (NEAP_WOULD_BLOCK: a NOTE_ROOM
- * follows when there is room again). */
-int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
-
-/* Is everything there that was sent to `to` (NULL: to all) before?  A ticket, which ends like that
- * of a synchronous send, or a negative code.  `timeout` as above. */
-int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
-
-/* Asks the group for this change (channel/requests.c): a ticket, which ends as NOTE_AGREED, or a negative
- * code and `why`. */
-enum { NEAP_AGREE_TEXT = 4096 };
-int64_t neap_channel_agree(
-  struct neap_channel *channel, const struct neap_set *set, char *why, size_t size);
-
-/* State (channel/requests.c).  What every member's stream was applied to, now, counted; NULL: nobody
- * knows.  `whole`: NULL also when less is applied than was reported, so that no state may be given.
- * Asks the layers at once, outside a turn. */
-struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whole);
-/* Passes a word (enum neap_state_word) down; bytes: the part that WRITE writes, the text that
- * REFUSE says.  READ and WAS_READ take the digest at this very moment: nothing may be applied
- * between READ and the reading.  0, or negative. */
-struct neap_state_args {
-  uint32_t request_id;
-  struct neap_peer *provider;
-  const void *data;
-  uint32_t len;
-  uint64_t total_bytes;
-};
-int neap_channel_state(
-  struct neap_channel *channel, unsigned word, const struct neap_state_args *what);
-/* The application is done with what rose before NOTE_DRAIN with this number; or `code` < 0. */
-void neap_channel_drained(struct neap_channel *channel, uint64_t number, int code);
-
-/* The application orders the members of views that this member makes, or does so no more: each
- * NOTE_ORDER is answered with the same number and the places of its view's members in their new
- * order; without any (count 0) they stay as they are.  Negative when each is not there once. */
-void neap_channel_policy(struct neap_channel *channel, bool on);
-int neap_channel_ordered(
-  struct neap_channel *channel, uint64_t number, const uint16_t *places, uint32_t count);
-
+/* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
+ * has not joined or has no membership layer. */
 void neap_channel_leave(struct neap_channel *channel);
-/* At once, without a goodbye; twice is fine.  The handle stays valid until neap_channel_free. */
+
+/* Closes the channel without notifying the group, discards undelivered messages and queues a closed
+ * event. Has no effect on a closed channel. The pointer stays valid until neap_channel_free. */
 void neap_channel_close(struct neap_channel *channel);
+
+/* Closes the channel if necessary and frees it with its queued events. Call it outside a turn. */
 void neap_channel_free(struct neap_channel *channel);
-
-/* ---- for who drives the application ---- */
-
-/* The next row, the caller's: its note to free with neap_channel_free_event, or its messages now allowed
- * in its inbox.  False when nothing waits.  Messages that are allowed and not taken (no handler,
- * a callback that waits) stay in their inbox, bounded by rx_limit. */
-bool neap_channel_next(struct neap_channel *channel, struct neap_row *row);
-
-/* Walks the inboxes that have allowed messages, in slot order: start at 0; NULL at the end. */
-struct neap_inbox *neap_channel_waiting(struct neap_channel *channel, uint32_t *slot);
-
-void neap_channel_free_event(struct neap_event *event);
-
-/* The next allowed message of an inbox: the caller's; the end of its callback is neap_msg_free. */
-struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
-/* The first allowed one whose body begins with these bytes, from wherever it stands; or NULL. */
-struct neap_msg *neap_inbox_pick(
-  struct neap_channel *channel, struct neap_inbox *inbox, const void *bytes, uint32_t len);
-
-/* The channel's side of the engine: what rises out of layers[0]. */
-void neap_channel_up(struct neap_channel *channel, struct neap_batch *batch);
-void neap_channel_event(struct neap_channel *channel, struct neap_event *event);
-/* The stack is closed for good: rejoin, or tell the application. */
-void neap_channel_closed(struct neap_channel *channel);
-void neap_channel_check(const struct neap_channel *channel);
-/* A peer is gone: so is its (empty) inbox. */
-void neap_channel_forget(struct neap_channel *channel, struct neap_peer *peer);
-/* There is room again in a class somebody was turned away from. */
-void neap_channel_writable(struct neap_channel *channel, struct neap_peer *peer);
 
 /* Returns the channel that opened `stack`, or NULL once the stack is closed. */
 static inline struct neap_channel *neap_channel_of(const struct neap_stack *stack)
 {
   return stack->owner ? NEAP_CONTAINER_OF(stack->owner, struct neap_channel, owner) : NULL;
 }
+
+/* ---- Sending ---- */
+
+/* The arguments of neap_channel_send. */
+struct neap_send {
+  struct neap_peer *to; /* Borrowed. NULL to multicast. */
+  const void *body;     /* `len` bytes, copied before the call returns. */
+  uint32_t len;
+  bool null_body;   /* Send no payload, which is distinct from an empty one. */
+  unsigned flags;   /* Message flags, such as NEAP_OOB and NEAP_NO_RELIABILITY. */
+  bool no_loopback; /* Do not deliver the message to this member. */
+  bool rsvp;        /* Send synchronously. The remaining fields apply only in that case. */
+  uint8_t ack_on;   /* enum neap_ack_on */
+  uint64_t timeout; /* In ns; 0 for no limit, UINT64_MAX for the rsvp layer's setting. */
+};
+
+/* Queues a message for the next turn. Never blocks.
+ *
+ * Returns 0, or for a synchronous send a positive request id that its rsvp_ack and rsvp_done events
+ * carry. Returns NEAP_WOULD_BLOCK if the gate is closed: retry after a writable event. The other
+ * errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and NEAP_REFUSED for a
+ * synchronous send that is unreliable or that the stack does not support. */
+int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
+
+/* Requests confirmation that all earlier unicasts to `to`, or all multicasts if it is NULL, have
+ * arrived. The timeout, result and events are those of a synchronous send. */
+int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
+
+/* ---- Receiving ---- */
+
+/* Moves the oldest queue entry into `entry`. Returns false if the queue is empty.
+ * The caller must free entry->event with neap_channel_free_event. For a message entry, `count` more
+ * messages of entry->inbox are now deliverable; they stay there until they are taken. */
+bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
+
+/* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
+void neap_channel_free_event(struct neap_event *event);
+
+/* Iterates over the inboxes that have deliverable messages. Set *slot to 0 before the first call.
+ * Returns NULL at the end, or if delivery is suspended. */
+struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot);
+
+/* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
+ * suspended. The caller frees it after processing it, which tells the layers that it is applied. */
+struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
+
+/* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`. */
+struct neap_msg *neap_inbox_take_matching(
+  struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len);
+
+/* Handles an event that has passed the top layer: updates the channel, and queues a copy if the
+ * event is meant for the application. The stack must be open. Borrows the event. */
+void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event);
+
+/* ---- Group settings ---- */
+
+/* Requests that all members apply the changes in `set`. Returns a positive request id, which the
+ * settings_done event carries, or a negative code. Except for NEAP_NOT_JOINED and NEAP_CLOSED, an
+ * explanation of at most `size` bytes is written to `reason`. */
+int64_t neap_channel_set_group(
+  struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size);
+
+/* ---- Membership policy ---- */
+
+/* Turns order_view events on or off for the views that this member creates as coordinator. */
+void neap_channel_set_policy(struct neap_channel *channel, bool enabled);
+
+/* Answers an order_view event. ranks[i] is the index in the proposed view of the member that is to
+ * have rank i; a count of 0 accepts the proposed order. Returns 0, NEAP_CLOSED, or NEAP_REFUSED if
+ * `ranks` is not a permutation, in which case the proposed order is used. */
+int neap_channel_order_view(
+  struct neap_channel *channel, uint64_t proposal_id, const uint16_t *ranks, uint32_t count);
+
+/* ---- State transfer ---- */
+
+/* Returns a digest of the multicasts applied so far, which the caller must unref, or NULL if no
+ * layer provides one. With `for_state`, also returns NULL if messages have been acknowledged but
+ * not applied. Calls the layers directly, so it must be used outside a turn. */
+struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state);
+
+/* The arguments of neap_channel_send_state. Pointers are borrowed. */
+struct neap_state_args {
+  uint32_t request_id;
+  struct neap_peer *provider; /* For get_state; NULL lets the layer choose. */
+  const void *data;           /* `len` bytes: the chunk of state_write, the text of state_refuse. */
+  uint32_t len;
+  uint64_t
+    total_bytes; /* The state's size (state_write) or the bytes processed (state_consumed). */
+};
+
+/* Builds and sends one of the downward state transfer events of events.def. For state_read_begin
+ * and state_read_end it takes the digest immediately, so the application must not apply a message
+ * between sending state_read_begin and starting to read. Returns 0, NEAP_CLOSED unless the channel
+ * is joined, or NEAP_REFUSED if the stack has no state transfer or `kind` is not such an event. */
+int neap_channel_send_state(
+  struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
+
+/* Answers a drain event. `code` is 0 if the earlier messages were processed, otherwise negative. */
+void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code);
 
 #endif

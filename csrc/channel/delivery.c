@@ -1,4 +1,7 @@
-/* The delivery queue and the per-sender inboxes of a channel. */
+/* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
+ *
+ * Invariants: rx_bytes is the sum of the inboxes' bytes, and the channel is in the world's busy
+ * list whenever its queue is not empty. */
 
 #include "channel/delivery.h"
 
@@ -7,52 +10,81 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { MSG_COST = 256 };
+/* Bytes charged per message in addition to its payload, so that rx_limit also bounds the number of
+ * empty messages. This is roughly the size of a message descriptor. */
+enum { MSG_OVERHEAD = 256 };
 
-static void busy(struct neap_channel *channel)
+/* ---- Queue ---- */
+
+/* Appends a zeroed entry to the queue and marks the channel as needing to be polled. */
+static struct neap_delivery *append_entry(struct neap_channel *channel)
 {
+  struct neap_delivery *entry = channel->spare;
+  channel->spare = NULL;
+  if (!entry) entry = malloc(sizeof *entry);
+  NEAP_ASSERT(entry);
+  *entry = (struct neap_delivery){0};
+  if (channel->queue_last)
+    channel->queue_last->next = entry;
+  else
+    channel->queue = entry;
+  channel->queue_last = entry;
   if (neap_list_empty(&channel->busy))
     neap_link_insert_before(&channel->world->busy, &channel->busy);
+  return entry;
 }
 
-struct neap_row *neap_delivery_append(struct neap_channel *channel)
+bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry)
 {
-  struct neap_row *row = channel->spare;
-  channel->spare = NULL;
-  if (!row) row = malloc(sizeof *row);
-  NEAP_ASSERT(row);
-  *row = (struct neap_row){0};
-  if (channel->rows_last)
-    channel->rows_last->next = row;
-  else
-    channel->rows = row;
-  channel->rows_last = row;
-  busy(channel);
-  return row;
-}
-
-bool neap_channel_next(struct neap_channel *channel, struct neap_row *row)
-{
-  struct neap_row *first = channel->rows;
+  struct neap_delivery *first = channel->queue;
   if (!first) {
     neap_link_remove(&channel->busy);
     return false;
   }
-  channel->rows = first->next;
-  if (!channel->rows) channel->rows_last = NULL;
-  *row = *first;
-  row->next = NULL;
-  if (row->inbox) row->inbox->allowed += row->count;
+  channel->queue = first->next;
+  if (!channel->queue) channel->queue_last = NULL;
+  *entry = *first;
+  entry->next = NULL;
+  if (entry->inbox) entry->inbox->deliverable += entry->count;
   free(channel->spare);
   channel->spare = first;
   return true;
 }
 
-/* ---- inboxes ---- */
+/* ---- Events ---- */
 
-static struct neap_inbox *inbox_of(struct neap_channel *channel, struct neap_peer *peer)
+/* An event in the delivery queue or held by the application. */
+struct queued_event {
+  struct neap_event event;
+  struct neap_stack *stack; /* Kept allocated for the event's peers and messages; may be NULL. */
+};
+
+void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event)
 {
-  NEAP_ARRAY_RESERVE(channel->inboxes, channel->inboxes_room, peer->slot + 1);
+  struct queued_event *queued = malloc(sizeof *queued);
+  NEAP_ASSERT(queued);
+  queued->event = neap_event_copy(event);
+  queued->stack = channel->stack;
+  if (queued->stack) queued->stack->holders++;
+  append_entry(channel)->event = &queued->event;
+}
+
+void neap_channel_free_event(struct neap_event *event)
+{
+  struct queued_event *queued = NEAP_CONTAINER_OF(event, struct queued_event, event);
+  struct neap_stack *stack = queued->stack;
+  neap_event_release(event);
+  free(queued);
+  if (!stack) return;
+  stack->holders--;
+  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
+}
+
+/* ---- Inboxes ---- */
+
+static struct neap_inbox *get_or_create_inbox(struct neap_channel *channel, struct neap_peer *peer)
+{
+  NEAP_ARRAY_RESERVE(channel->inboxes, channel->inboxes_capacity, peer->slot + 1);
   if (!channel->inboxes[peer->slot]) {
     channel->inboxes[peer->slot] = calloc(1, sizeof **channel->inboxes);
     NEAP_ASSERT(channel->inboxes[peer->slot]);
@@ -68,81 +100,86 @@ void neap_delivery_update_space(struct neap_channel *channel)
     channel->rx_limit > channel->rx_bytes ? channel->rx_limit - channel->rx_bytes : 0;
 }
 
-void neap_channel_up(struct neap_channel *channel, struct neap_batch *batch)
+void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
 {
+  struct neap_channel *channel = CHANNEL_OF(owner);
   struct neap_inbox *inbox = NULL;
   uint32_t count = 0;
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (m->marks & NEAP_INTERNAL) { /* A layer's business that its layer above did not take. */
+    if (m->marks & NEAP_INTERNAL) { /* A protocol message that no layer consumed. */
       neap_msg_free(m);
       continue;
     }
-    /* Nobody sends it again; of a message made from others, these have the receipts. */
+    /* Reliable layers enforce rx_limit themselves, so only unreliable messages are dropped here.
+     * A reassembled message is kept because its receipts are on its fragments (`origin`). */
     if (!m->receipts && !m->origin && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
     }
-    if (!inbox) inbox = inbox_of(channel, m->from);
+    if (!inbox) inbox = get_or_create_inbox(channel, m->from);
     if (inbox->last)
       inbox->last->next = m;
     else
       inbox->first = m;
     inbox->last = m;
     inbox->count++;
-    inbox->bytes += m->len + MSG_COST;
-    channel->rx_bytes += m->len + MSG_COST;
+    inbox->bytes += m->len + MSG_OVERHEAD;
+    channel->rx_bytes += m->len + MSG_OVERHEAD;
     count++;
   }
   if (!count) return;
   neap_delivery_update_space(channel);
-  if (channel->rows_last && channel->rows_last->inbox == inbox) {
-    channel->rows_last->count += count;
+  if (channel->queue_last && channel->queue_last->inbox == inbox) {
+    channel->queue_last->count += count;
     return;
   }
-  struct neap_row *row = neap_delivery_append(channel);
-  row->inbox = inbox;
-  row->count = count;
+  struct neap_delivery *entry = append_entry(channel);
+  entry->inbox = inbox;
+  entry->count = count;
 }
 
-/* Takes `m` out, which comes behind `before`. */
-static inline struct neap_msg *taken(struct neap_channel *channel, struct neap_inbox *inbox,
-  struct neap_msg *before, struct neap_msg *m)
+/* Removes `m` from the inbox and returns it. `prev` is its predecessor, or NULL if it is first. */
+static inline struct neap_msg *unlink_message(
+  struct neap_channel *channel, struct neap_inbox *inbox, struct neap_msg *prev, struct neap_msg *m)
 {
-  *(before ? &before->next : &inbox->first) = m->next;
-  if (inbox->last == m) inbox->last = before;
+  *(prev ? &prev->next : &inbox->first) = m->next;
+  if (inbox->last == m) inbox->last = prev;
   m->next = NULL;
   inbox->count--;
-  inbox->allowed--;
-  inbox->bytes -= m->len + MSG_COST;
-  channel->rx_bytes -= m->len + MSG_COST;
-  if (!m->to && (m->receipts || m->origin) && m->seqno > inbox->handed) inbox->handed = m->seqno;
+  inbox->deliverable--;
+  inbox->bytes -= m->len + MSG_OVERHEAD;
+  channel->rx_bytes -= m->len + MSG_OVERHEAD;
+  if (!m->to && (m->receipts || m->origin) && m->seqno > inbox->highest_taken)
+    inbox->highest_taken = m->seqno;
   neap_delivery_update_space(channel);
   return m;
 }
 
-struct neap_msg *neap_inbox_pick(
-  struct neap_channel *channel, struct neap_inbox *inbox, const void *bytes, uint32_t len)
+struct neap_msg *neap_inbox_take_matching(
+  struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len)
 {
-  struct neap_msg *before = NULL, *m = inbox->first;
-  uint32_t left = channel->frozen ? 0 : inbox->allowed;
-  for (; left && len && (m->len < len || memcmp(m->body, bytes, len)); left--, m = m->next)
-    before = m;
-  return left ? taken(channel, inbox, before, m) : NULL;
+  if (channel->suspended) return NULL;
+  struct neap_msg *prev = NULL, *m = inbox->first;
+  for (uint32_t i = 0; i < inbox->deliverable; i++, prev = m, m = m->next) {
+    bool matches = !len || (m->len >= len && !memcmp(m->body, prefix, len));
+    if (matches) return unlink_message(channel, inbox, prev, m);
+  }
+  return NULL;
 }
 
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox)
 {
-  if (!inbox->allowed || channel->frozen) return NULL;
-  return taken(channel, inbox, NULL, inbox->first);
+  if (!inbox->deliverable || channel->suspended) return NULL;
+  return unlink_message(channel, inbox, NULL, inbox->first);
 }
 
-struct neap_inbox *neap_channel_waiting(struct neap_channel *channel, uint32_t *slot)
+struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot)
 {
-  for (; *slot < channel->inboxes_room && !channel->frozen; ++*slot) {
+  for (; *slot < channel->inboxes_capacity && !channel->suspended; ++*slot) {
     struct neap_inbox *inbox = channel->inboxes[*slot];
-    if (inbox && inbox->allowed) {
+    if (inbox && inbox->deliverable) {
       ++*slot;
       return inbox;
     }
@@ -150,50 +187,52 @@ struct neap_inbox *neap_channel_waiting(struct neap_channel *channel, uint32_t *
   return NULL;
 }
 
-void neap_channel_forget(struct neap_channel *channel, struct neap_peer *peer)
+void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
-  if (peer->slot >= channel->inboxes_room || !channel->inboxes[peer->slot]) return;
-  NEAP_ASSERT(!channel->inboxes[peer->slot]->count); /* A message would hold its peer. */
+  struct neap_channel *channel = CHANNEL_OF(owner);
+  if (peer->slot >= channel->inboxes_capacity || !channel->inboxes[peer->slot]) return;
+  NEAP_ASSERT(!channel->inboxes[peer->slot]->count); /* A queued message references its sender. */
   free(channel->inboxes[peer->slot]);
   channel->inboxes[peer->slot] = NULL;
 }
 
 void neap_delivery_free_inboxes(struct neap_channel *channel)
 {
-  for (struct neap_row **at = &channel->rows; *at;) { /* Notes stay: the application learns them. */
-    struct neap_row *row = *at;
-    if (row->event) {
-      at = &row->next;
+  for (struct neap_delivery **link = &channel->queue; *link;) {
+    struct neap_delivery *entry = *link;
+    if (entry->event) {
+      link = &entry->next;
       continue;
     }
-    *at = row->next;
-    free(row);
+    *link = entry->next;
+    free(entry);
   }
-  channel->rows_last = channel->rows;
-  while (channel->rows_last && channel->rows_last->next)
-    channel->rows_last = channel->rows_last->next;
-  channel->frozen = false;
-  for (uint32_t i = 0; i < channel->inboxes_room; i++) {
+  channel->queue_last = channel->queue;
+  while (channel->queue_last && channel->queue_last->next)
+    channel->queue_last = channel->queue_last->next;
+  channel->suspended = false;
+  for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    inbox->allowed = inbox->count;
+    inbox->deliverable = inbox->count;
     for (struct neap_msg *m; (m = neap_inbox_take(channel, inbox));) neap_msg_free(m);
     free(inbox);
   }
   free(channel->inboxes);
   channel->inboxes = NULL;
-  channel->inboxes_room = 0;
+  channel->inboxes_capacity = 0;
 }
 
-void neap_channel_check(const struct neap_channel *channel)
+void neap_delivery_check(const struct neap_stack_owner *owner)
 {
+  const struct neap_channel *channel = CHANNEL_OF(owner);
   uint64_t bytes = 0;
-  for (uint32_t i = 0; i < channel->inboxes_room; i++) {
+  for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     const struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    NEAP_ASSERT(inbox->allowed <= inbox->count && !inbox->first == !inbox->count);
+    NEAP_ASSERT(inbox->deliverable <= inbox->count && !inbox->first == !inbox->count);
     bytes += inbox->bytes;
   }
   NEAP_ASSERT(bytes == channel->rx_bytes);
-  NEAP_ASSERT(!channel->rows == !channel->rows_last);
+  NEAP_ASSERT(!channel->queue == !channel->queue_last);
 }

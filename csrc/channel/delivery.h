@@ -1,12 +1,24 @@
-/* The delivery queue of a channel. Private to this directory. */
+/* The producer side of a channel's delivery queue. Private to this directory. */
 
 #ifndef NEAP_CHANNEL_DELIVERY_H
 #define NEAP_CHANNEL_DELIVERY_H
 
 #include "channel/channel.h"
 
-/* Appends a zeroed entry to the delivery queue, which owns it, and marks the channel as busy. */
-struct neap_row *neap_delivery_append(struct neap_channel *channel);
+/* Returns the channel that contains a struct neap_stack_owner. */
+#define CHANNEL_OF(pointer) NEAP_CONTAINER_OF(pointer, struct neap_channel, owner)
+
+/* Queues a copy of the event, with its own references, for the application. */
+void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event);
+
+/* Stack callback: moves a batch of messages from one sender into that sender's inbox. */
+void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch);
+
+/* Stack callback: frees the inbox of a peer that is being freed. */
+void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer *peer);
+
+/* Stack callback: asserts the invariants of the queue and the inboxes. */
+void neap_delivery_check(const struct neap_stack_owner *owner);
 
 /* Recomputes the free receive space that the stack reports to its layers. */
 void neap_delivery_update_space(struct neap_channel *channel);

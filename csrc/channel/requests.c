@@ -1,8 +1,8 @@
-/* agree: the channel's side of a change that the whole group makes (protocols 4, rule 14).
+/* Requests from the application to the stack: sends, group settings, the membership policy and
+ * state transfer.
  *
- * It travels as text, a row a line: "stable.interval=5s"; a row without a value is no longer the
- * group's, and each member goes back to its own.  Which layer sees to it is a matter of the word
- * `settings`. */
+ * Each request is validated here and then queued for the top layer as a message or an event. Its
+ * outcome comes back later as an event in the delivery queue. */
 
 #include "base/seqno.h"
 #include "base/text.h"
@@ -13,11 +13,83 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { TEXT = 256 };
+/* Buffer sizes for one parameter value and for a whole group settings request. */
+enum { MAX_VALUE_TEXT = 256, MAX_SETTINGS_TEXT = 4096 };
 
-static int write_row(struct neap_text *text, const struct neap_change *change)
+/* Returns the next request id. Skips 0, which marks a message as asynchronous. */
+static uint32_t new_request_id(struct neap_channel *channel)
 {
-  char value[TEXT];
+  if (!++channel->last_request_id) channel->last_request_id = 1;
+  return channel->last_request_id;
+}
+
+/* ---- Sending ---- */
+
+static inline int validate_send(const struct neap_channel *channel, const struct neap_send *send)
+{
+  const struct neap_stack *stack = channel->stack;
+  if (channel->state != NEAP_CHANNEL_JOINED)
+    return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+  if (send->len > stack->max_body) return NEAP_TOO_BIG;
+  if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
+    return NEAP_NOT_A_MEMBER;
+  if (!send->rsvp) return 0;
+  if (send->flags & NEAP_NO_RELIABILITY) return NEAP_REFUSED;
+  return neap_stack_provides(stack, "rsvp") ? 0 : NEAP_REFUSED;
+}
+
+int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
+{
+  int code = validate_send(channel, send);
+  if (code < 0) return code;
+  struct neap_stack *stack = channel->stack;
+  uint32_t len = send->null_body ? 0 : send->len;
+  if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;
+  struct neap_gate_class *mcast = !send->to && stack->gates_capacity ? stack->gates[0] : NULL;
+  if (mcast && neap_gate_fits(mcast, len)) { /* Inlined fast path of neap_gate_admit. */
+    mcast->admitted.bytes += len;
+    mcast->admitted.messages++;
+  } else if (!neap_gate_admit(stack, send->to, len)) {
+    return NEAP_WOULD_BLOCK;
+  }
+  struct neap_msg *m =
+    send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
+  if (send->to) neap_msg_set_to(m, send->to);
+  m->type = NEAP_TYPE_BYTES;
+  m->charge = len;
+  m->charges = 1;
+  m->flags = (uint16_t)(send->flags | (send->rsvp ? NEAP_RSVP : 0u));
+  if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
+  if (send->rsvp) {
+    neap_gate_admit_rsvp(stack);
+    m->request_id = new_request_id(channel);
+    neap_stack_event_down(stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id,
+                                   .ack_on = send->ack_on, .timeout = send->timeout));
+  }
+  int64_t request_id = m->request_id;
+  neap_stack_down_msg(stack, m);
+  return request_id;
+}
+
+int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
+{
+  int code = validate_send(channel, &(struct neap_send){.to = to, .rsvp = true});
+  if (code < 0) return code;
+  if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
+  neap_gate_admit_rsvp(channel->stack);
+  uint32_t request_id = new_request_id(channel);
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = request_id,
+                                          .peer = neap_peer_ref(to), .timeout = timeout));
+  return request_id;
+}
+
+/* ---- Group settings ---- */
+
+/* Appends a line such as "stable.interval=5s". A line without a value removes the group setting, so
+ * that each member returns to its local value. */
+static int format_change(struct neap_text *text, const struct neap_change *change)
+{
+  char value[MAX_VALUE_TEXT];
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
   if (!change->is_local) {
     neap_attr_text(change->attr, &change->value, value, sizeof value);
@@ -28,90 +100,87 @@ static int write_row(struct neap_text *text, const struct neap_change *change)
   return text->truncated ? NEAP_TOO_BIG : 0;
 }
 
-/* Could this member ask for it, and follow? */
-static int may_ask(
-  const struct neap_channel *channel, const struct neap_set *set, char *why, size_t size)
+/* Checks that this member can request the changes and could apply them itself. */
+static int validate_changes(
+  const struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
 {
   if (channel->state != NEAP_CHANNEL_JOINED)
     return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
   if (!neap_stack_provides(channel->stack, "settings")) {
-    snprintf(why, size,
-      "this stack has no layer that agrees on settings with the whole group (settings {} above gms "
-      "does)");
+    snprintf(reason, size,
+      "a group-wide change requires the settings layer; add settings {} above gms in the stack");
     return NEAP_REFUSED;
   }
-  return neap_stack_validate_set(channel->stack, set, why, size);
+  return neap_stack_validate_set(channel->stack, set, reason, size);
 }
 
-int64_t neap_channel_agree(
-  struct neap_channel *channel, const struct neap_set *set, char *why, size_t size)
+int64_t neap_channel_set_group(
+  struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
 {
-  int code = may_ask(channel, set, why, size);
+  int code = validate_changes(channel, set, reason, size);
   if (code < 0) return code;
   struct neap_stack *stack = channel->stack;
-  char rows[NEAP_AGREE_TEXT];
-  struct neap_text text = neap_text_of(rows, sizeof rows);
-  for (unsigned i = 0; i < set->count && !code; i++) code = write_row(&text, &set->changes[i]);
+  char lines[MAX_SETTINGS_TEXT];
+  struct neap_text text = neap_text_of(lines, sizeof lines);
+  for (unsigned i = 0; i < set->count && !code; i++) code = format_change(&text, &set->changes[i]);
   if (code < 0) {
-    snprintf(why, size, "%s",
-      code == NEAP_TOO_BIG ? "that is more than the group can be asked at once"
-                           : "a text of several lines cannot be asked of the group");
+    if (code == NEAP_TOO_BIG)
+      snprintf(
+        reason, size, "a group-wide change must be shorter than %d bytes", MAX_SETTINGS_TEXT);
+    else
+      snprintf(reason, size, "the value of a group-wide change must not contain a newline");
     return code;
   }
-  if (!++channel->next_ticket) channel->next_ticket = 1;
-  neap_stack_event_down(stack,
-    &NEAP_EVENT(settings_request, .request_id = channel->next_ticket, .timeout = set->timeout,
-      .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, rows, (uint32_t)text.len)));
-  return channel->next_ticket;
+  uint32_t request_id = new_request_id(channel);
+  neap_stack_event_down(
+    stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
+             .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
+  return request_id;
 }
 
-/* policy: the application's word on the order of members.
- *
- * Whoever makes a view asks first, and waits for a moment.  The answer is a permutation of what was
- * asked about, checked here, so that a layer need not believe it. */
+/* ---- Membership policy ---- */
 
-void neap_channel_policy(struct neap_channel *channel, bool on)
+void neap_channel_set_policy(struct neap_channel *channel, bool enabled)
 {
-  bool before = channel->policy;
-  channel->policy = on;
-  if (!channel->stack || !(on || before)) return;
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(set_policy, .enabled = on));
+  bool was_enabled = channel->has_policy;
+  channel->has_policy = enabled;
+  if (!channel->stack || !(enabled || was_enabled)) return;
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(set_policy, .enabled = enabled));
 }
 
-static bool each_once(const uint16_t *places, uint32_t count)
+/* The membership layer uses the ranks as array indexes and relies on this check. */
+static bool is_permutation(const uint16_t *ranks, uint32_t count)
 {
-  bool there[NEAP_MEMBERS_MAX] = {false};
+  bool used[NEAP_MEMBERS_MAX] = {false};
   if (count > NEAP_MEMBERS_MAX) return false;
   for (uint32_t i = 0; i < count; i++) {
-    if (places[i] >= count || there[places[i]]) return false;
-    there[places[i]] = true;
+    if (ranks[i] >= count || used[ranks[i]]) return false;
+    used[ranks[i]] = true;
   }
   return true;
 }
 
-int neap_channel_ordered(
-  struct neap_channel *channel, uint64_t number, const uint16_t *places, uint32_t count)
+int neap_channel_order_view(
+  struct neap_channel *channel, uint64_t proposal_id, const uint16_t *ranks, uint32_t count)
 {
-  bool good = each_once(places, count);
+  bool is_valid = is_permutation(ranks, count);
   struct neap_stack *stack = channel->stack;
   if (!stack) return NEAP_CLOSED;
-  struct neap_event event = NEAP_EVENT(view_ordered, .proposal_id = number);
-  if (good && count)
-    event.view_ordered.ranks = neap_msg_new_bytes(stack, places, count * (uint32_t)sizeof *places);
+  struct neap_event event = NEAP_EVENT(view_ordered, .proposal_id = proposal_id);
+  if (is_valid && count)
+    event.view_ordered.ranks = neap_msg_new_bytes(stack, ranks, count * (uint32_t)sizeof *ranks);
   neap_stack_event_down(stack, &event);
-  return good ? 0 : NEAP_REFUSED;
+  return is_valid ? 0 : NEAP_REFUSED;
 }
 
-/* state: the channel's part in a transfer of state: digests at an instant, and words for the layer.
+/* ---- State transfer ----
  *
- * What a state contains for sure (D) is what was applied when reading began; what it may contain
- * (E) is what any callback had got when reading ended:
- *
- *     ann's 5 applied, 6 with a callback that waits      D = 5, E = 6
- *
- * Invariant: D is taken in the same step of the driver as the reading begins. */
+ * Messages are still delivered while the provider reads its state, so two digests describe it. The
+ * state certainly includes the messages that had been applied when reading began, and may include
+ * any that had been passed to a callback when reading ended. For example, if seqno 5 is applied and
+ * the callback for 6 is suspended, the bounds are 5 and 6. */
 
-struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whole)
+struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
 {
   struct neap_stack *stack = channel->stack;
   struct neap_event event = NEAP_EVENT(get_digest);
@@ -121,33 +190,35 @@ struct neap_digest *neap_channel_applied(struct neap_channel *channel, bool whol
     if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
       event.answered = true;
   }
-  if (event.answered && event.get_digest.digest && (event.get_digest.can_provide_state || !whole))
+  if (event.answered && event.get_digest.digest &&
+      (event.get_digest.can_provide_state || !for_state))
     return event.get_digest.digest;
   neap_digest_unref(event.get_digest.digest);
   return NULL;
 }
 
-/* How far a callback has got in the stream of this member. */
-static uint64_t handed(const struct neap_channel *channel, const struct neap_peer *peer)
+/* Returns the highest multicast seqno from `peer` that the application has taken, or 0. */
+static uint64_t highest_taken(const struct neap_channel *channel, const struct neap_peer *peer)
 {
   const struct neap_inbox *inbox =
-    peer->slot < channel->inboxes_room ? channel->inboxes[peer->slot] : NULL;
-  return inbox ? inbox->handed : 0;
+    peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
+  return inbox ? inbox->highest_taken : 0;
 }
 
-/* What may be in the application's state by now; takes over `applied`. */
-static struct neap_digest *seen(const struct neap_channel *channel, struct neap_digest *applied)
+/* Raises a digest, in place, to cover messages whose callbacks are still running. Accepts NULL. */
+static struct neap_digest *include_taken(
+  const struct neap_channel *channel, struct neap_digest *applied)
 {
   for (uint32_t i = 0; applied && i < applied->count; i++) {
-    struct neap_digest_entry *row = &applied->entries[i];
-    uint64_t at = handed(channel, row->peer);
-    if (neap_seqno_after(at, row->delivered)) row->delivered = at;
-    if (neap_seqno_after(row->delivered, row->received)) row->received = row->delivered;
+    struct neap_digest_entry *entry = &applied->entries[i];
+    uint64_t seqno = highest_taken(channel, entry->peer);
+    if (neap_seqno_after(seqno, entry->delivered)) entry->delivered = seqno;
+    if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
   }
   return applied;
 }
 
-int neap_channel_state(
+int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args)
 {
   struct neap_stack *stack = channel->stack;
@@ -172,12 +243,12 @@ int neap_channel_state(
     event = NEAP_EVENT(state_installed, .request_id = id);
     break;
   case NEAP_EVENT_STATE_READ_BEGIN:
-    event =
-      NEAP_EVENT(state_read_begin, .request_id = id, .digest = neap_channel_applied(channel, true));
+    event = NEAP_EVENT(
+      state_read_begin, .request_id = id, .digest = neap_channel_get_digest(channel, true));
     break;
   case NEAP_EVENT_STATE_READ_END:
     event = NEAP_EVENT(state_read_end, .request_id = id,
-      .digest = seen(channel, neap_channel_applied(channel, false)));
+      .digest = include_taken(channel, neap_channel_get_digest(channel, false)));
     break;
   case NEAP_EVENT_STATE_WRITE:
     event = NEAP_EVENT(state_write, .request_id = id, .total_bytes = args->total_bytes,
@@ -198,8 +269,9 @@ int neap_channel_state(
   return 0;
 }
 
-void neap_channel_drained(struct neap_channel *channel, uint64_t number, int code)
+void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code)
 {
   if (!channel->stack) return;
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(drained, .barrier_id = number, .code = code));
+  neap_stack_event_down(
+    channel->stack, &NEAP_EVENT(drained, .barrier_id = barrier_id, .code = code));
 }

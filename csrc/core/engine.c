@@ -51,12 +51,12 @@ static void forward_event(struct neap_layer *layer, struct neap_event *event, bo
     event->answered = event->unhandled = true;
     if (event->origin == layer && layer->class->event) {
       layer->class->event(layer, event, true);
-      neap_event_drop(event);
+      neap_event_release(event);
     } else {
       forward_event(layer, event, true);
     }
   } else {
-    neap_event_drop(event);
+    neap_event_release(event);
   }
 }
 
@@ -69,7 +69,7 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
       return;
     }
     if (layer->class->event) layer->class->event(layer, event, up);
-    neap_event_drop(event);
+    neap_event_release(event);
     return;
   }
   if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view.view) {
@@ -86,7 +86,7 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
     event->answered = true;
     forward_event(layer, event, !up);
   } else {
-    neap_event_drop(event);
+    neap_event_release(event);
   }
 }
 
@@ -135,7 +135,7 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
         neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
         stack->owner->ops->event(stack->owner, item->event);
-        neap_event_drop(item->event);
+        neap_event_release(item->event);
       }
     } else {
       stack->owner->ops->up(stack->owner, &item->batch);

@@ -291,7 +291,7 @@ struct neap_event neap_event_copy(const struct neap_event *event)
   return *event;
 }
 
-void neap_event_drop(struct neap_event *event)
+void neap_event_release(struct neap_event *event)
 {
   for (const struct neap_event_field *f = fields_of(event); f->name; f++) {
     void *pointer = owned_reference(event, f);

@@ -210,6 +210,6 @@ const char *neap_event_format(const struct neap_event *event, char *buffer, size
 struct neap_event neap_event_copy(const struct neap_event *event);
 
 /* Releases the references that the event owns and sets those fields to NULL. */
-void neap_event_drop(struct neap_event *event);
+void neap_event_release(struct neap_event *event);
 
 #endif

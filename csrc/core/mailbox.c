@@ -255,7 +255,7 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
   if (box)
     neap_mailbox_push_event(layer->stack, box, event);
   else
-    neap_event_drop(event);
+    neap_event_release(event);
   neap_stack_ready(layer->stack);
 }
 

@@ -296,7 +296,7 @@ static void box_clear(struct neap_stack *stack, struct neap_mailbox *box)
   struct neap_item *item;
   while ((item = neap_mailbox_pop(stack, box))) {
     if (item->is_event)
-      neap_event_drop(item->event);
+      neap_event_release(item->event);
     else
       neap_batch_free(&item->batch);
     neap_item_free(stack, item);

@@ -33,7 +33,7 @@ double bench_cpu_now(void)
 
 static void take(struct bench_crowd *c, unsigned i)
 {
-  struct neap_row row;
+  struct neap_delivery row;
   while (c->channels[i] && neap_channel_next(c->channels[i], &row)) {
     if (!row.event) continue; /* Nobody sends. */
     if (row.event->kind == NEAP_EVENT_VIEW) c->sizes[i] = row.event->view.view->count;

@@ -134,7 +134,7 @@ static const struct neap_layer *wire_of(const struct member *m)
 /* Takes what waits for the application. */
 static void take(struct member *m)
 {
-  struct neap_row row;
+  struct neap_delivery row;
   uint64_t messages = 0, bytes = 0;
   while (neap_channel_next(m->channel, &row)) {
     if (row.event) {

@@ -151,7 +151,7 @@ static void turns(struct side *side)
 
 static void take(struct side *side)
 {
-  struct neap_row row;
+  struct neap_delivery row;
   while (neap_channel_next(side->channel, &row)) {
     if (row.event) {
       if (row.event->kind == NEAP_EVENT_VIEW) side->view = row.event->view.view->count;

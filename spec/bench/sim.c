@@ -30,7 +30,7 @@ struct group {
 static void take(struct group *g, unsigned member)
 {
   struct neap_channel *channel = g->channels[member];
-  struct neap_row row;
+  struct neap_delivery row;
   while (neap_channel_next(channel, &row)) {
     if (row.event) {
       if (row.event->kind == NEAP_EVENT_VIEW && row.event->view.view->count == g->members)

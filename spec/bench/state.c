@@ -32,7 +32,7 @@ static void tell(struct member *m, unsigned word, struct transfer *t, uint64_t t
 {
   struct neap_state_args what = {
     .request_id = t->ticket, .data = t->part, .len = len, .total_bytes = time};
-  if (neap_channel_state(m->channel, word, &what) < 0) member_fail("state", "refused");
+  if (neap_channel_send_state(m->channel, word, &what) < 0) member_fail("state", "refused");
 }
 
 /* ---- giving ---- */

@@ -49,9 +49,8 @@ return {
   },
   ["csrc/channel/delivery.c"] = {
     { id = 721, specs = { "lua/channel/rpc_spec" },
-      from = [[for (; left && len && (m->len < len || memcmp(m->body, bytes, len)); left--, m
-        = m->next)]],
-      to = "for (; left && len && m->len < len; left--, m = m->next)" },
+      from = "m->len >= len && !memcmp(m->body, prefix, len)",
+      to = "m->len >= len" },
   },
   ["csrc/channel/requests.c"] = {
     { id = 541, specs = { "layers/state_transfer/state_transfer_spec" },

@@ -65,9 +65,9 @@ void test_events(void)
   NEAP_ASSERT(peer->refs == 3);
   struct neap_event copy = neap_event_copy(&event);
   NEAP_ASSERT(peer->refs == 4 && copy.sent.msg->refs == 2);
-  neap_event_drop(&copy);
-  neap_event_drop(&event);
-  neap_event_drop(&result);
+  neap_event_release(&copy);
+  neap_event_release(&event);
+  neap_event_release(&result);
   NEAP_ASSERT(!peer->refs && !event.sent.peer && !result.members_found.members && !event.sent.msg);
   fixture_close(&p);
 }

@@ -61,7 +61,7 @@ void gms_words_drop(struct gms *g)
 {
   while (g->words) {
     struct neap_event *word = take_word(g);
-    neap_event_drop(word);
+    neap_event_release(word);
     free(word);
   }
 }

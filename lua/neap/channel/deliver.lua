@@ -235,7 +235,7 @@ local function drain_targets(self)
     if inbox == nil then return targets end
     if not (self.handlers.message or self.handlers.batch) then return end
     local worker = worker_of(self, inbox.peer.slot)
-    targets[inbox.peer.slot] = worker.taken + inbox.allowed
+    targets[inbox.peer.slot] = worker.taken + inbox.deliverable
   end
 end
 

@@ -51,7 +51,7 @@ function World.new(handle, env)
   local world = setmetatable({
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
-    row = ffi.new "struct neap_row",
+    row = ffi.new "struct neap_delivery",
     channels = {}, -- by channel id
     items_taken = 0, -- items passed to channels so far; positions the entries of a recording
     quiet = true, -- the last engine step produced nothing for the application

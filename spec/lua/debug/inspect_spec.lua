@@ -68,7 +68,7 @@ describe("inspection", function()
     local inbox = core.inboxes(g.sim.world.handle, id)
     assert.equal(1, #inbox)
     assert.same({ "ann", g.ann.address, 3, 3 },
-      { inbox[1].name, inbox[1].address, inbox[1].count, inbox[1].allowed })
+      { inbox[1].name, inbox[1].address, inbox[1].count, inbox[1].deliverable })
     assert(inbox[1].bytes >= 6)
   end)
 
