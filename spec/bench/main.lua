@@ -63,7 +63,8 @@ local function counted(form, rounds)
   local pipe = io.popen(("valgrind --tool=callgrind --callgrind-out-file=/dev/null "
     .. "--collect-atstart=no --toggle-collect=neap_bind_layer_up "
     .. "--toggle-collect=neap_bind_layer_down "
-    .. "luajit '%s/lua/neap/cli/main.lua' run spec/bench/main.lua layer %s %d 2>&1"):format(root, form, rounds))
+    .. "luajit '%s/lua/neap/cli/main.lua' run spec/bench/main.lua layer %s %d 2>&1")
+    :format(root, form, rounds))
   local text = pipe:read "*a"
   pipe:close()
   local count = tonumber(text:match "Collected : (%d+)")

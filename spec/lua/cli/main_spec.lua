@@ -41,7 +41,8 @@ describe("neap help", function()
 
   it("shows every meaning of a name", function()
     local text = neap "help state"
-    has(text, "state - a joiner can get the state of the group\nProvided by: state_transfer\n")
+    has(text, "state - a joining member can fetch the application state\n"
+      .. "Provided by: state_transfer\n")
     has(text, "stack state - As lan")
     has(neap "help sync", "Provided by: no layer\nBroken by: drop\n\nunicast.sync - ")
   end)
@@ -101,7 +102,7 @@ return stack "missing" {
 ]])
     local text, code = neap("check " .. path)
     assert.equal(1, code)
-    has(text, path .. ":3: gms needs")
+    has(text, path .. ":3: gms requires")
     has(text, "nakack")
   end)
 

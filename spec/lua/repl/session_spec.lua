@@ -409,7 +409,8 @@ describe("a word", function()
       ["run '9000000000s'"] = "duration 9000000000s is too large",
       ["why.message(ann, 1e300)"] = "why.message: seqno must be an integer",
       ["neap.map()"] = "map: options must be a table",
-      ["error(setmetatable({}, { __index = error, __tostring = error }))"] = "cannot be shown",
+      ["error(setmetatable({}, { __index = error, __tostring = error }))"] =
+        "cannot be converted to a string",
       ["run_until(function() coroutine.yield() end)"] = "this function cannot wait",
     } do has(t:ask(line), answer) end
     t:close()
@@ -425,7 +426,7 @@ describe("a look", function()
     has(t:ask 'on("ann", "stack.layers")', '"nakack"')
     has(t:ask 'on(nil, "view")', "that is no member")
     has(t:ask 'on("ann", "view", 5)', "options must be a table, got number")
-    has(t:ask 'all("view", { timeout = {} })', 'a time such as "50ms" is wanted')
+    has(t:ask 'all("view", { timeout = {} })', 'expected a duration such as "50ms", got table')
     assert.truthy(t.members.ann:is_open())
     t:close()
   end)

@@ -140,7 +140,7 @@ describe("a kept run in its loose form", function()
     local path = run_file(entries)
     local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(1, code)
-    assert.truthy(text:find("only the program raises: x.lua:5: boom\n", 1, true), text)
+    assert.truthy(text:find("which is not recorded: x.lua:5: boom\n", 1, true), text)
     assert.truthy(text:find(("neap replay %s --until 2.5s"):format(path), 1, true), text)
   end)
 
