@@ -166,7 +166,7 @@ function Trace:take()
   local ok, problem = pcall(self.take_rows, self)
   if ok then return end
   self:stop()
-  if worlds[self].is_sim then worlds[self]:complain(tostring(problem)) end
+  if worlds[self].is_sim then worlds[self]:report_error(tostring(problem)) end
 end
 
 function Trace:take_rows()
