@@ -31,7 +31,7 @@ return {
     { id = 722, specs = { "lua/layer/ordering_spec" },
       from = "if (l->up_run) move_run(&l->in, l->up_run, &l->rising);",
       to = "" },
-    { id = 726, specs = { "lua/layer/synchronous_spec" },
+    { id = 726, specs = { "lua/layer/pass_event_spec", "lua/layer/synchronous_spec" },
       from = "neap_event_copy(l->event);",
       to = [[neap_event_copy(l->event); if (l->event->kind == NEAP_EVENT_STORED)
         l->event->stored.msg->refs--;]] },
