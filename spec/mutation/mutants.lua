@@ -790,8 +790,8 @@ return {
       to = "" },
     { id = 1011, specs = { "layers/settings/settings_spec" },
       output = "is another one at",
-      from = ".msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len));",
-      to = ".msg = neap_msg_new_bytes(s->layer.stack, s->own, (uint32_t)strlen(s->own)));" },
+      from = ".msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)",
+      to = ".msg = neap_msg_new_bytes(s->layer.stack, s->own, (uint32_t)strlen(s->own))" },
   },
   ["csrc/layers/stable.c"] = {
     { id = 911, specs = { "layers/stable/stable_spec" }, asserts = true,
