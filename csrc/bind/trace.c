@@ -143,7 +143,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   if (slot->type) {
     int64_t type = neap_field_number(&slot->fields[slot->type - 1u], head);
     const char *word = neap_header_type_name(header, type);
-    if (word) neap_bind_put_text(L, "word", word);
+    if (word) neap_bind_put_text(L, "type_name", word);
   }
   lua_pushboolean(L, whole);
   lua_setfield(L, -2, "whole");
