@@ -97,7 +97,7 @@ static inline void mark(struct neap_world *world, const struct neap_stack *stack
   row->header = NULL;
   row->count = row->bytes = 0;
   row->to_one = false;
-  row->from[0] = row->to[0] = row->creator[0] = row->what[0] = 0;
+  row->from[0] = row->to[0] = row->creator[0] = row->what[0] = row->fields[0] = 0;
   memcpy(row->layer, layer ? layer->name : stack ? app : nowhere, sizeof row->layer);
   row->layer[sizeof row->layer - 1] = 0;
   copy_name(row->member, stack ? stack->self : NULL);
@@ -121,6 +121,7 @@ void neap_trace_row(struct neap_stack *stack, const struct neap_layer *layer,
     place(stack->world, stack, layer, up ? NEAP_MOVE_EVENT_UP : NEAP_MOVE_EVENT_DOWN, row);
     copy(row->what, sizeof row->what, neap_event_name(item->event->kind));
     row->first = row->last = neap_event_key(item->event);
+    neap_event_format(item->event, row->fields, sizeof row->fields);
     return;
   }
   const struct neap_batch *batch = &item->batch;
@@ -368,6 +369,7 @@ const char *neap_trace_line(const struct neap_trace_row *row, char *out, size_t 
   neap_text_add(&text, "%12.6fms %-8s %-14s %-10s %-8s %s", (double)row->time / 1e6, row->member,
     row->layer, neap_move_text(row->move), view, what);
   if (row->first) neap_text_add(&text, " #%llu", (unsigned long long)row->first);
+  if (*row->fields) neap_text_add(&text, " %s", row->fields);
   if (row->last > row->first) neap_text_add(&text, "..%llu", (unsigned long long)row->last);
   if (row->count > 1) neap_text_add(&text, " x%u", row->count);
   if (*row->from) neap_text_add(&text, " from %s", row->from);

@@ -32,6 +32,7 @@ struct neap_trace_row {
   char layer[NEAP_LAYER_NAME], member[16], creator[16]; /* creator: of the view */
   char from[24], to[24];                                /* names, cut to 15; places of packets */
   char what[40];                                        /* event name, reason */
+  char fields[96]; /* The fields of an event, formatted by neap_event_format. */
 };
 
 struct neap_trace {
