@@ -44,7 +44,7 @@ local function story(seed, mode)
   end
   for _, name in ipairs(REST) do assert.equal(100, #got[name]) end
   assert.are_not.equal(old, group.channels.ann.address) -- it is told to begin anew: a new life
-  assert.matches("begins anew", table.concat(told, "\n"))
+  assert.matches("rejoining: ", table.concat(told, "\n"))
   assert.equal(0, bad)
   group:run("30s"):agree(NAMES)
   group:close()

@@ -42,6 +42,7 @@ local worlds = setmetatable({}, { __mode = "k" })
 -- ---- filters ------------------------------------------------------------------------------------
 
 local function row_value(name, value)
+  if name == "event" then value = aliases.resolve(aliases.layer_events, value) end
   if type(value) == "boolean" then return value and 1 or 0 end
   if type(value) == "table" and value.name then return value.name end -- a channel
   if type(value) == "table" and type(value[1]) == "number" and type(value[2]) == "number" then

@@ -8,27 +8,27 @@ local ffi = require "ffi"
 
 local events = {}
 
--- Field types by number and by name: { id, name, cname, ctype }.
+-- Field types by number and by name: { id, name, ctype }.
 events.types = {}
 for id = 0, C.NEAP_EVT_COUNT - 1 do
   local name = ffi.string(C.neap_bind_event_type_name(id))
-  local cname = ffi.string(C.neap_bind_event_ctype(id))
-  local info = { id = id, name = name, cname = cname, ctype = ffi.typeof(cname) }
+  local info = { id = id, name = name, ctype = ffi.typeof(ffi.string(C.neap_bind_event_ctype(id))) }
   events.types[id], events.types[name] = info, info
 end
 
--- Builds the FFI type "pointer to the payload struct" from the field offsets. The declaration has
--- no "$" parameters, because busted caches ffi.typeof by its first argument alone.
-local function payload_type(fields)
-  local members, size = {}, 0
+-- Builds the FFI type "pointer to the payload struct" from the field offsets. Field names are
+-- passed as parameters so that they may be C keywords. The event's name makes the declaration text
+-- unique, which is needed because busted caches ffi.typeof by its first argument alone.
+local function payload_type(name, fields)
+  local members, parameters, size = {}, {}, 0
   for index, field in ipairs(fields) do
-    local info = events.types[field.type]
-    local element, dimension = info.cname:match "^([^[]*)(.*)$"
-    members[index] = ("char _pad%d[%d]; %s %s%s;"):format(index, field.offset - size, element,
-      field.name, dimension)
-    size = field.offset + ffi.sizeof(info.ctype)
+    local ctype = events.types[field.type].ctype
+    members[index] = ("char _pad%d[%d]; $ $;"):format(index, field.offset - size)
+    parameters[2 * index - 1], parameters[2 * index] = ctype, field.name
+    size = field.offset + ffi.sizeof(ctype)
   end
-  return ffi.typeof("struct { " .. table.concat(members, " ") .. " } *")
+  local declaration = ("struct { %s } * /* %s */"):format(table.concat(members, " "), name)
+  return ffi.typeof(declaration, unpack(parameters))
 end
 
 local function read_definition(kind, c)
@@ -46,7 +46,7 @@ local function read_definition(kind, c)
     kind = kind, name = ffi.string(c.name), doc = ffi.string(c.doc), fields = fields,
     direction = up and down and "both" or up and "up" or down and "down" or "local",
     query = has(C.NEAP_EVF_QUERY), to_application = has(C.NEAP_EVF_APP),
-    builtin = kind < C.NEAP_EVENTS, payload_type = payload_type(fields),
+    builtin = kind < C.NEAP_EVENTS, payload_type = payload_type(ffi.string(c.name), fields),
   }
 end
 

@@ -94,6 +94,12 @@ describe("built-in events", function()
     assert.same({ "get_xmit_mode", 5, true, true, false }, answer)
   end)
 
+  it("can be selected in a trace by a deprecated name", function()
+    local sim = members.new { "ann" }
+    sim:trace { event = "trouble" }
+    sim:close()
+  end)
+
   it("have an existing target for every alias", function()
     for _, name in pairs(aliases.layer_events) do assert(events.describe(name), name) end
     for _, name in ipairs(aliases.state_opcodes) do assert(events.describe(name), name) end
@@ -110,21 +116,21 @@ end)
 describe("an event declared by a Lua layer", function()
   it("carries values of each type to another layer", function()
     local received
-    local upper = declare("all_types", field("default", "boolean"), field("delta", "int"),
+    local upper = declare("all_types", field("signed", "boolean"), field("delta", "int"),
       field("size", "u64"), field("delay", "duration"), field("addr", "address"),
       field("leader", "peer"), field("peer", "peer", { optional = true }),
       field("digest", "digest"), field("members", "members"), field("msg", "message"))
     local function on_event(self, e)
       assert.equal(self:address(), e.leader_address)
       assert.is_nil(e.peer)
-      received = { e.default, e.delta, e.size, e.delay, e.addr, e.leader, e.digest[1].received,
+      received = { e.signed, e.delta, e.size, e.delay, e.addr, e.leader, e.digest[1].received,
         e.members[1].seqno, e.msg.body }
       self:pass_event()
       return "stop"
     end
     run(upper, { event = on_event }, function(self)
       local address = self:address()
-      self:event_down("all_types", { default = true, delta = -3, size = 2 ^ 40, delay = "2ms",
+      self:event_down("all_types", { signed = true, delta = -3, size = 2 ^ 40, delay = "2ms",
         addr = "10.0.0.1:7800", leader = address, msg = self:new { body = "payload" },
         digest = { { address = address, delivered = 1, received = 2 } },
         members = { { address = address, seqno = 9 } } })
