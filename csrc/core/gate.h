@@ -55,7 +55,7 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 /* Returns the totals admitted so far. A new owner uses them as the base of its limit. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Returns true if a sender is waiting for space. NEAP_EVENT_WANTED is sent down the stack when this
+/* Returns true if a sender is waiting for space. NEAP_EVENT_SEND_BLOCKED is sent down when this
  * becomes true. */
 bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer);
 

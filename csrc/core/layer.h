@@ -161,7 +161,7 @@ void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Send `event` as a query. It returns to this layer's `event` handler, normally in the same turn,
- * with `answered` set, and also with `none` set if no layer answered it. */
+ * with `answered` set, and also with `unhandled` set if no layer answered it. */
 void neap_query_up(struct neap_layer *layer, struct neap_event *event);
 void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 

@@ -89,7 +89,7 @@ static inline void neap_receipt_done(struct neap_receipts *receipts, uint64_t se
 /* ---- Byte counters ---- */
 
 /* Sums the body lengths of freed messages, for flow control. The layer gets
- * NEAP_EVENT_TALLIED after messages have been added. */
+ * NEAP_EVENT_BYTES_CONSUMED after messages have been added. */
 struct neap_byte_counter {
   struct neap_completion completion;
   uint64_t bytes; /* Total since the counter was created. */
@@ -118,7 +118,7 @@ struct neap_done {
   struct neap_done *next; /* The next marker on the same message. */
 };
 
-/* Arranges for `layer` to get NEAP_EVENT_FINISHED, with the sender of `m`, `number` and `seqno`,
+/* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `number` and `seqno`,
  * after `m` is freed. A message can have several markers. The core frees them. */
 void neap_done_attach(
   struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);

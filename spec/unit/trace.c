@@ -1,4 +1,4 @@
-/* The trace keeps the last moves; names of events; the trail of an error. */
+/* Tests the trace ring buffer, event names and cleanup, and error context. */
 
 #include "unit.h"
 
@@ -44,16 +44,16 @@ void test_events(void)
   for (unsigned kind = 0; kind < NEAP_EVENTS; kind++)
     NEAP_ASSERT(*neap_event_name(kind) && strlen(neap_event_name(kind)) < 23);
 
-  struct neap_error trail = {""};
-  neap_error(&trail, NEAP_ADDRESS, "bind %s: address in use", "239.7.7.7:7600");
-  neap_error(&trail, NEAP_ADDRESS, "udp");
-  NEAP_ASSERT(neap_error(&trail, NEAP_ADDRESS, "nakack: cannot open") == NEAP_ADDRESS);
-  NEAP_ASSERT(!strcmp(trail.text, "nakack: cannot open: udp: bind 239.7.7.7:7600: address in use"));
-  for (int i = 0; i < 100; i++) neap_error(&trail, NEAP_ADDRESS, "again and again");
-  NEAP_ASSERT(strlen(trail.text) == NEAP_ERROR_MAX - 1);
+  struct neap_error err = {""};
+  neap_error(&err, NEAP_ADDRESS, "bind %s: address in use", "239.7.7.7:7600");
+  neap_error(&err, NEAP_ADDRESS, "udp");
+  NEAP_ASSERT(neap_error(&err, NEAP_ADDRESS, "nakack: cannot open") == NEAP_ADDRESS);
+  NEAP_ASSERT(!strcmp(err.text, "nakack: cannot open: udp: bind 239.7.7.7:7600: address in use"));
+  for (int i = 0; i < 100; i++) neap_error(&err, NEAP_ADDRESS, "again and again");
+  NEAP_ASSERT(strlen(err.text) == NEAP_ERROR_MAX - 1);
   NEAP_ASSERT(!strcmp(neap_code_text(NEAP_WOULD_BLOCK), "would block"));
 
-  struct fixture p; /* An event gives up what it holds. */
+  struct fixture p; /* Clearing an event releases its references. */
   fixture_open(&p, 1);
   struct neap_peer *peer = fixture_peer(&p, 1);
   struct neap_member_list *found = neap_member_list_new(2);
