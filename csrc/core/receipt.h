@@ -118,8 +118,8 @@ struct neap_done {
   struct neap_done *next; /* The next marker on the same message. */
 };
 
-/* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `number` and `seqno`,
- * after `m` is freed. A message can have several markers. The core frees them. */
+/* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `number` and
+ * `seqno`, after `m` is freed. A message can have several markers. The core frees them. */
 void neap_done_attach(
   struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);
 
