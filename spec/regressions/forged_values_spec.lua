@@ -134,9 +134,10 @@ describe("a member that receives forged packets", function()
   end
 
   -- Encodes a packet to ann that holds one message with these headers, or no message.
-  local function encode(src, headers)
+  local function encode(src, headers, flags)
+    local message = headers and { type = "empty", flags = flags or 0, headers = headers }
     return (dissect.encode { version = 0x2946, list = true, cluster = "g", dest = ann.address,
-      src = src, messages = { headers and { type = "empty", flags = 0, headers = headers } } })
+      src = src, messages = { message } })
   end
 
   local function inject(bytes)
@@ -204,5 +205,19 @@ describe("a member that receives forged packets", function()
     inject(encode(OUTSIDER, { get_view, unicast_data(1, true) }))
     flood(OUTSIDER, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 18)
     assert.equal(1, ann.unicast.resets)
+  end)
+
+  it("bounds the number of pending RSVP acks #once", function()
+    local NEAP_ACK_ON_COMPLETION, NEAP_ACK_ON_DELIVERY, OOB = 1, 2, 1
+    local function request(ack_on)
+      return { header(39, 76, { type = 1, id = 1 }),
+        header(1026, 1026, { ack_on = ack_on, number = SEQNO }) }
+    end
+    start(false)
+    ann:on("message", function() neap.sleep "1h" end)
+    flood(bob.address, request(NEAP_ACK_ON_DELIVERY), 1, 2 ^ 16)
+    inject(encode(bob.address, request(NEAP_ACK_ON_COMPLETION), OOB))
+    sim:run "10ms"
+    assert.equal(1, ann.rsvp.dropped_acks)
   end)
 end)

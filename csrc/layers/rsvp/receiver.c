@@ -80,6 +80,11 @@ static void keep(struct rsvp *r, struct neap_peer *peer, const struct asked *a, 
 {
   /* Nobody waits there any more, and what its streams still lack may never come. */
   if (state & (HERE | TOLD | RISEN) && !neap_in_view(r->layer.view, peer)) return;
+  /* Bound the records that can outlive their message. A beacon recovers the ack later. */
+  if (state & (HERE | RISEN | LATE) && r->pending_acks >= RSVP_IDS) {
+    r->dropped_acks++;
+    return;
+  }
   struct peer *p = neap_peer_state(&r->layer, peer);
   if (!p->who) neap_link_init(&p->owed);
   p->who = peer;
@@ -142,7 +147,7 @@ void neap_rsvp_stored(struct rsvp *r, const struct neap_stored_event *event)
   answer_position(r, m->from, &a);
   if (waits && waits->state == HERE) {
     waits->state = TOLD;
-    p->told++;
+    if (++p->told > RSVP_TOLD) drop_all(r, p, TOLD, 1);
   } else if (waits) {
     drop(r, p, waits);
   } else if (event->is_new || !neap_oob(m)) { /* Else it rose, and was forgotten with its sender. */

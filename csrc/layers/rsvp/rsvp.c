@@ -90,6 +90,8 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "RSVP acks received."},
   {NEAP_COUNTER, "ack_loss_notices", AT(ack_loss_notices), "messages",
     .doc = "Notices received that a member's acks may have been lost in a connection reset."},
+  {NEAP_COUNTER, "dropped_acks", AT(dropped_acks), "requests",
+    .doc = "Requests left unacked until their beacon because 65536 acks were already pending."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
     .doc = "Acks ignored because they were duplicates or their request had finished."},
   {NEAP_END},

@@ -76,7 +76,7 @@ struct rsvp {
   bool release_on_suspect;
   uint64_t pending, lingering, pending_acks;                               /* gauges */
   uint64_t sent, completed, timeouts, resets, beacons_sent, acks_received; /* counters */
-  uint64_t acks_sent, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
+  uint64_t acks_sent, dropped_acks, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
     ack_loss_notices;
   uint64_t begun; /* as the gate counts them */
   uint64_t next_number;

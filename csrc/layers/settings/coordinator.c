@@ -79,7 +79,7 @@ struct request *settings_request(struct settings *s, struct neap_peer *asker,
   r->undo = head->bits & NEAP_SETTINGS_UNDO;
   r->timeout = head->time ? head->time : s->timeout;
   r->due = neap_now(&s->layer) + r->timeout;
-  memcpy(r->text, text.at, text.len);
+  if (text.len) memcpy(r->text, text.at, text.len);
   neap_link_insert_before(&s->queue, &r->link);
   s->queued++;
   return r;
