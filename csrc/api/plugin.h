@@ -13,10 +13,10 @@
  * it is loaded.  Here each of these functions is a jump through the table, so a layer is written as
  * one in the tree is.
  *
- *     neap_pass_up(layer, batch)  ->  neap_the_core->neap_pass_up(layer, batch)
+ *     neap_pass_up(layer, batch)  ->  neap_core_table->neap_pass_up(layer, batch)
  *
  * Two things must be equal on both sides, and are compared before anything is called: NEAP_ABI,
- * which is counted by hand, and NEAP_SHAPE, which comes from the sizes of what both look into. */
+ * which is counted by hand, and NEAP_LAYOUT_HASH, which comes from the sizes of what both look into. */
 
 #ifndef NEAP_API_PLUGIN_H
 #define NEAP_API_PLUGIN_H
@@ -34,7 +34,7 @@
 #include "wire/payload.h"
 #include "core/window.h"
 
-#define NEAP_SHAPE                                                                                 \
+#define NEAP_LAYOUT_HASH                                                                           \
   (sizeof(struct neap_layer) + 3 * sizeof(struct neap_class) + 5 * sizeof(struct neap_msg) +       \
     7 * sizeof(struct neap_event) + 11 * sizeof(struct neap_attr) +                                \
     13 * sizeof(struct neap_header) + 17 * sizeof(struct neap_field) +                             \
@@ -49,7 +49,7 @@ struct neap_core {
   void (*neap_warn)(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...);
   int (*neap_error)(struct neap_error *trail, int code, const char *format, ...);
   void (*neap_text_add)(struct neap_text *text, const char *format, ...);
-  void (*neap_judge_complain)(const struct neap_layer *layer, const char *format, ...);
+  void (*neap_checker_violation)(const struct neap_layer *layer, const char *format, ...);
 #define CALL(type, name, parameters, arguments) type(*name) parameters;
 #define VOID(name, parameters, arguments) void(*name) parameters;
 #include "api/plugin.def"
@@ -60,7 +60,7 @@ struct neap_core {
 /* What a plug-in exports.  Its beginning never changes. */
 struct neap_plugin {
   uint32_t abi;   /* NEAP_ABI */
-  uint32_t shape; /* NEAP_SHAPE */
+  uint32_t shape; /* NEAP_LAYOUT_HASH */
   const struct neap_class *class;
   const struct neap_core **core; /* to be set before anything else is done */
 };
@@ -69,57 +69,57 @@ struct neap_plugin {
 
 /* ---- the jumps: weak, so each file of a plug-in may have them ---- */
 
-#define NEAP_JUMP __attribute__((weak))
+#define NEAP_STUB __attribute__((weak))
 
-NEAP_JUMP const struct neap_core *neap_the_core;
+NEAP_STUB const struct neap_core *neap_core_table;
 
-NEAP_JUMP void neap_assert_failed(const char *belief, const char *file, int line)
+NEAP_STUB void neap_assert_failed(const char *belief, const char *file, int line)
 {
-  neap_the_core->neap_assert_failed(belief, file, line);
+  neap_core_table->neap_assert_failed(belief, file, line);
   __builtin_unreachable();
 }
 
 /* A sentence for those whose arguments cannot be handed on: as long as the longest trail. */
-#define NEAP_SAY(said)                                                                             \
+#define NEAP_FORMAT_ARGS(said)                                                                     \
   char said[NEAP_ERROR_MAX];                                                                       \
   va_list arguments;                                                                               \
   va_start(arguments, format);                                                                     \
   vsnprintf(said, sizeof said, format, arguments);                                                 \
   va_end(arguments)
 
-NEAP_JUMP void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+NEAP_STUB void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
 {
-  NEAP_SAY(said);
-  neap_the_core->neap_warn(layer, peer, "%s", said);
+  NEAP_FORMAT_ARGS(said);
+  neap_core_table->neap_warn(layer, peer, "%s", said);
 }
 
-NEAP_JUMP int neap_error(struct neap_error *trail, int code, const char *format, ...)
+NEAP_STUB int neap_error(struct neap_error *trail, int code, const char *format, ...)
 {
-  NEAP_SAY(said);
-  return neap_the_core->neap_error(trail, code, "%s", said);
+  NEAP_FORMAT_ARGS(said);
+  return neap_core_table->neap_error(trail, code, "%s", said);
 }
 
-NEAP_JUMP void neap_text_add(struct neap_text *text, const char *format, ...)
+NEAP_STUB void neap_text_add(struct neap_text *text, const char *format, ...)
 {
-  NEAP_SAY(said);
-  neap_the_core->neap_text_add(text, "%s", said);
+  NEAP_FORMAT_ARGS(said);
+  neap_core_table->neap_text_add(text, "%s", said);
 }
 
-NEAP_JUMP void neap_judge_complain(const struct neap_layer *layer, const char *format, ...)
+NEAP_STUB void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
 {
-  NEAP_SAY(said);
-  neap_the_core->neap_judge_complain(layer, "%s", said);
+  NEAP_FORMAT_ARGS(said);
+  neap_core_table->neap_checker_violation(layer, "%s", said);
 }
 
 #define CALL(type, name, parameters, arguments)                                                    \
-  NEAP_JUMP type name parameters                                                                   \
+  NEAP_STUB type name parameters                                                                   \
   {                                                                                                \
-    return neap_the_core->name arguments;                                                          \
+    return neap_core_table->name arguments;                                                        \
   }
 #define VOID(name, parameters, arguments)                                                          \
-  NEAP_JUMP void name parameters                                                                   \
+  NEAP_STUB void name parameters                                                                   \
   {                                                                                                \
-    neap_the_core->name arguments;                                                                 \
+    neap_core_table->name arguments;                                                               \
   }
 #include "api/plugin.def"
 #undef CALL
@@ -129,7 +129,7 @@ NEAP_JUMP void neap_judge_complain(const struct neap_layer *layer, const char *f
 #define NEAP_PLUGIN(the_class)                                                                     \
   extern const struct neap_plugin neap_plugin __attribute__((visibility("default")));              \
   const struct neap_plugin neap_plugin = {                                                         \
-    NEAP_ABI, (uint32_t)(NEAP_SHAPE), &the_class, &neap_the_core}
+    NEAP_ABI, (uint32_t)(NEAP_LAYOUT_HASH), &the_class, &neap_core_table}
 
 #endif
 

@@ -40,8 +40,8 @@ static int pointer_of(lua_State *L)
 }
 
 static const luaL_Reg functions[] = {
-  {"shape", neap_bind_shape},
-  {"shapes", neap_bind_shapes},
+  {"cdef", neap_bind_cdef},
+  {"struct_layouts", neap_bind_struct_layouts},
   {"traceback", traceback},
   {"pointer", pointer_of},
   {NULL, NULL},
@@ -55,14 +55,14 @@ NEAP_EXPORT int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, functions, 0);
   luaL_setfuncs(L, neap_bind_world_functions, 0);
   luaL_setfuncs(L, neap_bind_sim_functions, 0);
-  luaL_setfuncs(L, neap_bind_time_functions, 0);
+  luaL_setfuncs(L, neap_bind_breakpoint_functions, 0);
   luaL_setfuncs(L, neap_bind_trace_functions, 0);
   luaL_setfuncs(L, neap_bind_line_functions, 0);
   luaL_setfuncs(L, neap_bind_guard_functions, 0);
-  luaL_setfuncs(L, neap_bind_local_functions, 0);
-  luaL_setfuncs(L, neap_bind_look_functions, 0);
+  luaL_setfuncs(L, neap_bind_unix_functions, 0);
+  luaL_setfuncs(L, neap_bind_inspect_functions, 0);
   luaL_setfuncs(L, neap_bind_loop_functions, 0);
   luaL_setfuncs(L, neap_bind_state_functions, 0);
-  neap_bind_world_open(L);
+  neap_bind_register_world_type(L);
   return 1;
 }

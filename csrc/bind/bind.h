@@ -25,8 +25,8 @@
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
 /* Messages that one sender's callback has in hand: freed when it returns, or with the world. */
-struct neap_hand {
-  struct neap_hand *next;
+struct neap_in_flight {
+  struct neap_in_flight *next;
   struct neap_bind *bind;
   struct neap_channel *channel;
   struct neap_batch batch;
@@ -46,7 +46,7 @@ struct neap_bind {
   int env;                  /* where its stack has the environment table */
   uint32_t last_id;         /* of a channel */
   struct neap_bind_channel *channels;
-  struct neap_hand *hands;
+  struct neap_in_flight *hands;
 };
 
 /* A message as Lua holds it; `m` NULL: no longer valid.  No padding: compiled code makes it. */
@@ -72,20 +72,20 @@ enum neap_unit { NEAP_UNIT_NONE, NEAP_UNIT_TIME, NEAP_UNIT_SIZE };
 enum { NEAP_BIND_TIMERS = 8, NEAP_BIND_ATTRS = 32 };
 
 /* What a Lua layer is called for. */
-enum neap_errand {
-  NEAP_ERRAND_UP = 1,
-  NEAP_ERRAND_DOWN,
-  NEAP_ERRAND_EVENT,
-  NEAP_ERRAND_TIMER,
-  NEAP_ERRAND_CHANGED,
-  NEAP_ERRAND_MAY,
-  NEAP_ERRAND_GONE,
-  NEAP_ERRAND_STILL,
-  NEAP_ERRAND_CHECK,
-  NEAP_ERRAND_OP,
-  NEAP_ERRAND_OPEN,
-  NEAP_ERRAND_CLOSE,
-  NEAP_ERRAND_ASK,
+enum neap_lua_callback {
+  NEAP_CALLBACK_UP = 1,
+  NEAP_CALLBACK_DOWN,
+  NEAP_CALLBACK_EVENT,
+  NEAP_CALLBACK_TIMER,
+  NEAP_CALLBACK_CHANGED,
+  NEAP_CALLBACK_VALIDATE,
+  NEAP_CALLBACK_PEER_GONE,
+  NEAP_CALLBACK_END_TURN,
+  NEAP_CALLBACK_CHECK,
+  NEAP_CALLBACK_OP,
+  NEAP_CALLBACK_OPEN,
+  NEAP_CALLBACK_CLOSE,
+  NEAP_CALLBACK_PREPARE_OP,
 };
 
 /* An instance of a layer written in Lua. */
@@ -124,35 +124,36 @@ struct neap_bind_layer {
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
   X(struct neap_msg *, neap_bind_msg_new_internal,                                                 \
     (struct neap_layer * layer, struct neap_peer * to, int flags))                                 \
-  X(void, neap_bind_msg_body, (struct neap_msg * m, const char *bytes, int len))                   \
+  X(void, neap_bind_msg_set_body, (struct neap_msg * m, const char *bytes, int len))               \
   X(void, neap_bind_batch_push, (struct neap_batch * batch, struct neap_msg * m))                  \
   X(struct neap_msg *, neap_bind_take, (struct neap_batch * batch))                                \
   X(void, neap_bind_batch_free, (struct neap_batch * batch))                                       \
-  X(struct neap_channel *, neap_bind_next,                                                         \
+  X(struct neap_channel *, neap_bind_next_delivery,                                                \
     (struct neap_world * world, struct neap_delivery * row))                                       \
-  X(struct neap_hand *, neap_bind_hand_new, (struct neap_channel * channel))                       \
-  X(struct neap_msg *, neap_bind_hand_take, (struct neap_hand * hand, int slot))                   \
-  X(const struct neap_msg *, neap_bind_peek, (struct neap_channel * channel, int slot))            \
-  X(struct neap_msg *, neap_bind_pick,                                                             \
+  X(struct neap_in_flight *, neap_bind_in_flight_new, (struct neap_channel * channel))             \
+  X(struct neap_msg *, neap_bind_in_flight_take, (struct neap_in_flight * hand, int slot))         \
+  X(const struct neap_msg *, neap_bind_inbox_peek, (struct neap_channel * channel, int slot))      \
+  X(struct neap_msg *, neap_bind_inbox_take_matching,                                              \
     (struct neap_channel * channel, int slot, const char *bytes, int len))                         \
-  X(int, neap_bind_last, (struct neap_channel * channel, int slot, const char *bytes, int len))    \
-  X(void, neap_bind_hand_done, (struct neap_hand * hand))                                          \
-  X(void, neap_bind_hand_free, (struct neap_hand * hand))                                          \
-  X(struct neap_inbox *, neap_bind_waiting, (struct neap_channel * channel, uint32_t * slot))      \
+  X(int, neap_bind_inbox_last_matches,                                                             \
+    (struct neap_channel * channel, int slot, const char *bytes, int len))                         \
+  X(void, neap_bind_in_flight_release, (struct neap_in_flight * hand))                             \
+  X(void, neap_bind_in_flight_free, (struct neap_in_flight * hand))                                \
+  X(struct neap_inbox *, neap_bind_next_inbox, (struct neap_channel * channel, uint32_t * slot))   \
   X(void, neap_bind_free_event, (struct neap_event * note))                                        \
   X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \
-  X(int, neap_bind_state,                                                                          \
+  X(int, neap_bind_send_state,                                                                     \
     (struct neap_channel * channel, int word, const struct neap_state_args *what))                 \
   X(void, neap_bind_drained, (struct neap_channel * channel, uint64_t number, int code))           \
-  X(void, neap_bind_policy, (struct neap_channel * channel, bool on))                              \
-  X(int, neap_bind_ordered,                                                                        \
+  X(void, neap_bind_set_policy, (struct neap_channel * channel, bool on))                          \
+  X(int, neap_bind_order_view,                                                                     \
     (struct neap_channel * channel, uint64_t number, const uint16_t *places, int count))           \
   X(double, neap_bind_send, (struct neap_channel * channel, const struct neap_send *send))         \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
   X(bool, neap_bind_room, (struct neap_channel * channel, struct neap_peer * peer))                \
-  X(void, neap_bind_view_keep, (struct neap_channel * channel, struct neap_event * note))          \
+  X(void, neap_bind_retain_view, (struct neap_channel * channel, struct neap_event * note))        \
   X(void, neap_bind_view_text, (struct neap_view * view, char *text, int size))                    \
   X(struct neap_peer *, neap_bind_peer_ref, (struct neap_peer * peer))                             \
   X(void, neap_bind_peer_unref, (struct neap_peer * peer))                                         \
@@ -182,26 +183,26 @@ struct neap_bind_layer {
   X(void, neap_bind_quantity_text, (uint64_t number, const char *unit, char *text, int size))      \
   X(const struct neap_class *, neap_bind_class, (int index))                                       \
   X(const struct neap_class *, neap_bind_plugin, (const char *path, char *why, int size))          \
-  X(const char *, neap_bind_word, (int index, const char **doc))                                   \
-  X(void, neap_bind_nearest, (const char *wanted, const char *words, char *text, int size))        \
+  X(const char *, neap_bind_guarantee, (int index, const char **doc))                              \
+  X(void, neap_bind_suggest, (const char *wanted, const char *words, char *text, int size))        \
   X(void, neap_bind_flush, (struct neap_bind_layer * layer))                                       \
-  X(void, neap_bind_runs, (struct neap_bind_layer * layer))                                        \
-  X(void, neap_bind_loosen, (struct neap_bind_layer * layer))                                      \
+  X(void, neap_bind_move_runs, (struct neap_bind_layer * layer))                                   \
+  X(void, neap_bind_detach_current, (struct neap_bind_layer * layer))                              \
   X(void, neap_bind_event_send,                                                                    \
     (struct neap_bind_layer * layer, struct neap_event * event, bool up))                          \
   X(void, neap_bind_event_pass, (struct neap_bind_layer * layer))                                  \
   X(void, neap_bind_timer_start,                                                                   \
     (struct neap_bind_layer * layer, int number, uint64_t delay, bool background))                 \
   X(void, neap_bind_timer_stop, (struct neap_bind_layer * layer, int number))                      \
-  X(void, neap_bind_peer_keep, (struct neap_layer * layer, struct neap_peer * peer))               \
+  X(void, neap_bind_peer_track, (struct neap_layer * layer, struct neap_peer * peer))              \
   X(void, neap_bind_peer_hold, (struct neap_layer * layer, struct neap_peer * peer))               \
   X(void, neap_bind_peer_release, (struct neap_layer * layer, struct neap_peer * peer))            \
   X(double, neap_bind_layer_random, (struct neap_layer * layer, double bound))                     \
-  X(const char *, neap_bind_msg_text, (struct neap_msg * m, const char *bytes, int len))           \
-  X(void, neap_bind_msg_turn,                                                                      \
+  X(const char *, neap_bind_msg_store_bytes, (struct neap_msg * m, const char *bytes, int len))    \
+  X(void, neap_bind_msg_redirect,                                                                  \
     (struct neap_layer * layer, struct neap_msg * m, struct neap_peer * to))                       \
-  X(void, neap_bind_msg_from, (struct neap_msg * m, struct neap_peer * from))                      \
-  X(void, neap_bind_done,                                                                          \
+  X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
+  X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t number, uint64_t time))              \
   X(const struct neap_header *, neap_bind_known_header,                                            \
     (int protocol, int class, const struct neap_field **rows, unsigned *count))                    \
@@ -242,7 +243,7 @@ struct neap_bind_layer {
   X(uint64_t, neap_bind_rx_space, (const struct neap_layer *layer))                                \
   X(uint64_t, neap_bind_pending_value,                                                             \
     (const struct neap_layer *layer, const struct neap_attr *attr))                                \
-  X(void, neap_bind_complain, (const struct neap_layer *layer, const char *text))                  \
+  X(void, neap_bind_violation, (const struct neap_layer *layer, const char *text))                 \
   X(void, neap_bind_wake, (struct neap_world * world))
 
 #define X(result, name, arguments) NEAP_EXPORT result name arguments;
@@ -280,21 +281,21 @@ void neap_bind_leave(struct neap_bind *bind);
 extern _Thread_local int neap_bind_in_layer;
 
 /* For hooks: does code run that is not Neap's own? */
-bool neap_bind_is_users(lua_State *L, lua_Debug *ar);
+bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar);
 
 /* The text of all declarations, for ffi.cdef. */
-int neap_bind_shape(lua_State *L);
-int neap_bind_shapes(lua_State *L);
+int neap_bind_cdef(lua_State *L);
+int neap_bind_struct_layouts(lua_State *L);
 
-int neap_bind_world_open(lua_State *L);
+int neap_bind_register_world_type(lua_State *L);
 extern const luaL_Reg neap_bind_world_functions[];
 extern const luaL_Reg neap_bind_sim_functions[];
-extern const luaL_Reg neap_bind_time_functions[];
+extern const luaL_Reg neap_bind_breakpoint_functions[];
 extern const luaL_Reg neap_bind_trace_functions[];
 extern const luaL_Reg neap_bind_line_functions[];
 extern const luaL_Reg neap_bind_guard_functions[];
-extern const luaL_Reg neap_bind_local_functions[];
-extern const luaL_Reg neap_bind_look_functions[];
+extern const luaL_Reg neap_bind_unix_functions[];
+extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
 extern const luaL_Reg neap_bind_state_functions[];
 

@@ -27,16 +27,16 @@ static int refused(lua_State *L, const char *why)
 /* ---- stops ---- */
 
 /* Calls the condition with a row, and the messages where there are some. */
-static bool ask(struct neap_world *world, const struct neap_stop *stop,
-  const struct neap_trace_row *row, const struct neap_item *item, char *why)
+static bool ask(struct neap_world *world, const struct neap_breakpoint *stop,
+  const struct neap_trace_entry *row, const struct neap_item *item, char *why)
 {
   struct neap_bind *bind = world->host;
   lua_State *L = bind->L;
   if (!L) return false;
   luaL_checkstack(L, 24, "too deep");
   lua_rawgeti(L, bind->env, 1);
-  lua_rawgeti(L, bind->env, stop->host);
-  neap_bind_push_row(L, row);
+  lua_rawgeti(L, bind->env, stop->condition_ref);
+  neap_bind_push_trace_entry(L, row);
   if (item && !item->is_event) {
     neap_bind_push_batch(L, &item->batch);
     lua_setfield(L, -2, "messages");
@@ -44,7 +44,8 @@ static bool ask(struct neap_world *world, const struct neap_stop *stop,
   bool stops = true;
   if (lua_pcall(L, 1, 1, -3)) { /* Its first line: the traceback leads through Neap alone. */
     const char *text = lua_tostring(L, -1);
-    snprintf(why, NEAP_STOP_WHY, "its condition failed: %.*s", (int)strcspn(text, "\n"), text);
+    snprintf(
+      why, NEAP_HALT_REASON_SIZE, "its condition failed: %.*s", (int)strcspn(text, "\n"), text);
   } else
     stops = lua_toboolean(L, -1);
   lua_pop(L, 2);
@@ -55,7 +56,7 @@ static bool ask(struct neap_world *world, const struct neap_stop *stop,
  * or nil and why. */
 static int stop_add(lua_State *L)
 {
-  struct neap_stop stop = {.times = UINT64_MAX};
+  struct neap_breakpoint stop = {.times = UINT64_MAX};
   struct neap_world *world = world_of(L);
   char why[WHY] = "";
   lua_settop(L, 4);
@@ -73,10 +74,10 @@ static int stop_add(lua_State *L)
   if (lua_isfunction(L, 4)) {
     lua_getfenv(L, 1);
     lua_pushvalue(L, 4);
-    stop.host = luaL_ref(L, -2);
+    stop.condition_ref = luaL_ref(L, -2);
   }
-  neap_stops_of(world)->ask = ask;
-  uint32_t id = neap_stop_add(world, &stop);
+  neap_breakpoints_of(world)->condition = ask;
+  uint32_t id = neap_breakpoint_add(world, &stop);
   if (!id) {
     neap_filter_free(&stop.filter);
     free(stop.counter);
@@ -91,19 +92,20 @@ static int stop_clear(lua_State *L)
 {
   struct neap_world *world = world_of(L);
   uint32_t id = (uint32_t)luaL_checkinteger(L, 2);
-  struct neap_stop *stop = neap_stop_of(world, id);
-  if (stop && stop->host) {
+  struct neap_breakpoint *stop = neap_breakpoint_find(world, id);
+  if (stop && stop->condition_ref) {
     lua_getfenv(L, 1);
-    luaL_unref(L, -1, stop->host);
+    luaL_unref(L, -1, stop->condition_ref);
   }
-  lua_pushboolean(L, neap_stop_clear(world, id));
+  lua_pushboolean(L, neap_breakpoint_clear(world, id));
   return 1;
 }
 
 /* core.stop_hits(world, id): how often time stopped there; nil when it is gone. */
 static int stop_hits(lua_State *L)
 {
-  const struct neap_stop *stop = neap_stop_of(world_of(L), (uint32_t)luaL_checkinteger(L, 2));
+  const struct neap_breakpoint *stop =
+    neap_breakpoint_find(world_of(L), (uint32_t)luaL_checkinteger(L, 2));
   if (!stop) return 0;
   lua_pushnumber(L, (lua_Number)stop->hits);
   return 1;
@@ -114,29 +116,29 @@ static int halted(lua_State *L)
 {
   struct neap_world *world = world_of(L);
   const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
-  if (!halt || !halt->on) return 0;
-  neap_bind_push_row(L, &halt->row);
-  lua_pushinteger(L, (lua_Integer)halt->stop);
+  if (!halt || !halt->active) return 0;
+  neap_bind_push_trace_entry(L, &halt->entry);
+  lua_pushinteger(L, (lua_Integer)halt->breakpoint_id);
   lua_setfield(L, -2, "stop");
-  neap_bind_put_number(L, "index", halt->place);
-  neap_bind_put_text(L, "why", halt->why);
+  neap_bind_put_number(L, "index", halt->msg_index);
+  neap_bind_put_text(L, "why", halt->reason);
   lua_pushboolean(L, neap_held(world) != NULL);
   lua_setfield(L, -2, "held");
-  lua_pushboolean(L, halt->inside);
+  lua_pushboolean(L, halt->mid_turn);
   lua_setfield(L, -2, "inside");
   return 1;
 }
 
-/* core.place(world): turns, packets and timers so far, and the item of the turn that stands. */
+/* core.sim_position(world): turns, packets and timers so far, and the item of the turn that stands. */
 static int place(lua_State *L)
 {
   const struct neap_world *world = world_of(L);
   const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
-  bool inside = halt && halt->on && halt->inside;
+  bool inside = halt && halt->active && halt->mid_turn;
   lua_pushnumber(L, (lua_Number)world->steps);
   lua_Number items = 0;
   if (inside && halt->stack) items = (lua_Number)halt->stack->sweep.processed + 1;
-  if (halt && halt->on && halt->timer) items = NEAP_BEFORE_TIMER;
+  if (halt && halt->active && halt->timer) items = NEAP_BEFORE_TIMER;
   lua_pushnumber(L, items);
   return 2;
 }
@@ -195,8 +197,8 @@ static int held(lua_State *L)
   return 1;
 }
 
-/* core.held_do(world, act, place, ...): true, or nil and why. */
-static int held_do(lua_State *L)
+/* core.held_modify(world, act, place, ...): true, or nil and why. */
+static int held_modify(lua_State *L)
 {
   static const char *const acts[] = {"drop", "duplicate", "delay", "body", "edit", NULL};
   struct neap_world *world = world_of(L);
@@ -226,16 +228,16 @@ static int held_do(lua_State *L)
   return 1;
 }
 
-const luaL_Reg neap_bind_time_functions[] = {
+const luaL_Reg neap_bind_breakpoint_functions[] = {
   {"stop_add", stop_add},
   {"stop_clear", stop_clear},
   {"stop_hits", stop_hits},
   {"halted", halted},
-  {"place", place},
+  {"sim_position", place},
   {"run", run},
   {"sim_step", member_step},
   {"turns", turns_of},
   {"held", held},
-  {"held_do", held_do},
+  {"held_modify", held_modify},
   {NULL, NULL},
 };

@@ -410,8 +410,8 @@ static void pad(luaL_Buffer *b, size_t from, size_t to)
   luaL_addstring(b, text);
 }
 
-/* core.shape(): the text. */
-int neap_bind_shape(lua_State *L)
+/* core.cdef(): the text. */
+int neap_bind_cdef(lua_State *L)
 {
   const size_t count = sizeof shapes / sizeof *shapes;
   luaL_Buffer b;
@@ -443,9 +443,9 @@ int neap_bind_shape(lua_State *L)
   return 1;
 }
 
-/* core.shapes(): { struct, field as declared or "", offset, size, struct, ... }, to compare with
+/* core.struct_layouts(): { struct, field as declared or "", offset, size, struct, ... }, to compare with
  * what FFI made of the text. */
-int neap_bind_shapes(lua_State *L)
+int neap_bind_struct_layouts(lua_State *L)
 {
   const char *name = "";
   int n = 0;

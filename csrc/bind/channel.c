@@ -14,7 +14,7 @@
 
 /* ---- rows and messages ---- */
 
-struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_delivery *row)
+struct neap_channel *neap_bind_next_delivery(struct neap_world *world, struct neap_delivery *row)
 {
   while (!neap_list_empty(&world->busy)) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
@@ -23,9 +23,9 @@ struct neap_channel *neap_bind_next(struct neap_world *world, struct neap_delive
   return NULL;
 }
 
-struct neap_hand *neap_bind_hand_new(struct neap_channel *channel)
+struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
-  struct neap_hand *hand = calloc(1, sizeof *hand);
+  struct neap_in_flight *hand = calloc(1, sizeof *hand);
   NEAP_ASSERT(hand);
   hand->bind = channel->world->host;
   hand->channel = channel;
@@ -41,7 +41,7 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
 
 /* The next message of the sender in this slot, now in hand; NULL when none is allowed yet.  By
  * slot, because the inbox goes with a stack that closes while its callback waits. */
-struct neap_msg *neap_bind_hand_take(struct neap_hand *hand, int slot)
+struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *hand, int slot)
 {
   struct neap_inbox *inbox = inbox_at(hand->channel, slot);
   struct neap_msg *m = inbox ? neap_inbox_take(hand->channel, inbox) : NULL;
@@ -50,21 +50,22 @@ struct neap_msg *neap_bind_hand_take(struct neap_hand *hand, int slot)
 }
 
 /* The next message of the sender in this slot, still in its inbox; NULL when none is allowed. */
-const struct neap_msg *neap_bind_peek(struct neap_channel *channel, int slot)
+const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
   return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
 }
 
 /* The first one there that begins so, wherever it stands: the caller's, to free. */
-struct neap_msg *neap_bind_pick(struct neap_channel *channel, int slot, const char *bytes, int len)
+struct neap_msg *neap_bind_inbox_take_matching(
+  struct neap_channel *channel, int slot, const char *bytes, int len)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
   return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
 }
 
 /* Does the last message that waits begin with these bytes?  2: yes; 1: no; 0: nothing waits. */
-int neap_bind_last(struct neap_channel *channel, int slot, const char *bytes, int len)
+int neap_bind_inbox_last_matches(struct neap_channel *channel, int slot, const char *bytes, int len)
 {
   const struct neap_inbox *inbox = inbox_at(channel, slot);
   const struct neap_msg *m = inbox ? inbox->last : NULL;
@@ -73,21 +74,21 @@ int neap_bind_last(struct neap_channel *channel, int slot, const char *bytes, in
 }
 
 /* The callback returned: what was in hand is freed, and its receipts with it. */
-void neap_bind_hand_done(struct neap_hand *hand)
+void neap_bind_in_flight_release(struct neap_in_flight *hand)
 {
   neap_batch_free(&hand->batch);
 }
 
-void neap_bind_hand_free(struct neap_hand *hand)
+void neap_bind_in_flight_free(struct neap_in_flight *hand)
 {
-  struct neap_hand **at = &hand->bind->hands;
+  struct neap_in_flight **at = &hand->bind->hands;
   while (*at != hand) at = &(*at)->next;
   *at = hand->next;
   neap_batch_free(&hand->batch);
   free(hand);
 }
 
-struct neap_inbox *neap_bind_waiting(struct neap_channel *channel, uint32_t *slot)
+struct neap_inbox *neap_bind_next_inbox(struct neap_channel *channel, uint32_t *slot)
 {
   return neap_channel_next_inbox(channel, slot);
 }
@@ -110,7 +111,7 @@ void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
 }
 
 /* Keeps this note as the one of the current view; NULL: none any more. */
-void neap_bind_view_keep(struct neap_channel *channel, struct neap_event *note)
+void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *note)
 {
   struct neap_bind_channel *c = channel->host;
   struct neap_event *before = c->view;
@@ -157,7 +158,7 @@ struct neap_msg *neap_bind_msg_new_internal(
   return neap_msg_new_internal(layer, to, (unsigned)flags);
 }
 
-void neap_bind_msg_body(struct neap_msg *m, const char *bytes, int len)
+void neap_bind_msg_set_body(struct neap_msg *m, const char *bytes, int len)
 {
   neap_msg_set_body(m, bytes, (uint32_t)len);
 }
@@ -216,7 +217,7 @@ const char *neap_bind_live_text(int live)
 }
 
 /* The nearest of these words (separated by spaces), "" when none is near. */
-void neap_bind_nearest(const char *wanted, const char *words, char *text, int size)
+void neap_bind_suggest(const char *wanted, const char *words, char *text, int size)
 {
   struct neap_suggestion nearest = neap_suggestion_for(wanted);
   char word[NEAP_WORD_MAX + 1], best[NEAP_WORD_MAX + 1] = "";
@@ -311,7 +312,7 @@ const struct neap_class *neap_bind_class(int index)
 }
 
 /* The promise words, one after the other; NULL at the end. */
-const char *neap_bind_word(int index, const char **doc)
+const char *neap_bind_guarantee(int index, const char **doc)
 {
   if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
   return neap_guarantees[index].name;
@@ -332,7 +333,7 @@ static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
 }
 
 /* A word that needs no digest; 0, or negative. */
-int neap_bind_state(struct neap_channel *channel, int word, const struct neap_state_args *what)
+int neap_bind_send_state(struct neap_channel *channel, int word, const struct neap_state_args *what)
 {
   return neap_channel_send_state(channel, (unsigned)word, what);
 }
@@ -342,12 +343,12 @@ void neap_bind_drained(struct neap_channel *channel, uint64_t number, int code)
   neap_channel_drained(channel, number, code);
 }
 
-void neap_bind_policy(struct neap_channel *channel, bool on)
+void neap_bind_set_policy(struct neap_channel *channel, bool on)
 {
   neap_channel_set_policy(channel, on);
 }
 
-int neap_bind_ordered(
+int neap_bind_order_view(
   struct neap_channel *channel, uint64_t number, const uint16_t *places, int count)
 {
   return neap_channel_order_view(channel, number, places, (uint32_t)count);

@@ -10,7 +10,7 @@
  *     line_key(bytes)      one key, for libedit; the line, when that key ended it
  *     line_text()          what stands there, and how many bytes of it are left of the cursor
  *     line_insert(text), line_clear()
- *     line_above(text)     prints above it
+ *     line_print_above(text)     prints above it
  *     line_history(text)   what the arrow keys bring back
  *
  * line_watch(world): from now on a step of the real world comes back when input is there;
@@ -69,7 +69,7 @@ static void stuck_hook(lua_State *L, lua_Debug *ar)
 {
   if (!break_waits()) {
     lua_sethook(L, NULL, 0, 0);
-  } else if (L != editing && neap_bind_is_users(L, ar)) {
+  } else if (L != editing && neap_bind_is_user_code(L, ar)) {
     luaL_error(L, "interrupted");
   } else {
     lua_sethook(L, stuck_hook, LUA_MASKCOUNT, 1); /* Soon it is. */
@@ -336,7 +336,7 @@ static int line_clear(lua_State *L)
   return line_stop(L);
 }
 
-static int line_above(lua_State *L)
+static int line_print_above(lua_State *L)
 {
   size_t len;
   const char *text = luaL_checklstring(L, 1, &len);
@@ -410,7 +410,7 @@ static int line_files(lua_State *L)
   return 1;
 }
 
-static int line_terminal(lua_State *L)
+static int is_tty(lua_State *L)
 {
   lua_pushboolean(L, isatty(luaL_checkint(L, 1)));
   return 1;
@@ -461,13 +461,13 @@ const luaL_Reg neap_bind_line_functions[] = {
   {"line_text", line_text},
   {"line_insert", line_insert},
   {"line_clear", line_clear},
-  {"line_above", line_above},
+  {"line_print_above", line_print_above},
   {"line_width", line_width},
   {"line_history", line_history},
   {"line_read", line_read},
   {"line_bytes", line_bytes},
   {"line_files", line_files},
-  {"line_terminal", line_terminal},
+  {"is_tty", is_tty},
   {"line_watch", line_watch},
   {"line_unwatch", line_unwatch},
   {"line_input", line_input},

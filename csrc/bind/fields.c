@@ -16,7 +16,7 @@ static bool is_signed(enum neap_field_type form)
   return form != NEAP_FIELD_u8 && form != NEAP_FIELD_u16 && form != NEAP_FIELD_u32;
 }
 
-void neap_wire_show_addr(struct neap_wire_value *value, const struct neap_addr *addr)
+void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr)
 {
   bool raw = addr->kind != NEAP_ADDR_UUID && addr->kind != NEAP_ADDR_IP;
   value->kind = neap_addr_none(addr) ? NEAP_ADDR_NONE : addr->kind;
@@ -25,7 +25,7 @@ void neap_wire_show_addr(struct neap_wire_value *value, const struct neap_addr *
   neap_addr_text(addr, value->text);
 }
 
-bool neap_wire_take_addr(const struct neap_wire_value *value, struct neap_addr *addr)
+bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr)
 {
   *addr = (struct neap_addr){.kind = (uint8_t)value->kind};
   if (value->kind == NEAP_ADDR_NONE) return true;
@@ -79,7 +79,7 @@ static void show(struct neap_wire_value *value, enum neap_field_type form, const
   case NEAP_FIELD_addr:
   case NEAP_FIELD_ip:
   case NEAP_FIELD_ip_opt:
-    neap_wire_show_addr(value, at);
+    neap_wire_export_addr(value, at);
     break;
   default: /* all others are slices */
     value->at = ((const struct neap_slice *)at)->at;
@@ -114,7 +114,7 @@ static bool take(const struct neap_wire_value *value, enum neap_field_type form,
   case NEAP_FIELD_addr:
   case NEAP_FIELD_ip:
   case NEAP_FIELD_ip_opt:
-    return neap_wire_take_addr(value, at) &&
+    return neap_wire_import_addr(value, at) &&
            (form == NEAP_FIELD_addr || value->kind == NEAP_ADDR_IP ||
              (form == NEAP_FIELD_ip_opt && value->kind == NEAP_ADDR_NONE));
   default:
@@ -123,7 +123,7 @@ static bool take(const struct neap_wire_value *value, enum neap_field_type form,
   }
 }
 
-static const struct neap_field *row(const struct neap_wire_head *head, int n)
+static const struct neap_field *row(const struct neap_wire_hdr *head, int n)
 {
   unsigned count;
   const struct neap_field *fields = neap_header_fields(head->header, &count);
@@ -131,7 +131,7 @@ static const struct neap_field *row(const struct neap_wire_head *head, int n)
   return &fields[n];
 }
 
-void neap_wire_field(const struct neap_wire_head *head, int n, struct neap_wire_value *value)
+void neap_wire_field(const struct neap_wire_hdr *head, int n, struct neap_wire_value *value)
 {
   const struct neap_field *field = row(head, n);
   show(value, field->type, (const uint8_t *)head->head + field->at);
@@ -145,7 +145,7 @@ void neap_wire_field(const struct neap_wire_head *head, int n, struct neap_wire_
 }
 
 /* Slices are copied: what Lua gave may be gone when the message is written. */
-int neap_wire_set(struct neap_wire *wire, const struct neap_wire_head *head, int n,
+int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *head, int n,
   const struct neap_wire_value *value)
 {
   const struct neap_field *field = row(head, n);
@@ -159,12 +159,12 @@ int neap_wire_set(struct neap_wire *wire, const struct neap_wire_head *head, int
   return take(&kept, field->type, (uint8_t *)head->head + field->at);
 }
 
-void neap_wire_show_head(
-  struct neap_wire_head *head, const struct neap_header *header, void *memory)
+void neap_wire_describe_header(
+  struct neap_wire_hdr *head, const struct neap_header *header, void *memory)
 {
   unsigned fields;
   neap_header_fields(header, &fields);
-  *head = (struct neap_wire_head){header->name, header->doc, header, memory, header->protocol,
+  *head = (struct neap_wire_hdr){header->name, header->doc, header, memory, header->protocol,
     header->class, (int32_t)fields, header->size};
 }
 
@@ -182,40 +182,40 @@ static const struct neap_header tables[] = {
   {0},
 };
 
-int neap_wire_known(int n, struct neap_wire_head *head)
+int neap_wire_known_header(int n, struct neap_wire_hdr *head)
 {
   const struct neap_header *header = neap_known_headers;
   for (; header->name && n; n--) header++;
   if (!header->name) return 0;
-  neap_wire_show_head(head, header, NULL);
+  neap_wire_describe_header(head, header, NULL);
   return 1;
 }
 
 /* The n-th header row of all built-in layers; 0 when there are no more. */
-int neap_wire_adopted(int n, struct neap_wire_head *head)
+int neap_wire_builtin_header(int n, struct neap_wire_hdr *head)
 {
   for (const struct neap_class *const *class = neap_classes; *class; class ++)
     for (const struct neap_header *row = (*class)->headers; row && row->name; row++)
       if (!n--) {
-        neap_wire_show_head(head, row, NULL);
+        neap_wire_describe_header(head, row, NULL);
         return 1;
       }
   return 0;
 }
 
 /* "msg" for type 1 of a nakack header; NULL when there is no word. */
-const char *neap_wire_word(const struct neap_wire_head *head, int type)
+const char *neap_wire_type_name(const struct neap_wire_hdr *head, int type)
 {
   return neap_header_type_name(head->header, type);
 }
 
 /* The caller brings head->size bytes, zeroed, for the struct. */
-int neap_wire_table(const char *name, struct neap_wire_head *head)
+int neap_wire_table(const char *name, struct neap_wire_hdr *head)
 {
   const struct neap_header *table = tables;
   while (table->name && strcmp(table->name, name)) table++;
   if (!table->name) return 0;
-  neap_wire_show_head(head, table, NULL);
+  neap_wire_describe_header(head, table, NULL);
   return 1;
 }
 
@@ -230,14 +230,14 @@ static void moved(struct neap_wire_cursor *cursor, const struct neap_reader *r)
   cursor->fault = (int32_t)r->fault;
 }
 
-void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_head *head)
+void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_hdr *head)
 {
   struct neap_reader r = reader_of(cursor);
   neap_header_read(&r, head->header, head->head);
   moved(cursor, &r);
 }
 
-void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_head *head)
+void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *head)
 {
   neap_header_write(&wire->w, head->header, head->head);
 }
@@ -251,14 +251,14 @@ union form {
   struct neap_slice slice;
 };
 
-int neap_wire_form(const char *name)
+int neap_wire_find_field_type(const char *name)
 {
   for (int form = 0; form < NEAP_FIELD_TYPE_COUNT; form++)
     if (!strcmp(form_names[form], name)) return form;
   return -1;
 }
 
-void neap_wire_form_read(struct neap_wire_cursor *cursor, int form, struct neap_wire_value *value)
+void neap_wire_value_read(struct neap_wire_cursor *cursor, int form, struct neap_wire_value *value)
 {
   union form read = {0};
   struct neap_reader r = reader_of(cursor);
@@ -267,7 +267,7 @@ void neap_wire_form_read(struct neap_wire_cursor *cursor, int form, struct neap_
   show(value, (enum neap_field_type)form, &read);
 }
 
-int neap_wire_form_write(struct neap_wire *wire, int form, const struct neap_wire_value *value)
+int neap_wire_value_write(struct neap_wire *wire, int form, const struct neap_wire_value *value)
 {
   union form given = {0};
   if (!take(value, (enum neap_field_type)form, &given)) return 0;

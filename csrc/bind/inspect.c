@@ -87,7 +87,7 @@ static void push_owner(
   lua_setfield(L, -2, "layer");
   set_number(L, "bytes", ahead(horizon->bytes, class->admitted.bytes));
   set_number(L, "messages", ahead(horizon->messages, class->admitted.messages));
-  set_number(L, "best", class->max_space[row]);
+  set_number(L, "max_space", class->max_space[row]);
   lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
 }
 
@@ -142,7 +142,7 @@ static int inboxes(lua_State *L)
   return 1;
 }
 
-const luaL_Reg neap_bind_look_functions[] = {
+const luaL_Reg neap_bind_inspect_functions[] = {
   {"inspect", inspect},
   {"gate", gate},
   {"inboxes", inboxes},

@@ -1,7 +1,7 @@
 /* bind_guard: calls what was typed so that it can be stopped, and takes no more than there is.
  *
- *     line_guard(world, seconds, ours, f, ...)   as pcall, and behind its first result false, or
- *                                                why f was stopped: "interrupted", "late"
+ *     guard_call(world, seconds, ours, f, ...)   as pcall, and behind its first result false, or
+ *                                                why f was stopped: "interrupted", "timeout"
  *
  * ^C stops it, and so does a number of seconds, if it is not 0: a hook raises "interrupted" at each
  * instruction until f has returned, so no pcall in between keeps it alive.  It raises in code that
@@ -39,7 +39,7 @@ static struct guard {
 
 static char ours[512]; /* what names of Neap's own files begin with */
 
-bool neap_bind_is_users(lua_State *L, lua_Debug *ar)
+bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
   size_t len = strlen(ours);
   if (!lua_getinfo(L, "S", ar)) return false;
@@ -58,7 +58,7 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     guard.spared++;
     return;
   }
-  if ((L != guard.L || neap_bind_in_layer) && neap_bind_is_users(L, ar))
+  if ((L != guard.L || neap_bind_in_layer) && neap_bind_is_user_code(L, ar))
     luaL_error(L, "interrupted");
 }
 
@@ -117,7 +117,7 @@ static void guard_ends(lua_State *L, struct neap_bind *bind, const struct guard 
   guard = *outer;
 }
 
-static int line_guard(lua_State *L)
+static int guard_call(lua_State *L)
 {
   struct sigaction interrupt = {.sa_handler = on_interrupt}, before;
   struct guard outer = guard;
@@ -135,7 +135,7 @@ static int line_guard(lua_State *L)
   lua_pushboolean(L, code == 0);
   lua_insert(L, 4);
   if (stopped)
-    lua_pushstring(L, late ? "late" : "interrupted");
+    lua_pushstring(L, late ? "timeout" : "interrupted");
   else
     lua_pushboolean(L, 0);
   lua_insert(L, 5);
@@ -143,21 +143,21 @@ static int line_guard(lua_State *L)
 }
 
 /* Whether it is being stopped right now. */
-static int line_stopped(lua_State *L)
+static int guard_interrupted(lua_State *L)
 {
   lua_pushboolean(L, guard.L && guard.stopped);
   return 1;
 }
 
 /* Is this inside of a guarded call? */
-static int line_guarded(lua_State *L)
+static int guard_active(lua_State *L)
 {
   lua_pushboolean(L, guard.L != NULL);
   return 1;
 }
 
 /* After somebody else's hook: the guard's own is set again, if it has one now. */
-static int line_rehook(lua_State *L)
+static int guard_restore_hook(lua_State *L)
 {
   if (guard.L && guard.stopped)
     lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
@@ -167,17 +167,17 @@ static int line_rehook(lua_State *L)
 }
 
 /* The coroutine that runs, also where Lua has no name for it. */
-static int line_thread(lua_State *L)
+static int current_thread(lua_State *L)
 {
   lua_pushthread(L);
   return 1;
 }
 
 const luaL_Reg neap_bind_guard_functions[] = {
-  {"line_thread", line_thread},
-  {"line_rehook", line_rehook},
-  {"line_guarded", line_guarded},
-  {"line_guard", line_guard},
-  {"line_stopped", line_stopped},
+  {"current_thread", current_thread},
+  {"guard_restore_hook", guard_restore_hook},
+  {"guard_active", guard_active},
+  {"guard_call", guard_call},
+  {"guard_interrupted", guard_interrupted},
   {NULL, NULL},
 };

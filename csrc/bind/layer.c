@@ -57,11 +57,11 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
 }
 
 /* Calls one of the instance's functions; its result is left on the stack if it returns true. */
-static bool call(struct neap_bind_layer *l, int function, enum neap_errand errand)
+static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback errand)
 {
   struct neap_bind *bind = l->bind;
   lua_State *L = bind->L;
-  if (l->failed && errand != NEAP_ERRAND_CLOSE) return false;
+  if (l->failed && errand != NEAP_CALLBACK_CLOSE) return false;
   NEAP_ASSERT(
     L && !l->running); /* Only what is a lua_CFunction runs turns; nothing calls through. */
   lua_checkstack(L, 8);
@@ -79,7 +79,7 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_errand erran
   return false;
 }
 
-static void errand(struct neap_bind_layer *l, enum neap_errand what)
+static void errand(struct neap_bind_layer *l, enum neap_lua_callback what)
 {
   if (call(l, l->call, what)) lua_pop(l->bind->L, 1);
   if (!l->failed) flush(l);
@@ -89,7 +89,7 @@ static void fire(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_bind_layer *l = of(layer);
   l->number = (uint32_t)(timer - l->timers);
-  errand(l, NEAP_ERRAND_TIMER);
+  errand(l, NEAP_CALLBACK_TIMER);
 }
 
 /* ---- the functions of a class ---- */
@@ -118,7 +118,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *trail)
   l->down = luaL_ref(L, bind->env);
   l->up = luaL_ref(L, bind->env);
   lua_pop(L, 1);
-  if (call(l, l->call, NEAP_ERRAND_OPEN)) lua_pop(L, 1);
+  if (call(l, l->call, NEAP_CALLBACK_OPEN)) lua_pop(L, 1);
   if (l->failed) {
     neap_bind_layer_close(layer);
     return neap_error(trail, NEAP_CONFIG, "%s", l->why);
@@ -131,7 +131,7 @@ void neap_bind_layer_close(struct neap_layer *layer)
 {
   struct neap_bind_layer *l = of(layer);
   for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
-  if (call(l, l->call, NEAP_ERRAND_CLOSE)) lua_pop(l->bind->L, 1);
+  if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
   neap_batch_free(&l->in);
   neap_batch_free(&l->rising);
   neap_batch_free(&l->falling);
@@ -160,7 +160,7 @@ static void batch(struct neap_layer *layer, struct neap_batch *in, int function,
   l->at = l->in.first;
   if (call(l, function, what)) lua_pop(l->bind->L, 1);
   if (l->failed) return;
-  neap_bind_runs(l);
+  neap_bind_move_runs(l);
   let_go(l, &l->unwanted);
   let_go(l, &l->in); /* What the layer did not look at, as a rule nothing. */
   flush(l);
@@ -168,12 +168,12 @@ static void batch(struct neap_layer *layer, struct neap_batch *in, int function,
 
 void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch *in)
 {
-  batch(layer, in, of(layer)->up, NEAP_ERRAND_UP);
+  batch(layer, in, of(layer)->up, NEAP_CALLBACK_UP);
 }
 
 void neap_bind_layer_down(struct neap_layer *layer, struct neap_batch *in)
 {
-  batch(layer, in, of(layer)->down, NEAP_ERRAND_DOWN);
+  batch(layer, in, of(layer)->down, NEAP_CALLBACK_DOWN);
 }
 
 int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -182,7 +182,7 @@ int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bo
   int verdict = NEAP_PASS;
   l->event = event;
   l->event_up = up;
-  if (call(l, l->call, NEAP_ERRAND_EVENT)) {
+  if (call(l, l->call, NEAP_CALLBACK_EVENT)) {
     verdict = (int)lua_tointeger(l->bind->L, -1);
     lua_pop(l->bind->L, 1);
   }
@@ -193,7 +193,7 @@ int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bo
 
 void neap_bind_layer_end_turn(struct neap_layer *layer)
 {
-  errand(of(layer), NEAP_ERRAND_STILL);
+  errand(of(layer), NEAP_CALLBACK_END_TURN);
 }
 
 static uint32_t row_of(const struct neap_layer *layer, const struct neap_attr *attr)
@@ -208,7 +208,7 @@ int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_a
   l->number = row_of(layer, attr);
   l->value = value;
   int code = 0;
-  if (call(l, l->call, NEAP_ERRAND_MAY)) {
+  if (call(l, l->call, NEAP_CALLBACK_VALIDATE)) {
     const char *text = lua_tostring(l->bind->L, -1);
     if (text) {
       snprintf(why, size, "%s", text);
@@ -223,13 +223,13 @@ int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_a
 void neap_bind_layer_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   of(layer)->number = row_of(layer, attr);
-  errand(of(layer), NEAP_ERRAND_CHANGED);
+  errand(of(layer), NEAP_CALLBACK_CHANGED);
 }
 
 void neap_bind_layer_check(const struct neap_layer *layer)
 {
   struct neap_bind_layer *l = of(layer);
-  if (call(l, l->call, NEAP_ERRAND_CHECK)) lua_pop(l->bind->L, 1);
+  if (call(l, l->call, NEAP_CALLBACK_CHECK)) lua_pop(l->bind->L, 1);
 }
 
 void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
@@ -237,7 +237,7 @@ void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
   struct neap_bind_layer *l = of(layer);
   (void)state; /* It only says that there is some in Lua. */
   l->peer = peer;
-  if (layer->open) errand(l, NEAP_ERRAND_GONE);
+  if (layer->open) errand(l, NEAP_CALLBACK_PEER_GONE);
   l->peer = NULL;
 }
 
@@ -254,7 +254,7 @@ int neap_bind_layer_op(struct neap_layer *layer, const char *argument, struct ne
 void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
   of(layer)->number = (uint32_t)(op - layer->class->ops);
-  errand(of(layer), NEAP_ERRAND_ASK);
+  errand(of(layer), NEAP_CALLBACK_PREPARE_OP);
 }
 
 /* ---- what an instance calls by FFI ---- */
@@ -275,7 +275,7 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
 }
 
 /* What was passed on and still stands in `in` goes behind what was passed on before. */
-void neap_bind_runs(struct neap_bind_layer *l)
+void neap_bind_move_runs(struct neap_bind_layer *l)
 {
   if (l->up_run) move_run(&l->in, l->up_run, &l->rising);
   if (l->down_run) move_run(&l->in, l->down_run, &l->falling);
@@ -283,9 +283,9 @@ void neap_bind_runs(struct neap_bind_layer *l)
 }
 
 /* Takes the message that the layer has in its hand out of `in`: it is the layer's. */
-void neap_bind_loosen(struct neap_bind_layer *l)
+void neap_bind_detach_current(struct neap_bind_layer *l)
 {
-  neap_bind_runs(l);
+  neap_bind_move_runs(l);
   neap_batch_pop(&l->in);
 }
 
@@ -299,7 +299,7 @@ void neap_bind_flush(struct neap_bind_layer *l)
 /* Messages that were passed before go before it. */
 void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
-  neap_bind_runs(l);
+  neap_bind_move_runs(l);
   flush(l);
   (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
@@ -324,7 +324,7 @@ void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
 }
 
 /* The layer has state for this peer from now on, so it wants to hear when it is gone. */
-void neap_bind_peer_keep(struct neap_layer *layer, struct neap_peer *peer)
+void neap_bind_peer_track(struct neap_layer *layer, struct neap_peer *peer)
 {
   neap_peer_state(layer, peer);
 }

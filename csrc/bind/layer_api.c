@@ -14,7 +14,7 @@
 /* ---- messages ---- */
 
 /* Copies these bytes to where they live as long as the message: for texts in its headers. */
-const char *neap_bind_msg_text(struct neap_msg *m, const char *bytes, int len)
+const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
 {
   struct neap_slab *slab = neap_slab_new(m->stack->world, (uint32_t)len);
   memcpy(slab->at, bytes, (size_t)len);
@@ -26,7 +26,7 @@ const char *neap_bind_msg_text(struct neap_msg *m, const char *bytes, int len)
 
 /* A message that came from below goes there again, from this member to `to`: without what the
  * layers below have put on it. */
-void neap_bind_msg_turn(struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
+void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
 {
   const struct neap_registry *registry = &layer->stack->registry;
   for (uint32_t i = 0; i < registry->count; i++)
@@ -35,13 +35,14 @@ void neap_bind_msg_turn(struct neap_layer *layer, struct neap_msg *m, struct nea
   neap_msg_set_to(m, to);
 }
 
-void neap_bind_msg_from(struct neap_msg *m, struct neap_peer *from)
+void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 {
   neap_msg_set_from(m, from);
 }
 
 /* FINISHED with this number and time comes to the layer when the message is done with. */
-void neap_bind_done(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t time)
+void neap_bind_done_attach(
+  struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t time)
 {
   neap_done_attach(layer, m, number, time);
 }
@@ -238,7 +239,7 @@ uint64_t neap_bind_pending_value(const struct neap_layer *layer, const struct ne
   return neap_pending_value(layer, attr->at, neap_attr_get(layer, attr).number);
 }
 
-void neap_bind_complain(const struct neap_layer *layer, const char *text)
+void neap_bind_violation(const struct neap_layer *layer, const char *text)
 {
-  neap_judge_complain(layer, "%s", text);
+  neap_checker_violation(layer, "%s", text);
 }

@@ -60,8 +60,8 @@ static int sim_get(lua_State *L)
   return 0;
 }
 
-/* core.sim_names(): what sim_set knows, separated by spaces. */
-static int sim_names(lua_State *L)
+/* core.sim_setting_names(): what sim_set knows, separated by spaces. */
+static int sim_setting_names(lua_State *L)
 {
   luaL_Buffer b;
   luaL_buffinit(L, &b);
@@ -76,7 +76,7 @@ static int sim_names(lua_State *L)
 /* core.sim_rule(world, act, { name, value, name, value, ... }): the id, or nil and why. */
 static int sim_rule(lua_State *L)
 {
-  struct neap_rule_row rows[ROWS_MAX];
+  struct neap_rule_term rows[ROWS_MAX];
   char why[WHY] = "";
   struct neap_world *world = world_of(L);
   lua_Integer act = luaL_checkinteger(L, 2);
@@ -84,7 +84,7 @@ static int sim_rule(lua_State *L)
   if (count > ROWS_MAX) return refused(L, "a rule has at most 32 rows");
   luaL_checkstack(L, 2 * ROWS_MAX, "too many rows");
   for (uint32_t i = 0; i < count; i++) {
-    rows[i] = (struct neap_rule_row){0};
+    rows[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, 3, (int)(2 * i + 1));
     lua_rawgeti(L, 3, (int)(2 * i + 2)); /* Both stay on the stack: C keeps pointers to them. */
     rows[i].name = lua_tostring(L, -2);
@@ -185,8 +185,8 @@ static int sim_kill(lua_State *L)
   return 1;
 }
 
-/* core.sim_fate(world, name): "paused", "killed", or nil: it runs, or was never there. */
-static int sim_fate(lua_State *L)
+/* core.sim_member_state(world, name): "paused", "killed", or nil: it runs, or was never there. */
+static int sim_member_state(lua_State *L)
 {
   const struct neap_world *world = world_of(L);
   const char *name = luaL_checkstring(L, 2);
@@ -238,15 +238,15 @@ static int sim_pending(lua_State *L)
   return 1;
 }
 
-/* core.sim_complaints(world): what checkers found wrong, lines of text. */
-static int sim_complaints(lua_State *L)
+/* core.sim_violations(world): what checkers found wrong, lines of text. */
+static int sim_violations(lua_State *L)
 {
   lua_pushstring(L, neap_oracle_text(world_of(L)));
   return 1;
 }
 
-/* core.sim_know(world, headers): rows of a Lua layer, before it runs. */
-static int sim_know(lua_State *L)
+/* core.sim_register_headers(world, headers): rows of a Lua layer, before it runs. */
+static int sim_register_headers(lua_State *L)
 {
   neap_sim_know(world_of(L), lua_topointer(L, 2)); /* a cdata array */
   return 0;
@@ -304,9 +304,9 @@ static int sim_log(lua_State *L)
   lua_pushboolean(L, packet.background);
   lua_setfield(L, -2, "background");
   lua_pushboolean(L, packet.twice);
-  lua_setfield(L, -2, "twice");
+  lua_setfield(L, -2, "duplicate");
   lua_pushboolean(L, packet.ruled);
-  lua_setfield(L, -2, "ruled");
+  lua_setfield(L, -2, "modified");
   lua_pushboolean(L, packet.multicast);
   lua_setfield(L, -2, "multicast");
   return 1;
@@ -338,7 +338,7 @@ static int sim_log_start(lua_State *L)
 const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_set", sim_set},
   {"sim_get", sim_get},
-  {"sim_names", sim_names},
+  {"sim_setting_names", sim_setting_names},
   {"sim_rule", sim_rule},
   {"sim_hits", sim_hits},
   {"sim_clear", sim_clear},
@@ -349,13 +349,13 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_pause", sim_pause},
   {"sim_resume", sim_resume},
   {"sim_kill", sim_kill},
-  {"sim_fate", sim_fate},
+  {"sim_member_state", sim_member_state},
   {"sim_is_cut", sim_is_cut},
   {"sim_view", sim_view},
   {"sim_hash", sim_hash},
   {"sim_pending", sim_pending},
-  {"sim_complaints", sim_complaints},
-  {"sim_know", sim_know},
+  {"sim_violations", sim_violations},
+  {"sim_register_headers", sim_register_headers},
   {"sim_counts", sim_counts},
   {"sim_log", sim_log},
   {"sim_summarize", sim_summarize},

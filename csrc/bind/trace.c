@@ -54,7 +54,7 @@ void neap_bind_put_number(lua_State *L, const char *name, uint64_t number)
   lua_setfield(L, -2, name);
 }
 
-void neap_bind_push_row(lua_State *L, const struct neap_trace_row *row)
+void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *row)
 {
   char text[320];
   const char *word = row->header ? neap_header_type_name(row->header, row->type) : NULL;
@@ -64,10 +64,10 @@ void neap_bind_push_row(lua_State *L, const struct neap_trace_row *row)
   neap_bind_put_number(L, "turn", row->turn);
   neap_bind_put_text(L, "member", row->member);
   neap_bind_put_text(L, "layer", row->layer);
-  neap_bind_put_text(L, "move", neap_move_text(row->move));
+  neap_bind_put_text(L, "move", neap_trace_kind_name(row->kind));
   neap_bind_put_text(L, "from", row->from);
   neap_bind_put_text(L, "to", row->to);
-  neap_bind_put_text(L, "what", neap_trace_what(row, text, sizeof text));
+  neap_bind_put_text(L, "what", neap_trace_label(row, text, sizeof text));
   if (row->header) neap_bind_put_text(L, "header", row->header->name);
   if (word) neap_bind_put_text(L, "type", word);
   neap_bind_put_number(L, "seqno", row->first);
@@ -146,7 +146,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
     if (word) neap_bind_put_text(L, "type_name", word);
   }
   lua_pushboolean(L, whole);
-  lua_setfield(L, -2, "whole");
+  lua_setfield(L, -2, "complete");
 }
 
 /* As it would travel, for who wants to decode it all. */
@@ -178,7 +178,7 @@ static void push_message(lua_State *L, const struct neap_msg *m)
   lua_pushboolean(L, neap_oob(m));
   lua_setfield(L, -2, "oob");
   lua_pushboolean(L, (m->marks & NEAP_INTERNAL) != 0);
-  lua_setfield(L, -2, "own");
+  lua_setfield(L, -2, "internal");
   neap_bind_put_number(L, "seqno", m->receipts ? m->seqno : 0);
   push_packet(L, m);
   lua_setfield(L, -2, "bytes");
@@ -206,12 +206,13 @@ void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch)
 /* ---- filters ---- */
 
 /* Rows of the table at `index`: { name, value, name, value, ... }.  The texts stay in the table. */
-static uint32_t rows_of(lua_State *L, int index, struct neap_rule_row rows[NEAP_RULE_ROWS_MAX])
+static uint32_t rows_of(lua_State *L, int index, struct neap_rule_term rows[NEAP_RULE_TERMS_MAX])
 {
   uint32_t count = (uint32_t)lua_objlen(L, index) / 2;
-  if (count > NEAP_RULE_ROWS_MAX) luaL_error(L, "a filter has at most %d rows", NEAP_RULE_ROWS_MAX);
+  if (count > NEAP_RULE_TERMS_MAX)
+    luaL_error(L, "a filter has at most %d rows", NEAP_RULE_TERMS_MAX);
   for (uint32_t i = 0; i < count; i++) {
-    rows[i] = (struct neap_rule_row){0};
+    rows[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, index, (int)(2 * i + 1));
     lua_rawgeti(L, index, (int)(2 * i + 2));
     rows[i].name = lua_tostring(L, -2);
@@ -235,17 +236,17 @@ static const struct neap_registry *registry_of(struct neap_world *world)
 bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct neap_filter *filter,
   char *why, size_t size)
 {
-  struct neap_rule_row rows[NEAP_RULE_ROWS_MAX];
+  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
   const struct neap_registry *registry = registry_of(world);
-  uint32_t count = rows_of(L, index, rows), packets = (uint32_t)1 << NEAP_MOVE_SENT;
+  uint32_t count = rows_of(L, index, rows), packets = (uint32_t)1 << NEAP_TRACE_SENT;
   if (!registry) {
     snprintf(why, size, "nobody is here yet");
     return false;
   }
-  if (neap_filter_make(filter, registry, rows, count, why, size) < 0) return false;
-  packets |= (uint32_t)1 << NEAP_MOVE_ARRIVED | (uint32_t)1 << NEAP_MOVE_LOST;
+  if (neap_filter_init(filter, registry, rows, count, why, size) < 0) return false;
+  packets |= (uint32_t)1 << NEAP_TRACE_ARRIVED | (uint32_t)1 << NEAP_TRACE_LOST;
   bool simulated = !strcmp(world->class->name, "sim");
-  if (simulated || !filter->picky || !(filter->moves & packets)) return true;
+  if (simulated || !filter->has_rule || !(filter->kinds & packets)) return true;
   neap_filter_free(filter);
   snprintf(why, size, "packets are read in simulations only: say nothing of messages");
   return false;
@@ -272,7 +273,7 @@ static int tap_open(lua_State *L)
     size_t len;
     lua_rawgeti(L, 5, h);
     const char *bytes = lua_tolstring(L, -1, &len);
-    if (bytes && h <= NEAP_TAP_HIDES && len <= NEAP_TAP_HIDDEN)
+    if (bytes && h <= NEAP_TAP_MAX_PREFIXES && len <= NEAP_TAP_PREFIX_SIZE)
       neap_tap_hide(neap_tap_of(world, id), bytes, len);
     lua_pop(L, 1);
   }
@@ -290,7 +291,7 @@ static int tap_take(lua_State *L)
   if (!tap) return 0;
   lua_createtable(L, (int)tap->count, 0);
   for (uint32_t r = 0; r < tap->count; r++) {
-    neap_bind_push_row(L, &tap->rows[r]);
+    neap_bind_push_trace_entry(L, &tap->entries[r]);
     lua_rawseti(L, -2, (int)r + 1);
   }
   tap->count = 0;
@@ -314,10 +315,10 @@ static int trace_ring(lua_State *L)
   return 0;
 }
 
-static bool sought(const struct neap_trace_row *row, const char *from, const char *header,
+static bool sought(const struct neap_trace_entry *row, const char *from, const char *header,
   uint64_t first, uint64_t last)
 {
-  bool told = row->move == NEAP_MOVE_UP || row->move == NEAP_MOVE_DROPPED;
+  bool told = row->kind == NEAP_TRACE_UP || row->kind == NEAP_TRACE_DROPPED;
   return told && row->header && !strcmp(row->header->name, header) &&
          !strncmp(row->from, from, sizeof row->member - 1) && row->first <= last &&
          row->last >= first;
@@ -334,9 +335,9 @@ static int trace_find(lua_State *L)
   int n = 0;
   lua_newtable(L);
   for (uint64_t i = there ? trace->written - there : 0; there && i < trace->written; i++) {
-    const struct neap_trace_row *row = &trace->rows[i & (trace->size - 1)];
+    const struct neap_trace_entry *row = &trace->entries[i & (trace->size - 1)];
     if (!sought(row, from, header, first, last)) continue;
-    neap_bind_push_row(L, row);
+    neap_bind_push_trace_entry(L, row);
     lua_rawseti(L, -2, ++n);
   }
   return 1;

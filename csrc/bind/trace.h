@@ -7,7 +7,7 @@
 #include "debug/trace.h"
 
 /* Pushes a table; see lua/neap/debug/trace.lua and lua/neap/debug/breakpoint.lua for what is in it. */
-void neap_bind_push_row(lua_State *L, const struct neap_trace_row *row);
+void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *row);
 void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch);
 
 /* Sets a field of the table on top, unless it is empty or 0. */

@@ -1,13 +1,13 @@
 /* bind_local: sockets of prompts that are attached to a running member.
  *
- *     local_folder()           where they are; nil and why
- *     local_listen(path), local_accept(fd), local_connect(path)   a descriptor; nil and why
- *     local_send(fd, bytes)    true, or nothing: it has ended
- *     local_wait(fd, ms)       whether it can be read by then
- *     local_close(fd, path)    and its place, if given
+ *     unix_socket_dir()           where they are; nil and why
+ *     unix_listen(path), unix_accept(fd), unix_connect(path)   a descriptor; nil and why
+ *     unix_send(fd, bytes)    true, or nothing: it has ended
+ *     unix_wait(fd, ms)       whether it can be read by then
+ *     unix_close(fd, path)    and its place, if given
  *
- * local_watch(world, fd): a step of this world comes back when fd can be read; local_input() says
- * whether one could since the last question, local_unwatch ends it. */
+ * unix_watch(world, fd): a step of this world comes back when fd can be read; unix_was_readable() says
+ * whether one could since the last question, unix_unwatch ends it. */
 
 #include "bind/bind.h"
 #include "real/unix_socket.h"
@@ -32,7 +32,7 @@ static int result(lua_State *L, int fd)
   return 2;
 }
 
-static int local_folder(lua_State *L)
+static int unix_socket_dir(lua_State *L)
 {
   char path[PATH_MAX];
   const char *why = "";
@@ -45,22 +45,22 @@ static int local_folder(lua_State *L)
   return 2;
 }
 
-static int local_listen(lua_State *L)
+static int unix_listen(lua_State *L)
 {
   return result(L, neap_local_listen(luaL_checkstring(L, 1)));
 }
 
-static int local_accept(lua_State *L)
+static int unix_accept(lua_State *L)
 {
   return result(L, neap_local_accept(luaL_checkint(L, 1)));
 }
 
-static int local_connect(lua_State *L)
+static int unix_connect(lua_State *L)
 {
   return result(L, neap_local_connect(luaL_checkstring(L, 1)));
 }
 
-static int local_send(lua_State *L)
+static int unix_send(lua_State *L)
 {
   size_t len;
   const char *bytes = luaL_checklstring(L, 2, &len);
@@ -69,7 +69,7 @@ static int local_send(lua_State *L)
   return 1;
 }
 
-static int local_wait(lua_State *L)
+static int unix_wait(lua_State *L)
 {
   struct pollfd wanted = {.fd = luaL_checkint(L, 1), .events = POLLIN};
   int ready;
@@ -79,7 +79,7 @@ static int local_wait(lua_State *L)
   return 1;
 }
 
-static int local_close(lua_State *L)
+static int unix_close(lua_State *L)
 {
   close(luaL_checkint(L, 1));
   if (lua_isstring(L, 2)) unlink(lua_tostring(L, 2));
@@ -93,7 +93,7 @@ static void on_input(void *context, int fd)
   input_there = true;
 }
 
-static int local_watch(lua_State *L)
+static int unix_watch(lua_State *L)
 {
   int fd = luaL_checkint(L, 2);
   struct neap_bind *bind = neap_bind_enter(L);
@@ -104,29 +104,29 @@ static int local_watch(lua_State *L)
   return 1;
 }
 
-static int local_unwatch(lua_State *L)
+static int unix_unwatch(lua_State *L)
 {
   neap_real_unwatch(lua_touserdata(L, 1));
   return 0;
 }
 
-static int local_input(lua_State *L)
+static int unix_was_readable(lua_State *L)
 {
   lua_pushboolean(L, input_there);
   input_there = false;
   return 1;
 }
 
-const luaL_Reg neap_bind_local_functions[] = {
-  {"local_folder", local_folder},
-  {"local_listen", local_listen},
-  {"local_accept", local_accept},
-  {"local_connect", local_connect},
-  {"local_send", local_send},
-  {"local_wait", local_wait},
-  {"local_close", local_close},
-  {"local_watch", local_watch},
-  {"local_unwatch", local_unwatch},
-  {"local_input", local_input},
+const luaL_Reg neap_bind_unix_functions[] = {
+  {"unix_socket_dir", unix_socket_dir},
+  {"unix_listen", unix_listen},
+  {"unix_accept", unix_accept},
+  {"unix_connect", unix_connect},
+  {"unix_send", unix_send},
+  {"unix_wait", unix_wait},
+  {"unix_close", unix_close},
+  {"unix_watch", unix_watch},
+  {"unix_unwatch", unix_unwatch},
+  {"unix_was_readable", unix_was_readable},
   {NULL, NULL},
 };

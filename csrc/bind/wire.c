@@ -111,7 +111,7 @@ int neap_wire_next(struct neap_wire *wire)
 
 /* Reads all of a packet (or, with a type, of a message alone) from memory of exactly its size, and
  * writes each message into as much as neap_packet_size says.  The fault. */
-int neap_wire_try(struct neap_wire *wire, const char *bytes, int len, int type)
+int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   char *exact = malloc((size_t)len);
   NEAP_ASSERT(exact || !len);
@@ -136,7 +136,8 @@ int neap_wire_try(struct neap_wire *wire, const char *bytes, int len, int type)
 /* Reads a list as a transport does, and writes it the same way: how many messages went the short
  * way in (wire/fastpath.h), and out.  What was written is in neap_wire_out, without the list's
  * head. */
-int neap_wire_short(struct neap_wire *wire, const char *bytes, int len, int32_t *written)
+int neap_wire_fastpath_roundtrip(
+  struct neap_wire *wire, const char *bytes, int len, int32_t *written)
 {
   static struct neap_fastpath in, out;
   struct neap_packet *p = &wire->packet;
@@ -190,17 +191,17 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
     .rest = (int32_t)neap_reader_remaining(&p->r),
     .cluster = p->cluster.at,
   };
-  neap_wire_show_addr(&message->dest, &wire->arrival.dest);
-  neap_wire_show_addr(&message->src, &wire->arrival.src);
-  neap_wire_show_addr(&message->list_dest, &p->dest);
-  neap_wire_show_addr(&message->list_src, &p->src);
+  neap_wire_export_addr(&message->dest, &wire->arrival.dest);
+  neap_wire_export_addr(&message->src, &wire->arrival.src);
+  neap_wire_export_addr(&message->list_dest, &p->dest);
+  neap_wire_export_addr(&message->list_src, &p->src);
 }
 
-void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_head *head)
+void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *head)
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
-  neap_wire_show_head(
+  neap_wire_describe_header(
     head, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
 }
 
@@ -232,7 +233,7 @@ void neap_wire_fill(
 
 /* Marks a header present, its fields zero; headers are written in the order of these calls.  0 for
  * ids that nobody knows, or of a header that is there already. */
-int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_wire_head *head)
+int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *head)
 {
   unsigned number, form;
   if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t) class, &number, &form))
@@ -243,13 +244,13 @@ int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_w
   *neap_slot_variant(slot, wire->msg) = (uint8_t)form;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
-  neap_wire_show_head(head, slot->variants[form], neap_slot_at(slot, wire->msg));
+  neap_wire_describe_header(head, slot->variants[form], neap_slot_at(slot, wire->msg));
   return 1;
 }
 
 static const struct neap_addr *addr_of(const struct neap_wire_value *value, struct neap_addr *addr)
 {
-  NEAP_ASSERT(!value || neap_wire_take_addr(value, addr));
+  NEAP_ASSERT(!value || neap_wire_import_addr(value, addr));
   return value && value->kind != NEAP_ADDR_NONE ? addr : NULL;
 }
 

@@ -26,7 +26,7 @@
     uint32_t when_mask; /* see schema/header.h */                                                    \
     char text[64]; /* an address */                                                                \
   };                                                                                               \
-  struct neap_wire_head { /* a message's or a table's struct, and the rows it is read by */        \
+  struct neap_wire_hdr { /* a message's or a table's struct, and the rows it is read by */        \
     const char *name, *doc;                                                                        \
     const struct neap_header *header;                                                              \
     void *head;                                                                                    \
@@ -50,19 +50,19 @@
   int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version);             \
   void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type);          \
   int neap_wire_next(struct neap_wire *wire);                                                      \
-  int neap_wire_try(struct neap_wire *wire, const char *bytes, int len, int type);                 \
-  int neap_wire_short(struct neap_wire *wire, const char *bytes, int len, int32_t *written);       \
+  int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type);                 \
+  int neap_wire_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len, int32_t *written);       \
   void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message);                  \
-  void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_head *head);               \
+  void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *head);               \
   void neap_wire_field(                                                                            \
-    const struct neap_wire_head *head, int n, struct neap_wire_value *value);                      \
+    const struct neap_wire_hdr *head, int n, struct neap_wire_value *value);                      \
                                                                                                    \
   void neap_wire_begin(struct neap_wire *wire);                                                    \
   void neap_wire_fill(struct neap_wire *wire, int type, int flags, int marks, const char *body,    \
     int len);                                                                                      \
   int neap_wire_put(                                                                               \
-    struct neap_wire *wire, int protocol, int class_, struct neap_wire_head *head);                \
-  int neap_wire_set(struct neap_wire *wire, const struct neap_wire_head *head, int n,              \
+    struct neap_wire *wire, int protocol, int class_, struct neap_wire_hdr *head);                \
+  int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *head, int n,              \
     const struct neap_wire_value *value);                                                          \
   void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_value *dest,     \
     const struct neap_wire_value *src, const char *cluster, int cluster_len);                      \
@@ -75,17 +75,17 @@
   void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out);                        \
   int neap_wire_size(struct neap_wire *wire);                                                      \
                                                                                                    \
-  int neap_wire_known(int n, struct neap_wire_head *head);                                         \
-  int neap_wire_adopted(int n, struct neap_wire_head *head);                                       \
-  const char *neap_wire_word(const struct neap_wire_head *head, int type);                         \
-  int neap_wire_table(const char *name, struct neap_wire_head *head);                              \
+  int neap_wire_known_header(int n, struct neap_wire_hdr *head);                                         \
+  int neap_wire_builtin_header(int n, struct neap_wire_hdr *head);                                       \
+  const char *neap_wire_type_name(const struct neap_wire_hdr *head, int type);                         \
+  int neap_wire_table(const char *name, struct neap_wire_hdr *head);                              \
   void neap_wire_table_read(                                                                       \
-    struct neap_wire_cursor *cursor, const struct neap_wire_head *head);                           \
-  void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_head *head);           \
-  int neap_wire_form(const char *name);                                                            \
-  void neap_wire_form_read(                                                                        \
+    struct neap_wire_cursor *cursor, const struct neap_wire_hdr *head);                           \
+  void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *head);           \
+  int neap_wire_find_field_type(const char *name);                                                            \
+  void neap_wire_value_read(                                                                        \
     struct neap_wire_cursor *cursor, int form, struct neap_wire_value *value);                     \
-  int neap_wire_form_write(                                                                        \
+  int neap_wire_value_write(                                                                        \
     struct neap_wire *wire, int form, const struct neap_wire_value *value);                        \
   void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,          \
     struct neap_wire_value *value, double *real);                                                  \
@@ -119,9 +119,9 @@ struct neap_wire {
 
 /* ---- between the two files ---- */
 
-void neap_wire_show_addr(struct neap_wire_value *value, const struct neap_addr *addr);
-bool neap_wire_take_addr(const struct neap_wire_value *value, struct neap_addr *addr);
-void neap_wire_show_head(
-  struct neap_wire_head *head, const struct neap_header *header, void *memory);
+void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
+bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);
+void neap_wire_describe_header(
+  struct neap_wire_hdr *head, const struct neap_header *header, void *memory);
 
 #endif

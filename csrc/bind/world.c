@@ -33,9 +33,9 @@ static struct neap_bind_channel *channel_at(struct neap_bind *bind, lua_State *L
 
 static void hands_free(struct neap_bind *bind, struct neap_channel *channel)
 {
-  struct neap_hand **at = &bind->hands;
+  struct neap_in_flight **at = &bind->hands;
   while (*at) {
-    struct neap_hand *hand = *at;
+    struct neap_in_flight *hand = *at;
     if (channel && hand->channel != channel) {
       at = &hand->next;
       continue;
@@ -154,7 +154,7 @@ static int stack_checks(lua_State *L)
   return 0;
 }
 
-/* core.maker(world, class, maker): who makes the instances of this class in this world. */
+/* core.set_layer_factory(world, class, maker): who makes the instances of this class in this world. */
 static int class_maker(lua_State *L)
 {
   luaL_checkudata(L, 1, "neap.world");
@@ -183,7 +183,7 @@ static int spec_check(lua_State *L)
   return 1;
 }
 
-/* core.promises(spec): the words that hold above it, in their order. */
+/* core.guarantees(spec): the words that hold above it, in their order. */
 static int spec_promises(lua_State *L)
 {
   const struct neap_stack_spec *spec = lua_topointer(L, 1);
@@ -319,8 +319,8 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"op", stack_op},
   {"checks", stack_checks},
   {"check", spec_check},
-  {"promises", spec_promises},
-  {"maker", class_maker},
+  {"guarantees", spec_promises},
+  {"set_layer_factory", class_maker},
   {"sim", world_sim},
   {"real", world_real},
   {"pid", pid},
@@ -332,7 +332,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {NULL, NULL},
 };
 
-int neap_bind_world_open(lua_State *L)
+int neap_bind_register_world_type(lua_State *L)
 {
   if (luaL_newmetatable(L, "neap.world")) {
     lua_pushcfunction(L, world_close);

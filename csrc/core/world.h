@@ -25,7 +25,7 @@ struct neap_layer;
 struct neap_oracle;
 struct neap_port;
 struct neap_stack;
-struct neap_stops;
+struct neap_breakpoints;
 struct neap_taps;
 struct neap_trace;
 struct neap_world;
@@ -131,7 +131,7 @@ struct neap_world {
   struct neap_trace *trace;
   struct neap_taps *taps;
   bool tap_pending; /* A trace subscription has entries for the application to read. */
-  struct neap_stops *stops;
+  struct neap_breakpoints *stops;
   uint64_t steps; /* Simulator only: turns, packets, timers and returns to the application. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;

@@ -21,82 +21,82 @@
 
 #include "debug/trace.h"
 
-enum { NEAP_STOPS_MAX = 64, NEAP_STOP_WHY = 320 };
+enum { NEAP_BREAKPOINTS_MAX = 64, NEAP_HALT_REASON_SIZE = 320 };
 #define NEAP_BEFORE_TIMER UINT32_MAX
 
-enum neap_stop_kind { NEAP_STOP_MOVE, NEAP_STOP_COUNTER, NEAP_STOP_COMPLAINT };
-enum neap_stop_test { NEAP_CHANGES, NEAP_ABOVE, NEAP_BELOW };
+enum neap_breakpoint_kind { NEAP_BREAK_ON_TRACE, NEAP_BREAK_ON_COUNTER, NEAP_BREAK_ON_VIOLATION };
+enum neap_breakpoint_test { NEAP_CHANGES, NEAP_ABOVE, NEAP_BELOW };
 
-struct neap_stop {
+struct neap_breakpoint {
   uint32_t id;
-  uint8_t kind;              /* enum neap_stop_kind */
-  uint8_t test;              /* enum neap_stop_test */
-  int host;                  /* not 0: the host is asked too, see neap_stop_ask */
+  uint8_t kind;              /* enum neap_breakpoint_kind */
+  uint8_t test;              /* enum neap_breakpoint_test */
+  int condition_ref;         /* not 0: the host is asked too, see neap_breakpoint_condition */
   struct neap_filter filter; /* of moves; of counters its member and layer */
   char *counter;
-  double limit, before; /* before: what it was when we looked last */
-  uint64_t hits, times; /* it ends with so many hits */
+  double limit, previous; /* before: what it was when we looked last */
+  uint64_t hits, times;   /* it ends with so many hits */
 };
 
 /* Somebody's own condition, in the middle of a turn: stop here?  It only looks.  `item` NULL: a
- * timer or a packet.  `why` has room for NEAP_STOP_WHY bytes. */
-typedef bool neap_stop_ask(struct neap_world *world, const struct neap_stop *stop,
-  const struct neap_trace_row *row, const struct neap_item *item, char *why);
+ * timer or a packet.  `why` has room for NEAP_HALT_REASON_SIZE bytes. */
+typedef bool neap_breakpoint_condition(struct neap_world *world, const struct neap_breakpoint *stop,
+  const struct neap_trace_entry *row, const struct neap_item *item, char *why);
 
 /* Where time stands.  Inside a turn the item is the first in its mailbox. */
 struct neap_halt {
-  bool on;
-  bool inside;              /* the turn of `stack` was stopped in the middle */
-  bool told;                /* by a packet: it stops when that is done with */
-  uint32_t stop;            /* 0: none, it was a place */
-  uint32_t place;           /* of the message that fits, in its batch, from 1; 0: none */
+  bool active;
+  bool mid_turn;            /* the turn of `stack` was stopped in the middle */
+  bool pending;             /* by a packet: it stops when that is done with */
+  uint32_t breakpoint_id;   /* 0: none, it was a place */
+  uint32_t msg_index;       /* of the message that fits, in its batch, from 1; 0: none */
   struct neap_stack *stack; /* NULL when it is gone */
   struct neap_layer *layer; /* whose mailbox; NULL: the application's */
   struct neap_mailbox *box;
   bool up;
   uint64_t timer; /* its id, where one is about to fire */
-  struct neap_trace_row row;
-  char why[NEAP_STOP_WHY];
+  struct neap_trace_entry entry;
+  char reason[NEAP_HALT_REASON_SIZE];
 };
 
-struct neap_stops {
+struct neap_breakpoints {
   uint32_t count, last_id;
-  bool armed;       /* the world runs, so it may stop */
-  uint64_t passing; /* id of the timer that it stopped at and that fires now */
-  uint64_t steps;   /* the place to stop at; UINT64_MAX: none */
+  bool armed;             /* the world runs, so it may stop */
+  uint64_t resumed_timer; /* id of the timer that it stopped at and that fires now */
+  uint64_t steps;         /* the place to stop at; UINT64_MAX: none */
   uint32_t items;
-  uint64_t complaints; /* that were seen */
-  neap_stop_ask *ask;
+  uint64_t violations_seen; /* that were seen */
+  neap_breakpoint_condition *condition;
   struct neap_halt halt;
-  struct neap_stop stops[NEAP_STOPS_MAX];
+  struct neap_breakpoint entries[NEAP_BREAKPOINTS_MAX];
 };
 
 /* Those of a world, made if need be. */
-struct neap_stops *neap_stops_of(struct neap_world *world);
-void neap_stops_free(struct neap_world *world);
+struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world);
+void neap_breakpoints_free(struct neap_world *world);
 
 /* The one with this id, or NULL. */
-struct neap_stop *neap_stop_of(const struct neap_world *world, uint32_t id);
+struct neap_breakpoint *neap_breakpoint_find(const struct neap_world *world, uint32_t id);
 /* Takes over filter and counter; the id, or 0 when there are too many. */
-uint32_t neap_stop_add(struct neap_world *world, struct neap_stop *stop);
-bool neap_stop_clear(struct neap_world *world, uint32_t id);
+uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *stop);
+bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
 
 /* ---- for the engine and the simulator ---- */
 
 /* An item is about to go into `layer` (NULL: the application): does time stop before it? */
-bool neap_stops_at(
+bool neap_breakpoints_before_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
 /* A timer is about to fire. */
-bool neap_stops_at_timer(struct neap_world *world, const struct neap_timer *timer);
+bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer);
 /* A packet was sent, arrived or was lost. */
-void neap_stops_hear(
-  struct neap_world *world, const struct neap_moving *moving, const struct neap_trace_row *row);
+void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *moving,
+  const struct neap_trace_entry *row);
 /* A turn, a packet or a timer is done with: does time stop now? */
-bool neap_stops_after(struct neap_world *world);
+bool neap_breakpoints_after_step(struct neap_world *world);
 /* Is this the place? */
-bool neap_stops_place(struct neap_world *world);
+bool neap_breakpoints_at_position(struct neap_world *world);
 /* The stack goes away. */
-void neap_stops_forget(struct neap_stack *stack);
+void neap_breakpoints_on_stack_close(struct neap_stack *stack);
 
 /* held: what lies in a mailbox where time stands (debug/breakpoint.h), to be looked at and changed.
  *
@@ -130,6 +130,6 @@ int neap_held_edit(struct neap_world *world, uint32_t place, const struct neap_h
   char *why, size_t size);
 
 /* The stack goes away, and with it what was to come back. */
-void neap_held_forget(struct neap_stack *stack);
+void neap_held_free_delayed(struct neap_stack *stack);
 
 #endif

@@ -160,13 +160,13 @@ static void frame(struct neap_world *world, uint32_t flags, const struct neap_ad
   c->counts.frames++;
 }
 
-void neap_capture_left(struct neap_world *world, const struct neap_addr *from,
+void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
   const struct neap_addr *to, const uint8_t *at, uint32_t len)
 {
   if (world->capture) frame(world, LEFT, from, to, at, len);
 }
 
-void neap_capture_came(
+void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len)
 {
   const struct neap_capture *c = port->world->capture;

@@ -30,10 +30,10 @@ int neap_capture_start(struct neap_world *world, const struct neap_capture_optio
 /* False when there was none. */
 bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *counts);
 
-void neap_capture_left(struct neap_world *world, const struct neap_addr *from,
+void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
   const struct neap_addr *to, const uint8_t *at, uint32_t len);
 /* To the port's group when the packet says so. */
-void neap_capture_came(
+void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len);
 
 #endif

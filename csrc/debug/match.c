@@ -28,8 +28,8 @@ static bool is_text(unsigned form)
 }
 
 /* A member's name, or a place or member address as text. */
-static bool address_fits(const struct neap_rule_scene *scene, const struct neap_addr *addr,
-  const struct neap_rule_row *row)
+static bool address_fits(const struct neap_rule_context *scene, const struct neap_addr *addr,
+  const struct neap_rule_term *row)
 {
   struct neap_addr wanted;
   return (scene->address(scene->context, row->text, &wanted) ||
@@ -37,8 +37,8 @@ static bool address_fits(const struct neap_rule_scene *scene, const struct neap_
          neap_addr_equal(&wanted, addr);
 }
 
-static bool field_fits(const struct neap_rule_scene *scene, const struct neap_header *header,
-  const struct neap_field *field, const void *head, const struct neap_rule_row *row)
+static bool field_fits(const struct neap_rule_context *scene, const struct neap_header *header,
+  const struct neap_field *field, const void *head, const struct neap_rule_term *row)
 {
   const void *at = (const char *)head + field->at;
   if (!neap_field_present(field, head)) return false;
@@ -67,13 +67,13 @@ static const struct neap_field *field_named(const struct neap_header *header, co
 
 /* The field that a row is about: the registry knows the one that is asked for most. */
 static const struct neap_field *field_of(
-  const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_row *row)
+  const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *row)
 {
   if (row->is_seqno) return slot->seqno ? &slot->fields[slot->seqno - 1u] : NULL;
   return field_named(header, row->name);
 }
 
-static bool header_fits(const struct neap_rule_scene *scene, const struct neap_rule *rule,
+static bool header_fits(const struct neap_rule_context *scene, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
   const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
@@ -86,8 +86,8 @@ static bool header_fits(const struct neap_rule_scene *scene, const struct neap_r
   return true;
 }
 
-bool neap_rule_fits(
-  const struct neap_rule *rule, const struct neap_rule_scene *scene, const struct neap_msg *m)
+bool neap_rule_matches(
+  const struct neap_rule *rule, const struct neap_rule_context *scene, const struct neap_msg *m)
 {
   if (rule->body &&
       (!m || m->len != rule->body_len || (m->len && memcmp(m->body, rule->body, m->len))))
@@ -111,7 +111,7 @@ bool neap_rule_hit(struct neap_rule *rule)
 /* ---- making ---- */
 
 /* Can this field be compared with what the row gives? */
-static bool comparable(const struct neap_field *field, const struct neap_rule_row *row)
+static bool comparable(const struct neap_field *field, const struct neap_rule_term *row)
 {
   if (neap_field_is_number(field->type))
     return !row->text || row->range || !strcmp(row->name, "type");
@@ -120,7 +120,7 @@ static bool comparable(const struct neap_field *field, const struct neap_rule_ro
 
 /* Does any known header, of this layer if one is named, have such a field? */
 static bool field_known(
-  const struct neap_registry *registry, const char *layer, const struct neap_rule_row *row)
+  const struct neap_registry *registry, const char *layer, const struct neap_rule_term *row)
 {
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
@@ -134,7 +134,7 @@ static bool field_known(
 }
 
 static int field_unknown(const struct neap_registry *registry, const char *layer,
-  const struct neap_rule_row *row, char *why, size_t size)
+  const struct neap_rule_term *row, char *why, size_t size)
 {
   static const char *const reserved[] = {
     "from", "to", "layer", "body", "times", "probability", "by", NULL};
@@ -177,7 +177,7 @@ static int layer_unknown(
 }
 
 static int type_unknown(const struct neap_registry *registry, const char *layer,
-  const struct neap_rule_row *row, char *why, size_t size)
+  const struct neap_rule_term *row, char *why, size_t size)
 {
   struct neap_suggestion nearest = neap_suggestion_for(row->text);
   for (uint32_t s = 0; s < registry->count; s++) {
@@ -199,7 +199,7 @@ static int type_unknown(const struct neap_registry *registry, const char *layer,
   return NEAP_CONFIG;
 }
 
-static char *copy(const struct neap_rule_row *row)
+static char *copy(const struct neap_rule_term *row)
 {
   char *text = malloc(row->len + 1);
   NEAP_ASSERT(text);
@@ -209,7 +209,8 @@ static char *copy(const struct neap_rule_row *row)
 }
 
 /* A row that is about the rule itself or about the whole message: 1 if it was one. */
-static int reserved(struct neap_rule *rule, const struct neap_rule_row *row, char *why, size_t size)
+static int reserved(
+  struct neap_rule *rule, const struct neap_rule_term *row, char *why, size_t size)
 {
   struct {
     const char *name;
@@ -264,7 +265,7 @@ void neap_rule_free(struct neap_rule *rule)
 }
 
 /* "5..9" is a range of numbers; where a text is compared it stays one. */
-static void read_range(struct neap_rule_row *row)
+static void read_range(struct neap_rule_term *row)
 {
   char *end = NULL;
   if (!row->text || !isdigit((unsigned char)*row->text)) return;
@@ -276,14 +277,14 @@ static void read_range(struct neap_rule_row *row)
 
 /* The rows, and whether each can ever fit. */
 static int fill(struct neap_rule *rule, const struct neap_registry *registry,
-  const struct neap_rule_row *rows, uint32_t count, char *why, size_t size)
+  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
 {
   for (uint32_t r = 0; r < count; r++) {
-    const struct neap_rule_row *row = &rows[r];
+    const struct neap_rule_term *row = &rows[r];
     int code = reserved(rule, row, why, size);
     if (code < 0) return code;
     if (code > 0) continue;
-    struct neap_rule_row *field = &rule->fields[rule->field_count++];
+    struct neap_rule_term *field = &rule->fields[rule->field_count++];
     *field = *row;
     field->name = strdup(row->name);
     field->text = row->text ? copy(row) : NULL;
@@ -296,7 +297,7 @@ static int fill(struct neap_rule *rule, const struct neap_registry *registry,
   }
   int code = rule->layer ? layer_unknown(registry, rule->layer, why, size) : 0;
   for (uint32_t f = 0; f < rule->field_count && !code; f++) {
-    const struct neap_rule_row *row = &rule->fields[f];
+    const struct neap_rule_term *row = &rule->fields[f];
     if (!field_known(registry, rule->layer, row))
       code = field_unknown(registry, rule->layer, row, why, size);
     else if (row->text && !row->range && !strcmp(row->name, "type"))
@@ -305,8 +306,8 @@ static int fill(struct neap_rule *rule, const struct neap_registry *registry,
   return code;
 }
 
-int neap_rule_make(struct neap_rule *rule, const struct neap_registry *registry,
-  const struct neap_rule_row *rows, uint32_t count, char *why, size_t size)
+int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,
+  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
 {
   *rule = (struct neap_rule){.times = UINT64_MAX, .probability = 1};
   rule->fields = calloc(count + 1, sizeof *rule->fields);
@@ -325,7 +326,7 @@ static bool refuse(char *why, size_t size, const char *name, const char *what)
 }
 
 /* What stands in quotes at `*at`, written over itself without them. */
-static bool read_quoted(char **at, struct neap_rule_row *row, char *why, size_t size)
+static bool read_quoted(char **at, struct neap_rule_term *row, char *why, size_t size)
 {
   char *from = *at + 1, *to = *at, digits[3] = "";
   row->text = to;
@@ -353,7 +354,7 @@ static bool read_quoted(char **at, struct neap_rule_row *row, char *why, size_t 
   return true;
 }
 
-static void read_bare(char **at, struct neap_rule_row *row)
+static void read_bare(char **at, struct neap_rule_term *row)
 {
   char *end;
   row->text = *at;
@@ -368,17 +369,17 @@ static void read_bare(char **at, struct neap_rule_row *row)
   row->text = NULL;
 }
 
-int neap_rule_read(
-  char *text, struct neap_rule_row rows[NEAP_RULE_ROWS_MAX], char *why, size_t size)
+int neap_rule_parse(
+  char *text, struct neap_rule_term rows[NEAP_RULE_TERMS_MAX], char *why, size_t size)
 {
   int count = 0;
   for (char *at = text; at += strspn(at, " "), *at;) {
-    if (count == NEAP_RULE_ROWS_MAX) {
-      snprintf(why, size, "a rule has at most %d rows", NEAP_RULE_ROWS_MAX);
+    if (count == NEAP_RULE_TERMS_MAX) {
+      snprintf(why, size, "a rule has at most %d rows", NEAP_RULE_TERMS_MAX);
       return NEAP_CONFIG;
     }
-    struct neap_rule_row *row = &rows[count++];
-    *row = (struct neap_rule_row){.name = at};
+    struct neap_rule_term *row = &rows[count++];
+    *row = (struct neap_rule_term){.name = at};
     at += strcspn(at, "= ");
     if (*at != '=' || at == row->name) {
       snprintf(why, size, "'%.*s': a rule is written name=value, as in layer=nakack seqno=5",

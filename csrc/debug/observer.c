@@ -16,19 +16,19 @@ enum { CRASH_TRACE_ENTRIES = 24 };
 static bool should_break(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
-  const struct neap_stops *stops = stack->world->stops;
-  return (stops->count || stops->items) && neap_stops_at(stack, layer, box, up);
+  const struct neap_breakpoints *stops = stack->world->stops;
+  return (stops->count || stops->items) && neap_breakpoints_before_item(stack, layer, box, up);
 }
 
 static void on_timer(struct neap_world *world, const struct neap_layer *layer)
 {
-  neap_trace_write(world, layer, NEAP_MOVE_TIMER, "", 0, 0);
+  neap_trace_write(world, layer, NEAP_TRACE_TIMER, "", 0, 0);
 }
 
 static void on_stack_closing(struct neap_stack *stack)
 {
-  if (stack->world->stops) neap_stops_forget(stack);
-  neap_held_forget(stack);
+  if (stack->world->stops) neap_breakpoints_on_stack_close(stack);
+  neap_held_free_delayed(stack);
 }
 
 static void on_world_closing(struct neap_world *world)
@@ -36,7 +36,7 @@ static void on_world_closing(struct neap_world *world)
   struct neap_capture_counts unused;
   neap_capture_stop(world, &unused);
   neap_taps_free(world);
-  neap_stops_free(world);
+  neap_breakpoints_free(world);
   neap_trace_start(world, 0, false);
   neap_oracle_free(world);
 }

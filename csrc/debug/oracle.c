@@ -50,38 +50,38 @@ void neap_oracle_free(struct neap_world *world)
 
 /* ---- judges ---- */
 
-void neap_judge_open(struct neap_judge *judge, struct neap_layer *layer)
+void neap_checker_open(struct neap_checker *judge, struct neap_layer *layer)
 {
   judge->layer = layer;
   neap_link_insert_before(&oracle_of(neap_world_of(layer))->judges, &judge->link);
 }
 
-void neap_judge_close(struct neap_judge *judge)
+void neap_checker_close(struct neap_checker *judge)
 {
   neap_link_remove(&judge->link);
 }
 
-struct neap_judge *neap_judge_next(const struct neap_layer *layer, struct neap_judge *at)
+struct neap_checker *neap_checker_next(const struct neap_layer *layer, struct neap_checker *at)
 {
   struct neap_link *head = &oracle_of(neap_world_of(layer))->judges;
   for (struct neap_link *link = at ? at->link.next : head->next; link != head; link = link->next) {
-    struct neap_judge *judge = NEAP_CONTAINER_OF(link, struct neap_judge, link);
+    struct neap_checker *judge = NEAP_CONTAINER_OF(link, struct neap_checker, link);
     if (judge->layer->class == layer->class) return judge;
   }
   return NULL;
 }
 
-struct neap_judge *neap_judge_of(const struct neap_layer *layer, const struct neap_addr *addr)
+struct neap_checker *neap_checker_find(const struct neap_layer *layer, const struct neap_addr *addr)
 {
-  struct neap_judge *judge = NULL;
-  while ((judge = neap_judge_next(layer, judge)))
+  struct neap_checker *judge = NULL;
+  while ((judge = neap_checker_next(layer, judge)))
     if (neap_addr_equal(&neap_self(judge->layer)->addr, addr)) return judge;
   return NULL;
 }
 
 /* ---- complaints ---- */
 
-void neap_judge_complain(const struct neap_layer *layer, const char *format, ...)
+void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
 {
   struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
   char who[NEAP_ADDR_TEXT], what[256];
@@ -99,7 +99,7 @@ const char *neap_oracle_text(const struct neap_world *world)
   return world->oracle ? world->oracle->text.at : "";
 }
 
-uint64_t neap_oracle_complaints(const struct neap_world *world)
+uint64_t neap_oracle_violations(const struct neap_world *world)
 {
   return world->oracle ? world->oracle->complaints : 0;
 }
@@ -115,7 +115,7 @@ static uint64_t members_hash(const struct neap_view *view)
   return hash;
 }
 
-bool neap_judge_view(const struct neap_layer *layer, const struct neap_view *view)
+bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view)
 {
   struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
   uint64_t members = members_hash(view);

@@ -14,7 +14,7 @@
 
 #include "core/layer.h"
 
-struct neap_judge {
+struct neap_checker {
   struct neap_link link;
   struct neap_layer *layer;
 };
@@ -22,26 +22,27 @@ struct neap_judge {
 struct neap_oracle;
 
 /* A checker opens and closes. */
-void neap_judge_open(struct neap_judge *judge, struct neap_layer *layer);
-void neap_judge_close(struct neap_judge *judge);
+void neap_checker_open(struct neap_checker *judge, struct neap_layer *layer);
+void neap_checker_close(struct neap_checker *judge);
 
 /* The judges of this layer's class in other stacks and its own, in the order of opening: start at
  * NULL; NULL at the end. */
-struct neap_judge *neap_judge_next(const struct neap_layer *layer, struct neap_judge *at);
+struct neap_checker *neap_checker_next(const struct neap_layer *layer, struct neap_checker *at);
 
 /* The judge of this class whose member has this address, or NULL. */
-struct neap_judge *neap_judge_of(const struct neap_layer *layer, const struct neap_addr *addr);
+struct neap_checker *neap_checker_find(
+  const struct neap_layer *layer, const struct neap_addr *addr);
 
 /* A promise is broken. */
-void neap_judge_complain(const struct neap_layer *layer, const char *format, ...)
+void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
 /* The list of members that this view id has everywhere: false if another one was told before. */
-bool neap_judge_view(const struct neap_layer *layer, const struct neap_view *view);
+bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
 /* What has been complained of so far: lines, the first 64 kB of them; "" when all is well. */
 const char *neap_oracle_text(const struct neap_world *world);
-uint64_t neap_oracle_complaints(const struct neap_world *world);
+uint64_t neap_oracle_violations(const struct neap_world *world);
 
 void neap_oracle_free(struct neap_world *world);
 

@@ -17,9 +17,9 @@
 #include "debug/trace_filter.h"
 #include "core/stack.h"
 
-enum { NEAP_TAPS_MAX = 16, NEAP_TAP_ROWS = 65536 };
+enum { NEAP_TAPS_MAX = 16, NEAP_TAP_MAX_PENDING = 65536 };
 
-struct neap_trace_row {
+struct neap_trace_entry {
   uint64_t time, turn;
   uint64_t first, last;             /* seqnos of its messages; of an event its number; 0: none */
   uint64_t view;                    /* number of the layer's view, if it has a creator */
@@ -27,19 +27,19 @@ struct neap_trace_row {
                                      * has a seqno, else the lowest; NULL without any */
   uint32_t count, bytes;            /* messages, and of their bodies; of a packet */
   int32_t type;                     /* of that header */
-  uint8_t move;                     /* enum neap_move */
-  bool to_one;
+  uint8_t kind;                     /* enum neap_trace_kind */
+  bool is_unicast;
   char layer[NEAP_LAYER_NAME], member[16], creator[16]; /* creator: of the view */
   char from[24], to[24];                                /* names, cut to 15; places of packets */
-  char what[40];                                        /* event name, reason */
+  char detail[40];                                      /* event name, reason */
   char fields[96]; /* The fields of an event, formatted by neap_event_format. */
 };
 
 struct neap_trace {
   uint64_t written; /* rows so far; the last `size` are there */
   uint32_t size;    /* a power of two */
-  bool whole;       /* rows say everything; else only where what moved: for an assertion */
-  struct neap_trace_row rows[];
+  bool detailed;    /* rows say everything; else only where what moved: for an assertion */
+  struct neap_trace_entry entries[];
 };
 
 /* Starts a ring of `rows` (rounded up); 0 turns it off. */
@@ -47,8 +47,8 @@ void neap_trace_start(struct neap_world *world, uint32_t rows, bool whole);
 
 /* ---- writing ---- */
 
-void neap_trace_write(struct neap_world *world, const struct neap_layer *layer, enum neap_move move,
-  const char *what, uint32_t count, uint64_t seqno);
+void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
+  enum neap_trace_kind move, const char *what, uint32_t count, uint64_t seqno);
 /* A batch or an event goes into `layer` (NULL: the application). */
 struct neap_item;
 void neap_trace_item(
@@ -59,13 +59,13 @@ void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m);
 
 /* A packet was sent, arrived or was lost: for taps and stops only. */
 struct neap_trace_packet {
-  enum neap_move move;
+  enum neap_trace_kind kind;
   const char *member;    /* where it happened */
   const char *from, *to; /* "": to all */
-  const char *why;       /* of a lost one */
+  const char *reason;    /* of a lost one */
   uint32_t bytes;
   const uint8_t *at;
-  neap_packet_fits *reads; /* who can read it; NULL */
+  neap_packet_matcher *matcher; /* who can read it; NULL */
 };
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
@@ -73,37 +73,39 @@ void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet 
 #define NEAP_TRACE(world, ...) (NEAP_TRACED(world) ? neap_trace_write(world, __VA_ARGS__) : (void)0)
 
 /* A row of this item, for whoever wants one without a trace. */
-void neap_trace_row(struct neap_stack *stack, const struct neap_layer *layer,
-  const struct neap_item *item, bool up, struct neap_trace_row *row);
+void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
+  const struct neap_item *item, bool up, struct neap_trace_entry *row);
 
 /* ---- reading ---- */
 
 /* "12.400ms  bob  nakack  up  ann|3  nakack msg #5..8 x4 from ann, 12 B" */
-const char *neap_trace_line(const struct neap_trace_row *row, char *text, size_t size);
-const char *neap_move_text(unsigned move);
+const char *neap_trace_line(const struct neap_trace_entry *row, char *text, size_t size);
+const char *neap_trace_kind_name(unsigned move);
 /* What it is: "nakack msg", "event view", "timer"; never NULL. */
-const char *neap_trace_what(const struct neap_trace_row *row, char *text, size_t size);
+const char *neap_trace_label(const struct neap_trace_entry *row, char *text, size_t size);
 
 /* The last `rows` as lines of text, oldest first; malloc'ed. */
 char *neap_trace_text(const struct neap_world *world, uint32_t rows);
 
 /* ---- taps ---- */
 
-enum { NEAP_TAP_HIDES = 4, NEAP_TAP_HIDDEN = 24 };
+enum { NEAP_TAP_MAX_PREFIXES = 4, NEAP_TAP_PREFIX_SIZE = 24 };
 
 struct neap_tap {
   uint32_t id;
   struct neap_filter filter;
-  uint64_t until;      /* on the world's clock; UINT64_MAX: no limit */
-  uint32_t most, seen; /* rows to keep, and how many were; beyond that they are only counted */
-  bool ended;          /* its time is over; its rows can still be taken */
-  struct neap_trace_row *rows; /* not taken yet */
-  uint32_t count, room;
+  uint64_t until; /* on the world's clock; UINT64_MAX: no limit */
+  uint32_t max_entries,
+    seen;     /* rows to keep, and how many were; beyond that they are only counted */
+  bool ended; /* its time is over; its rows can still be taken */
+  struct neap_trace_entry *entries; /* not taken yet */
+  uint32_t count, capacity;
   uint64_t suppressed; /* beyond `most`, or for want of somebody who takes them */
   struct {
     uint32_t len;
-    char at[NEAP_TAP_HIDDEN];
-  } hides[NEAP_TAP_HIDES]; /* batches of messages whose bodies begin so: who looks hides itself */
+    char at[NEAP_TAP_PREFIX_SIZE];
+  } hides
+    [NEAP_TAP_MAX_PREFIXES]; /* batches of messages whose bodies begin so: who looks hides itself */
   uint32_t hide_count;
 };
 
@@ -111,7 +113,7 @@ struct neap_tap {
  * there are too many. */
 uint32_t neap_tap_open(
   struct neap_world *world, struct neap_filter *filter, uint32_t most, uint64_t time);
-/* It shows no messages whose bodies begin like this: at most NEAP_TAP_HIDES such beginnings. */
+/* It shows no messages whose bodies begin like this: at most NEAP_TAP_MAX_PREFIXES such beginnings. */
 void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
 /* NULL: there is none, or it was closed. */
 struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id);

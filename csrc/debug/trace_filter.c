@@ -11,14 +11,14 @@
 #include <string.h>
 
 enum {
-  MESSAGES = 1 << NEAP_MOVE_UP | 1 << NEAP_MOVE_DOWN,
-  EVENTS = 1 << NEAP_MOVE_EVENT_UP | 1 << NEAP_MOVE_EVENT_DOWN,
-  TIMERS = 1 << NEAP_MOVE_TIMER,
-  PACKETS = 1 << NEAP_MOVE_SENT | 1 << NEAP_MOVE_ARRIVED | 1 << NEAP_MOVE_LOST,
-  DROPS = 1 << NEAP_MOVE_DROPPED,
-  UP = 1 << NEAP_MOVE_UP | 1 << NEAP_MOVE_EVENT_UP,
-  DOWN = 1 << NEAP_MOVE_DOWN | 1 << NEAP_MOVE_EVENT_DOWN,
-  ALL = (1 << NEAP_MOVES) - 1,
+  MESSAGES = 1 << NEAP_TRACE_UP | 1 << NEAP_TRACE_DOWN,
+  EVENTS = 1 << NEAP_TRACE_EVENT_UP | 1 << NEAP_TRACE_EVENT_DOWN,
+  TIMERS = 1 << NEAP_TRACE_TIMER,
+  PACKETS = 1 << NEAP_TRACE_SENT | 1 << NEAP_TRACE_ARRIVED | 1 << NEAP_TRACE_LOST,
+  DROPS = 1 << NEAP_TRACE_DROPPED,
+  UP = 1 << NEAP_TRACE_UP | 1 << NEAP_TRACE_EVENT_UP,
+  DOWN = 1 << NEAP_TRACE_DOWN | 1 << NEAP_TRACE_EVENT_DOWN,
+  ALL = (1 << NEAP_TRACE_KINDS) - 1,
 };
 
 /* ---- does it fit? ---- */
@@ -40,13 +40,13 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
   return found != NULL;
 }
 
-bool neap_filter_fits_msg(const struct neap_filter *filter, const struct neap_msg *m)
+bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m)
 {
   const struct neap_rule *rule = &filter->rule;
-  struct neap_rule_scene scene = {&m->stack->registry, address_of, m->stack};
+  struct neap_rule_context scene = {&m->stack->registry, address_of, m->stack};
   if (rule->from && !called(m->from, rule->from)) return false;
   if (rule->to && !(m->to && called(m->to, rule->to))) return false;
-  return neap_rule_fits(rule, &scene, m);
+  return neap_rule_matches(rule, &scene, m);
 }
 
 /* Could it?  What mostly decides is looked at before all else. */
@@ -62,7 +62,7 @@ static inline bool may_fit(const struct neap_rule *rule, const struct neap_msg *
   return false;
 }
 
-static bool event_fits(const struct neap_filter *filter, const struct neap_moving *moving)
+static bool event_fits(const struct neap_filter *filter, const struct neap_trace_point *moving)
 {
   if (filter->event && strcmp(filter->event, moving->name) != 0) return false;
   if (!filter->views) return true;
@@ -70,20 +70,20 @@ static bool event_fits(const struct neap_filter *filter, const struct neap_movin
   return !filter->view || moving->event->view.view->number == filter->view;
 }
 
-bool neap_filter_fits(
-  const struct neap_filter *filter, const struct neap_moving *moving, uint32_t *place)
+bool neap_filter_matches(
+  const struct neap_filter *filter, const struct neap_trace_point *moving, uint32_t *place)
 {
   *place = 0;
-  if (!(filter->moves >> moving->move & 1)) return false;
+  if (!(filter->kinds >> moving->kind & 1)) return false;
   if (filter->member && strcmp(filter->member, moving->member) != 0) return false;
   if (filter->layer && strcmp(filter->layer, moving->layer) != 0) return false;
   if (moving->event) return event_fits(filter, moving);
-  if (filter->picky && moving->packet)
-    return moving->reads && moving->reads(moving->world, &filter->rule, moving->packet);
-  if (!filter->picky || !moving->batch) return true;
+  if (filter->has_rule && moving->packet)
+    return moving->matcher && moving->matcher(moving->world, &filter->rule, moving->packet);
+  if (!filter->has_rule || !moving->batch) return true;
   for (const struct neap_msg *m = moving->batch->first; m; m = m->next) {
     ++*place;
-    if (may_fit(&filter->rule, m) && neap_filter_fits_msg(filter, m)) return true;
+    if (may_fit(&filter->rule, m) && neap_filter_matches_msg(filter, m)) return true;
   }
   *place = 0;
   return false;
@@ -94,7 +94,7 @@ bool neap_filter_fits(
 struct making {
   struct neap_filter *filter;
   uint32_t kinds, ways; /* bits of moves that were asked for; 0: no such row */
-  struct neap_rule_row rows[NEAP_RULE_ROWS_MAX];
+  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
   uint32_t count; /* of those that are the rule's */
 };
 
@@ -104,7 +104,7 @@ static int refuse(char *why, size_t size, const char *what)
   return NEAP_CONFIG;
 }
 
-static int text_row(char **to, const struct neap_rule_row *row, char *why, size_t size)
+static int text_row(char **to, const struct neap_rule_term *row, char *why, size_t size)
 {
   if (!row->text) {
     snprintf(why, size, "%s: a name is expected", row->name);
@@ -116,7 +116,8 @@ static int text_row(char **to, const struct neap_rule_row *row, char *why, size_
   return 1;
 }
 
-static int event_row(struct making *making, const struct neap_rule_row *row, char *why, size_t size)
+static int event_row(
+  struct making *making, const struct neap_rule_term *row, char *why, size_t size)
 {
   struct neap_suggestion nearest = neap_suggestion_for(row->text ? row->text : "");
   making->kinds |= EVENTS;
@@ -133,17 +134,17 @@ static int event_row(struct making *making, const struct neap_rule_row *row, cha
 }
 
 static int packet_row(
-  struct making *making, const struct neap_rule_row *row, char *why, size_t size)
+  struct making *making, const struct neap_rule_term *row, char *why, size_t size)
 {
   static const char *const words[] = {"sent", "arrived", "lost"};
   for (unsigned w = 0; w < 3; w++)
     if (!row->text || !strcmp(row->text, words[w]))
-      making->kinds |= (uint32_t)1 << (NEAP_MOVE_SENT + w);
+      making->kinds |= (uint32_t)1 << (NEAP_TRACE_SENT + w);
   return making->kinds & PACKETS ? 1 : refuse(why, size, "packet: sent, arrived or lost");
 }
 
 /* A row that says where: 1 if it was one. */
-static int where(struct making *making, const struct neap_rule_row *row, char *why, size_t size)
+static int where(struct making *making, const struct neap_rule_term *row, char *why, size_t size)
 {
   struct neap_filter *filter = making->filter;
   if (!strcmp(row->name, "member")) return text_row(&filter->member, row, why, size);
@@ -182,14 +183,14 @@ void neap_filter_free(struct neap_filter *filter)
 }
 
 static int fill(
-  struct making *making, const struct neap_rule_row *rows, uint32_t count, char *why, size_t size)
+  struct making *making, const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
 {
-  if (count > NEAP_RULE_ROWS_MAX) return refuse(why, size, "a filter has at most 32 rows");
+  if (count > NEAP_RULE_TERMS_MAX) return refuse(why, size, "a filter has at most 32 rows");
   for (uint32_t r = 0; r < count; r++) {
     int code = where(making, &rows[r], why, size);
     if (code < 0) return code;
     if (code > 0) continue;
-    struct neap_rule_row *row = &making->rows[making->count++];
+    struct neap_rule_term *row = &making->rows[making->count++];
     *row = rows[r];
     if (!strcmp(row->name, "header")) row->name = "layer"; /* as rules call it */
   }
@@ -197,19 +198,19 @@ static int fill(
   return 0;
 }
 
-int neap_filter_make(struct neap_filter *filter, const struct neap_registry *registry,
-  const struct neap_rule_row *rows, uint32_t count, char *why, size_t size)
+int neap_filter_init(struct neap_filter *filter, const struct neap_registry *registry,
+  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
 {
   struct making making = {.filter = filter};
   *filter = (struct neap_filter){0};
   int code = fill(&making, rows, count, why, size);
   if (!code && making.count && making.kinds & ~(uint32_t)(MESSAGES | PACKETS | DROPS))
     code = refuse(why, size, "what it says of messages does not go with events and timers");
-  filter->picky = making.count != 0;
-  filter->moves = (making.kinds ? making.kinds : ALL) & (making.ways ? making.ways : ALL);
-  if (!code && !filter->moves)
+  filter->has_rule = making.count != 0;
+  filter->kinds = (making.kinds ? making.kinds : ALL) & (making.ways ? making.ways : ALL);
+  if (!code && !filter->kinds)
     code = refuse(why, size, "drops, timers and packets have no direction");
-  if (!code) code = neap_rule_make(&filter->rule, registry, making.rows, making.count, why, size);
+  if (!code) code = neap_rule_init(&filter->rule, registry, making.rows, making.count, why, size);
   if (code < 0) neap_filter_free(filter);
   return code < 0 ? code : 0;
 }

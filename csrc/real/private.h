@@ -122,7 +122,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
 void neap_real_port_flush(struct neap_port *port);
 /* A packet was sent to, or came from: somebody traces. */
 void neap_real_traced(
-  struct neap_port *port, enum neap_move move, const struct neap_addr *other, uint32_t len);
+  struct neap_port *port, enum neap_trace_kind move, const struct neap_addr *other, uint32_t len);
 /* What still waits is dropped and counted. */
 void neap_real_queue_drop(struct real_port *p);
 

@@ -99,7 +99,7 @@ static void deliver(struct half *half, struct neap_slab *slab, const uint8_t *at
     uint32_t one = segment && segment < len ? segment : len;
     port->counts.packets_received++;
     port->counts.bytes_received += one;
-    if (port->world->taps) neap_real_traced(port, NEAP_MOVE_ARRIVED, from, one);
+    if (port->world->taps) neap_real_traced(port, NEAP_TRACE_ARRIVED, from, one);
     port->packet(port->layer, slab, at, one, from);
     at += one;
     len -= one;

@@ -153,12 +153,12 @@ void neap_real_port_flush(struct neap_port *port)
 }
 
 void neap_real_traced(
-  struct neap_port *port, enum neap_move move, const struct neap_addr *other, uint32_t len)
+  struct neap_port *port, enum neap_trace_kind move, const struct neap_addr *other, uint32_t len)
 {
   const char *self = port->layer->stack->self->name;
   char text[NEAP_ADDR_TEXT] = "";
   if (other) neap_addr_text(other, text);
-  bool sent = move == NEAP_MOVE_SENT;
+  bool sent = move == NEAP_TRACE_SENT;
   neap_trace_packet(port->world, &(struct neap_trace_packet){move, self, sent ? self : text,
                                    sent ? text : self, NULL, len, NULL, NULL});
 }
@@ -168,7 +168,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
 {
   struct real_port *p = (struct real_port *)port;
   (void)background; /* It matters in virtual time only. */
-  if (port->world->taps) neap_real_traced(port, NEAP_MOVE_SENT, to, len);
+  if (port->world->taps) neap_real_traced(port, NEAP_TRACE_SENT, to, len);
   if (p->queued == QUEUE) neap_real_port_flush(port);
   if (p->queued == QUEUE) {
     port->counts.send_dropped++;

@@ -37,10 +37,10 @@ bool neap_sim_rules_for(const struct sim *sim, const struct host *from, const st
 const struct rule *neap_sim_rule_hit(
   struct sim *sim, const struct host *from, const struct host *to, const struct neap_msg *m)
 {
-  struct neap_rule_scene scene = {&sim->registry, address_of, sim};
+  struct neap_rule_context scene = {&sim->registry, address_of, sim};
   for (uint32_t r = 0; r < sim->rule_count; r++) {
     struct rule *rule = &sim->rules[r];
-    if (!way_fits(rule, from, to) || !neap_rule_fits(&rule->rule, &scene, m)) continue;
+    if (!way_fits(rule, from, to) || !neap_rule_matches(&rule->rule, &scene, m)) continue;
     if (!neap_rule_hit(&rule->rule)) continue;
     neap_sim_event(sim, SIM_RULE, to, (uint64_t)rule->id << 32 ^ rule->rule.hits);
     return rule;
@@ -52,14 +52,14 @@ bool neap_sim_packet_fits(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet)
 {
   struct sim *sim = neap_sim_of(world);
-  struct neap_rule_scene scene = {&sim->registry, address_of, sim};
+  struct neap_rule_context scene = {&sim->registry, address_of, sim};
   struct reading reading;
   const struct neap_msg *m;
   if (rule->from && strcmp(rule->from, packet->from) != 0) return false;
   if (rule->to && *packet->to && strcmp(rule->to, packet->to) != 0) return false;
   if (!neap_sim_read(sim, &reading, packet->at, packet->bytes)) return false;
   while ((m = neap_sim_read_next(sim, &reading)))
-    if (neap_rule_fits(rule, &scene, m)) return true;
+    if (neap_rule_matches(rule, &scene, m)) return true;
   return false;
 }
 
@@ -74,7 +74,7 @@ uint32_t neap_sim_rule(
     snprintf(why, size, "a world has at most %d rules", RULES_MAX);
     return 0;
   }
-  if (neap_rule_make(&rule.rule, &sim->registry, given->rows, given->count, why, size) < 0)
+  if (neap_rule_init(&rule.rule, &sim->registry, given->rows, given->count, why, size) < 0)
     return 0;
   if (rule.act == NEAP_RULE_DELAY && !rule.rule.by) {
     snprintf(why, size, "by: how long? a time such as \"50ms\" is expected");

@@ -84,8 +84,8 @@ int neap_sim_step(struct neap_world *world, const char *name)
   struct host *host = neap_sim_host(sim, name);
   if (!host->paused) return NEAP_REFUSED;
   neap_sim_event(sim, SIM_STEPPED, host, 0);
-  struct neap_halt *halt = &neap_stops_of(world)->halt;
-  if (halt->stack == stack) halt->on = false;
+  struct neap_halt *halt = &neap_breakpoints_of(world)->halt;
+  if (halt->stack == stack) halt->active = false;
   stack->paused = false;
   bool done = one_thing(sim, host, stack);
   bool closed = false;

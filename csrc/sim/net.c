@@ -204,7 +204,7 @@ static void lose(
   sim->counts.lost[lost]++;
   neap_sim_event(sim, SIM_LOST, to, packet->digest + lost);
   if (neap_sim_watched(sim))
-    neap_trace_packet(&sim->world, &(struct neap_trace_packet){NEAP_MOVE_LOST, packet->from->name,
+    neap_trace_packet(&sim->world, &(struct neap_trace_packet){NEAP_TRACE_LOST, packet->from->name,
                                      packet->from->name, to ? to->name : "", neap_lost_text(lost),
                                      packet->len, packet->bytes, neap_sim_packet_fits});
   if (sim->log) neap_sim_log_add(sim, packet, to, lost, sim->world.now);
@@ -284,7 +284,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   if (neap_sim_watched(sim)) {
     const struct place *there = to ? place_find(sim, to) : NULL;
     neap_trace_packet(
-      &sim->world, &(struct neap_trace_packet){NEAP_MOVE_SENT, p->host->name, p->host->name,
+      &sim->world, &(struct neap_trace_packet){NEAP_TRACE_SENT, p->host->name, p->host->name,
                      there ? there->host->name : "", NULL, len, at, neap_sim_packet_fits});
   }
   if (len > DATAGRAM_MAX) {
@@ -341,7 +341,7 @@ const struct neap_addr *neap_sim_inject(
     if (to ? strcmp(sim->hosts[h]->name, to) != 0 : sim->hosts[h] == host) continue;
     for (struct neap_link *link = ports->next; link != ports; link = link->next) {
       const struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
-      neap_capture_left(world, &place->addr, &port->port.local, at, len);
+      neap_capture_sent(world, &place->addr, &port->port.local, at, len);
       carry(sim, packet, port->place);
     }
   }

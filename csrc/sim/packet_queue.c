@@ -111,7 +111,7 @@ void neap_sim_fly(struct sim *sim, const struct packet *packet, struct place *to
 }
 
 static void watched(
-  struct sim *sim, const struct flight *flight, enum neap_move move, const char *why)
+  struct sim *sim, const struct flight *flight, enum neap_trace_kind move, const char *why)
 {
   if (!neap_sim_watched(sim)) return;
   const char *to = flight->to->host->name;
@@ -123,7 +123,7 @@ static void lose(struct sim *sim, struct flight *flight, enum neap_lost lost)
 {
   sim->counts.lost[lost]++;
   neap_sim_event(sim, SIM_LOST, flight->to->host, flight->digest + lost);
-  watched(sim, flight, NEAP_MOVE_LOST, neap_lost_text(lost));
+  watched(sim, flight, NEAP_TRACE_LOST, neap_lost_text(lost));
   if (flight->row) neap_sim_log_lost(sim, flight->row, lost);
   neap_sim_flight_free(sim, flight);
 }
@@ -161,7 +161,7 @@ static void hand_over(struct sim *sim, struct flight *flight)
   port->port.counts.packets_received++;
   port->port.counts.bytes_received += flight->len;
   neap_sim_event(sim, SIM_ARRIVED, port->host, flight->digest);
-  watched(sim, flight, NEAP_MOVE_ARRIVED, NULL);
+  watched(sim, flight, NEAP_TRACE_ARRIVED, NULL);
   sim->world.background = flight->background;
   flight->slab->background = flight->background;
   port->port.packet(port->port.layer, flight->slab, flight->bytes, flight->len, &flight->from);

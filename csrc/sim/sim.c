@@ -101,7 +101,7 @@ enum { GOES_ON = -1 };
 static int after(struct sim *sim, const struct neap_sim_run *how)
 {
   sim->world.steps++;
-  if (sim->world.stops && neap_stops_after(&sim->world)) return NEAP_STEP_STOP;
+  if (sim->world.stops && neap_breakpoints_after_step(&sim->world)) return NEAP_STEP_STOP;
   return how->once || sim->world.halt ? NEAP_STEP_STOP : GOES_ON;
 }
 
@@ -169,7 +169,7 @@ static int timers(struct sim *sim, const struct neap_sim_run *how)
     sim->phase = RUNS_TURNS;
     return GOES_ON;
   }
-  if (world->stops && neap_stops_at_timer(world, timer)) return NEAP_STEP_STOP;
+  if (world->stops && neap_breakpoints_before_timer(world, timer)) return NEAP_STEP_STOP;
   neap_world_fire_timer(world, timer);
   return after(sim, how);
 }
@@ -177,15 +177,15 @@ static int timers(struct sim *sim, const struct neap_sim_run *how)
 int neap_sim_run(struct neap_world *world, const struct neap_sim_run *how)
 {
   struct sim *sim = neap_sim_of(world);
-  struct neap_stops *stops = neap_stops_of(world);
+  struct neap_breakpoints *stops = neap_breakpoints_of(world);
   int outcome = GOES_ON;
-  stops->passing = stops->halt.on ? stops->halt.timer : 0;
-  stops->halt.on = stops->halt.told = false;
+  stops->resumed_timer = stops->halt.active ? stops->halt.timer : 0;
+  stops->halt.active = stops->halt.pending = false;
   stops->steps = how->steps;
   stops->items = how->items;
   stops->armed = true;
   while (outcome == GOES_ON) {
-    if (world->steps == stops->steps && neap_stops_place(world)) {
+    if (world->steps == stops->steps && neap_breakpoints_at_position(world)) {
       outcome = NEAP_STEP_STOP;
       break;
     }
@@ -220,7 +220,7 @@ int neap_sim_settle(struct neap_world *world, uint64_t deadline)
 
 void neap_sim_held(struct neap_world *world, const void *what, size_t len)
 {
-  const struct neap_stack *stack = neap_stops_of(world)->halt.stack;
+  const struct neap_stack *stack = neap_breakpoints_of(world)->halt.stack;
   neap_sim_event(
     neap_sim_of(world), SIM_HELD, stack ? stack->host : NULL, neap_sim_digest(what, len));
 }

@@ -74,7 +74,7 @@ enum neap_rule_act { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
 /* Rows as debug/match.h has them; `by` is how long a message is delayed, or how late its copy is. */
 struct neap_rule_rows {
   enum neap_rule_act act;
-  const struct neap_rule_row *rows;
+  const struct neap_rule_term *rows;
   uint32_t count;
 };
 
@@ -123,7 +123,7 @@ struct neap_sim_run {
   uint64_t steps; /* at this place (debug/breakpoint.h); UINT64_MAX: none */
   uint32_t items;
 };
-/* NEAP_STEP_STOP: at the place, after one thing, or because of a stop; neap_stops_of(world)->halt
+/* NEAP_STEP_STOP: at the place, after one thing, or because of a stop; neap_breakpoints_of(world)->halt
  * then says where, if it is on. */
 int neap_sim_run(struct neap_world *world, const struct neap_sim_run *how);
 

@@ -10,14 +10,14 @@ enum { ROWS = 100 };
 
 void bench_trace(struct neap_world *world)
 {
-  static const struct neap_rule_row rows[] = {
+  static const struct neap_rule_term rows[] = {
     {.name = "layer", .text = "nakack", .len = 6},
     {.name = "seqno", .text = "1000000000000..1000000000001", .len = 28},
   };
   struct neap_stack *stack = NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link);
   struct neap_filter filter;
   char why[200];
-  int code = neap_filter_make(&filter, &stack->registry, rows, 2, why, sizeof why);
+  int code = neap_filter_init(&filter, &stack->registry, rows, 2, why, sizeof why);
   NEAP_ASSERT(code >= 0);
   neap_tap_open(world, &filter, ROWS, UINT64_MAX);
 }

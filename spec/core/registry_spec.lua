@@ -44,7 +44,7 @@ local function receive(wire, bytes)
   lib.neap_wire_read(wire, decoded)
   local ids = {}
   for n = 1, decoded.headers do
-    local hdr = ffi.new "struct neap_wire_head"
+    local hdr = ffi.new "struct neap_wire_hdr"
     lib.neap_wire_header(wire, n - 1, hdr)
     ids[n] = hdr.protocol
   end
@@ -57,7 +57,7 @@ describe("header registry", function()
   it("encodes the headers of upper layers first, regardless of insertion order", function()
     local wire = stack "rsvp frag nakack tp"
     lib.neap_wire_begin(wire)
-    local hdr = ffi.new "struct neap_wire_head"
+    local hdr = ffi.new "struct neap_wire_hdr"
     for _, name in ipairs { "tp", "nakack", "rsvp" } do
       assert.equal(1, lib.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
       Field.fill(wire, hdr, HEADERS[name].fields)

@@ -44,7 +44,7 @@ return {
   },
   ["csrc/bind/plugin.c"] = {
     { id = 724, specs = { "lua/layer/loader_spec" },
-      from = "plugin->shape != (uint32_t)NEAP_SHAPE",
+      from = "plugin->shape != (uint32_t)NEAP_LAYOUT_HASH",
       to = "false" },
   },
   ["csrc/channel/delivery.c"] = {
@@ -115,7 +115,7 @@ return {
       from = "stack->sweep.processed + 1 == stops->items;",
       to = "stack->sweep.processed == stops->items;" },
     { id = 713, specs = { "lua/repl/time_spec" },
-      from = [[if (stop->kind == NEAP_STOP_COMPLAINT) stands = complaint_stops(world,
+      from = [[if (stop->kind == NEAP_BREAK_ON_VIOLATION) stands = complaint_stops(world,
         where.why);]],
       to = "" },
     { id = 714, specs = { "lua/debug/held_messages_spec" },
@@ -209,8 +209,8 @@ return {
   },
   ["csrc/layers/check/check_view.c"] = {
     { id = 972, specs = { "layers/check/check_spec" },
-      from = "if (!neap_judge_view(layer, view))",
-      to = "if (!neap_judge_view(layer, view) && !view->count)" },
+      from = "if (!neap_checker_record_view(layer, view))",
+      to = "if (!neap_checker_record_view(layer, view) && !view->count)" },
   },
   ["csrc/layers/fault/delay.c"] = {
     { id = 1106, specs = { "layers/fault/delay_spec" },

@@ -81,7 +81,7 @@ describe("h36", function()
   end)
 
   it("has no FFI function that could run a turn, or that returns 32 unsigned bits", function()
-    local declared = core.shape()
+    local declared = core.cdef()
     for _, turning in ipairs { "step", "turn", "open", "close", "set", "op" } do
       for name in declared:gmatch "neap_bind_(%w+)%s*%(" do
         assert.is_true(name ~= turning, name)

@@ -14,7 +14,7 @@ void test_trace(void)
   neap_trace_start(&p.world, 20, true);
   NEAP_ASSERT(p.world.trace->size == 32);
   for (uint64_t i = 1; i <= 100; i++)
-    NEAP_TRACE(&p.world, p.layer, NEAP_MOVE_NOTE, "counted", 1, i);
+    NEAP_TRACE(&p.world, p.layer, NEAP_TRACE_NOTE, "counted", 1, i);
   char *text = neap_trace_text(&p.world, 3), *line = text;
   for (int i = 98; i <= 100; i++) {
     char end[16];
@@ -31,7 +31,7 @@ void test_trace(void)
   NEAP_ASSERT(lines == 32);
   free(text);
   neap_trace_start(&p.world, 0, false);
-  NEAP_TRACE(&p.world, p.layer, NEAP_MOVE_NOTE, "not written", 1, 0);
+  NEAP_TRACE(&p.world, p.layer, NEAP_TRACE_NOTE, "not written", 1, 0);
   text = neap_trace_text(&p.world, 10);
   NEAP_ASSERT(!*text);
   free(text);

@@ -32,7 +32,7 @@ local function round_trip(messages, owners)
   local header_size = 3 + 1 + 17 + 2 + #CLUSTER + 4
   local wire = lib.neap_wire_stack(owners or "rsvp frag unicast nakack tp", ffi.new "char[99]", 99)
   local out = ffi.new "int32_t[1]"
-  local read = lib.neap_wire_short(wire, bytes, #bytes, out)
+  local read = lib.neap_wire_fastpath_roundtrip(wire, bytes, #bytes, out)
   local encoded = Field.written(wire)
   lib.neap_wire_free(wire)
   return read, out[0], Field.hex(bytes:sub(header_size + 1)), Field.hex(encoded)

@@ -237,7 +237,7 @@ describe("the packet codec", function()
     for n, packet in ipairs(all_packets()) do
       local bytes, step = packet.bytes, n % 8 == 0 and 1 or 13
       for len = #bytes - 1, 0, -step do
-        local fault = lib.neap_wire_try(wire, bytes, len, packet.bare and 2 or -1)
+        local fault = lib.neap_wire_check_bounds(wire, bytes, len, packet.bare and 2 or -1)
         assert(fault ~= 0, len)
       end
     end
@@ -250,7 +250,7 @@ describe("the packet codec", function()
       local rng = random.new(seed)
       for _, packet in ipairs(packets) do
         local bytes = rng:mutated(packet.bytes)
-        local fault = lib.neap_wire_try(wire, bytes, #bytes, packet.bare and 2 or -1)
+        local fault = lib.neap_wire_check_bounds(wire, bytes, #bytes, packet.bare and 2 or -1)
         reasons[Field.fault(fault)] = true
       end
     end

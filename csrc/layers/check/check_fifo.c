@@ -46,7 +46,7 @@ struct check_fifo {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
   uint64_t sent, sent_oob;  /* to all */
-  struct neap_judge judge;
+  struct neap_checker judge;
 };
 
 #define AT(member) offsetof(struct check_fifo, member)
@@ -61,7 +61,7 @@ static const struct neap_attr check_fifo_attrs[] = {
 static int check_fifo_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
-  neap_judge_open(&((struct check_fifo *)layer)->judge, layer);
+  neap_checker_open(&((struct check_fifo *)layer)->judge, layer);
   return 0;
 }
 
@@ -89,7 +89,7 @@ static void compare(struct neap_layer *layer, struct got *got, const struct neap
   uint64_t place = head->position;
   neap_peer_text(m->from, who);
   if (head->incarnation < got->life) {
-    neap_judge_complain(layer, "a message of an older life of %s came late", who);
+    neap_checker_violation(layer, "a message of an older life of %s came late", who);
     return;
   }
   if (head->incarnation > got->life) got->begun = false;
@@ -97,10 +97,10 @@ static void compare(struct neap_layer *layer, struct got *got, const struct neap
   if (!got->begun) got->next = place; /* This member joined in the middle. */
   got->begun = true;
   if (place < got->next)
-    neap_judge_complain(layer, "of %s's %s #%llu came again or late, #%llu was due", who, what,
+    neap_checker_violation(layer, "of %s's %s #%llu came again or late, #%llu was due", who, what,
       (unsigned long long)place, (unsigned long long)got->next);
   else if (place > got->next && !m->from->self) /* One's own need not come back. */
-    neap_judge_complain(layer, "of %s's %s #%llu came, #%llu was due", who, what,
+    neap_checker_violation(layer, "of %s's %s #%llu came, #%llu was due", who, what,
       (unsigned long long)place, (unsigned long long)got->next);
   if (place >= got->next) got->next = place + 1;
 }
@@ -127,7 +127,7 @@ static void compare_oob(struct neap_layer *layer, struct got *got, const struct 
   if (got->top - place > SEEN_MAX) return; /* Nobody remembers. */
   uint64_t *word = &got->seen[place % SEEN_MAX / 64], bit = (uint64_t)1 << (place % 64);
   if (*word & bit)
-    neap_judge_complain(layer, "of %s's %s out of band #%llu came again",
+    neap_checker_violation(layer, "of %s's %s out of band #%llu came again",
       neap_peer_text(m->from, who), m->to ? "unicasts" : "multicasts", (unsigned long long)place);
   *word |= bit;
 }
@@ -156,7 +156,7 @@ static int op_check_complete(
   struct check_fifo *c = (struct check_fifo *)layer;
   (void)argument;
   (void)result;
-  for (struct neap_judge *j = NULL; (j = neap_judge_next(layer, j));) {
+  for (struct neap_checker *j = NULL; (j = neap_checker_next(layer, j));) {
     const struct neap_peer *me = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
     const struct neap_peer *it = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
     if (!me || !it || it->self || !neap_in_view(layer->view, it) ||
@@ -165,12 +165,12 @@ static int op_check_complete(
     const struct peer *there = neap_peer_state_find(j->layer, me);
     const struct peer *here = neap_peer_state_find(layer, it);
     if (there && there->got[MCAST].begun && there->got[MCAST].next != c->sent)
-      neap_judge_complain(j->layer, "of %s's %llu multicasts #%llu never came",
+      neap_checker_violation(j->layer, "of %s's %llu multicasts #%llu never came",
         neap_self(layer)->name, (unsigned long long)c->sent,
         (unsigned long long)there->got[MCAST].next);
     uint64_t came = there ? there->got[UCAST].next : 0;
     if (here && here->sent != came)
-      neap_judge_complain(j->layer, "of %s's %llu unicasts #%llu never came",
+      neap_checker_violation(j->layer, "of %s's %llu unicasts #%llu never came",
         neap_self(layer)->name, (unsigned long long)here->sent, (unsigned long long)came);
   }
   return 0;
@@ -186,7 +186,7 @@ static const struct neap_op check_fifo_ops[] = {
 
 static void check_fifo_close(struct neap_layer *layer)
 {
-  neap_judge_close(&((struct check_fifo *)layer)->judge);
+  neap_checker_close(&((struct check_fifo *)layer)->judge);
 }
 
 const struct neap_class neap_check_fifo = {

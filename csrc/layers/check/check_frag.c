@@ -16,7 +16,7 @@ NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 struct check_frag {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
-  struct neap_judge judge;
+  struct neap_checker judge;
 };
 
 #define AT(member) offsetof(struct check_frag, member)
@@ -44,7 +44,7 @@ static bool bare(const struct neap_msg *m)
 static int check_frag_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
-  neap_judge_open(&((struct check_frag *)layer)->judge, layer);
+  neap_checker_open(&((struct check_frag *)layer)->judge, layer);
   return 0;
 }
 
@@ -71,19 +71,19 @@ static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
     c->checked++;
     neap_peer_text(m->from, who);
     if (head->len != m->len)
-      neap_judge_complain(
+      neap_checker_violation(
         layer, "%u bytes of %s came out as %u", (unsigned)head->len, who, (unsigned)m->len);
     else if (head->sum != sum_of(m))
-      neap_judge_complain(layer, "%u bytes of %s are other ones now", (unsigned)m->len, who);
+      neap_checker_violation(layer, "%u bytes of %s are other ones now", (unsigned)m->len, who);
     else if (head->bare != bare(m))
-      neap_judge_complain(layer, "%s sent %s", who, head->bare ? "no body" : "an empty body");
+      neap_checker_violation(layer, "%s sent %s", who, head->bare ? "no body" : "an empty body");
   }
   neap_pass_up(layer, batch);
 }
 
 static void check_frag_close(struct neap_layer *layer)
 {
-  neap_judge_close(&((struct check_frag *)layer)->judge);
+  neap_checker_close(&((struct check_frag *)layer)->judge);
 }
 
 const struct neap_class neap_check_frag = {

@@ -50,7 +50,7 @@ struct check_rsvp {
   struct neap_layer layer;
   uint64_t requests_checked, targets_checked; /* counters */
   bool closed; /* a barrier below was asked to close and not to open */
-  struct neap_judge judge;
+  struct neap_checker judge;
   struct asked *asked;
   struct seen *seen;
   struct neap_timer again;
@@ -151,20 +151,21 @@ static const char *lacks(const struct asked *a, const struct seen *s)
 static bool look(struct check_rsvp *c, const struct asked *a, struct neap_peer *target)
 {
   struct neap_layer *layer = &c->layer;
-  struct neap_judge *there = neap_judge_of(layer, &target->addr);
+  struct neap_checker *there = neap_checker_find(layer, &target->addr);
   if (!there) return true; /* It has closed since. */
   const struct seen *s =
     *seen_at((struct check_rsvp *)there->layer, &neap_self(layer)->addr, a->ticket);
   if (!a->ended) {
     c->targets_checked++;
     const char *what = lacks(a, s);
-    if (what) neap_judge_complain(layer, "send %u ended, and %s %s", a->ticket, target->name, what);
+    if (what)
+      neap_checker_violation(layer, "send %u ended, and %s %s", a->ticket, target->name, what);
     return what || (s && s->risen);
   }
   if (there->layer->stack->paused || ((const struct check_rsvp *)there->layer)->closed)
     return false;
   if (a->ack_on == NEAP_ACK_ON_COMPLETION && !(s && s->risen))
-    neap_judge_complain(layer, "send %u ended, and %s still has not got what came before it",
+    neap_checker_violation(layer, "send %u ended, and %s still has not got what came before it",
       a->ticket, target->name);
   return a->ack_on != NEAP_ACK_ON_RECEPTION || (s && s->risen);
 }
@@ -172,7 +173,7 @@ static bool look(struct check_rsvp *c, const struct asked *a, struct neap_peer *
 /* Nobody has to remember it any longer. */
 static void forget(const struct check_rsvp *c, uint32_t ticket)
 {
-  for (struct neap_judge *j = NULL; (j = neap_judge_next(&c->layer, j));) {
+  for (struct neap_checker *j = NULL; (j = neap_checker_next(&c->layer, j));) {
     struct seen **at = seen_at((struct check_rsvp *)j->layer, &neap_self(&c->layer)->addr, ticket);
     if (*at && (*at)->risen && (*at)->done) seen_free(at);
   }
@@ -308,7 +309,7 @@ static int check_rsvp_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  neap_judge_open(&c->judge, layer);
+  neap_checker_open(&c->judge, layer);
   neap_timer_init_background(layer, &c->again, look_again);
   return 0;
 }
@@ -316,7 +317,7 @@ static int check_rsvp_open(struct neap_layer *layer, struct neap_error *trail)
 static void check_rsvp_close(struct neap_layer *layer)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  neap_judge_close(&c->judge);
+  neap_checker_close(&c->judge);
   neap_timer_stop(&c->again);
   while (c->asked) asked_free(&c->asked);
   while (c->seen) seen_free(&c->seen);

@@ -19,7 +19,7 @@ struct asked {
 struct check_settings {
   struct neap_layer layer;
   uint64_t tables_checked, changes_checked; /* counters */
-  struct neap_judge judge;
+  struct neap_checker judge;
   uint64_t came; /* time of the first view */
   uint64_t epoch;
   struct neap_addr creator;
@@ -47,17 +47,17 @@ static void look_table(struct check_settings *c, const struct neap_settings_chan
                                         : neap_addr_compare(&event->creator, &c->creator);
   c->tables_checked++;
   if (order <= 0)
-    neap_judge_complain(layer, "set what the group had set in epoch %llu, after epoch %llu",
+    neap_checker_violation(layer, "set what the group had set in epoch %llu, after epoch %llu",
       (unsigned long long)event->epoch, (unsigned long long)c->epoch);
   c->epoch = event->epoch;
   c->creator = event->creator;
   memset(c->table, 0, sizeof c->table);
   if (m && m->len) memcpy(c->table, m->body, m->len < TABLE ? m->len : TABLE - 1);
-  for (struct neap_judge *at = NULL; (at = neap_judge_next(layer, at));) {
+  for (struct neap_checker *at = NULL; (at = neap_checker_next(layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
     if (other->epoch == c->epoch && neap_addr_equal(&other->creator, &c->creator) &&
         strcmp(other->table, c->table))
-      neap_judge_complain(layer, "epoch %llu is another one at %s", (unsigned long long)c->epoch,
+      neap_checker_violation(layer, "epoch %llu is another one at %s", (unsigned long long)c->epoch,
         neap_peer_text(neap_self(at->layer), who));
   }
 }
@@ -71,13 +71,13 @@ static void look_end(struct check_settings *c, const struct neap_settings_done_e
   for (unsigned i = 0; i < ASKED; i++)
     if (c->asked[i].ticket == event->request_id) asked = c->asked[i].time;
   c->changes_checked++;
-  for (struct neap_judge *at = NULL;
-       asked != UINT64_MAX && (at = neap_judge_next(&c->layer, at));) {
+  for (struct neap_checker *at = NULL;
+       asked != UINT64_MAX && (at = neap_checker_next(&c->layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
     const struct neap_view *view = at->layer->view;
     if (!view || other->came >= asked || other->epoch >= event->epoch) continue;
     if (view->number != mine->number || !neap_addr_equal(&view->creator, &mine->creator)) continue;
-    neap_judge_complain(&c->layer, "was told that epoch %llu is made, and %s has %llu",
+    neap_checker_violation(&c->layer, "was told that epoch %llu is made, and %s has %llu",
       (unsigned long long)event->epoch, neap_peer_text(neap_self(at->layer), who),
       (unsigned long long)other->epoch);
   }
@@ -88,7 +88,7 @@ static int check_settings_open(struct neap_layer *layer, struct neap_error *trai
   struct check_settings *c = (struct check_settings *)layer;
   (void)trail;
   c->came = UINT64_MAX;
-  neap_judge_open(&c->judge, layer);
+  neap_checker_open(&c->judge, layer);
   return 0;
 }
 
@@ -109,7 +109,7 @@ static enum neap_verdict check_settings_event(
 
 static void check_settings_close(struct neap_layer *layer)
 {
-  neap_judge_close(&((struct check_settings *)layer)->judge);
+  neap_checker_close(&((struct check_settings *)layer)->judge);
 }
 
 const struct neap_class neap_check_settings = {

@@ -46,7 +46,7 @@ struct check_stable {
   const struct neap_layer *keeper; /* who frees, and shows how far */
   const struct neap_attr *shown;
   uint64_t low; /* what it showed last */
-  struct neap_judge judge;
+  struct neap_checker judge;
 };
 
 #define AT(member) offsetof(struct check_stable, member)
@@ -72,7 +72,7 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *trail)
     c->keeper = layer->stack->layers[i];
     c->shown = neap_attr_find(c->keeper->class, "highest_purged");
   }
-  neap_judge_open(&c->judge, layer);
+  neap_checker_open(&c->judge, layer);
   return 0;
 }
 
@@ -118,7 +118,7 @@ static void promised(struct check_stable *c, const struct neap_layer *giver,
     const struct neap_digest_entry *row =
       p->digest && there ? neap_digest_find(p->digest, there) : NULL;
     if (row && low > row->delivered)
-      neap_judge_complain(&c->layer, "%s's #%llu goes, and %s has promised it from #%llu on",
+      neap_checker_violation(&c->layer, "%s's #%llu goes, and %s has promised it from #%llu on",
         neap_peer_text(sender, who), (unsigned long long)low, neap_peer_text(neap_self(giver), by),
         (unsigned long long)row->delivered + 1);
   }
@@ -133,7 +133,7 @@ static void check_stable_still(struct neap_layer *layer)
   c->low = low;
   c->purges_checked++;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct neap_judge *there = neap_judge_of(layer, &layer->view->members[i]->addr);
+    const struct neap_checker *there = neap_checker_find(layer, &layer->view->members[i]->addr);
     if (there) promised(c, there->layer, neap_self(layer), low);
   }
 }
@@ -164,7 +164,8 @@ static void take_promise(struct check_stable *c, const struct neap_event *event)
   c->first = p;
   c->holds++;
   for (uint32_t r = 0; p->digest && r < p->digest->count; r++) {
-    const struct neap_judge *there = neap_judge_of(&c->layer, &p->digest->entries[r].peer->addr);
+    const struct neap_checker *there =
+      neap_checker_find(&c->layer, &p->digest->entries[r].peer->addr);
     const struct neap_peer *me =
       there ? neap_peer_find(there->layer->stack, &neap_self(&c->layer)->addr) : NULL;
     if (!me || !neap_in_view(there->layer->view, me)) continue;
@@ -177,7 +178,7 @@ static void take_promise(struct check_stable *c, const struct neap_event *event)
 
 /* Is this member still busy with something of `sender` up to `seqno`? */
 static void look(
-  struct check_stable *c, const struct neap_judge *there, const struct neap_digest_entry *row)
+  struct check_stable *c, const struct neap_checker *there, const struct neap_digest_entry *row)
 {
   const struct neap_peer *sender = neap_peer_find(there->layer->stack, &row->peer->addr);
   const struct peer *p = sender ? neap_peer_state_find(there->layer, sender) : NULL;
@@ -186,7 +187,7 @@ static void look(
   promised(c, there->layer, row->peer, row->delivered);
   for (const struct busy *b = p ? p->busy : NULL; b; b = b->next)
     if (!b->stored && b->seqno <= row->delivered)
-      neap_judge_complain(&c->layer, "%s's #%llu is called stable, and %s is busy with #%llu",
+      neap_checker_violation(&c->layer, "%s's #%llu is called stable, and %s is busy with #%llu",
         neap_peer_text(row->peer, who), (unsigned long long)row->delivered,
         neap_peer_text(neap_self(there->layer), busy), (unsigned long long)b->seqno);
 }
@@ -215,7 +216,7 @@ static enum neap_verdict check_stable_event(
   if (event->kind == NEAP_EVENT_RELEASE) drop_promise(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct neap_judge *there = neap_judge_of(layer, &layer->view->members[i]->addr);
+    const struct neap_checker *there = neap_checker_find(layer, &layer->view->members[i]->addr);
     for (uint32_t r = 0; there && r < event->stable.digest->count; r++)
       look(c, there, &event->stable.digest->entries[r]);
   }
@@ -226,7 +227,7 @@ static void check_stable_close(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
   drop_promise(c, NULL, 0);
-  neap_judge_close(&c->judge);
+  neap_checker_close(&c->judge);
 }
 
 static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

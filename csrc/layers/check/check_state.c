@@ -32,7 +32,7 @@ struct check_state {
   bool fetching;
   struct neap_digest *sure, *perhaps; /* D and E of the last state that was set */
   struct neap_digest *next_sure, *next_perhaps;
-  struct neap_judge judge;
+  struct neap_checker judge;
 };
 
 #define AT(member) offsetof(struct check_state, member)
@@ -70,7 +70,7 @@ static void look(struct check_state *c, const struct neap_msg *m)
                       : replayed && !may_be                 ? "is marked, and not in the state"
                                                             : NULL;
   if (wrong)
-    neap_judge_complain(&c->layer, "%s's #%llu %s", neap_peer_text(m->from, who),
+    neap_checker_violation(&c->layer, "%s's #%llu %s", neap_peer_text(m->from, who),
       (unsigned long long)m->seqno, wrong);
 }
 
@@ -96,12 +96,12 @@ static void given(struct check_state *c, const struct neap_digest *digest, bool 
     const struct neap_digest_entry *row = &digest->entries[i];
     const struct peer *p = neap_peer_state_find(&c->layer, row->peer);
     if (p && !sure && p->before > row->delivered)
-      neap_judge_complain(&c->layer, "a state that has %s's #%llu is said to end at #%llu",
+      neap_checker_violation(&c->layer, "a state that has %s's #%llu is said to end at #%llu",
         neap_peer_text(row->peer, who), (unsigned long long)p->before,
         (unsigned long long)row->delivered);
     for (const struct busy *b = p && sure ? p->busy : NULL; b; b = b->next)
       if (b->seqno <= row->delivered)
-        neap_judge_complain(&c->layer, "a digest is at %s's #%llu, and #%llu is not done with",
+        neap_checker_violation(&c->layer, "a digest is at %s's #%llu, and #%llu is not done with",
           neap_peer_text(row->peer, who), (unsigned long long)row->delivered,
           (unsigned long long)b->seqno);
   }
@@ -123,7 +123,7 @@ static void asked(struct check_state *c, const struct neap_event *event)
 static int check_state_open(struct neap_layer *layer, struct neap_error *trail)
 {
   (void)trail;
-  neap_judge_open(&((struct check_state *)layer)->judge, layer);
+  neap_checker_open(&((struct check_state *)layer)->judge, layer);
   return 0;
 }
 
@@ -186,7 +186,7 @@ static void check_state_close(struct neap_layer *layer)
   neap_digest_unref(c->perhaps);
   neap_digest_unref(c->next_sure);
   neap_digest_unref(c->next_perhaps);
-  neap_judge_close(&c->judge);
+  neap_checker_close(&c->judge);
 }
 
 static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

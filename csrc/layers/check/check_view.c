@@ -9,7 +9,7 @@
 struct check_view {
   struct neap_layer layer;
   uint64_t views, messages; /* counters */
-  struct neap_judge judge;
+  struct neap_checker judge;
   struct neap_view *before; /* counted */
 };
 
@@ -41,17 +41,17 @@ static void look(struct check_view *c, struct neap_view *view)
   neap_view_text(view, id, sizeof id);
   c->views++;
   if (!neap_in_view(view, neap_self(layer)))
-    neap_judge_complain(layer, "installed %s and is not in it", id);
-  if (!neap_judge_view(layer, view))
-    neap_judge_complain(layer, "%s has other members somewhere else", id);
+    neap_checker_violation(layer, "installed %s and is not in it", id);
+  if (!neap_checker_record_view(layer, view))
+    neap_checker_violation(layer, "%s has other members somewhere else", id);
   if (c->before) {
     neap_view_text(c->before, old, sizeof old);
     if (view->number <= c->before->number)
-      neap_judge_complain(layer, "installed %s after %s", id, old);
+      neap_checker_violation(layer, "installed %s after %s", id, old);
     if (differs(view, c->before, view->joined, view->joined_count))
-      neap_judge_complain(layer, "%s tells wrong who joined since %s", id, old);
+      neap_checker_violation(layer, "%s tells wrong who joined since %s", id, old);
     if (differs(c->before, view, view->left, view->left_count))
-      neap_judge_complain(layer, "%s tells wrong who left since %s", id, old);
+      neap_checker_violation(layer, "%s tells wrong who left since %s", id, old);
   }
   neap_view_unref(c->before);
   c->before = neap_view_ref(view);
@@ -61,7 +61,7 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *trail)
 {
   struct check_view *c = (struct check_view *)layer;
   (void)trail;
-  neap_judge_open(&c->judge, layer);
+  neap_checker_open(&c->judge, layer);
   return 0;
 }
 
@@ -72,7 +72,7 @@ static void check_view_up(struct neap_layer *layer, struct neap_batch *batch)
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     c->messages++;
     if (layer->view && !m->to && !neap_in_view(layer->view, m->from))
-      neap_judge_complain(
+      neap_checker_violation(
         layer, "a multicast of %s rose, who is in no view of mine", neap_peer_text(m->from, who));
   }
   neap_pass_up(layer, batch);
@@ -88,7 +88,7 @@ static enum neap_verdict check_view_event(
 static void check_view_close(struct neap_layer *layer)
 {
   struct check_view *c = (struct check_view *)layer;
-  neap_judge_close(&c->judge);
+  neap_checker_close(&c->judge);
   neap_view_unref(c->before);
 }
 

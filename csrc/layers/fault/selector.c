@@ -36,10 +36,10 @@ static bool ends_fit(
 bool neap_chosen_hit(
   struct neap_layer *layer, struct neap_chosen *chosen, const struct neap_msg *m, bool up)
 {
-  struct neap_rule_scene scene = {&layer->stack->registry, address_of, layer};
+  struct neap_rule_context scene = {&layer->stack->registry, address_of, layer};
   if (!(up ? chosen->up : chosen->down)) return false;
   if (chosen->all) return true;
-  return ends_fit(layer, &chosen->rule, m, up) && neap_rule_fits(&chosen->rule, &scene, m) &&
+  return ends_fit(layer, &chosen->rule, m, up) && neap_rule_matches(&chosen->rule, &scene, m) &&
          neap_rule_hit(&chosen->rule);
 }
 
@@ -47,7 +47,7 @@ bool neap_chosen_hit(
 
 /* Takes the row `way` out of the others, which the core does not know. */
 static int take_way(
-  struct neap_chosen *chosen, struct neap_rule_row *rows, int count, char *why, size_t size)
+  struct neap_chosen *chosen, struct neap_rule_term *rows, int count, char *why, size_t size)
 {
   int kept = 0;
   for (int r = 0; r < count; r++) {
@@ -69,15 +69,15 @@ static int take_way(
 int neap_chosen_read(
   struct neap_layer *layer, struct neap_chosen *chosen, const char *text, char *why, size_t size)
 {
-  struct neap_rule_row rows[NEAP_RULE_ROWS_MAX];
+  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
   char *copy = strdup(text);
   NEAP_ASSERT(copy);
   *chosen = (struct neap_chosen){.up = true, .down = true};
-  int count = neap_rule_read(copy, rows, why, size), code = count;
+  int count = neap_rule_parse(copy, rows, why, size), code = count;
   chosen->all = count == 0;
   if (code > 0) code = take_way(chosen, rows, count, why, size);
   if (code >= 0)
-    code = neap_rule_make(&chosen->rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
+    code = neap_rule_init(&chosen->rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
   if (code >= 0) neap_random_seed(&chosen->rule.random, neap_random_next(&layer->stack->random));
   free(copy);
   return code;
@@ -108,14 +108,14 @@ int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr
   const struct neap_value *value, char *why, size_t size)
 {
   struct neap_chosen tried;
-  struct neap_rule_row rows[NEAP_RULE_ROWS_MAX];
+  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
   if (strcmp(attr->name, "when") != 0) return 0;
   char *copy = strdup(value->text);
   NEAP_ASSERT(copy);
-  int code = neap_rule_read(copy, rows, why, size);
+  int code = neap_rule_parse(copy, rows, why, size);
   if (code > 0) code = take_way(&tried, rows, code, why, size);
   if (code >= 0) {
-    code = neap_rule_make(&tried.rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
+    code = neap_rule_init(&tried.rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
     if (code >= 0) neap_chosen_free(&tried);
   }
   free(copy);

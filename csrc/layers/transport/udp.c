@@ -171,7 +171,7 @@ static void leave(struct neap_transport *t, const struct neap_addr *to, struct n
 {
   struct neap_world *world = neap_world_of(&t->layer);
   struct neap_port *port = ((struct udp *)t)->port;
-  if (world->capture) neap_capture_left(world, &port->local, to ? to : &port->spec.group, at, len);
+  if (world->capture) neap_capture_sent(world, &port->local, to ? to : &port->spec.group, at, len);
   world->class->port_send(port, to, slab, at, len, background);
 }
 
@@ -179,7 +179,7 @@ static void arrived(struct neap_layer *layer, struct neap_slab *slab, const uint
   uint32_t len, const struct neap_addr *from)
 {
   struct udp *u = (struct udp *)layer;
-  if (neap_world_of(layer)->capture) neap_capture_came(u->port, from, at, len);
+  if (neap_world_of(layer)->capture) neap_capture_received(u->port, from, at, len);
   neap_transport_arrived(&u->t, slab, at, len, from);
   show(u);
 }

@@ -5,7 +5,7 @@ local core = require "neap.core"
 local ffi = require "ffi"
 
 if not pcall(ffi.typeof, "neap_is_declared") then
-  ffi.cdef(core.shape() .. "typedef int neap_is_declared;")
+  ffi.cdef(core.cdef() .. "typedef int neap_is_declared;")
 end
 
 return ffi.load(assert(package.searchpath("neap.core", package.cpath)))

@@ -26,7 +26,7 @@ end
 ---@param candidates string[]|string
 ---@return string|nil similar nil if no candidate is similar enough
 function suggest.find(name, candidates)
-  C.neap_bind_nearest(tostring(name), join(candidates), buffer, ffi.sizeof(buffer))
+  C.neap_bind_suggest(tostring(name), join(candidates), buffer, ffi.sizeof(buffer))
   return buffer[0] ~= 0 and ffi.string(buffer) or nil
 end
 

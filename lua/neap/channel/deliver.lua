@@ -87,7 +87,7 @@ end
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
-  C.neap_bind_hand_done(worker.hand)
+  C.neap_bind_in_flight_release(worker.hand)
   finished(worker)
   if player then player:late(self.private, delivery) end
   if not ok then self:report(text) end
@@ -103,7 +103,7 @@ end
 
 -- Delivers the sender's next message. Returns false if there is none.
 local function deliver_one(self, worker, handler)
-  local m = C.neap_bind_hand_take(worker.hand, worker.slot)
+  local m = C.neap_bind_in_flight_take(worker.hand, worker.slot)
   if m == nil then return false end
   worker.taken = worker.taken + 1
   local token = begin_delivery(self, worker)
@@ -125,7 +125,7 @@ end
 local function deliver_batch(self, worker, handler)
   local boxes, list, call = {}, {}, nil
   while #boxes < BATCH_MAX do
-    local m = C.neap_bind_hand_take(worker.hand, worker.slot)
+    local m = C.neap_bind_in_flight_take(worker.hand, worker.slot)
     if m == nil then break end
     if is_rpc(m) then
       call = m -- Ends the batch and is handled after it, to preserve the order.
@@ -153,7 +153,7 @@ end
 
 -- Tests whether the sender's next message is an RPC, which needs no message handler.
 local function next_is_rpc(self, slot)
-  local m = C.neap_bind_peek(self.private.pointer, slot)
+  local m = C.neap_bind_inbox_peek(self.private.pointer, slot)
   return m ~= nil and is_rpc(m)
 end
 
@@ -175,7 +175,7 @@ local function work(self, worker)
       worker.busy = false
       self.busy = self.busy - 1
       if worker.retired then
-        C.neap_bind_hand_free(worker.hand)
+        C.neap_bind_in_flight_free(worker.hand)
         return self.channel:destroy()
       end
       coroutine.yield()
@@ -186,7 +186,7 @@ end
 local function worker_of(self, slot)
   local worker = self.workers[slot]
   if not worker then
-    worker = { slot = slot, hand = C.neap_bind_hand_new(self.private.pointer), taken = 0,
+    worker = { slot = slot, hand = C.neap_bind_in_flight_new(self.private.pointer), taken = 0,
       finished = 0, watches = {} }
     worker.co = coroutine.create(function() return work(self, worker) end)
     self.by_coroutine[worker.co] = worker
@@ -215,7 +215,7 @@ function Dispatcher:deliver_waiting()
   if self.private.closed then return end
   local slot = ffi.new "uint32_t[1]"
   while true do
-    local inbox = C.neap_bind_waiting(self.private.pointer, slot)
+    local inbox = C.neap_bind_next_inbox(self.private.pointer, slot)
     if inbox == nil then break end
     self:on_messages(inbox.peer.slot)
     if self.private.closed then break end -- The callback closed the channel.
@@ -231,7 +231,7 @@ local function drain_targets(self)
     if worker and worker.busy then targets[at] = worker.taken end
   end
   while true do
-    local inbox = C.neap_bind_waiting(self.private.pointer, slot)
+    local inbox = C.neap_bind_next_inbox(self.private.pointer, slot)
     if inbox == nil then return targets end
     if not (self.handlers.message or self.handlers.batch) then return end
     local worker = worker_of(self, inbox.peer.slot)
@@ -262,7 +262,7 @@ function Dispatcher:retire()
     if worker then
       worker.retired = true
       for _, watch in ipairs(worker.watches) do watch.waiter.wake(false) end
-      if not worker.busy then C.neap_bind_hand_free(worker.hand) end
+      if not worker.busy then C.neap_bind_in_flight_free(worker.hand) end
     end
   end
   self.workers, self.top = {}, -1

@@ -131,9 +131,9 @@ function Channel.open(world, cluster, options)
   local ready = stacks.ready(options.stack, options.with)
   for _, layer in ipairs(ready.description.layers) do
     if layer.class.maker then
-      core.maker(world.handle, layer.class.class, layer.class.maker)
+      core.set_layer_factory(world.handle, layer.class.class, layer.class.maker)
       if world.is_sim and layer.class.headers then
-        core.sim_know(world.handle, layer.class.headers)
+        core.sim_register_headers(world.handle, layer.class.headers)
       end
     end
   end
@@ -221,7 +221,7 @@ function methods:on(event, handler)
   private.handlers[event] = handler or nil
   if private.world.tracks_input then record_handler(private, event, handler ~= nil) end
   if event == "membership" and private.pointer then
-    C.neap_bind_policy(private.pointer, handler ~= nil)
+    C.neap_bind_set_policy(private.pointer, handler ~= nil)
   end
 end
 
@@ -383,7 +383,7 @@ function on_event.view(channel, payload, event)
   local private = channel[PRIVATE]
   private.view = view_of(payload.view)
   index_peers(channel, payload.view)
-  C.neap_bind_view_keep(private.pointer, event)
+  C.neap_bind_retain_view(private.pointer, event)
   -- Take the local address from the view, because the stack may have restarted since.
   for index = 1, payload.view.count do
     local peer = payload.view.members[index - 1]
@@ -491,7 +491,7 @@ end
 -- The member was excluded and its stack restarts under a new address. Pending requests fail.
 function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()
-  C.neap_bind_view_keep(channel[PRIVATE].pointer, nil)
+  C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)
   channel[PRIVATE].peers, channel[PRIVATE].by_address = {}, {}
   channel[PRIVATE].sender:reset "reset"
   channel[PRIVATE].rpc:reset "reset"

@@ -74,7 +74,7 @@ function State:send_event(name, request_id, data, total_bytes, provider)
   local args = self.args
   args.request_id, args.provider, args.total_bytes = request_id, provider, total_bytes or 0
   args.data, args.len = data, data and #data or 0
-  return C.neap_bind_state(self.private.pointer, events.describe(name).kind, args)
+  return C.neap_bind_send_state(self.private.pointer, events.describe(name).kind, args)
 end
 
 -- ---- Provider -----------------------------------------------------------------------------------

@@ -34,7 +34,7 @@ local function run_simulated(options)
   local self, err = require "neap.repl.simulated"(options)
   if not self then return options.nodes:find "[^,%s]" and 1 or 2, err end
   local view = self.members[self.order[1]]:view()
-  if core.line_terminal(0) then
+  if core.is_tty(0) then
     self.print(("Stack %s, members %s, view %s, seed %d.\nSimulated time is paused at %s. "
       .. "Type run \"30ms\" to advance it, or help() for help."):format(options.stack,
       table.concat(self.order, " "), view and view.id or "none", self.sim.seed,
@@ -57,7 +57,7 @@ local function run_live(options)
   if not channel then
     return 1, ("cannot join group '%s': %s: %s"):format(options.group, code, tostring(detail))
   end
-  if core.line_terminal(0) then
+  if core.is_tty(0) then
     self.print(("Stack %s: %s is joining the live group '%s'. Type help() for help.")
       :format(options.stack, name, options.group))
   else
@@ -66,7 +66,7 @@ local function run_live(options)
     end)
   end
   local watch = core.line_watch(world.handle)
-  local interrupts = core.line_terminal(0) and core.line_watch(world.handle, true)
+  local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
   -- A regular file cannot be polled, so `watch` is not set for it. In that case the event loop
   -- runs once between lines.
   local result = reader.read(self, function()

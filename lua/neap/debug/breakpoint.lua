@@ -71,9 +71,9 @@ local function limit_of(value)
 end
 
 local function stop_of(sim, options)
-  local stop = { kind = C.NEAP_STOP_MOVE, times = options.times }
+  local stop = { kind = C.NEAP_BREAK_ON_TRACE, times = options.times }
   if options.violation then
-    stop.kind = C.NEAP_STOP_COMPLAINT
+    stop.kind = C.NEAP_BREAK_ON_VIOLATION
     return stop, {}
   end
   if not options.counter then
@@ -84,7 +84,7 @@ local function stop_of(sim, options)
   end
   local member, layer, counter = counter_of(options)
   check_counter(sim, member, layer, counter)
-  stop.kind, stop.counter, stop.test = C.NEAP_STOP_COUNTER, counter, C.NEAP_CHANGES
+  stop.kind, stop.counter, stop.test = C.NEAP_BREAK_ON_COUNTER, counter, C.NEAP_CHANGES
   if options.above ~= nil then stop.test, stop.limit = C.NEAP_ABOVE, limit_of(options.above) end
   if options.below ~= nil then stop.test, stop.limit = C.NEAP_BELOW, limit_of(options.below) end
   return stop, { "member", member, "layer", layer }
@@ -130,7 +130,7 @@ function Sim:stop_when(options)
     errors.raise("stop_when: option 'times' must be at least 1, got %s", options.times)
   end
   local stop, rows = stop_of(self, options)
-  local note = stop.kind == C.NEAP_STOP_MOVE and trace.place(self.world, options) or nil
+  local note = stop.kind == C.NEAP_BREAK_ON_TRACE and trace.place(self.world, options) or nil
   local id, problem = core.stop_add(self.handle, rows, stop,
     options.where and looking(self.world, options.where))
   if not id then errors.raise("stop.when: %s", problem) end
@@ -304,12 +304,12 @@ end
 
 -- Where this run is: plain numbers that mean the same place in the same run.
 function Sim:position()
-  local steps, items = core.place(self.handle)
+  local steps, items = core.sim_position(self.handle)
   return { time = self.world:now(), steps = steps, items = items, halted = self.world.halted }
 end
 
 local function is_at(sim, place)
-  local steps, items = core.place(sim.handle)
+  local steps, items = core.sim_position(sim.handle)
   return steps == place.steps and items == (place.items or 0)
 end
 
@@ -335,13 +335,13 @@ end
 local function completed(message)
   local packet
   for _, header in ipairs(message.headers) do
-    if not header.whole then
+    if not header.complete then
       packet = packet or dissect.packet(message.bytes).messages[1]
       for _, other in ipairs(packet and packet.headers or {}) do
         if other.protocol == header.protocol then header.fields = other.fields end
       end
     end
-    header.whole = nil
+    header.complete = nil
     message[header.name] = message[header.name] or header.fields
   end
   message.bytes = nil
@@ -390,7 +390,7 @@ local function act(sim, name, place, ...)
   if type(place) ~= "number" then
     errors.raise("held_%s takes the place of a message, from 1: sim:held() shows them", name)
   end
-  local ok, problem = core.held_do(sim.handle, name, place, ...)
+  local ok, problem = core.held_modify(sim.handle, name, place, ...)
   if not ok then errors.raise("%s", problem) end
   return true
 end

@@ -173,12 +173,12 @@ local function sent(self, row, message, seqno)
   self.on_its_way[row.sent .. row.from .. seqno][row.to] = true
   if row.from == row.to then return end
   add(self, row.sent, row.from, ("%s%s to %s, %s"):format(called(self, seqno),
-    repair and "repair" or row.twice and "a copy" or "packet", row.to, fate(row)), 2)
+    repair and "repair" or row.duplicate and "a copy" or "packet", row.to, fate(row)), 2)
 end
 
 -- A copy that a rule took it out of: another one, sent at the same time, has it.
 local function taken(self, row)
-  if not row.ruled or self.wanted.to then return end
+  if not row.modified or self.wanted.to then return end
   for seqno = self.first, self.last do
     local ways = self.on_its_way[row.sent .. row.from .. seqno]
     if ways and not ways[row.to] then

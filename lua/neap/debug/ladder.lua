@@ -27,7 +27,7 @@ local KINDS = { last = "number", layer = "string", member = "string" }
 -- Copies of one packet on several links stand behind each other in the log.
 local function same(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
-    and a.bytes == b.bytes and not b.twice
+    and a.bytes == b.bytes and not b.duplicate
 end
 
 local function grouped(rows, options)
@@ -147,7 +147,7 @@ local function taken(row, rows)
   local there, missing = {}, {}
   for _, part in ipairs(row.summaries) do there[part.text] = true end
   for _, other in ipairs(rows) do
-    if other.sent == row.sent and other.from == row.from and other.multicast and not other.ruled
+    if other.sent == row.sent and other.from == row.from and other.multicast and not other.modified
       and other.to ~= row.to then
       for _, part in ipairs(other.summaries) do
         if not there[part.text] then
@@ -166,9 +166,9 @@ local function remark(row, usual, rows)
   if row.lost then return row.lost end
   local late = row.arrives and row.arrives - row.sent > usual * LATE
   local arrival = late and ("arrives at %.1f"):format(row.arrives / 1e6)
-  if row.ruled and late then return "delayed by a rule, " .. arrival end
-  if row.ruled then return taken(row, rows) end
-  if row.twice then return late and "a copy, " .. arrival or "a copy" end
+  if row.modified and late then return "delayed by a rule, " .. arrival end
+  if row.modified then return taken(row, rows) end
+  if row.duplicate then return late and "a copy, " .. arrival or "a copy" end
   return arrival
 end
 

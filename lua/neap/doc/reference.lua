@@ -146,11 +146,11 @@ end
 ---@return { name: string, doc: string }[]
 function reference.guarantees()
   local result, index, doc = {}, 0, ffi.new "const char *[1]"
-  local name = C.neap_bind_word(index, doc)
+  local name = C.neap_bind_guarantee(index, doc)
   while name ~= nil do
     result[#result + 1] = { name = ffi.string(name), doc = str(doc[0]) }
     index = index + 1
-    name = C.neap_bind_word(index, doc)
+    name = C.neap_bind_guarantee(index, doc)
   end
   return result
 end

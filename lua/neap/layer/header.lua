@@ -6,7 +6,7 @@
 --
 -- From it come the rows that C encodes, decodes and prints by, and a struct that Lua reads and
 -- writes in the message's head.  Fields of variable length are slices: their bytes lie beside the
--- message's body and live as long (neap_bind_msg_text).
+-- message's body and live as long (neap_bind_msg_store_bytes).
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
@@ -113,7 +113,7 @@ local function put_one(m, head, member, form, given)
     slice.at, slice.len = nil, 0
     if not bytes then return 0 end
     if #bytes > BYTES_MAX then return #bytes end
-    slice.at, slice.len = C.neap_bind_msg_text(m, bytes, #bytes), #bytes
+    slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes
     return #bytes
   elseif ctype == ADDR then
     ffi.fill(head[member], ffi.sizeof(ADDR))

@@ -125,13 +125,13 @@ end
 
 local errands = {}
 
-errands[C.NEAP_ERRAND_OPEN] = function(instance)
+errands[C.NEAP_CALLBACK_OPEN] = function(instance)
   local open = instance.class.definition.open
   if open then open(instance.object) end
   settle(instance)
 end
 
-errands[C.NEAP_ERRAND_CLOSE] = function(instance)
+errands[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, problem = true, nil
   running.remove(instance)
@@ -147,12 +147,12 @@ errands[C.NEAP_ERRAND_CLOSE] = function(instance)
   if not ok then error(problem, 0) end
 end
 
-errands[C.NEAP_ERRAND_TIMER] = function(instance)
+errands[C.NEAP_CALLBACK_TIMER] = function(instance)
   instance.timers[instance.c.number](instance.object)
   settle(instance)
 end
 
-errands[C.NEAP_ERRAND_CHANGED] = function(instance)
+errands[C.NEAP_CALLBACK_CHANGED] = function(instance)
   local name = instance.class.rows[instance.c.number + 1].name
   layer.read_param(instance, name)
   local changed = instance.class.definition.changed
@@ -160,13 +160,13 @@ errands[C.NEAP_ERRAND_CHANGED] = function(instance)
   settle(instance)
 end
 
-errands[C.NEAP_ERRAND_MAY] = function(instance)
+errands[C.NEAP_CALLBACK_VALIDATE] = function(instance)
   local rows, value = instance.class.rows, instance.c.value
   local given = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
   return instance.class.definition.validate(instance.object, rows[instance.c.number + 1].name, given)
 end
 
-errands[C.NEAP_ERRAND_GONE] = function(instance)
+errands[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
   local slot = instance.c.peer.slot
   local state, gone = instance.states[slot], instance.class.definition.peer_gone
   instance.states[slot], instance.names[slot], instance.peers[slot] = nil, nil, nil
@@ -174,16 +174,16 @@ errands[C.NEAP_ERRAND_GONE] = function(instance)
   settle(instance)
 end
 
-errands[C.NEAP_ERRAND_STILL] = function(instance)
+errands[C.NEAP_CALLBACK_END_TURN] = function(instance)
   instance.class.definition.end_turn(instance.object)
   settle(instance)
 end
 
-errands[C.NEAP_ERRAND_CHECK] = function(instance)
+errands[C.NEAP_CALLBACK_CHECK] = function(instance)
   instance.class.definition.check(instance.object)
 end
 
-errands[C.NEAP_ERRAND_EVENT] = function(instance)
+errands[C.NEAP_CALLBACK_EVENT] = function(instance)
   local c = instance.c.event
   local e, handles = event.read(instance, c)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
@@ -197,7 +197,7 @@ errands[C.NEAP_ERRAND_EVENT] = function(instance)
       tostring(verdict))
 end
 
-errands[C.NEAP_ERRAND_ASK] = function(instance)
+errands[C.NEAP_CALLBACK_PREPARE_OP] = function(instance)
   instance.class.definition.prepare_op(instance.object, instance.class.op_names[instance.c.number + 1])
   settle(instance)
 end

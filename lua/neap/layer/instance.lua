@@ -81,13 +81,13 @@ end
 
 -- What was passed on and still stands in the batch goes before what is passed now.
 local function move_runs(c)
-  if c.up_run > 0 or c.down_run > 0 then C.neap_bind_runs(c) end
+  if c.up_run > 0 or c.down_run > 0 then C.neap_bind_move_runs(c) end
 end
 
 -- The message in hand leaves the batch; its box is one of this call's.
 local function loosen(instance, box)
   local boxes, count = instance.boxes, instance.count + 1
-  C.neap_bind_loosen(instance.c)
+  C.neap_bind_detach_current(instance.c)
   instance.hand = boxes[count] or new_box()
   boxes[count], box.place = box, 0
   instance.count, instance.open = count, instance.open + 1
@@ -108,7 +108,7 @@ function Object:pass_up(box)
   if not box then no_message() end
   local c = instance.c
   if box.place == IN_HAND then
-    if c.down_run > 0 then C.neap_bind_runs(c) end
+    if c.down_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.place = nil, 0
     c.up_run = c.up_run + 1
   else
@@ -123,7 +123,7 @@ function Object:pass_down(box)
   if not box then no_message() end
   local c = instance.c
   if box.place == IN_HAND then
-    if c.up_run > 0 then C.neap_bind_runs(c) end
+    if c.up_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
   else
@@ -269,10 +269,10 @@ function Object:clone(box, options)
   local m = C.neap_bind_msg_clone(live(box))
   if options then
     if options.to ~= nil then
-      C.neap_bind_msg_turn(ffi.cast("struct neap_layer *", instance.c), m,
+      C.neap_bind_msg_redirect(ffi.cast("struct neap_layer *", instance.c), m,
         options.to and peer_named(instance, options.to) or nil)
     end
-    if options.from then C.neap_bind_msg_from(m, peer_named(instance, options.from)) end
+    if options.from then C.neap_bind_msg_set_from(m, peer_named(instance, options.from)) end
     flagged(m, options)
   end
   return boxed(instance, m)
@@ -285,7 +285,7 @@ function Object:new(options)
   options = options or {}
   local m = C.neap_bind_msg_new_internal(ffi.cast("struct neap_layer *", instance.c),
     peer_named(instance, options.to), 0)
-  if options.body then C.neap_bind_msg_body(m, options.body, #options.body) end
+  if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
   flagged(m, options)
   return boxed(instance, m)
 end
@@ -336,7 +336,7 @@ end
 local function state_make(instance, peer)
   local make = instance.class.definition.peer
   local state = make and make(instance.object, message.name(peer)) or {}
-  C.neap_bind_peer_keep(ffi.cast("struct neap_layer *", instance.c), peer)
+  C.neap_bind_peer_track(ffi.cast("struct neap_layer *", instance.c), peer)
   instance.states[peer.slot] = state
   instance.names[peer.slot], instance.peers[peer.slot] = message.name(peer), peer
   instance.top = math.max(instance.top, peer.slot)
@@ -517,7 +517,7 @@ end
 -- When the message, and all that is made of it, is freed, the event "finished" comes with the
 -- sender's name, this number and this time.
 function Object:done(box, number, time)
-  C.neap_bind_done(pointer(self[inside]), live(box), number, time or 0)
+  C.neap_bind_done_attach(pointer(self[inside]), live(box), number, time or 0)
 end
 
 local Run = {}
@@ -656,7 +656,7 @@ end
 -- A promise is broken: sim:violations() has it, with this member's name and the time.
 function Object:violation(format, ...)
   local text = select("#", ...) > 0 and format:format(...) or format
-  C.neap_bind_complain(pointer(self[inside]), text)
+  C.neap_bind_violation(pointer(self[inside]), text)
 end
 
 -- The objects of this layer at the other members in this world:  for other, name in

@@ -28,10 +28,10 @@ local function await(link, wanted, ms)
       link.bytes = rest
       if link.owed[kind] then link.owed[kind] = link.owed[kind] - 1 end
       if kind == wanted and link.owed[kind] == 0 then return text end
-      if kind == "print" then core.line_above(text) end
-    elseif core.line_stopped() then
+      if kind == "print" then core.line_print_above(text) end
+    elseif core.guard_interrupted() then
       return nil
-    elseif not core.local_wait(link.fd, ms == 0 and 0 or LOOK_MS) then
+    elseif not core.unix_wait(link.fd, ms == 0 and 0 or LOOK_MS) then
       waited = waited + LOOK_MS
       if ms and waited > ms then return nil end
     else
@@ -55,7 +55,7 @@ end
 -- there, false if it does not answer.
 local function connect(folder, process, mode)
   local path = folder .. "/" .. process
-  local fd, why = core.local_connect(path)
+  local fd, why = core.unix_connect(path)
   if not fd then
     if why == "Connection refused" then os.remove(path) end -- Its process has died.
     return nil
@@ -64,7 +64,7 @@ local function connect(folder, process, mode)
   ask(link, "hello", mode, "hello")
   link.names = await(link, "hello", ANSWER_MS)
   if link.names then return link end
-  core.local_close(fd)
+  core.unix_close(fd)
   return false
 end
 
@@ -83,7 +83,7 @@ end
 
 -- The one link that fits; nil and why.
 local function find(name, mode)
-  local folder, why = core.local_folder()
+  local folder, why = core.unix_socket_dir()
   if not folder then return nil, why end
   local all, found, known, silent = {}, {}, {}, {}
   local processes = core.line_files(folder)
@@ -98,7 +98,7 @@ local function find(name, mode)
     end
   end
   for _, link in ipairs(all) do
-    if link ~= found[1] or found[2] then core.local_close(link.fd) end
+    if link ~= found[1] or found[2] then core.unix_close(link.fd) end
   end
   if found[2] then
     return nil, ("several processes fit; say which:\n%s"):format(listed(found))
@@ -118,10 +118,10 @@ end
 
 local function run(link, text)
   ask(link, "run", text, "done")
-  local _, stopped, result = core.line_guard(nil, 0, errors.source_prefix, await, link, "done")
+  local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, link, "done")
   if stopped then
-    core.line_above "(not waited for; the member ends it by itself)\n"
-    return core.line_terminal(0) and "done" or "over"
+    core.line_print_above "(not waited for; the member ends it by itself)\n"
+    return core.is_tty(0) and "done" or "over"
   end
   return result
 end
@@ -147,7 +147,7 @@ local function terminal(link)
   local editor
   local function told(result)
     if link.ended then
-      core.line_above "the member's process has ended\n"
+      core.line_print_above "the member's process has ended\n"
       editor.over = true
     end
     if result == "over" or result == nil and link.ended then editor.over = true end
@@ -185,7 +185,7 @@ local function piped(link)
     if result == "over" or link.ended then break end
   end
   if text then
-    core.line_above "the input ended in the middle of a chunk\n"
+    core.line_print_above "the input ended in the middle of a chunk\n"
     failed = 1
   end
   return link.ended and 1 or failed
@@ -194,14 +194,14 @@ end
 -- The exit code.
 function attach.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
-    .. (core.line_terminal(0) and "" or " piped")
+    .. (core.is_tty(0) and "" or " piped")
   local link, why = find(name, mode)
   if not link then
     io.stderr:write("neap repl: ", why, "\n")
     return 1
   end
-  if not core.line_terminal(0) then return piped(link) end
-  core.line_above(("attached to %s (process %s)%s; ^D leaves it alone.  help() tells more.\n")
+  if not core.is_tty(0) then return piped(link) end
+  core.line_print_above(("attached to %s (process %s)%s; ^D leaves it alone.  help() tells more.\n")
     :format(link.names, link.process, write and "" or ", to look: --write changes things"))
   return terminal(link)
 end

@@ -69,7 +69,7 @@ end
 local function give_up(self)
   core.line_stop()
   self.pending, self.searching, self.pasted, self.rest = nil, nil, nil, ""
-  core.line_above "\n"
+  core.line_print_above "\n"
 end
 
 -- Whole lines of a paste are part of the chunk; the last one goes on to be edited.
@@ -80,7 +80,7 @@ local function paste(self, text)
   local line, point = core.line_text()
   lines = line:sub(1, point) .. lines
   core.line_clear()
-  core.line_above(prompt_of(self):gsub("\1", "") .. lines:gsub("\n", "\n" .. MORE) .. "\n")
+  core.line_print_above(prompt_of(self):gsub("\1", "") .. lines:gsub("\n", "\n" .. MORE) .. "\n")
   self.pending = self.pending and self.pending .. "\n" .. lines or lines
   self:start()
   core.line_insert(last .. line:sub(point + 1))
@@ -129,7 +129,7 @@ local function complete(self)
   if more ~= "" then
     core.line_insert(more)
   elseif #found.words > 1 then
-    core.line_above(listed(found) .. "\n")
+    core.line_print_above(listed(found) .. "\n")
   end
 end
 
@@ -194,7 +194,7 @@ local function key(self, typed)
     restart(self, "")
   elseif typed == "\4" and core.line_text() == "" then
     core.line_stop()
-    core.line_above "\n" -- The shell's prompt begins a line of its own.
+    core.line_print_above "\n" -- The shell's prompt begins a line of its own.
     self.over = true
   else
     local line = core.line_key(typed == "\r" and "\n" or typed)
@@ -210,7 +210,7 @@ function Editor:take(bytes)
   end
   if bytes == false then
     core.line_stop()
-    core.line_above "\n"
+    core.line_print_above "\n"
     self.over = true
     return
   end

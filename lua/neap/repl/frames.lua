@@ -16,7 +16,7 @@ local frames = {}
 local MOST = 4000000 -- bytes of a frame
 
 function frames.write(fd, kind, text)
-  return core.local_send(fd, ("%s %d\n%s"):format(kind, #text, text)) == true
+  return core.unix_send(fd, ("%s %d\n%s"):format(kind, #text, text)) == true
 end
 
 -- The first whole frame of `bytes`: kind, text, the rest; nil while there is none; false when it is
@@ -36,7 +36,7 @@ end
 -- Takes what can be read now; nil when the other side has ended.
 function frames.read(fd, bytes)
   local parts = { bytes }
-  while core.local_wait(fd, 0) do
+  while core.unix_wait(fd, 0) do
     local more = core.line_read(fd)
     if not more then return nil end
     parts[#parts + 1] = more

@@ -33,7 +33,7 @@ end
 -- Reads while the world goes on: the coroutine that called sleeps until there is something.
 local function read_in_run(self, world)
   local watch = core.line_watch(world.handle)
-  local breaks = core.line_terminal(0) and core.line_watch(world.handle, true)
+  local breaks = core.is_tty(0) and core.line_watch(world.handle, true)
   local function sleep_until(f)
     local waiter = world:waiter()
     world.poll_repl = function() if f() then waiter.wake() end end
@@ -69,7 +69,7 @@ return function(sim)
     end
   end
   words.add(self)
-  if core.line_terminal(0) then
+  if core.is_tty(0) then
     self.print(("%s; help() tells more, ^D goes on"):format(#self.names() > 0
       and table.concat(self.names(), " ") or "no members here"))
   end

@@ -80,7 +80,7 @@ end
 -- Until its end; 1 if something in a pipe failed.
 function reader.read(self, wait, go_on)
   local restore = reader.above(self)
-  local read = core.line_terminal(0) and terminal or piped
+  local read = core.is_tty(0) and terminal or piped
   local ok, result = xpcall(read, debug.traceback, self, wait, go_on)
   restore()
   core.line_end()
@@ -90,10 +90,10 @@ end
 
 -- Are there colours?
 function reader.colour()
-  return core.line_terminal(1) and (os.getenv "NO_COLOR" or "") == ""
+  return core.is_tty(1) and (os.getenv "NO_COLOR" or "") == ""
     and os.getenv "TERM" ~= "dumb"
 end
 
-function reader.print(text) core.line_above(text .. "\n") end
+function reader.print(text) core.line_print_above(text .. "\n") end
 
 return reader

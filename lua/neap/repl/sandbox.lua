@@ -103,7 +103,7 @@ end
 local function handled(words)
   function words.xpcall(f, handler, ...)
     return xpcall(f, function(problem)
-      if core.line_stopped() then return problem end
+      if core.guard_interrupted() then return problem end
       return handler(problem)
     end, ...)
   end

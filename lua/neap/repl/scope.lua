@@ -13,7 +13,7 @@ local core = require "neap.core"
 local function height(thread)
   local levels = 0
   while debug.getinfo(thread, levels, "l") do levels = levels + 1 end
-  return core.line_thread() == thread and levels - 1 or levels
+  return core.current_thread() == thread and levels - 1 or levels
 end
 
 -- The place of a local by this name, the innermost, as seen from who asks; or of an upvalue.
@@ -26,7 +26,7 @@ local function place_of(thread, from_bottom, name)
     if local_name == name then found = index end
     index = index + 1
   end
-  if found then return core.line_thread() == thread and level - 1 or level, found end
+  if found then return core.current_thread() == thread and level - 1 or level, found end
   local f = debug.getinfo(thread, level, "f").func
   for upvalue = 1, 255 do
     local upvalue_name = debug.getupvalue(f, upvalue)
@@ -37,7 +37,7 @@ end
 
 -- The scope of the function `level` above the caller of this (1: the caller itself).
 return function(level)
-  local thread = core.line_thread()
+  local thread = core.current_thread()
   local from_bottom = height(thread) - level - 1
   local scope = {}
 

@@ -19,21 +19,21 @@ local LIMIT = 2 -- seconds, unless who opens it says otherwise
 local CLIENTS_MAX = 8
 local PIECE = 1000000 -- bytes of what is printed, for a frame
 
-function Door.folder() return core.local_folder() end
+function Door.folder() return core.unix_socket_dir() end
 
 -- nil, and it is told, where there can be none: the members go on without it.
 function Door.open(world, limit)
-  local folder, why = core.local_folder()
+  local folder, why = core.unix_socket_dir()
   local path = folder and ("%s/%d"):format(folder, core.pid())
   local fd
-  if path then fd, why = core.local_listen(path) end
+  if path then fd, why = core.unix_listen(path) end
   if not fd then
     io.stderr:write(("neap: no prompt can be attached: %s\n"):format(why))
     return nil
   end
   local door = setmetatable({ world = world, fd = fd, path = path, clients = {},
     limit = type(limit) == "number" and limit / 1e9 or LIMIT }, Door)
-  door.watch = core.local_watch(world.handle, fd)
+  door.watch = core.unix_watch(world.handle, fd)
   world.repl_server = door
   return door
 end
@@ -54,8 +54,8 @@ local function drop(door, client)
   client.gone = true
   -- Later: a trace whose line could not be said is at work now.
   if client.session then door.world:defer(client.session.end_traces) end
-  core.local_unwatch(client.watch)
-  core.local_close(client.fd)
+  core.unix_unwatch(client.watch)
+  core.unix_close(client.fd)
   for index, other in ipairs(door.clients) do
     if other == client then return table.remove(door.clients, index) end
   end
@@ -141,13 +141,13 @@ end
 
 -- One too many is sent away: left waiting, it would wake the world without end.
 local function let_in(door)
-  local fd = core.local_wait(door.fd, 0) and core.local_accept(door.fd)
+  local fd = core.unix_wait(door.fd, 0) and core.unix_accept(door.fd)
   if not fd then return end
   if #door.clients < CLIENTS_MAX then
     return table.insert(door.clients, { fd = fd, bytes = "",
-      watch = core.local_watch(door.world.handle, fd) })
+      watch = core.unix_watch(door.world.handle, fd) })
   end
-  core.local_close(fd)
+  core.unix_close(fd)
 end
 
 -- For who drives the world: lets in who waits, and answers what was asked.
@@ -155,7 +155,7 @@ function Door:serve()
   for index = #self.clients, 1, -1 do
     if self.clients[index].waits then done(self, self.clients[index], "done") end
   end
-  if not core.local_input() then return end
+  if not core.unix_was_readable() then return end
   for index = #self.clients, 1, -1 do
     if self.clients[index] then listen(self, self.clients[index]) end
   end
@@ -164,8 +164,8 @@ end
 
 function Door:close()
   while self.clients[1] do drop(self, self.clients[1]) end
-  core.local_unwatch(self.watch)
-  core.local_close(self.fd, self.path)
+  core.unix_unwatch(self.watch)
+  core.unix_close(self.fd, self.path)
   self.world.repl_server = nil
 end
 

@@ -208,7 +208,7 @@ local function told(self, text, outcome)
   -- Where time was stopped is said, also by a chunk that does not give it.
   if self.stood and not rawequal(outcome[2], self.stood) then self.print(tostring(self.stood)) end
   self.stood = nil
-  if not outcome[1] and core.line_stopped() then
+  if not outcome[1] and core.guard_interrupted() then
     return -- Its end is told by who called it.
   elseif not outcome[1] then
     self.printed = 0
@@ -234,7 +234,7 @@ end
 local function report(self, text, outcome)
   local ok, problem = xpcall(told, errors.traceback, self, text, outcome)
   self.failed = not (ok and outcome[1])
-  if ok or core.line_stopped() then return end -- Its end is told by who called it.
+  if ok or core.guard_interrupted() then return end -- Its end is told by who called it.
   ok, problem = pcall(problem_text, self, text, problem)
   self.print(self.paint("bad", ok and problem or "(an error that cannot be shown)"))
 end
@@ -271,8 +271,8 @@ function watch(self, co)
   local world = self.world
   world.guards = world.guards or setmetatable({}, { __mode = "k" })
   world.guards[co] = function(...)
-    if core.line_guarded() then return coroutine.resume(...) end -- It is a part of the chunk.
-    local _, stopped, ok, problem = uncompiled(core.line_guard, world.handle, self.limit,
+    if core.guard_active() then return coroutine.resume(...) end -- It is a part of the chunk.
+    local _, stopped, ok, problem = uncompiled(core.guard_call, world.handle, self.limit,
       errors.source_prefix, coroutine.resume, ...)
     if not stopped then return ok, problem end
     self.print(self.paint("bad", stopped_text(self, stopped)))
@@ -293,8 +293,8 @@ local function bounded(self, f)
   return function(...)
     local co = coroutine.create(function(...) return as_text(pcall(f, ...)) end)
     local result
-    if self.limit > 0 and self.world and not core.line_guarded() then
-      result = pack(uncompiled(core.line_guard, self.world.handle, self.limit, errors.source_prefix,
+    if self.limit > 0 and self.world and not core.guard_active() then
+      result = pack(uncompiled(core.guard_call, self.world.handle, self.limit, errors.source_prefix,
         coroutine.resume, co, ...))
       if result[2] then error(stopped_text(self, result[2]), 0) end
       result = pack(unpack(result, 3, result.n))
@@ -374,7 +374,7 @@ function session.run(self, text)
   self.failed = false
   if self.runs then self.runs(text) end
   if self.world then self.world.on_assign = function(entry) self.print(tostring(entry)) end end
-  local ok, stopped, over = uncompiled(core.line_guard, self.world and self.world.handle,
+  local ok, stopped, over = uncompiled(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
   tidy_up(self)
   note_locals(self, text)

@@ -186,7 +186,7 @@ end
 
 function render(value, depth, state)
   -- No hook raises in code of Neap's, and what is cut nowhere may take for ever.
-  if state.limits == NONE and core.line_stopped() then error("interrupted", 0) end
+  if state.limits == NONE and core.guard_interrupted() then error("interrupted", 0) end
   state.left = state.left - 1
   if plain(value) then return scalar(value, state.limits) end
   if state.seen[value] then return "(seen above)" end

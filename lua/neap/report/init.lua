@@ -56,7 +56,7 @@ end
 -- The settings of the network as they are now.
 local function settings_of(sim)
   local rows = {}
-  for name in core.sim_names():gmatch "%S+" do
+  for name in core.sim_setting_names():gmatch "%S+" do
     rows[#rows + 1] = { name = name, value = core.sim_get(sim.handle, name) or "" }
   end
   return rows
@@ -105,7 +105,7 @@ local function verdicts_of(sim, members)
       end
     end
   end
-  return { checkers = checkers, complaints = sim:violations(),
+  return { checkers = checkers, violations = sim:violations(),
     checked = sim.world.pointer.checking and true or false }
 end
 

@@ -224,7 +224,7 @@ function Reader:judge(row, message, packet)
   end
   if not stream then return kind, header end
   local key = self.key(stream .. "#" .. seqno)
-  if self.seen[key] and not row.twice then
+  if self.seen[key] and not row.duplicate then
     kind = "again"
   elseif not self.seen[key] then
     self.seen[key] = true
@@ -300,7 +300,7 @@ function Reader:copies(rows)
     if row.to ~= row.from then
       copies[#copies + 1] = self:lane(row.to)
       copies[#copies + 1] = row.lost and -1 - self.string(row.lost) or row.arrives - row.sent
-      copies[#copies + 1] = (row.twice and TWICE or 0) + (row.ruled and RULED or 0)
+      copies[#copies + 1] = (row.duplicate and TWICE or 0) + (row.modified and RULED or 0)
     end
   end
   return copies
@@ -310,7 +310,7 @@ end
 
 local function same(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
-    and a.bytes == b.bytes and not b.twice
+    and a.bytes == b.bytes and not b.duplicate
 end
 
 -- The first row that is decoded.

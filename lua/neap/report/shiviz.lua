@@ -28,7 +28,7 @@ local function events_of(rows)
   local events, before = {}, nil
   for index, row in ipairs(rows) do
     local same = before and row.multicast and before.row.multicast and before.row.sent == row.sent
-      and before.row.from == row.from and before.row.bytes == row.bytes and not row.twice
+      and before.row.from == row.from and before.row.bytes == row.bytes and not row.duplicate
     if not same then
       before = { time = row.sent, kind = 2, index = index, row = row, host = host(row.from) }
       events[#events + 1] = before

@@ -42,7 +42,7 @@ function showTiles() {
   const sent = lastOf("sent"), again = lastOf("again");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
   const delays = Float64Array.from(deliveries.list, (one) => one.delay).sort();
-  const bad = run.verdicts.complaints.length;
+  const bad = run.verdicts.violations.length;
   const watchers = run.verdicts.checkers.length;
   tile("Verdict", bad ? plural(bad, "complaint") : "All well",
     watchers ? `${plural(watchers, "checker")} watched` : "invariants only", bad ? "bad" : "good");
@@ -77,10 +77,10 @@ function verdict(tone, sign, head, text) {
 }
 
 function showVerdicts() {
-  const { complaints, checkers, checked } = run.verdicts;
-  const left = new Set(complaints);
+  const { violations, checkers, checked } = run.verdicts;
+  const left = new Set(violations);
   for (const checker of checkers) {
-    const own = complaints.filter((line) => line.includes(checker.name));
+    const own = violations.filter((line) => line.includes(checker.name));
     for (const line of own) left.delete(line);
     if (!own.length) verdict("good", "\u2713", checker.name, checker.doc);
     for (const line of own.slice(0, 20)) verdict("bad", "\u2717", checker.name, line);

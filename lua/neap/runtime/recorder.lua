@@ -174,7 +174,7 @@ end
 
 -- Records an input made by a run_until predicate as a halt, the input, and a new drive.
 local function add_between(self, entry)
-  local steps, items = core.place(self.world.handle)
+  local steps, items = core.sim_position(self.world.handle)
   table.insert(self.entries, { "halt", steps = steps, items = items })
   table.insert(self.entries, entry)
   table.insert(self.entries, self.drive_entry)

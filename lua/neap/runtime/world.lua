@@ -225,7 +225,7 @@ end
 --- if a REPL has set one, or else to stderr unless this is a simulation.
 ---@param text string
 function World:report_error(text)
-  if self.is_sim and core.line_stopped() then return end -- World:drive reports Ctrl-C itself.
+  if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   self.unhandled_count = self.unhandled_count + 1
   if self.unhandled_count == 1 then self.first_error_time = self:now() end
   if #self.unhandled >= UNHANDLED_MAX then return end
@@ -267,7 +267,7 @@ end
 --- Passes all pending events and messages to their channels, in the order they left the stacks.
 function World:drain()
   while true do
-    local pointer = C.neap_bind_next(self.pointer, self.row)
+    local pointer = C.neap_bind_next_delivery(self.pointer, self.row)
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
@@ -316,7 +316,7 @@ local function run_loop(world, goal, settle, finished, stepping)
       local due = world.suspended and next_due(world) or wake_sleepers(world)
       if world.first > world.last then result = world:step(goal, due, settle, stepping) end
     end
-    if result == "halt" and stepping.again and not core.line_stopped() then
+    if result == "halt" and stepping.again and not core.guard_interrupted() then
       world.between_steps = true
       if stepping.again() then result = nil end
       world.between_steps = false
@@ -342,9 +342,9 @@ function World:drive(goal, settle, finished, stepping)
   -- An error in stepping.again() also leaves the world halted.
   self.halted = result == "halt" or self.between_steps == true
   self.driving, self.between_steps = false, false
-  if self.halted and recorder then recorder:halt(core.place(self.handle)) end
+  if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
   if not ok then error(result, 0) end
-  if core.line_stopped() then error("interrupted", 0) end
+  if core.guard_interrupted() then error("interrupted", 0) end
   return result
 end
 
@@ -366,7 +366,7 @@ local function run_sampled(world, limit, settle, stepping)
   if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
   while true do
     -- After Ctrl-C, stop sampling: the engine halts only at its next event, which may be far off.
-    local slice_end = core.line_stopped() and limit or math.min(limit, collector.at)
+    local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.at)
     local outcome = run_engine(world, slice_end, settle, stepping)
     if world:now() >= collector.at then collector:sample(world:now()) end
     if outcome ~= "time" or slice_end >= limit then return outcome end
@@ -378,7 +378,7 @@ local function deliver_step(world, stepping)
   world:drain()
   if stepping.once then return "halt" end
   if not stepping.steps then return end
-  local steps, items = core.place(world.handle)
+  local steps, items = core.sim_position(world.handle)
   if stepping.steps == steps and stepping.items == items then return "halt" end
 end
 

@@ -53,7 +53,7 @@ end
 -- Network settings from now on.  { from = "ann", to = "bob", loss = 1 }: of that link only.
 function Sim:set(settings)
   if type(settings) ~= "table" then errors.raise("set takes a table: { loss = 0.1 }") end
-  local names = core.sim_names()
+  local names = core.sim_setting_names()
   settings = Record.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
     errors.raise("a link has both ends: { from = \"ann\", to = \"bob\", ... }")
@@ -348,7 +348,7 @@ function Sim:hash() return core.sim_hash(self.handle) end
 -- What checkers (the layers check_...) have found wrong so far: a list of lines.
 function Sim:violations()
   local lines = {}
-  for line in core.sim_complaints(self.handle):gmatch "[^\n]+" do lines[#lines + 1] = line end
+  for line in core.sim_violations(self.handle):gmatch "[^\n]+" do lines[#lines + 1] = line end
   return lines
 end
 

@@ -122,7 +122,7 @@ end
 
 function acts.policy(self, entry)
   local _, inside = channel_of(self, entry)
-  if inside.pointer then C.neap_bind_policy(inside.pointer, entry[3]) end
+  if inside.pointer then C.neap_bind_set_policy(inside.pointer, entry[3]) end
 end
 
 function acts.ordered(self, entry)
@@ -358,7 +358,7 @@ end
 
 -- Or is it a stop of now?
 local function is_at(self, place)
-  local steps, items = core.place(self.world.handle)
+  local steps, items = core.sim_position(self.world.handle)
   return place and place.steps == steps and place.items == items
 end
 

@@ -81,7 +81,7 @@ function stack_file.followed(chunk, body)
   local function restore()
     if type(hook) == "function" then return debug.sethook(hook, mask, count) end
     debug.sethook()
-    core.line_rehook() -- One of C's cannot be set from here.
+    core.guard_restore_hook() -- One of C's cannot be set from here.
   end
   local function follow(event, now)
     local inside = debug.getinfo(2, "S").source == about.source

@@ -128,7 +128,7 @@ local function blocking_layers(gate)
   local exhausted, low = {}, {}
   for _, limit in ipairs(gate) do
     if limit.bytes == 0 or limit.messages == 0 then exhausted[#exhausted + 1] = limit.layer end
-    if limit.bytes < limit.best / 2 then low[#low + 1] = limit.layer end
+    if limit.bytes < limit.max_space / 2 then low[#low + 1] = limit.layer end
   end
   return #exhausted > 0 and exhausted or gate.wanted and low or {}
 end

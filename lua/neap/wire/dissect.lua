@@ -42,7 +42,7 @@ local payload = require "neap.wire.payload"
 local dissect = {}
 
 local lib = Field.lib
-local header_t = ffi.typeof "struct neap_wire_head"
+local header_t = ffi.typeof "struct neap_wire_hdr"
 local message_t = ffi.typeof "struct neap_wire_message"
 local value_t = ffi.typeof "struct neap_wire_value"
 
@@ -74,7 +74,7 @@ local function read_headers(wire, count)
     local hdr = header_t()
     lib.neap_wire_header(wire, n - 1, hdr)
     local fields, order = Field.fields(hdr)
-    local type_name = type(fields.type) == "number" and lib.neap_wire_word(hdr, fields.type)
+    local type_name = type(fields.type) == "number" and lib.neap_wire_type_name(hdr, fields.type)
     headers[n] = {
       name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_,
       type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
@@ -285,7 +285,7 @@ local function read_declaration(hdr)
       doc = ffi.string(value.doc) }, value, fields)
   end
   for type = 0, HEADER_TYPE_MAX do
-    local type_name = hdr.protocol > 0 and lib.neap_wire_word(hdr, type) or nil
+    local type_name = hdr.protocol > 0 and lib.neap_wire_type_name(hdr, type) or nil
     if type_name ~= nil then
       type_names = type_names or {}
       type_names[type] = ffi.string(type_name)
@@ -316,10 +316,10 @@ end
 --- Returns the declarations of all built-in headers.
 ---@return table[] headers each has `name`, `doc`, `protocol`, `class`, `fields` (a list of
 ---  wire.FieldDeclaration) and optionally `type_names` (by number)
-function dissect.headers() return list_declarations(lib.neap_wire_known) end
+function dissect.headers() return list_declarations(lib.neap_wire_known_header) end
 
 --- Like headers(), but returns only the headers that the built-in layers declare for their use.
 ---@return table[] headers
-function dissect.layer_headers() return list_declarations(lib.neap_wire_adopted) end
+function dissect.layer_headers() return list_declarations(lib.neap_wire_builtin_header) end
 
 return dissect

@@ -35,7 +35,7 @@ local IP = C.NEAP_ADDR_IP
 local EXACT = 2 ^ 53
 
 local value_t = ffi.typeof "struct neap_wire_value"
-local header_t = ffi.typeof "struct neap_wire_head"
+local header_t = ffi.typeof "struct neap_wire_hdr"
 local cursor_t = ffi.typeof "struct neap_wire_cursor"
 local byte_t = ffi.typeof "const uint8_t *"
 
@@ -81,7 +81,7 @@ Field.exact = exact
 
 local ids = {}
 local function id_of(name)
-  ids[name] = ids[name] or lib.neap_wire_form(name)
+  ids[name] = ids[name] or lib.neap_wire_find_field_type(name)
   if ids[name] < 0 then error(("unknown field type '%s'"):format(name)) end
   return ids[name]
 end
@@ -183,7 +183,7 @@ local function read_value(cursor, name, as_struct)
     return fields, memory
   end
   local value = value_t()
-  lib.neap_wire_form_read(cursor, id_of(name), value)
+  lib.neap_wire_value_read(cursor, id_of(name), value)
   if cursor.fault == 0 then return (to_lua(name, value)) end
 end
 
@@ -312,7 +312,7 @@ function Field.write(name, input)
   local anchors = {}
   local value = to_c(value_t(), name, input, anchors)
   lib.neap_wire_begin(scratch)
-  if lib.neap_wire_form_write(scratch, id_of(name), value) == 0 then
+  if lib.neap_wire_value_write(scratch, id_of(name), value) == 0 then
     error(("cannot encode %s as a field of type %s"):format(tostring(input), name), 2)
   end
   return written(scratch), anchors

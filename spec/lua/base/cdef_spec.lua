@@ -12,7 +12,7 @@ end
 
 describe("the declarations", function()
   it("put every field where C has it, and make every struct as large", function()
-    local rows = core.shapes()
+    local rows = core.struct_layouts()
     assert.is_true(#rows > 800)
     for index = 1, #rows, 4 do
       local struct, field = "struct " .. rows[index], rows[index + 1]

@@ -75,14 +75,14 @@ describe("inspection", function()
   it("reports paused and killed members and cut links in a simulation", function()
     local g = group.new {}
     local handle = g.sim.world.handle
-    assert.is_nil(core.sim_fate(handle, "bob"))
-    assert.is_nil(core.sim_fate(handle, "nobody"))
+    assert.is_nil(core.sim_member_state(handle, "bob"))
+    assert.is_nil(core.sim_member_state(handle, "nobody"))
     g.sim:pause "bob"
-    assert.equal("paused", core.sim_fate(handle, "bob"))
+    assert.equal("paused", core.sim_member_state(handle, "bob"))
     g.sim:kill "bob"
-    assert.equal("killed", core.sim_fate(handle, "bob"))
+    assert.equal("killed", core.sim_member_state(handle, "bob"))
     g.sim:join("chat", { stack = "lan", name = "bob" })
-    assert.is_nil(core.sim_fate(handle, "bob"))
+    assert.is_nil(core.sim_member_state(handle, "bob"))
     assert.is_false(core.sim_is_cut(handle, "ann", "cho"))
     g.sim:cut { from = "ann", to = "cho" }
     assert.is_true(core.sim_is_cut(handle, "ann", "cho"))

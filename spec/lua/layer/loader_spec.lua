@@ -110,10 +110,10 @@ static const struct neap_class class = {.name = NAME, .doc = "Loses the second m
 NEAP_PLUGIN(class);
 #elif VERSION
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
-const struct neap_plugin neap_plugin = {NEAP_ABI, (uint32_t)NEAP_SHAPE + 8, &class, &neap_the_core};
+const struct neap_plugin neap_plugin = {NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, &neap_core_table};
 #else
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
-const struct neap_plugin neap_plugin = {NEAP_ABI + 1, (uint32_t)NEAP_SHAPE, &class, &neap_the_core};
+const struct neap_plugin neap_plugin = {NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, &neap_core_table};
 #endif
 ]]
 

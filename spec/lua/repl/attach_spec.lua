@@ -163,11 +163,11 @@ describe("an attached prompt #real", function()
 
   it("is sent away when there are too many", function()
     local fds = {}
-    finally(function() for _, fd in ipairs(fds) do core.local_close(fd) end end)
+    finally(function() for _, fd in ipairs(fds) do core.unix_close(fd) end end)
     for n = 1, 9 do
-      fds[n] = assert(core.local_connect(("%s/neap/%d"):format(home, member.pid)))
+      fds[n] = assert(core.unix_connect(("%s/neap/%d"):format(home, member.pid)))
       frames.write(fds[n], "hello", "read")
-      assert(core.local_wait(fds[n], 10000))
+      assert(core.unix_wait(fds[n], 10000))
     end
     has(frames.read(fds[8], ""), "bob")
     assert.is_nil(frames.read(fds[9], ""))

@@ -228,7 +228,7 @@ describe("the report", function()
     local sim = group(options { report = true }, nil, "spec/fixtures/checked.lua")
     local own = told(sim)
     assert.equal("check_rsvp", own.verdicts.checkers[1].name)
-    assert(#own.verdicts.checkers >= 5 and #own.verdicts.complaints == 0)
+    assert(#own.verdicts.checkers >= 5 and #own.verdicts.violations == 0)
   end)
 
   it("lets no text of the run become markup", function()
