@@ -46,7 +46,7 @@ describe("rules", function()
       if row.from == "ann" and row.to ~= "ann" then packets[#packets + 1] = row end
     end
     assert.equal(2, #packets) -- They were one packet, and what is left of it still is.
-    assert(packets[1].ruled and not packets[2].ruled)
+    assert(packets[1].modified and not packets[2].modified)
     assert.equal("fifo seq=0, 3 B | fifo seq=2, 5 B", packets[1].text)
   end)
 
