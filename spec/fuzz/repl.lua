@@ -149,7 +149,7 @@ function fuzz.round(seed, count)
     if os.getenv "FUZZ_TRACE" then io.stderr:write(("%d %q\n"):format(n, line)) end
     local ok, problem = pcall(t.ask, t, line)
     if not ok then return ("seed %d, line %d: %q: %s"):format(seed, n, line, problem) end
-    t.session.over = nil
+    t.session.exiting = nil
   end
   t.session.limit = 0
   local answer = t:ask "return 6 * 7"

@@ -4,7 +4,7 @@
 local group = require "support.group"
 local neap = require "neap"
 local session = require "neap.repl.session"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
 local RATE, SECONDS = 1000, 60
 
@@ -13,8 +13,8 @@ local function prompt_at_ann(g, lines)
   local s = session.new { world = g.sim.world, print = function(text)
     lines[#lines + 1] = text
   end }
-  words.add(s)
-  s.patient, s.order = true, { "ann" }
+  commands.register(s)
+  s.sequential, s.order = true, { "ann" }
   s.members = setmetatable({ ann = g.ann }, { __newindex = function() end })
   s.names = function() return { "ann" } end
   return function(text) session.run(s, text) end, s.env

@@ -6,7 +6,7 @@
 local errors = require "neap.base.errors"
 local neap = require "neap"
 local session = require "neap.repl.session"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
 -- The REPL interrupts user code only. Give the output callback a chunk name inside Neap's source
 -- directory so that it is never interrupted.
@@ -28,12 +28,12 @@ function ReplSession.new(names, options)
     self.members[name] = assert(sim:join("chat", { stack = options.stack or "lan", name = name }))
   end
   sim:run "3s"
-  self.session = session.new { world = sim.world, sim = sim, reading = options.reading,
+  self.session = session.new { world = sim.world, sim = sim, readonly = options.readonly,
     print = collector(self) }
-  self.session.still = function() sim:run(0) end
+  self.session.run_due = function() sim:run(0) end
   self.session.join = function(name) return sim:join("chat", { stack = "lan", name = name }) end
   self.session.env.sim = sim
-  words.add(self.session)
+  commands.register(self.session)
   return self
 end
 

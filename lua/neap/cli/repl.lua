@@ -5,7 +5,7 @@ local core = require "neap.core"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
 local repl = {}
 
@@ -16,12 +16,12 @@ local JOIN_TIMEOUT = 10e9
 local function handlers(self, name)
   return {
     message = function(msg)
-      self.tell(("%s < %s: %s"):format(name, msg.from, show.body(msg.body)))
+      self.notify(("%s < %s: %s"):format(name, msg.from, show.body(msg.body)))
     end,
     view = function(view)
-      self.tell(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
+      self.notify(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
     end,
-    warning = function(warning) self.tell(("%s   warning: %s"):format(name, warning.text)) end,
+    warning = function(warning) self.notify(("%s   warning: %s"):format(name, warning.text)) end,
   }
 end
 
@@ -49,7 +49,7 @@ local function run_live(options)
   local neap = require "neap"
   local world = require("neap.runtime.real").new()
   local self = new_session(world)
-  words.add(self)
+  commands.register(self)
   neap.repl_world = world
   local name = options.name
   local channel, code, detail = require("neap.channel").open(world, options.group,

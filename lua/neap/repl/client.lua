@@ -1,7 +1,8 @@
--- attach: neap repl --attach [NAME], the prompt of a member that runs.
+-- The client side of `neap repl --attach [NAME]`.
 --
--- Lines are edited here; chunks run there, in the member's process (door.lua), which says what to
--- print.  NAME is that of a member or the number of its process; without it there has to be one.
+-- The client only edits lines and prints output. Evaluation and completion happen in the target
+-- process (server.lua). To find that process, the client connects to every socket in the user's
+-- runtime directory and asks for the member names. frames.lua describes the protocol.
 
 local Editor = require "neap.repl.editor"
 local core = require "neap.core"
@@ -12,198 +13,208 @@ local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local suggest = require "neap.base.suggest"
 
-local attach = {}
+local client = {}
 
-local ANSWER_MS, COMPLETE_MS, LOOK_MS = 3000, 300, 100
+local HELLO_TIMEOUT_MS = 3000 -- Longer than another client's chunk may block the server by default.
+local COMPLETE_TIMEOUT_MS = 300 -- Short, because typing is blocked meanwhile.
+local POLL_INTERVAL_MS = 100
 
--- ---- finding ------------------------------------------------------------------------------------
+-- ---- Connecting ---------------------------------------------------------------------------------
 
--- Waits for a frame of this kind; what is to be printed meanwhile is.  nil: it has ended, or time.
-local function await(link, wanted, ms)
+-- Waits for the response of kind `wanted` to the latest request, printing any output that arrives.
+-- Returns its text, or nil on Ctrl-C, disconnection, an invalid frame or after `ms` (if given).
+local function await(conn, wanted, ms)
   local waited = 0
   while true do
-    local kind, text, rest = frames.first(link.bytes)
+    local kind, text, rest = frames.parse(conn.bytes)
     if kind == false then return nil end
     if kind then
-      link.bytes = rest
-      if link.owed[kind] then link.owed[kind] = link.owed[kind] - 1 end
-      if kind == wanted and link.owed[kind] == 0 then return text end
+      conn.bytes = rest
+      if conn.outstanding[kind] then conn.outstanding[kind] = conn.outstanding[kind] - 1 end
+      if kind == wanted and conn.outstanding[kind] == 0 then return text end
       if kind == "print" then core.line_print_above(text) end
     elseif core.guard_interrupted() then
       return nil
-    elseif not core.unix_wait(link.fd, ms == 0 and 0 or LOOK_MS) then
-      waited = waited + LOOK_MS
+    elseif not core.unix_wait(conn.fd, ms == 0 and 0 or POLL_INTERVAL_MS) then
+      waited = waited + POLL_INTERVAL_MS
       if ms and waited > ms then return nil end
     else
-      local bytes = frames.read(link.fd, link.bytes)
+      local bytes = frames.read(conn.fd, conn.bytes)
       if not bytes then
-        link.ended = true
+        conn.closed = true
         return nil
       end
-      link.bytes = bytes
+      conn.bytes = bytes
     end
   end
 end
 
--- Answers are counted: one that was not waited for is not that of the next question.
-local function ask(link, kind, text, answer)
-  link.owed[answer] = (link.owed[answer] or 0) + 1
-  frames.write(link.fd, kind, text)
+-- Sends a request. Outstanding responses are counted, so that a late response to an abandoned
+-- request is not mistaken for the response to this one.
+local function request(conn, kind, text, response)
+  conn.outstanding[response] = (conn.outstanding[response] or 0) + 1
+  frames.write(conn.fd, kind, text)
 end
 
--- A link to the process of this number: { fd, bytes, names, process, owed }; nil if nobody is
--- there, false if it does not answer.
-local function connect(folder, process, mode)
-  local path = folder .. "/" .. process
-  local fd, why = core.unix_connect(path)
+-- Connects to a process and exchanges hello frames. Returns the connection, nil if the process is
+-- not listening, or false if it does not respond.
+local function connect(directory, pid, mode)
+  local path = directory .. "/" .. pid
+  local fd, err = core.unix_connect(path)
   if not fd then
-    if why == "Connection refused" then os.remove(path) end -- Its process has died.
+    if err == "Connection refused" then os.remove(path) end -- Stale socket of a dead process.
     return nil
   end
-  local link = { fd = fd, bytes = "", process = process, owed = {} }
-  ask(link, "hello", mode, "hello")
-  link.names = await(link, "hello", ANSWER_MS)
-  if link.names then return link end
+  local conn = { fd = fd, bytes = "", pid = pid, outstanding = {} }
+  request(conn, "hello", mode, "hello")
+  conn.names = await(conn, "hello", HELLO_TIMEOUT_MS)
+  if conn.names then return conn end
   core.unix_close(fd)
   return false
 end
 
-local function fits(link, name)
-  if not name or link.process == name then return true end
-  return (" " .. link.names .. " "):find(" " .. name .. " ", 1, true) ~= nil
+local function matches(conn, name)
+  if not name or conn.pid == name then return true end
+  return (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true) ~= nil
 end
 
-local function listed(links)
+local function format_processes(conns)
   local lines = {}
-  for index, link in ipairs(links) do
-    lines[index] = ("  %s  %s"):format(link.process, link.names)
+  for index, conn in ipairs(conns) do
+    lines[index] = ("  %s  %s"):format(conn.pid, conn.names)
   end
   return table.concat(lines, "\n")
 end
 
--- The one link that fits; nil and why.
+-- Returns a connection to the only process that matches `name`, or nil and an error message.
 local function find(name, mode)
-  local folder, why = core.unix_socket_dir()
-  if not folder then return nil, why end
-  local all, found, known, silent = {}, {}, {}, {}
-  local processes = core.line_files(folder)
-  table.sort(processes)
-  for _, process in ipairs(processes) do
-    local link = connect(folder, process, mode)
-    if link == false then silent[#silent + 1] = process end
-    if link then
-      all[#all + 1] = link
-      known[#known + 1] = link.names
-      if fits(link, name) then found[#found + 1] = link end
+  local directory, err = core.unix_socket_dir()
+  if not directory then return nil, err end
+  local all, found, known, unresponsive = {}, {}, {}, {}
+  local pids = core.line_files(directory)
+  table.sort(pids)
+  for _, pid in ipairs(pids) do
+    local conn = connect(directory, pid, mode)
+    if conn == false then unresponsive[#unresponsive + 1] = pid end
+    if conn then
+      all[#all + 1] = conn
+      known[#known + 1] = conn.names
+      if matches(conn, name) then found[#found + 1] = conn end
     end
   end
-  for _, link in ipairs(all) do
-    if link ~= found[1] or found[2] then core.unix_close(link.fd) end
+  for _, conn in ipairs(all) do
+    if conn ~= found[1] or found[2] then core.unix_close(conn.fd) end
   end
   if found[2] then
-    return nil, ("several processes fit; say which:\n%s"):format(listed(found))
+    return nil, ("several processes match; specify a member name or pid:\n%s")
+      :format(format_processes(found))
   elseif found[1] then
     return found[1]
-  elseif silent[1] then
-    return nil, ("process %s does not answer: something holds it up, or too many are attached")
-      :format(table.concat(silent, ", "))
+  elseif unresponsive[1] then
+    return nil, ("process %s is not responding: it is blocked or has too many REPLs attached")
+      :format(table.concat(unresponsive, ", "))
   elseif not all[1] then
-    return nil, "no process here can be attached to; neap run --repl FILE starts one"
+    return nil, "no process to attach to; start one with: neap run --repl FILE"
   end
-  return nil, ("nobody is called '%s'%s; there are:\n%s"):format(name,
-    suggest.nearest(name, table.concat(known, " ")), listed(all))
+  return nil, ("unknown member '%s'%s; available processes:\n%s"):format(name,
+    suggest.nearest(name, table.concat(known, " ")), format_processes(all))
 end
 
--- ---- prompting ----------------------------------------------------------------------------------
+-- ---- Input loop ---------------------------------------------------------------------------------
 
-local function run(link, text)
-  ask(link, "run", text, "done")
-  local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, link, "done")
+local function run(conn, text)
+  request(conn, "run", text, "done")
+  local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
   if stopped then
-    core.line_print_above "(not waited for; the member ends it by itself)\n"
+    core.line_print_above "(stopped waiting; the code runs on until it finishes or times out)\n"
     return core.is_tty(0) and "done" or "over"
   end
   return result
 end
 
-local function complete(link, text)
-  ask(link, "complete", text, "found")
-  local answer = await(link, "found", COMPLETE_MS)
-  if not answer or answer == "" then return nil end
-  local found = { words = {}, shown = {}, notes = {} }
-  for line in (answer .. "\n"):gmatch "([^\n]*)\n" do
+local function complete(conn, text)
+  request(conn, "complete", text, "found")
+  local response = await(conn, "found", COMPLETE_TIMEOUT_MS)
+  if not response or response == "" then return nil end
+  local found = { words = {}, label = {}, details = {} }
+  for line in (response .. "\n"):gmatch "([^\n]*)\n" do
     if not found.word then
       found.word = line
     else
-      local word, shown, note = line:match "^(.-)\t(.-)\t(.*)$"
+      local word, label, detail = line:match "^(.-)\t(.-)\t(.*)$"
       local n = #found.words + 1
-      found.words[n], found.shown[n], found.notes[n] = word, shown, note ~= "" and note or nil
+      found.words[n], found.labels[n] = word, label
+      found.details[n] = detail ~= "" and detail or nil
     end
   end
   return found
 end
 
-local function terminal(link)
+local function terminal(conn)
   local editor
-  local function told(result)
-    if link.ended then
-      core.line_print_above "the member's process has ended\n"
-      editor.over = true
+  local function handle_status(result)
+    if conn.closed then
+      core.line_print_above "the attached process closed the connection\n"
+      editor.exiting = true
     end
-    if result == "over" or result == nil and link.ended then editor.over = true end
+    if result == "over" or result == nil and conn.closed then editor.exiting = true end
     return result == "more" and "more" or "done"
   end
   editor = Editor.new {
-    run = function(text) return told(run(link, text)) end,
-    complete = function(text) return complete(link, text) end,
-    is_over = function() return link.ended end,
+    run = function(text) return handle_status(run(conn, text)) end,
+    complete = function(text) return complete(conn, text) end,
+    should_exit = function() return conn.closed end,
     history = history.open(),
     paint = session.painter(reader.colour()),
   }
-  while not editor.over do
+  while not editor.exiting do
     editor:start()
-    local bytes -- What came in one piece with an answer is read already, and wakes nobody.
-    if not frames.first(link.bytes) then bytes = core.line_bytes(link.fd) end
+    -- Do not block if a frame is already buffered: it would not make the socket readable.
+    local bytes
+    if not frames.parse(conn.bytes) then bytes = core.line_bytes(conn.fd) end
     if bytes ~= nil then
-      editor:take(bytes)
+      editor:feed(bytes)
     else
-      await(link, "nothing", 0)
-      if link.ended then told() end
+      await(conn, "nothing", 0) -- No frame has this kind, so this only prints pending output.
+      if conn.closed then handle_status() end
     end
   end
   core.line_end()
   return 0
 end
 
-local function piped(link)
+local function piped(conn)
   local failed, text = 0, nil
   for line in io.lines() do
     text = text and text .. "\n" .. line or line
-    local result = text:match "^%s*$" and "done" or run(link, text)
+    local result = text:match "^%s*$" and "done" or run(conn, text)
     if result ~= "more" then text = nil end
     if result == "failed" then failed = 1 end
-    if result == "over" or link.ended then break end
+    if result == "over" or conn.closed then break end
   end
   if text then
-    core.line_print_above "the input ended in the middle of a chunk\n"
+    core.line_print_above "unexpected end of input: the last statement is incomplete\n"
     failed = 1
   end
-  return link.ended and 1 or failed
+  return conn.closed and 1 or failed
 end
 
--- The exit code.
-function attach.main(name, write)
+--- Attaches to a process and runs a REPL on standard input until the user quits.
+---@param name? string a member name or pid; may be omitted if only one process is listening
+---@param write? boolean allow changes; by default the session is read-only
+---@return integer status 1 if attaching or any piped input failed, otherwise 0
+function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped")
-  local link, why = find(name, mode)
-  if not link then
-    io.stderr:write("neap repl: ", why, "\n")
+  local conn, err = find(name, mode)
+  if not conn then
+    io.stderr:write("neap repl: ", err, "\n")
     return 1
   end
-  if not core.is_tty(0) then return piped(link) end
-  core.line_print_above(("attached to %s (process %s)%s; ^D leaves it alone.  help() tells more.\n")
-    :format(link.names, link.process, write and "" or ", to look: --write changes things"))
-  return terminal(link)
+  if not core.is_tty(0) then return piped(conn) end
+  core.line_print_above(("Attached to %s (pid %s)%s.\nType help() for help, or Ctrl-D to detach.\n")
+    :format(conn.names, conn.pid, write and "" or ", read-only; --write allows changes"))
+  return terminal(conn)
 end
 
-return attach
+return client

@@ -1,14 +1,10 @@
--- complete: what Tab offers.
+-- Tab completion for globals, members, layers, attributes and operations. Inside a string literal
+-- it completes help topics, member names and file names.
 --
---     found = complete.at(session, text)   { word, words, shown, notes }, or nil
---
--- `word` is the end of the text that one of `words` takes the place of; `shown` is how they stand
--- in a list, `notes` what is said of them there.  Names of globals, members, layers, attributes and
--- operations; inside a string also of topics and files.
---
--- Tables are looked at raw, and not for ever: no code of the user's is called.
+-- Completion runs without the session's time limit, so it must never call user code: tables are
+-- read with rawget and next, and only a bounded number of keys is examined.
 
-local attrs = require "neap.channel.stack_proxy"
+local stack_proxy = require "neap.channel.stack_proxy"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
 local reference = require "neap.doc.reference"
@@ -17,71 +13,83 @@ local complete = {}
 
 local WORDS_MAX, KEYS_MAX = 200, 5000
 
-local LUA = { "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "goto",
-  "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true", "until", "while" }
-local CHANNEL = { "address", "close", "flush_sent", "get_state", "is_open", "leave", "name", "on",
-  "send", "stack", "view" }
-local STACK = { "applied", "journal", "layers", "metrics", "set", "undo" }
+local KEYWORDS = { "and", "break", "do", "else", "elseif", "end", "false", "for", "function",
+  "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true", "until",
+  "while" }
+local CHANNEL_FIELDS = { "address", "close", "flush_sent", "get_state", "is_open", "leave",
+  "name", "on", "send", "stack", "view" }
+local STACK_METHODS = { "applied", "journal", "layers", "metrics", "set", "undo" }
 
--- ---- names --------------------------------------------------------------------------------------
+-- ---- Known names --------------------------------------------------------------------------------
 
--- String keys of a table, as they come.
-local function learn_keys(t, into)
+-- Appends the keys of `t` that are identifiers to the list `into`.
+local function append_keys(t, into)
   local count = 0
-  for key in next, t do -- any order: sorted by who asks
+  for key in next, t do -- any order: the caller sorts them
     count = count + 1
     if count > KEYS_MAX then break end
     if type(key) == "string" and key:match "^[%a_][%w_]*$" then into[#into + 1] = key end
   end
 end
 
--- Names that mean something by themselves.
+--- Lists the variables that are visible to a chunk.
+---@param session ReplSession
+---@return string[] names sorted; may contain duplicates
 function complete.globals(session)
   local list = session.names()
-  learn_keys(session.words, list)
-  learn_keys(session.base, list)
-  if session.scope then session.scope.learn(list) end
-  if not session.reading then learn_keys(_G, list) end
+  append_keys(session.globals, list)
+  append_keys(session.builtins, list)
+  if session.scope then session.scope.append_names(list) end
+  if not session.readonly then append_keys(_G, list) end
   table.sort(list)
   return list
 end
 
--- All names that make sense at the prompt, to compare a misspelt one with.
+--- Lists members, session globals, methods and layers, as candidates for spelling suggestions.
+---@param session ReplSession
+---@return string[] names
 function complete.known(session)
   local list, seen = {}, {}
-  local function learn(names)
+  local function append(names)
     for _, name in ipairs(names) do
       if not seen[name] then list[#list + 1] = name end
       seen[name] = true
     end
   end
-  learn(session.names())
-  learn(keys.sorted(session.words))
-  learn(CHANNEL)
-  learn(STACK)
-  for _, name in ipairs(session.names()) do learn(session.members[name].stack:layers()) end
+  append(session.names())
+  append(keys.sorted(session.globals))
+  append(CHANNEL_FIELDS)
+  append(STACK_METHODS)
+  for _, name in ipairs(session.names()) do append(session.members[name].stack:layers()) end
   return list
 end
 
--- ---- finding ------------------------------------------------------------------------------------
+-- ---- Collecting candidates ----------------------------------------------------------------------
 
-local Found = {}
-Found.__index = Found
+---@class ReplCandidates
+---@field word string the end of the input, which is being completed
+---@field words string[] possible replacements for `word`
+---@field labels string[] the text to list for each replacement
+---@field details table<integer,string> optional text to list next to a label, such as a unit
+local Candidates = {}
+Candidates.__index = Candidates
 
-local function finder(word, from)
+-- Creates an empty set of candidates for the part of `word` that starts at index `from`.
+local function new_candidates(word, from)
   return setmetatable({ word = word, prefix = word:sub(from), base = word:sub(1, from - 1),
-    words = {}, shown = {}, notes = {}, seen = {} }, Found)
+    words = {}, labels = {}, details = {}, seen = {} }, Candidates)
 end
 
-function Found:add(name, note, tail)
+-- Adds `name` if it starts with the typed prefix.
+function Candidates:add(name, detail)
   if name:sub(1, #self.prefix) ~= self.prefix or self.seen[name] then return end
   if #self.words >= WORDS_MAX then return end
   self.seen[name] = true
   local n = #self.words + 1
-  self.words[n], self.shown[n], self.notes[n] = self.base .. name .. (tail or ""), name, note
+  self.words[n], self.labels[n], self.details[n] = self.base .. name, name, detail
 end
 
-function Found:all(names)
+function Candidates:add_all(names)
   for _, name in ipairs(names) do self:add(name) end
 end
 
@@ -96,56 +104,56 @@ end
 
 local function add_table(found, t)
   local names, meta = {}, debug.getmetatable(t)
-  learn_keys(t, names)
+  append_keys(t, names)
   local index = type(meta) == "table" and rawget(meta, "__index")
-  if type(index) == "table" then learn_keys(index, names) end
+  if type(index) == "table" then append_keys(index, names) end
   table.sort(names)
   for _, name in ipairs(names) do
     if not name:match "^__" then found:add(name) end
   end
 end
 
--- What stands behind `name` at the prompt, without calling anything.
+-- Returns the value of a variable without invoking metamethods.
 local function value_of(session, name)
   if session.scope then
-    local there, value = session.scope.get(name)
-    if there then return value end
+    local exists, value = session.scope.get(name)
+    if exists then return value end
   end
-  local value = rawget(session.words, name)
+  local value = rawget(session.globals, name)
   if value == nil then value = session.members[name] end
-  if value == nil then value = rawget(session.base, name) end
-  if value == nil and not session.reading then value = rawget(_G, name) end
+  if value == nil then value = rawget(session.builtins, name) end
+  if value == nil and not session.readonly then value = rawget(_G, name) end
   return value
 end
 
 local function is_channel(value)
   return type(value) == "table" and type(rawget(value, "stack")) == "table"
-    and attrs.is_stack(rawget(value, "stack"))
+    and stack_proxy.is_stack(rawget(value, "stack"))
 end
 
--- Members, their stacks and layers are known; anything else is a table or has no parts.
-local function step(value, name)
+-- Returns value[name] without calling user code, or nil if completion cannot descend there.
+local function field_of(value, name)
   if is_channel(value) then
     if name == "stack" then return rawget(value, "stack") end
-    return rawget(value, "stack")[attrs.layer](name)
-  elseif attrs.is_stack(value) then
-    return value[attrs.layer](name)
-  elseif type(value) == "table" and not attrs.class_of(value) then
+    return rawget(value, "stack")[stack_proxy.layer](name)
+  elseif stack_proxy.is_stack(value) then
+    return value[stack_proxy.layer](name)
+  elseif type(value) == "table" and not stack_proxy.class_of(value) then
     return rawget(value, name)
   elseif type(value) == "string" then
     return string[name]
   end
 end
 
-local function add_parts(found, value, methods)
+local function add_fields(found, value, methods)
   if is_channel(value) then
-    found:all(CHANNEL)
-    if not methods then found:all(rawget(value, "stack"):layers()) end
-  elseif attrs.is_stack(value) then
-    found:all(STACK)
-    if not methods then found:all(value:layers()) end
-  elseif attrs.class_of(value) then
-    add_attributes(found, attrs.class_of(value), methods)
+    found:add_all(CHANNEL_FIELDS)
+    if not methods then found:add_all(rawget(value, "stack"):layers()) end
+  elseif stack_proxy.is_stack(value) then
+    found:add_all(STACK_METHODS)
+    if not methods then found:add_all(value:layers()) end
+  elseif stack_proxy.class_of(value) then
+    add_attributes(found, stack_proxy.class_of(value), methods)
   elseif type(value) == "table" then
     add_table(found, value)
   elseif type(value) == "string" then
@@ -153,9 +161,9 @@ local function add_parts(found, value, methods)
   end
 end
 
--- ---- strings ------------------------------------------------------------------------------------
+-- ---- String literals ----------------------------------------------------------------------------
 
--- The text from the quote on that is open at the end, and what stands before it; nil outside.
+-- If `text` ends inside a string literal, returns the parts after and before the opening quote.
 local function open_string(text)
   local at, quote, from = 1, nil, nil
   while at <= #text do
@@ -175,35 +183,35 @@ local function open_string(text)
 end
 
 local function add_topics(found, session)
-  found:all(require("neap.repl.commands").names(session))
+  found:add_all(require("neap.repl.commands").names(session))
   local layer = found.prefix:match "^([%w_]+)[.]"
   if layer then
-    local inner = finder(found.word, #layer + 2)
+    local inner = new_candidates(found.word, #layer + 2)
     add_attributes(inner, layer)
     return inner
   end
-  found:all(reference.layer_names())
+  found:add_all(reference.layer_names())
   for _, guarantee in ipairs(reference.guarantees()) do found:add(guarantee.name) end
-  for _, row in ipairs(require("neap.repl.examples").topics()) do found:add(row[1]) end
+  for _, topic in ipairs(require("neap.repl.examples").topics()) do found:add(topic[1]) end
   return found
 end
 
 local function add_files(found, word)
-  local folder, name = word:match "^(.*/)([^/]*)$"
-  local inner = finder(word, #word - #(name or word) + 1)
-  local list = core.line_files(folder or ".")
+  local directory, name = word:match "^(.*/)([^/]*)$"
+  local inner = new_candidates(word, #word - #(name or word) + 1)
+  local list = core.line_files(directory or ".")
   table.sort(list)
   for _, file in ipairs(list) do
-    if name ~= "" and name ~= nil or word ~= "" or not file:match "^%." then inner:add(file) end
+    if word ~= "" or not file:match "^%." then inner:add(file) end
   end
   for n, text in ipairs(inner.words) do
     local m = #found.words + 1
-    found.words[m], found.shown[m] = text, inner.shown[n]
+    found.words[m], found.labels[m] = text, inner.labels[n]
   end
 end
 
 local function in_string(session, word, before)
-  local found = finder(word, 1)
+  local found = new_candidates(word, 1)
   local call = before:match "([%a_]+)%s*%(?%s*$"
   if call == "help" or call == "examples" then return add_topics(found, session) end
   if call == "reload" then
@@ -213,33 +221,37 @@ local function in_string(session, word, before)
     end
     return found
   end
-  found:all(session.names())
+  found:add_all(session.names())
   add_files(found, word)
   return found
 end
 
--- ---- the word at the end ------------------------------------------------------------------------
+-- ---- Entry point --------------------------------------------------------------------------------
 
+--- Finds the completions of the last word of the input.
+---@param session ReplSession
+---@param text string the input up to the cursor
+---@return ReplCandidates|nil
 function complete.at(session, text)
   local inside, before = open_string(text)
   if inside then return in_string(session, inside, before) end
   local word = text:match "[%a_][%w_.:]*$" or ""
   if text:match "[%w_.:]*$" ~= word then return nil end -- A number, or the end of an expression.
   local base = word:match "^(.*[.:])[%w_]*$"
-  local found = finder(word, #(base or "") + 1)
+  local found = new_candidates(word, #(base or "") + 1)
   if not base then
-    found:all(complete.globals(session))
-    found:all(LUA)
+    found:add_all(complete.globals(session))
+    found:add_all(KEYWORDS)
     table.sort(found.words)
-    found.shown = found.words
+    found.labels = found.words
     return found
   end
   local value
   for name in base:gmatch "[%w_]+" do
-    if value == nil then value = value_of(session, name) else value = step(value, name) end
+    if value == nil then value = value_of(session, name) else value = field_of(value, name) end
     if value == nil then return nil end
   end
-  add_parts(found, value, base:sub(-1) == ":")
+  add_fields(found, value, base:sub(-1) == ":")
   return found
 end
 

@@ -1,15 +1,14 @@
--- editor: what is typed at a terminal, taken apart into keys and put together to chunks.
+-- The REPL's terminal input: splits bytes into keys and assembles lines into chunks.
 --
--- libedit (csrc/bind/editline.c) edits the line; here is what it does not know:
+-- libedit (csrc/bind/editline.c) edits the current line. This module adds:
 --
---     Tab     what a word may become, above the line when there are several
---     ^R      looks back for what was typed: each letter narrows it, ^R goes further back
---     paste   text between the terminal's marks is one entry, whatever lines it has; it runs when
---             Enter is pressed, once
---     ^C, ^D  gives up what was begun; ends the prompt on an empty line
+--     Tab      completes the word, or lists the candidates above the line
+--     Ctrl-R   searches the history incrementally; Ctrl-G cancels the search
+--     Ctrl-C   discards the current input
+--     Ctrl-D   exits, if the line is empty
+--     paste    a bracketed paste is a single input, which runs when Enter is pressed
 --
--- Lines of a chunk that is not finished have a blank mark, so what is copied from the screen can be
--- typed again.
+-- The continuation prompt is blank, so that multi-line input can be copied from the screen.
 
 local core = require "neap.core"
 local format = require "neap.base.format"
@@ -17,41 +16,50 @@ local format = require "neap.base.format"
 local Editor = {}
 Editor.__index = Editor
 
-local PROMPT, MORE = "neap>", "      "
+local PROMPT, CONTINUATION = "neap>", "      "
 local PASTE, PASTE_END = "\27[200~", "\27[201~"
-local LIST_MAX = 60 -- candidates that are shown
+local CTRL_D, CTRL_G, CTRL_R = "\4", "\7", "\18"
+local BACKSPACE, DELETE = "\8", "\127"
+local LIST_MAX = 60 -- Maximum number of completion candidates to list.
 
--- options: run(text) -> "done" or "more"; complete(text) -> what complete.lua finds; is_over();
--- history; paint.
+--- Creates an editor. Call start() and feed() in a loop until its field `exiting` is true.
+---@param options table
+---  `run(text)`: evaluates input; returns "done", or "more" if it is incomplete.
+---  `complete(text)`: returns ReplCandidates or nil.
+---  `should_exit()`: checked after each key.
+---  `history`, `paint`: results of history.open and session.painter.
+---@return table editor
 function Editor.new(options)
-  local self = setmetatable({ rest = "", pending = nil, over = false }, Editor)
-  self.run, self.complete, self.is_over = options.run, options.complete, options.is_over
+  local self = setmetatable({ buffer = "", pending = nil, exiting = false }, Editor)
+  self.run, self.complete, self.should_exit = options.run, options.complete, options.should_exit
   self.history, self.paint = options.history, options.paint
   for _, entry in ipairs(self.history.entries) do core.line_history(entry) end
   return self
 end
 
--- Escapes that take no room stand between \1.
+-- Returns the prompt. libedit needs escape sequences enclosed in \1 to compute its width.
 local function prompt_of(self)
-  if self.pending then return MORE end
+  if self.pending then return CONTINUATION end
   return (self.paint("prompt", PROMPT):gsub("\27%[[%d;]*m", "\1%0\1")) .. " "
 end
 
+--- Shows the prompt and starts editing a line, unless one is already being edited.
 function Editor:start()
   core.line_start(self.searching and ("(find '%s') "):format(self.searching.text)
     or prompt_of(self))
 end
 
--- The same line with other text.
+-- Redraws the prompt and replaces the contents of the line with `text`.
 local function restart(self, text)
   core.line_clear()
   self:start()
   if text ~= "" then core.line_insert(text) end
 end
 
+--- Stops editing and restores the terminal mode.
 function Editor:stop() core.line_stop() end
 
--- ---- chunks -------------------------------------------------------------------------------------
+-- ---- Multi-line input ---------------------------------------------------------------------------
 
 local function submit(self, line)
   core.line_stop()
@@ -66,13 +74,13 @@ local function submit(self, line)
   end
 end
 
-local function give_up(self)
+local function discard_input(self)
   core.line_stop()
-  self.pending, self.searching, self.pasted, self.rest = nil, nil, nil, ""
+  self.pending, self.searching, self.in_paste, self.buffer = nil, nil, nil, ""
   core.line_print_above "\n"
 end
 
--- Whole lines of a paste are part of the chunk; the last one goes on to be edited.
+-- Inserts pasted text. Complete lines join the pending chunk; the last line remains editable.
 local function paste(self, text)
   text = text:gsub("\r\n?", "\n")
   local lines, last = text:match "^(.*)\n([^\n]*)$"
@@ -80,15 +88,15 @@ local function paste(self, text)
   local line, point = core.line_text()
   lines = line:sub(1, point) .. lines
   core.line_clear()
-  core.line_print_above(prompt_of(self):gsub("\1", "") .. lines:gsub("\n", "\n" .. MORE) .. "\n")
+  core.line_print_above(prompt_of(self):gsub("\1", "") .. lines:gsub("\n", "\n" .. CONTINUATION) .. "\n")
   self.pending = self.pending and self.pending .. "\n" .. lines or lines
   self:start()
   core.line_insert(last .. line:sub(point + 1))
 end
 
--- ---- completion ---------------------------------------------------------------------------------
+-- ---- Completion ---------------------------------------------------------------------------------
 
-local function common(words)
+local function common_prefix(words)
   local prefix = words[1]
   for _, word in ipairs(words) do
     while word:sub(1, #prefix) ~= prefix do prefix = prefix:sub(1, -2) end
@@ -96,22 +104,23 @@ local function common(words)
   return prefix
 end
 
--- Words with a note each on a line of its own; bare ones side by side.
-local function listed(found)
-  local rows, noted, wide = {}, false, 0
-  for index, word in ipairs(found.shown) do
+-- Formats the candidates: one per line if any has details, otherwise in a grid.
+local function format_candidates(found)
+  local rows, has_details, width = {}, false, 0
+  for index, word in ipairs(found.labels) do
     if index > LIST_MAX then break end
-    rows[index] = { word, found.notes[index] or "" }
-    noted = noted or found.notes[index] ~= nil
-    wide = math.max(wide, #word + 2)
+    rows[index] = { word, found.details[index] or "" }
+    has_details = has_details or found.details[index] ~= nil
+    width = math.max(width, #word + 2)
   end
-  local more = #found.shown > LIST_MAX and ("\n  ... and %d more"):format(#found.shown - LIST_MAX)
-    or ""
-  if noted then return format.columns(rows, core.line_width()) .. more end
-  local each, lines, line = math.max(1, math.floor((core.line_width() - 2) / wide)), {}, "  "
+  local omitted = #found.labels - LIST_MAX
+  local more = omitted > 0 and ("\n  ... and %d more"):format(omitted) or ""
+  if has_details then return format.columns(rows, core.line_width()) .. more end
+  local per_line = math.max(1, math.floor((core.line_width() - 2) / width))
+  local lines, line = {}, "  "
   for index, row in ipairs(rows) do
-    line = line .. row[1] .. (" "):rep(wide - #row[1])
-    if index % each == 0 or index == #rows then
+    line = line .. row[1] .. (" "):rep(width - #row[1])
+    if index % per_line == 0 or index == #rows then
       lines[#lines + 1] = line:gsub("%s+$", "")
       line = "  "
     end
@@ -125,53 +134,54 @@ local function complete(self)
   local whole = self.pending and self.pending .. "\n" .. before or before
   local found = self.complete(whole)
   if not found or #found.words == 0 then return end
-  local more = common(found.words):sub(#found.word + 1)
+  local more = common_prefix(found.words):sub(#found.word + 1)
   if more ~= "" then
     core.line_insert(more)
   elseif #found.words > 1 then
-    core.line_print_above(listed(found) .. "\n")
+    core.line_print_above(format_candidates(found) .. "\n")
   end
 end
 
--- ---- looking back -------------------------------------------------------------------------------
+-- ---- History search -----------------------------------------------------------------------------
 
 local function search_again(self, before)
   local search = self.searching
-  local place, entry = self.history:find(search.text, before)
-  if place then search.place, search.entry = place, entry end
+  local index, entry = self.history:find(search.text, before)
+  if index then search.index, search.entry = index, entry end
   restart(self, search.text ~= "" and search.entry or "")
 end
 
-local function search_ends(self, text)
+local function end_search(self, text)
   self.searching = nil
   restart(self, text)
 end
 
--- True if the key was for the search.
+-- Handles a key during a search. Returns false if the key must also be processed normally.
 local function search_key(self, key)
   local search = self.searching
-  if key == "\18" then
-    search_again(self, search.place)
-  elseif key == "\127" or key == "\8" then
-    search.text, search.place = search.text:gsub("[\128-\191]*.$", "", 1), nil
+  if key == CTRL_R then
+    search_again(self, search.index)
+  elseif key == DELETE or key == BACKSPACE then
+    search.text, search.index = search.text:gsub("[\128-\191]*.$", "", 1), nil
     search_again(self)
-  elseif key == "\7" then
-    search_ends(self, search.line)
+  elseif key == CTRL_G then
+    end_search(self, search.line)
   elseif key:byte() >= 32 and key:byte() ~= 127 then
     search.text = search.text .. key
     search_again(self)
   else
-    search_ends(self, search.entry)
+    end_search(self, search.entry)
     return key == "\27"
   end
   return true
 end
 
--- ---- keys ---------------------------------------------------------------------------------------
+-- ---- Key decoding -------------------------------------------------------------------------------
 
-local TAILS = { [0xC0] = 1, [0xD0] = 1, [0xE0] = 2, [0xF0] = 3 }
+-- Number of UTF-8 continuation bytes, by the high four bits of the lead byte.
+local CONTINUATION_BYTES = { [0xC0] = 1, [0xD0] = 1, [0xE0] = 2, [0xF0] = 3 }
 
--- The first key of these bytes; nil while it is not whole.
+-- Returns the first UTF-8 character or escape sequence in `bytes`, or nil if it is incomplete.
 local function first_key(bytes)
   local byte = bytes:byte()
   if byte == 27 then
@@ -181,55 +191,56 @@ local function first_key(bytes)
     if bytes:match "^\27%[[%d;?]*$" or bytes == "\27O" then return nil end
     return bytes:sub(1, 2)
   end
-  local tail = byte >= 0xC0 and TAILS[byte - byte % 16] or 0
+  local tail = byte >= 0xC0 and CONTINUATION_BYTES[byte - byte % 16] or 0
   return #bytes > tail and bytes:sub(1, 1 + tail) or nil
 end
 
-local function key(self, typed)
-  if self.searching and search_key(self, typed) then return end
-  if typed == "\9" then
+local function handle_key(self, key)
+  if self.searching and search_key(self, key) then return end
+  if key == "\t" then
     complete(self)
-  elseif typed == "\18" then
+  elseif key == CTRL_R then
     self.searching = { text = "", line = (core.line_text()), entry = "" }
     restart(self, "")
-  elseif typed == "\4" and core.line_text() == "" then
+  elseif key == CTRL_D and core.line_text() == "" then
     core.line_stop()
-    core.line_print_above "\n" -- The shell's prompt begins a line of its own.
-    self.over = true
+    core.line_print_above "\n" -- Start the shell's prompt on a new line.
+    self.exiting = true
   else
-    local line = core.line_key(typed == "\r" and "\n" or typed)
+    local line = core.line_key(key == "\r" and "\n" or key)
     if line then submit(self, line) end
   end
 end
 
--- What was typed: bytes; false at its end; true for ^C.
-function Editor:take(bytes)
+--- Processes terminal input and runs each chunk that it completes.
+---@param bytes string|boolean the input; true for Ctrl-C, false for end of file
+function Editor:feed(bytes)
   if bytes == true then
-    give_up(self)
+    discard_input(self)
     return
   end
   if bytes == false then
     core.line_stop()
     core.line_print_above "\n"
-    self.over = true
+    self.exiting = true
     return
   end
-  self.rest = self.rest .. bytes
-  while self.rest ~= "" and not self.over do
-    local at = self.pasted and self.rest:find(PASTE_END, 1, true)
+  self.buffer = self.buffer .. bytes
+  while self.buffer ~= "" and not self.exiting do
+    local at = self.in_paste and self.buffer:find(PASTE_END, 1, true)
     if at then
-      local text = self.rest:sub(1, at - 1)
-      self.rest, self.pasted = self.rest:sub(at + #PASTE_END), false
+      local text = self.buffer:sub(1, at - 1)
+      self.buffer, self.in_paste = self.buffer:sub(at + #PASTE_END), false
       paste(self, text)
-    elseif self.pasted then
-      return -- The rest of it is still to come.
+    elseif self.in_paste then
+      return -- Wait for the end of the paste.
     else
-      local typed = first_key(self.rest)
-      if not typed then return end
-      self.rest = self.rest:sub(#typed + 1)
-      if typed == PASTE then self.pasted = true else key(self, typed) end
-      if self.is_over() then self.over = true end
-      if not self.over then self:start() end
+      local key = first_key(self.buffer)
+      if not key then return end
+      self.buffer = self.buffer:sub(#key + 1)
+      if key == PASTE then self.in_paste = true else handle_key(self, key) end
+      if self.should_exit() then self.exiting = true end
+      if not self.exiting then self:start() end
     end
   end
 end

@@ -1,78 +1,83 @@
--- examples: what can be typed at a prompt with ann, bob and cho, by topic.  A spec types all of it.
+-- Sample input for the `examples` command, by topic. The samples assume the default members ann,
+-- bob and cho. The specs run all of them.
 
 local examples = {}
 
--- Topic, what it shows, lines.
-local ROWS = {
-  { "send", "to all, to one, and until everybody has it", {
+-- Each entry is { topic, description, input lines }.
+local EXAMPLES = {
+  { "send", "send a multicast, a unicast and a synchronous multicast", {
     'ann:send "hello"',
     'ann:send("psst", { to = "bob" })',
     'ann:send("now", { rsvp = "delivery", timeout = "2s" })',
     'run "100ms"' } },
-  { "loss", "a message is lost, announced, asked for and repaired", {
+  { "loss", "drop a message and watch its retransmission", {
     'drop { from = "ann", to = "cho", layer = "nakack", type = "msg", times = 1 }',
     'for i = 1, 5 do ann:send(i) end',
     'run "100ms"',
     'ladder { layer = "nakack" }',
     'cho.nakack:windows "ann"' } },
-  { "partition", "the group falls apart, and each part goes on", {
+  { "partition", "split the network so that each side installs its own view", {
     'partition({ "ann" }, { "bob", "cho" })',
     'run "60s"',
     'members()',
     'heal()' } },
-  { "crash", "a member dies, the others notice", {
+  { "crash", "crash a member and wait until the others exclude it", {
     'kill "bob"',
     'run "60s"',
     'view(ann)' } },
-  { "toggle", "from nak to ack while messages flow, and back", {
+  { "toggle", "switch retransmission from NAK to ACK mode and back", {
     'ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true })',
     'run "100ms"',
     'bob.nakack.retransmission',
     'undo()',
     'run "100ms"' } },
-  { "slow", "a link with delay and loss", {
+  { "slow", "add latency and packet loss to one link", {
     'sim:set { from = "ann", to = "bob", latency = "50ms", loss = 0.1 }',
     'for i = 1, 10 do ann:send(i) end',
     'run "1s"',
     'bob.nakack' } },
-  { "change", "one attribute, several, and back", {
+  { "change", "change parameters at run time and undo the last change", {
     'ann.stable.interval = "5s"',
     'ann.stack:set { stable = { interval = "2s" }, fd_all = { timeout = "10s" } }',
     'ann.stack:journal()',
     'undo()' } },
-  { "pause", "a member stands still while the others go on", {
+  { "pause", "suspend one member while the others keep running", {
     'pause "bob"',
-    'ann:send "bob does not hear this yet"',
+    'ann:send "bob receives this after resuming"',
     'run "100ms"',
     'resume "bob"',
     'run "1s"' } },
 }
 
-local function line_of(row)
-  return ("-- %s: %s\n%s"):format(row[1], row[2], table.concat(row[3], "\n"))
+local function format_example(example)
+  return ("-- %s: %s\n%s"):format(example[1], example[2], table.concat(example[3], "\n"))
 end
 
--- Topics and what they show.
+--- Lists the topics.
+---@return table[] topics pairs of name and description
 function examples.topics()
   local list = {}
-  for index, row in ipairs(ROWS) do list[index] = { row[1], row[2] } end
+  for index, example in ipairs(EXAMPLES) do list[index] = { example[1], example[2] } end
   return list
 end
 
--- The lines of a topic, or of all that use this word; nil when there are none.
-function examples.text(word)
+--- Returns the example for a topic, or else all examples whose code contains the identifier.
+---@param name string a topic or identifier
+---@return string|nil text nil if no example matches
+function examples.text(name)
   local found = {}
-  for _, row in ipairs(ROWS) do
-    if row[1] == word then return line_of(row) end
-    if word:match "^[%w_]+$" and
-      table.concat(row[3], "\n"):find("%f[%w_]" .. word .. "%f[^%w_]") then
-      found[#found + 1] = line_of(row)
+  for _, example in ipairs(EXAMPLES) do
+    if example[1] == name then return format_example(example) end
+    if name:match "^[%w_]+$" and
+      table.concat(example[3], "\n"):find("%f[%w_]" .. name .. "%f[^%w_]") then
+      found[#found + 1] = format_example(example)
     end
   end
   return found[1] and table.concat(found, "\n\n")
 end
 
--- For the spec that types them.
-function examples.rows() return ROWS end
+--- Returns all examples, for the specs.
+---@return table[] examples each is { topic, description, input lines }
+function examples.all() return EXAMPLES end
 
 return examples

@@ -1,46 +1,61 @@
--- frames: what an attached prompt and a member say to each other.
+-- The protocol between an attached REPL (client.lua) and the application (server.lua).
 --
---     kind length\n bytes
+-- A frame is "KIND LENGTH\n" followed by LENGTH bytes of text. Each request has one response:
 --
---     prompt -> member   hello "read" | "write"      run text      complete text
---     member -> prompt   hello names                 done "done" | "failed" | "more" | "over"
---                        print text                  found words
+--     Request                    Response
+--     hello "read" | "write"     hello, with the member names separated by spaces
+--     run INPUT                  done "done" | "failed" | "more" (incomplete) | "over" (quit)
+--     complete INPUT             found, with the word, then "replacement\tlabel\tdetail" per line
 --
--- Behind the mode may stand " colour", and " piped": done comes when a chunk waits no more.
--- Each side drops the other at the first frame that is none of these, or too long.
+-- The server may send output in `print` frames at any time. The client may append " colour" and
+-- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server
+-- disconnects a client that sends a malformed, oversized or unexpected frame.
 
 local core = require "neap.core"
 
 local frames = {}
 
-local MOST = 4000000 -- bytes of a frame
+local MAX_TEXT_BYTES = 4000000
+local MAX_HEADER_BYTES = 30
+local MAX_READS = 100 -- Per call of frames.read, so that a fast peer cannot starve the event loop.
 
+--- Sends a frame.
+---@param fd integer a connected Unix socket
+---@param kind string
+---@param text string
+---@return boolean ok
 function frames.write(fd, kind, text)
   return core.unix_send(fd, ("%s %d\n%s"):format(kind, #text, text)) == true
 end
 
--- The first whole frame of `bytes`: kind, text, the rest; nil while there is none; false when it is
--- no frame.
-function frames.first(bytes)
+--- Parses the first frame in a buffer.
+---@param bytes string
+---@return string|false|nil kind nil if the frame is incomplete, false if it is invalid
+---@return string? text
+---@return string? rest the bytes after the frame
+function frames.parse(bytes)
   local kind, length, at = bytes:match "^(%l+) (%d+)\n()"
   if not kind then
-    if #bytes > 30 or bytes:find "\n" then return false end
+    if #bytes > MAX_HEADER_BYTES or bytes:find "\n" then return false end
     return nil
   end
   length = tonumber(length)
-  if length > MOST then return false end
+  if length > MAX_TEXT_BYTES then return false end
   if #bytes < at - 1 + length then return nil end
   return kind, bytes:sub(at, at - 1 + length), bytes:sub(at + length)
 end
 
--- Takes what can be read now; nil when the other side has ended.
+--- Appends the available input to a buffer, without blocking.
+---@param fd integer
+---@param bytes string the buffer
+---@return string|nil bytes nil if the peer has closed the connection
 function frames.read(fd, bytes)
   local parts = { bytes }
   while core.unix_wait(fd, 0) do
     local more = core.line_read(fd)
     if not more then return nil end
     parts[#parts + 1] = more
-    if #parts > 100 then break end
+    if #parts > MAX_READS then break end
   end
   return table.concat(parts)
 end

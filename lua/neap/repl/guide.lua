@@ -1,7 +1,7 @@
--- guide: help as it stands at a prompt: 80 columns wide.
+-- Formats help for the REPL: wraps it to 80 columns and adds sample input for attributes.
 
 local aliases = require "neap.base.aliases"
-local attrs = require "neap.channel.stack_proxy"
+local stack_proxy = require "neap.channel.stack_proxy"
 local format = require "neap.base.format"
 local help = require "neap.doc.help"
 local reference = require "neap.doc.reference"
@@ -9,46 +9,53 @@ local reference = require "neap.doc.reference"
 local guide = {}
 
 local WIDTH = 80
-guide.width = WIDTH
+local SYNOPSIS_MAX = 26 -- A longer synopsis gets a line of its own.
 
--- How something is written, and what it does; a long one has two lines.
-function guide.lines(rows)
+--- Formats a two-column list.
+---@param entries table[] pairs of synopsis and description
+---@return string
+function guide.lines(entries)
   local lines, column = {}, 0
-  for _, row in ipairs(rows) do
-    if #row[1] <= 26 then column = math.max(column, #row[1]) end
+  for _, entry in ipairs(entries) do
+    if #entry[1] <= SYNOPSIS_MAX then column = math.max(column, #entry[1]) end
   end
   local pad = (" "):rep(column + 4)
-  for _, row in ipairs(rows) do
-    if #row[1] <= column then
-      lines[#lines + 1] = format.wrap(("  %s%s%s"):format(row[1], (" "):rep(column + 2 - #row[1]),
-        row[2]), WIDTH, pad)
+  for _, entry in ipairs(entries) do
+    if #entry[1] <= column then
+      local gap = (" "):rep(column + 2 - #entry[1])
+      lines[#lines + 1] = format.wrap("  " .. entry[1] .. gap .. entry[2], WIDTH, pad)
     else
-      lines[#lines + 1] = "  " .. row[1]
-      lines[#lines + 1] = format.wrap(pad .. row[2], WIDTH, pad)
+      lines[#lines + 1] = "  " .. entry[1]
+      lines[#lines + 1] = format.wrap(pad .. entry[2], WIDTH, pad)
     end
   end
   return table.concat(lines, "\n")
 end
 
--- The name of the layer that is behind this value, or of the word; nil for anything else.
+--- Returns the help topic of a layer object or command.
+---@param value table
+---@return string|nil topic nil for any other table
 function guide.name_of(value)
   local meta = debug.getmetatable(value)
-  return attrs.class_of(value) or type(meta) == "table" and rawget(meta, "word") or nil
+  return stack_proxy.class_of(value) or type(meta) == "table" and rawget(meta, "help_topic") or nil
 end
 
--- What can be typed for an attribute or an operation.
-local function typed(word)
-  local layer, name = word:match "^([%w_]+)[.:]([%w_]+)$"
-  local row = layer and reference.layer(layer)
-  if not row then return nil end
+-- Returns sample input for a topic of the form "layer.attribute", or nil for other topics.
+local function example_for(topic)
+  local layer, name = topic:match "^([%w_]+)[.:]([%w_]+)$"
+  local entry = layer and reference.layer(layer)
+  if not entry then return nil end
   name = aliases.resolve(aliases.attributes[layer], name)
-  for _, attr in ipairs(row.attrs) do
-    if attr.name == name then return guide.example(row, attr) end
+  for _, attr in ipairs(entry.attrs) do
+    if attr.name == name then return guide.example(entry, attr) end
   end
   return nil
 end
 
--- A line that reads an attribute of ann's, or sets it if it can be set.
+--- Returns input that sets an attribute to its default, or reads it if it cannot be changed.
+---@param layer table a result of reference.layer
+---@param attr table one of `layer.attrs`
+---@return string
 function guide.example(layer, attr)
   local path = ("ann.%s.%s"):format(layer.name, attr.name)
   if attr.kind ~= "param" or attr.live == "no" then return path end
@@ -60,12 +67,15 @@ function guide.example(layer, attr)
   return ("%s = %s"):format(path, default)
 end
 
--- What the tables say of a word; nil, and what to say instead.
-function guide.text(word)
-  local text, problem = help.text(word, WIDTH)
-  if not text then return nil, problem end
-  local example = typed(word)
-  if example then text = text .. "\nfor instance: " .. example end
+--- Returns the reference documentation of a topic.
+---@param topic string
+---@return string|nil text
+---@return string? error if the topic is unknown
+function guide.text(topic)
+  local text, err = help.text(topic, WIDTH)
+  if not text then return nil, err end
+  local example = example_for(topic)
+  if example then text = text .. "\nExample: " .. example end
   return format.wrap(text, WIDTH, "  ")
 end
 

@@ -55,7 +55,7 @@ puzzles[1] = {
     session.sim:spawn(function()
       for _ = 1, 400 do ann:send(("x"):rep(60000)) end
     end)
-    session.ask(function() session.sim:run "2s" end)
+    session.drive(function() session.sim:run "2s" end)
   end,
 }
 
@@ -63,7 +63,7 @@ puzzles[2] = {
   "All members receive ann's messages, but her synchronous send `late` does not complete.",
   function(session)
     discard_messages(session)
-    session.ask(function() -- Outside a coroutine, set() does not wait for acks.
+    session.drive(function() -- Outside a coroutine, set() does not wait for acks.
       session.members.ann.stack:set { nakack = { retransmission = "ack" } }
       session.sim:run "100ms"
     end)
@@ -71,7 +71,7 @@ puzzles[2] = {
     for i = 1, 3 do session.members.ann:send(i) end
     session.env.late = session.members.ann:send("now", { rsvp = true, wait = false,
       timeout = "60s" })
-    session.ask(function() session.sim:run "1s" end)
+    session.drive(function() session.sim:run "1s" end)
   end,
 }
 
@@ -83,7 +83,7 @@ puzzles[3] = {
     session.members.ann:send "report"
     session.env.late = session.members.ann:send("hello", { rsvp = true, wait = false,
       timeout = "60s" })
-    session.ask(function() session.sim:run "3s" end)
+    session.drive(function() session.sim:run "3s" end)
   end,
 }
 
@@ -91,7 +91,7 @@ puzzles[4] = {
   "dee has joined on the same network, but is alone in its view.",
   function(session)
     session.env.dee = session.sim:join("caht", { stack = "lan", name = "dee" })
-    session.ask(function() session.sim:run "4s" end)
+    session.drive(function() session.sim:run "4s" end)
   end,
 }
 
@@ -107,10 +107,10 @@ puzzles[5] = {
       session.env[name] = session.sim:join("lab", { stack = stack, name = name,
         on = { message = function() end } })
     end
-    session.ask(function() session.sim:run "2s" end)
+    session.drive(function() session.sim:run "2s" end)
     for i = 1, 4 do session.env.eve:send(i) end
     session.env.late = session.env.eve:send(5, { rsvp = true, wait = false, timeout = "60s" })
-    session.ask(function() session.sim:run "1s" end)
+    session.drive(function() session.sim:run "1s" end)
   end,
 }
 

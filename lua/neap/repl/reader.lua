@@ -1,7 +1,5 @@
--- reader: gives a session what is typed, from a terminal or from a pipe.
---
--- wait() returns when there is something to read; what the group does meanwhile is its business.
--- go_on(finished), where time passes by itself, lets the group go on until finished() is true.
+-- Feeds standard input to a REPL session: through the line editor if it is a terminal, and line by
+-- line otherwise.
 
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
@@ -11,18 +9,18 @@ local session = require "neap.repl.session"
 
 local reader = {}
 
--- What others print while a line is edited goes above it: print and io.write of the whole process,
--- and errors that nobody handles; until the function that is returned is called.
-function reader.above(self)
-  local before_print, before_write = print, io.write
+-- Redirects print, io.write and unhandled errors of the whole process to the session, so that they
+-- appear above the line being edited. Returns a function that undoes this.
+local function redirect_output(self)
+  local saved_print, saved_write = print, io.write
   local world = self.world
   if world and not world.is_sim then world.print_error = self.print end
-  rawset(_G, "print", self.base.print)
+  rawset(_G, "print", self.builtins.print)
   rawset(io, "write", self.write)
   return function()
     if world then world.print_error = nil end
-    rawset(_G, "print", before_print)
-    rawset(io, "write", before_write)
+    rawset(_G, "print", saved_print)
+    rawset(io, "write", saved_write)
   end
 end
 
@@ -33,25 +31,25 @@ local function terminal(self, wait)
       local ok, found = pcall(complete.at, self, text)
       return ok and found or nil
     end,
-    is_over = function() return self.over end,
+    should_exit = function() return self.exiting end,
     history = history.open(),
     paint = self.paint,
   }
-  while not editor.over do
+  while not editor.exiting do
     editor:start()
     wait()
-    editor:take(core.line_bytes())
+    editor:feed(core.line_bytes())
   end
   editor:stop()
   return 0
 end
 
--- Lines, put together to chunks: no prompt, no echo; 1 if one of them failed.
-local function piped(self, wait, go_on)
-  self.patient = go_on ~= nil
+-- Runs input from a pipe or file, without prompt or echo. Returns 1 if any chunk failed, else 0.
+local function piped(self, wait, run_until)
+  self.sequential = run_until ~= nil
   local text, bytes, failed = nil, "", 0
-  local function finished() return not session.waits(self) end
-  while not self.over do
+  local function finished() return not session.is_suspended(self) end
+  while not self.exiting do
     local line, rest = bytes:match "^([^\n]*)\n(.*)$"
     if line then
       bytes = rest
@@ -60,40 +58,49 @@ local function piped(self, wait, go_on)
         text = nil
       elseif session.run(self, text) == "done" then
         text = nil
-        if go_on and not finished() then go_on(finished) end
+        if run_until and not finished() then run_until(finished) end
         if self.failed then failed = 1 end
       end
     else
       wait()
       local more = core.line_read(0)
       if not more and bytes == "" then break end
-      bytes = bytes .. (more or "\n") -- The last line need not end.
+      bytes = bytes .. (more or "\n") -- The last line may lack a newline.
     end
   end
   if text then
-    self.print "the input ended in the middle of a chunk"
+    self.print "unexpected end of input: the last statement is incomplete"
     failed = 1
   end
   return failed
 end
 
--- Until its end; 1 if something in a pipe failed.
-function reader.read(self, wait, go_on)
-  local restore = reader.above(self)
+--- Reads and evaluates standard input until end of file or quit().
+---@param self ReplSession
+---@param wait function called before each read; a live session runs its event loop here until
+---  input is available
+---@param run_until? function runs the event loop until the given predicate is true. If provided,
+---  each piped chunk finishes before the next one starts.
+---@return integer status 1 if any piped input failed, otherwise 0
+function reader.read(self, wait, run_until)
+  local restore = redirect_output(self)
   local read = core.is_tty(0) and terminal or piped
-  local ok, result = xpcall(read, debug.traceback, self, wait, go_on)
+  local ok, result = xpcall(read, debug.traceback, self, wait, run_until)
   restore()
   core.line_end()
   if ok then return result end
   error(result, 0)
 end
 
--- Are there colours?
+--- Tests whether standard output is a colour terminal and NO_COLOR is unset or empty.
+---@return boolean
 function reader.colour()
   return core.is_tty(1) and (os.getenv "NO_COLOR" or "") == ""
     and os.getenv "TERM" ~= "dumb"
 end
 
+--- Prints text and a newline above the line being edited.
+---@param text string
 function reader.print(text) core.line_print_above(text .. "\n") end
 
 return reader

@@ -1,113 +1,111 @@
--- reading: members as a prompt that only reads has them.
+-- Read-only proxies for channels, stacks and layers, used by sessions attached without --write.
 --
--- Everything can be looked at: views, attributes, counters, and the operations that a class names
--- in `looks`.  What sends, sets, leaves or makes a layer do something is answered with the way to
--- do it.
+-- A proxy exposes views, attributes and the operations that a layer declares `readonly`. Any other
+-- method, and any assignment, raises an error. A proxy never returns the object that it wraps.
 
 local aliases = require "neap.base.aliases"
-local attrs = require "neap.channel.stack_proxy"
+local stack_proxy = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
 local errors = require "neap.base.errors"
 
-local reading = {}
+local readonly = {}
 
-local function refuse(what)
-  errors.raise("%s changes something, and this prompt only reads: neap repl --attach --write",
-    what)
-end
-reading.refuse = refuse
-
--- For a prompt that also writes, where it only looks.
-function reading.kept_out(problem)
-  return (tostring(problem):gsub("and this prompt only reads: neap repl %-%-attach %-%-write",
-    "and this only looks"))
+--- Raises the error for a rejected action.
+---@param action string for example "ann:send()"
+---@param reason? string default: that the session is read-only
+function readonly.refuse(action, reason)
+  errors.raise("%s is not allowed: %s", action,
+    reason or "this REPL is read-only; attach with --write to make changes")
 end
 
-local behind = setmetatable({}, { __mode = "k" }) -- what a lent object stands for
+local targets = setmetatable({}, { __mode = "k" }) -- Maps each proxy to the object that it wraps.
 
-local function object(value, called, index, class)
-  local lent = setmetatable({}, {
+local function new_proxy(value, label, reason, index, class)
+  local proxy = setmetatable({}, {
     __index = index,
     __newindex = function(_, name)
-      refuse(("to set %s.%s"):format(called, tostring(name)))
+      readonly.refuse(("setting %s.%s"):format(label, tostring(name)), reason)
     end,
     __tostring = function() return tostring(value) end,
     __metatable = false,
-    word = class,
+    help_topic = class,
   })
-  behind[lent] = value
-  return lent
+  targets[proxy] = value
+  return proxy
 end
 
-local function refusing(what) return function() refuse(what) end end
+local function refused_method(label, method, reason)
+  return function() readonly.refuse(("%s:%s()"):format(label, method), reason) end
+end
 
-local function layer_of(layer, name)
-  local class = attrs.class_of(layer)
-  local row = reference.layer(class)
-  return object(layer, name, function(_, key)
+local function wrap_layer(layer, name, reason)
+  local class = stack_proxy.class_of(layer)
+  local definition = reference.layer(class)
+  return new_proxy(layer, name, reason, function(_, key)
     key = aliases.resolve(aliases.operations[class], key)
-    for _, op in ipairs(row and row.ops or {}) do
+    for _, op in ipairs(definition and definition.ops or {}) do
       if op.name == key and op.readonly then
         return function(_, argument) return layer[key](layer, argument) end
       elseif op.name == key then
-        return refusing(("%s:%s()"):format(name, key))
+        return refused_method(name, key, reason)
       end
     end
     return layer[key]
   end, class)
 end
 
-local STACK = { layers = true, metrics = true, journal = true, applied = true }
-local STACK_CHANGES = { set = true, undo = true }
+local STACK_GETTERS = { layers = true, metrics = true, journal = true, applied = true }
+local STACK_MUTATORS = { set = true, undo = true }
 
-local function stack_of(channel)
+local function wrap_stack(channel, reason)
   local stack = channel.stack
-  return object(stack, "stack", function(_, key)
-    if STACK[key] then
+  return new_proxy(stack, "stack", reason, function(_, key)
+    if STACK_GETTERS[key] then
       return function(_, ...) return stack[key](stack, ...) end
-    elseif STACK_CHANGES[key] then
-      return refusing(("stack:%s()"):format(key))
+    elseif STACK_MUTATORS[key] then
+      return refused_method("stack", key, reason)
     end
-    return layer_of(stack[key], key) -- What is unknown raises there.
+    return wrap_layer(stack[key], key, reason) -- stack[key] raises an error for an unknown layer.
   end)
 end
 
--- What a member itself looks at is not handed out.
-local function copied(value)
+--- Copies a value recursively, so that user code cannot modify a channel's own view table.
+---@param value any must not contain cycles
+---@return any copy
+function readonly.deep_copy(value)
   if type(value) ~= "table" then return value end
   local copy = setmetatable({}, getmetatable(value))
-  for key, part in next, value do copy[key] = copied(part) end -- any order: copied
+  for key, part in next, value do copy[key] = readonly.deep_copy(part) end -- any order: a copy
   return copy
 end
-reading.copied = copied
 
-local LOOKS = { view = true, is_open = true }
+local GETTERS = { view = true, is_open = true }
 local FIELDS = { name = true, address = true, cluster = true }
 
--- A channel, or anything else as it is.
-function reading.lent(channel)
+--- Returns a read-only proxy for a channel.
+---@param channel any a value that is not a channel is returned unchanged
+---@param reason? string the explanation to give when the proxy rejects an action
+---@return any
+function readonly.wrap(channel, reason)
   if type(channel) ~= "table" or not channel.stack then return channel end
-  return object(channel, channel.name, function(_, key)
+  return new_proxy(channel, channel.name, reason, function(_, key)
     if FIELDS[key] then return channel[key] end
-    if LOOKS[key] then return function() return copied(channel[key](channel)) end end
-    if key == "stack" then return stack_of(channel) end
+    if GETTERS[key] then return function() return readonly.deep_copy(channel[key](channel)) end end
+    if key == "stack" then return wrap_stack(channel, reason) end
     local value = channel[key]
-    if type(value) == "function" then return refusing(("%s:%s()"):format(channel.name, key)) end
-    if attrs.class_of(value) then return layer_of(value, key) end
+    if type(value) == "function" then return refused_method(channel.name, key, reason) end
+    if stack_proxy.class_of(value) then return wrap_layer(value, key, reason) end
     return nil
   end)
 end
 
-local function raw_of(value)
-  local found = type(value) == "table" and behind[value]
-  return found or value
+--- Returns its arguments with each proxy replaced by the object that it wraps.
+---@param ... any
+---@return any ...
+function readonly.unwrap(...)
+  local args = { n = select("#", ...), ... }
+  for index = 1, args.n do args[index] = targets[args[index]] or args[index] end
+  return unpack(args, 1, args.n)
 end
 
--- What words of the prompt are given: the members themselves.
-function reading.raw(...)
-  local given = { n = select("#", ...), ... }
-  for index = 1, given.n do given[index] = raw_of(given[index]) end
-  return unpack(given, 1, given.n)
-end
-
-return reading
+return readonly

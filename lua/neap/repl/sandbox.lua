@@ -1,21 +1,21 @@
--- sandbox: what a chunk at the prompt sees of Lua's libraries.
+-- The Lua standard library as REPL input sees it.
 --
--- Copies, so that what is assigned to them harms nobody but the one who typed it.  What would end
--- the process, take its input or the hook that stops a loop is answered instead; what is loaded
--- from text is not compiled, so that ^C stops it too.
+-- Library tables are copies, so assigning to them does not affect the application. Functions that
+-- would exit the process, consume the REPL's input or remove the interrupt hook raise an error.
+-- Loaded code is excluded from JIT compilation so that Ctrl-C can interrupt it.
 --
--- A prompt that only reads sees less: nothing that reaches files, other programs or the inside of
--- the machine.
+-- A read-only session also has no access to files, subprocesses, `require` or the debug library.
+-- A writable session can load the FFI, so there the sandbox only protects against accidents.
 
 local api = require "neap.api"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 
-local COPIED = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
-local READABLE = { "string", "table", "math", "bit", "coroutine" }
-local PLAIN = { "assert", "error", "ipairs", "next", "pairs", "pcall", "rawequal", "rawget",
-  "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable", "rawset",
-  "_VERSION" }
+local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
+local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
+local BASE_FUNCTIONS = { "assert", "error", "ipairs", "next", "pairs", "pcall", "rawequal",
+  "rawget", "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable",
+  "rawset", "_VERSION" }
 
 local function copy_of(library)
   local copy = {}
@@ -23,141 +23,148 @@ local function copy_of(library)
   return copy
 end
 
-local function refused(why) return function() errors.raise("%s", why) end end
+local function refused(message) return function() errors.raise("%s", message) end end
 
--- ---- code from text -----------------------------------------------------------------------------
+-- ---- Loading code -------------------------------------------------------------------------------
 
-local function uncompiled(chunk, ...)
+local function without_jit(chunk, ...)
   if type(chunk) == "function" then jit.off(chunk, true) end
   return chunk, ...
 end
 
-local function loaders(words, env)
-  -- Code that has the name of a file of Neap's would count as Neap's own: nothing would stop it.
-  function words.load(code, name, _, e)
+local function add_loaders(lib, env)
+  -- The guard never interrupts code from Neap's source files. Remove the "@" that marks a chunk
+  -- name as a file name, so that user code cannot pose as one of them.
+  function lib.load(code, name, _, e)
     name = type(name) == "string" and name:gsub("^@", "=") or name
-    return uncompiled(load(code, name, "t", e or env()))
+    return without_jit(load(code, name, "t", e or env()))
   end
-  words.loadstring = words.load
-  function words.loadfile(path, _, e) return uncompiled(loadfile(path, "t", e or env())) end
-  function words.dofile(path) return assert(words.loadfile(path))() end
+  lib.loadstring = lib.load
+  function lib.loadfile(path, _, e) return without_jit(loadfile(path, "t", e or env())) end
+  function lib.dofile(path) return assert(lib.loadfile(path))() end
 end
 
--- ---- libraries ----------------------------------------------------------------------------------
+-- ---- Library replacements -----------------------------------------------------------------------
 
-local INPUT = "the prompt itself reads the input"
+local STDIN_ERROR = "cannot read standard input: the REPL is using it"
 
--- Those of the user are given as they are, of all others copies.
-local function metatables(words)
-  local theirs = setmetatable({}, { __mode = "k" })
-  function words.setmetatable(t, meta)
-    if type(meta) == "table" then theirs[meta] = true end
+-- Makes getmetatable return a copy, unless the user installed the metatable.
+local function protect_metatables(lib)
+  local user_owned = setmetatable({}, { __mode = "k" })
+  function lib.setmetatable(t, meta)
+    if type(meta) == "table" then user_owned[meta] = true end
     return setmetatable(t, meta)
   end
-  function words.getmetatable(value)
-    if type(value) == "string" then return { __index = words.string } end
+  function lib.getmetatable(value)
+    if type(value) == "string" then return { __index = lib.string } end
     local meta = getmetatable(value)
-    return type(meta) == "table" and not theirs[meta] and copy_of(meta) or meta
+    return type(meta) == "table" and not user_owned[meta] and copy_of(meta) or meta
   end
 end
 
-local LOOKING = { getinfo = true, getlocal = true, getupvalue = true, traceback = true,
+local DEBUG_ALLOWED = { getinfo = true, getlocal = true, getupvalue = true, traceback = true,
   gethook = true }
 
-local function is_ours(f)
+local function is_internal(f)
   local source = debug.getinfo(f, "S").source
-  return source:sub(1, 1) ~= "=" and (source:sub(1, #errors.source_prefix) == errors.source_prefix)
+  return source:sub(1, #errors.source_prefix) == errors.source_prefix
     or debug.getinfo(f, "S").what == "C"
 end
 
-local function mend(words, session)
-  local exit = "this would end the process: quit() ends the prompt"
-  words.os.exit = refused(exit)
-  words.io.read, words.io.stdin = refused(INPUT), nil
-  function words.io.lines(path, ...)
-    if path == nil then errors.raise(INPUT) end
+local function restrict(lib, session)
+  lib.os.exit = refused "os.exit is disabled in the REPL; use quit() to leave"
+  lib.io.read, lib.io.stdin = refused(STDIN_ERROR), nil
+  function lib.io.lines(path, ...)
+    if path == nil then errors.raise(STDIN_ERROR) end
     return io.lines(path, ...)
   end
-  function words.io.write(...) session.write(...) end
-  words.newproxy = refused "a finalizer cannot be stopped"
-  for name in next, debug do -- any order: each for itself
-    if not LOOKING[name] then
-      words.debug[name] = refused(("debug.%s would take the prompt apart"):format(name))
+  function lib.io.write(...) session.write(...) end
+  lib.newproxy = refused "newproxy is disabled in the REPL: finalizers cannot be interrupted"
+  for name in next, debug do -- any order: independent keys
+    if not DEBUG_ALLOWED[name] then
+      lib.debug[name] = refused(("debug.%s is disabled in the REPL"):format(name))
     end
   end
-  metatables(words)
-  words.debug.getmetatable = words.getmetatable
-  function words.setfenv(f, env)
+  protect_metatables(lib)
+  lib.debug.getmetatable = lib.getmetatable
+  function lib.setfenv(f, env)
     if type(f) == "number" then return setfenv(f > 0 and f + 1 or f, env) end
-    if type(f) == "function" and is_ours(f) then errors.raise("this function is Neap's own") end
+    if type(f) == "function" and is_internal(f) then
+      errors.raise "setfenv: cannot change the environment of a Neap or C function"
+    end
     return setfenv(f, env)
   end
-  function words.require(name)
-    local copied = words[name]
+  function lib.require(name)
+    local copied = lib[name]
     if type(copied) == "table" and _G[name] == package.loaded[name] then return copied end
     return require(name)
   end
 end
 
--- A handler runs where the error is raised: for the hook that stops a loop, inside of that hook.
-local function handled(words)
-  function words.xpcall(f, handler, ...)
-    return xpcall(f, function(problem)
-      if core.guard_interrupted() then return problem end
-      return handler(problem)
+-- Makes xpcall skip the user's error handler after an interrupt. The handler would run inside the
+-- debug hook, where it could not be interrupted.
+local function guard_xpcall(lib)
+  function lib.xpcall(f, handler, ...)
+    return xpcall(f, function(err)
+      if core.guard_interrupted() then return err end
+      return handler(err)
     end, ...)
   end
 end
 
--- What a chunk with a limit spawns has it, too.
-local function spawning(words, session)
+-- Applies the session's time limit to coroutines started with neap.spawn.
+local function guard_spawn(lib, session)
   local world = session.world
   if not world or session.limit == 0 then return end
-  function words.neap.spawn(f, ...)
-    if type(f) ~= "function" then errors.raise("spawn takes a function") end
-    session.watch(world:spawn(f, nil, ...))
+  function lib.neap.spawn(f, ...)
+    if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
+    session.guard_coroutine(world:spawn(f, nil, ...))
   end
 end
 
--- print, and io.write, which collects until a line is whole.
-local function printing(words, session)
-  local rest = ""
-  function words.print(...)
+local MAX_PARTIAL_LINE = 8000 -- Bytes that io.write buffers while waiting for a newline.
+
+-- Defines print, session.write (a line-buffered io.write) and session.flush.
+local function add_output(lib, session)
+  local partial = ""
+  function lib.print(...)
     local parts = {}
     for index = 1, select("#", ...) do parts[index] = tostring((select(index, ...))) end
-    session.print(rest .. table.concat(parts, "\t"))
-    rest = ""
+    session.print(partial .. table.concat(parts, "\t"))
+    partial = ""
   end
   function session.flush()
-    if rest ~= "" then session.write "\n" end
+    if partial ~= "" then session.write "\n" end
   end
   function session.write(...)
-    rest = rest .. table.concat { ... }
-    local lines, last = rest:match "^(.*)\n([^\n]*)$"
-    if not lines and #rest < 8000 then return end
-    session.print(lines or rest)
-    rest = last or ""
+    partial = partial .. table.concat { ... }
+    local lines, last = partial:match "^(.*)\n([^\n]*)$"
+    if not lines and #partial < MAX_PARTIAL_LINE then return end
+    session.print(lines or partial)
+    partial = last or ""
   end
 end
 
--- The words of a session to begin with.
+--- Builds the standard library for a session, and adds `write` and `flush` to the session.
+---@param session ReplSession
+---@return table builtins global functions and libraries by name
 return function(session)
-  local words = {}
-  for _, name in ipairs(session.reading and READABLE or COPIED) do
-    words[name] = copy_of(_G[name])
+  local lib = {}
+  for _, name in ipairs(session.readonly and READONLY_LIBRARIES or LIBRARIES) do
+    lib[name] = copy_of(_G[name])
   end
-  for _, name in ipairs(PLAIN) do words[name] = _G[name] end
-  printing(words, session)
-  handled(words)
-  loaders(words, function() return session.env end)
-  if session.reading then
-    words.os = { clock = os.clock, date = os.date, time = os.time }
-    words.dofile, words.loadfile = nil, nil
-    words.getmetatable = function() return nil end
+  for _, name in ipairs(BASE_FUNCTIONS) do lib[name] = _G[name] end
+  add_output(lib, session)
+  guard_xpcall(lib)
+  add_loaders(lib, function() return session.env end)
+  if session.readonly then
+    lib.os = { clock = os.clock, date = os.date, time = os.time }
+    lib.dofile, lib.loadfile = nil, nil
+    lib.getmetatable = function() return nil end
   else
-    words.neap = copy_of(api)
-    spawning(words, session)
-    mend(words, session)
+    lib.neap = copy_of(api)
+    guard_spawn(lib, session)
+    restrict(lib, session)
   end
-  return words
+  return lib
 end

@@ -12,59 +12,64 @@ local quantity = require "neap.base.quantity"
 
 local save = {}
 
--- ---- running ------------------------------------------------------------------------------------
+-- ---- Running a saved script ---------------------------------------------------------------------
 
--- Runs f in a coroutine of the session's world, with what it asks for, until it ends or waits.
--- `serve`: does a request.  What it raised, or nil.
-local function follow(self, f, serve)
-  local failed
+-- Runs f in a coroutine until it finishes or is suspended, passing each of its session.drive
+-- requests to `serve`. Returns its error (or nil) and whether it finished.
+local function run_coroutine(self, f, serve)
+  local failure
   local co = coroutine.create(function()
-    local ok, problem = xpcall(f, errors.traceback)
-    if not ok then failed = problem end
+    local ok, err = xpcall(f, errors.traceback)
+    if not ok then failure = err end
   end)
   local function resume()
-    local outer = self.served
-    self.served = co
+    local outer = self.active_chunk
+    self.active_chunk = co
     self.world:resume(co)
-    self.served = outer
+    self.active_chunk = outer
   end
   resume()
   while self.request do
     local request = self.request
     self.request = nil
-    local ok, problem = pcall(serve, request)
-    self.failure = not ok and problem or nil
+    local ok, err = pcall(serve, request)
+    self.request_error = not ok and err or nil
     resume()
   end
-  return failed, coroutine.status(co) == "dead"
+  return failure, coroutine.status(co) == "dead"
 end
 
 local function call(f) f() end
 
--- The session, whose sim is open, when f has been done.
+--- Runs a saved script in a session. Raises an error if the script fails or remains suspended.
+---@param self ReplSession
+---@param f function its environment is replaced by the session's, plus `try` and `meanwhile`
+---@return ReplSession self with its simulation still open
 function save.execute(self, f)
-  local words = {}
-  function words.try(g) pcall(g) end
-  function words.meanwhile(g)
-    local _, over = follow(self, g, self.ask)
-    if not over then self.ask(self.still) end
+  local helpers = {}
+  function helpers.try(g) pcall(g) end
+  function helpers.meanwhile(g)
+    local _, finished = run_coroutine(self, g, self.drive)
+    if not finished then self.drive(self.run_due) end
   end
-  setfenv(f, setmetatable(words, { __newindex = self.env, __index = function(_, name)
-    self.names() -- Who has joined since.
+  setfenv(f, setmetatable(helpers, { __newindex = self.env, __index = function(_, name)
+    self.names() -- Refreshes the member list, because the script may have called join().
     return self.env[name]
   end }))
-  local failed, over = follow(self, f, call)
-  if failed then error(failed, 0) end
-  if not over then errors.raise "a part of it waits: write meanwhile(function() ... end)" end
+  local failure, finished = run_coroutine(self, f, call)
+  if failure then error(failure, 0) end
+  if not finished then
+    errors.raise "script.run: a call is blocked; wrap it in meanwhile(function() ... end)"
+  end
   return self
 end
 
--- ---- writing ------------------------------------------------------------------------------------
+-- ---- Generating a script ------------------------------------------------------------------------
 
--- Nothing comes of doing these again.
+-- Commands that do not affect the simulation and are left out of the script.
 local LEFT_OUT = keys.set { "help", "examples", "record", "save", "quit", "exit", "mute", "full" }
 
--- Each line further in, unless a line may be part of a string.
+-- Indents code, unless it may contain a multi-line string whose value would change.
 local function indented(text)
   if text:find "%[=*%[" or text:find "\\\n" then return text end
   return "  " .. text:gsub("\n", "\n  ")
@@ -74,17 +79,17 @@ local function wrapped(before, text, after)
   return ("%s\n%s\n%s"):format(before, indented(text), after)
 end
 
--- A chunk as a part of a function; nil when it cannot be done again, "" when it need not.
-local function part(chunk)
-  local text, how = chunk.text:match "^%s*(.-)[%s;]*$", chunk.how
+-- Converts a chunk to statements. Returns "" if it can be omitted, or nil if it was interrupted.
+local function to_statements(chunk)
+  local text, status = chunk.text:match "^%s*(.-)[%s;]*$", chunk.status
   if text == "" then return "" end
   if LEFT_OUT[aliases.resolve(aliases.repl_commands, text:match "^%a+")] then return "" end
-  if how == "stopped" then return nil end
+  if status == "stopped" then return nil end
   local statement = loadstring(text)
-  if not statement and text:match "^[%w_.]+$" then return "" end -- It only looked.
+  if not statement and text:match "^[%w_.]+$" then return "" end -- Only printed a value.
   if not statement then text = "local _ = " .. text end
-  if how == "failed" then return wrapped("try(function()", text, "end)") end
-  if how == "waits" then return wrapped("meanwhile(function()", text, "end)") end
+  if status == "failed" then return wrapped("try(function()", text, "end)") end
+  if status == "suspended" then return wrapped("meanwhile(function()", text, "end)") end
   if text:find "%f[%w]return%f[%W]" then
     return wrapped("do local _ = (function()", text, "end)() end")
   end
@@ -92,19 +97,19 @@ local function part(chunk)
   return (text:match "^%(" and "; " or "") .. text
 end
 
--- The body of the function; nil when a chunk cannot be done again.
+-- Returns the body of the script, or nil if a chunk cannot be reproduced.
 local function body_of(chunks)
   local parts = {}
   for _, chunk in ipairs(chunks) do
-    local text = part(chunk)
+    local text = to_statements(chunk)
     if not text then return nil end
     if text ~= "" then parts[#parts + 1] = text end
   end
   return table.concat(parts, "\n")
 end
 
--- Does it come to the same end?
-local function proven(log, body, hash)
+-- Runs the script in a new session and returns whether the simulation ends with the given hash.
+local function reproduces(log, body, hash)
   local f = loadstring(body)
   if not f then return false end
   local ok, self = pcall(save.execute, log.new_session(log.options), f)
@@ -114,7 +119,7 @@ local function proven(log, body, hash)
   return same
 end
 
-local BY_HAND = [[
+local SCRIPT_TEMPLATE = [[
 local script = require "neap.repl.script"
 
 %s script.run(%s, function()
@@ -122,66 +127,69 @@ local script = require "neap.repl.script"
 end)
 ]]
 
-local KEPT = [[
+local RECORDING_TEMPLATE = [[
 local replay = require "neap.sim.replay"
 
 %s replay.play [%s[
 %s]%s]
 ]]
 
-local LUA = [[
--- Saved at the prompt of neap, %s: neap run FILE does it again.
+local FILE_TEMPLATE = [[
+-- Saved from a Neap REPL session (%s). Run it with: neap run FILE
 
 %s
-assert(session.sim:hash() == %q, "it comes out otherwise")
+assert(session.sim:hash() == %q, "the run differs from the saved session")
 session.sim:close()
 ]]
 
-local SPEC = [[
--- Saved at the prompt of neap, %s: a spec for busted, also for neap run FILE.
+local SPEC_TEMPLATE = [[
+-- Saved from a Neap REPL session (%s). Run it with busted or: neap run FILE
 
 require "busted.runner" ()
 %s
-describe("a session at the prompt", function()
-  it("comes out as it did", function()
-    local its = again()
-    assert.equal(%q, its.sim:hash())
-    assert.same({}, its.sim:violations())
-    its.sim:close()
+describe("a saved REPL session", function()
+  it("reproduces the original run without violations", function()
+    local session = reproduce()
+    assert.equal(%q, session.sim:hash())
+    assert.same({}, session.sim:violations())
+    session.sim:close()
   end)
 end)
 ]]
 
--- In brackets that do not end inside of it.
-local function kept_text(name, text)
+-- Embeds a recording in a long string whose closing bracket does not occur in the recording.
+local function embed_recording(name, text)
   local level = "=="
   while text:find("]" .. level .. "]", 1, true) do level = level .. "=" end
-  return KEPT:format(name, level, text, level)
+  return RECORDING_TEMPLATE:format(name, level, text, level)
 end
 
--- Writes the session into a file; the way it is done again: "typed" or "kept".
+--- Writes a session to a file, or raises an error. Call it through session.drive.
+---@param self ReplSession its simulation must be recording
+---@param path string a name that ends in "_spec.lua" produces a busted spec
+---@return "script"|"recording" method how the file reproduces the run
 function save.write(self, path)
   local is_spec = path:match "_spec%.lua$" ~= nil
   local hash, log = self.sim:hash(), self.script
   local body = log and body_of(log.chunks)
-  local way = body and proven(log, body, hash) and "typed" or "kept"
-  local function told(name)
-    if way == "kept" then return kept_text(name, self.world.recorder:contents()) end
-    return BY_HAND:format(name, Record.text(log.options), indented(body))
+  local method = body and reproduces(log, body, hash) and "script" or "recording"
+  local function generate(prefix)
+    if method == "recording" then return embed_recording(prefix, self.world.recorder:contents()) end
+    return SCRIPT_TEMPLATE:format(prefix, Record.text(log.options), indented(body))
   end
   local text
   local when = ("seed %d, at %s"):format(self.sim.seed,
     tostring(quantity.time(self.sim:now())))
   if is_spec then
-    local head, rest = told("return"):match "^(local [^\n]+\n)\n(.-)\n$"
-    local again = ("%s\nlocal function again()\n%s\nend\n"):format(head, indented(rest))
-    text = SPEC:format(when, again, hash)
+    local imports, rest = generate("return"):match "^(local [^\n]+\n)\n(.-)\n$"
+    local code = ("%s\nlocal function reproduce()\n%s\nend\n"):format(imports, indented(rest))
+    text = SPEC_TEMPLATE:format(when, code, hash)
   else
-    text = LUA:format(when, told "local session =", hash)
+    text = FILE_TEMPLATE:format(when, generate "local session =", hash)
   end
-  local ok, problem = fs.write_file(path, text)
-  if not ok then errors.raise("the session cannot be saved: %s", problem) end
-  return way
+  local ok, err = fs.write_file(path, text)
+  if not ok then errors.raise("save: cannot write the session: %s", err) end
+  return method
 end
 
 return save

@@ -1,23 +1,21 @@
--- scope: the locals of a function that is under way, by name: those that it had when it called, and
--- what its function closes over.
+-- Gives the REPL access to the locals and upvalues of the function that called neap.repl().
 --
---     scope.get(name) -> found, value      scope.set(name, value) -> found      scope.learn(list)
---
--- They are read and written where they are.  A frame is found from the bottom of its coroutine's
--- stack, which stays while it waits; what is above it does not count.
+-- Variables are read and written in place with the debug library. The function's frame is
+-- identified by its distance from the bottom of its coroutine's stack, because the number of frames
+-- above it varies between accesses.
 
 local core = require "neap.core"
 
--- Levels of a coroutine, counted as whoever calls this has to: in the one that runs its own callee
--- is level 0.
+-- Returns the number of frames in a coroutine's stack, not counting this function's own frame.
 local function height(thread)
   local levels = 0
   while debug.getinfo(thread, levels, "l") do levels = levels + 1 end
   return core.current_thread() == thread and levels - 1 or levels
 end
 
--- The place of a local by this name, the innermost, as seen from who asks; or of an upvalue.
-local function place_of(thread, from_bottom, name)
+-- Finds a variable. For a local, returns the stack level (relative to the caller) and the index of
+-- the innermost declaration. For an upvalue, returns nil, its index and the function.
+local function locate(thread, from_bottom, name)
   local level = height(thread) - from_bottom
   local found, index = nil, 1
   while true do
@@ -35,27 +33,32 @@ local function place_of(thread, from_bottom, name)
   end
 end
 
--- The scope of the function `level` above the caller of this (1: the caller itself).
+--- Captures the scope of an active function. The result is valid until that function returns.
+---@param level integer 1 for the caller, 2 for the caller's caller
+---@return table scope
 return function(level)
   local thread = core.current_thread()
   local from_bottom = height(thread) - level - 1
   local scope = {}
 
+  -- Returns whether the variable exists, and its value.
   function scope.get(name)
-    local at, index, f = place_of(thread, from_bottom, name)
+    local at, index, f = locate(thread, from_bottom, name)
     if f then return true, select(2, debug.getupvalue(f, index)) end
     if index then return true, select(2, debug.getlocal(thread, at, index)) end
     return false
   end
 
+  -- Assigns to the variable if it exists, and returns whether it does.
   function scope.set(name, value)
-    local at, index, f = place_of(thread, from_bottom, name)
+    local at, index, f = locate(thread, from_bottom, name)
     if f then debug.setupvalue(f, index, value) end
     if index and not f then debug.setlocal(thread, at, index, value) end
     return index ~= nil
   end
 
-  function scope.learn(list)
+  -- Appends the names of all variables to `list`.
+  function scope.append_names(list)
     local at = height(thread) - from_bottom
     for index = 1, 250 do
       local name = debug.getlocal(thread, at, index)

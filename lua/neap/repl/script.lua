@@ -1,11 +1,11 @@
--- script: what was typed at a prompt of simulated members, as a Lua file or as a spec of busted.
+-- Runs the scripts that the REPL command `save` generates. A script looks like this:
 --
 --     local script = require "neap.repl.script"
 --     script.run({ stack = "lan", nodes = "ann,bob", seed = 6 }, function()
---       ann:send "hello"                                         what was typed, in order
+--       ann:send "hello"
 --       run "7ms"
---       meanwhile(function() ann:send("x", { rsvp = true }) end) it waited, others went on
---       try(function() ann:nonsense() end)                       it failed
+--       meanwhile(function() ann:send("x", { rsvp = true }) end) -- This input was suspended.
+--       try(function() ann:nonsense() end)                       -- This input raised an error.
 --     end)
 
 local errors = require "neap.base.errors"
@@ -19,8 +19,8 @@ local script = {}
 ---@param f function runs with the globals of the REPL, plus `try` and `meanwhile`
 ---@return table session its simulation is still open
 function script.run(options, f)
-  local session, problem = simulated(options)
-  if not session then errors.raise("%s", problem) end
+  local session, err = simulated(options)
+  if not session then errors.raise("%s", err) end
   return save.execute(session, f)
 end
 

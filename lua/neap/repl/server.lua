@@ -1,41 +1,42 @@
--- door: where prompts are attached to a process with members.
+-- The REPL server, which lets `neap repl --attach` connect to a running process.
 --
--- A Unix socket in the user's runtime directory, by the number of the process, which only its owner
--- can open.  Chunks run here, in the member's process, between its turns; none may hold it up
--- longer than a limit.  Without --write a prompt only looks (reading.lua).
---
--- The door is opened for a world, not for a channel: what is typed sees all that the process has.
+-- The server listens on a Unix socket in the user's runtime directory. The socket is named after
+-- the pid and is accessible to its owner only. Each client gets its own session with all channels
+-- of the world, read-only unless the client passed --write. Input runs on the application's event
+-- loop between turns, so it is subject to a time limit. frames.lua describes the protocol.
 
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local session = require "neap.repl.session"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
-local Door = {}
-Door.__index = Door
+local Server = {}
+Server.__index = Server
 
-local LIMIT = 2 -- seconds, unless who opens it says otherwise
+local DEFAULT_TIME_LIMIT = 2 -- Seconds that a client's code may block the event loop.
 local CLIENTS_MAX = 8
-local PIECE = 1000000 -- bytes of what is printed, for a frame
+local PRINT_FRAME_BYTES = 1000000 -- Output bytes per frame; must be below the limit in frames.lua.
 
-function Door.folder() return core.unix_socket_dir() end
-
--- nil, and it is told, where there can be none: the members go on without it.
-function Door.open(world, limit)
-  local folder, why = core.unix_socket_dir()
-  local path = folder and ("%s/%d"):format(folder, core.pid())
+--- Starts listening and sets `world.repl_server`. On failure, prints a warning to standard error
+--- so that the application can continue without a REPL.
+---@param world table a real world
+---@param limit? number|true time limit for client code in nanoseconds; default: 2 seconds
+---@return table|nil server
+function Server.open(world, limit)
+  local directory, err = core.unix_socket_dir()
+  local path = directory and ("%s/%d"):format(directory, core.pid())
   local fd
-  if path then fd, why = core.unix_listen(path) end
+  if path then fd, err = core.unix_listen(path) end
   if not fd then
-    io.stderr:write(("neap: no prompt can be attached: %s\n"):format(why))
+    io.stderr:write(("neap: cannot start the REPL server: %s\n"):format(err))
     return nil
   end
-  local door = setmetatable({ world = world, fd = fd, path = path, clients = {},
-    limit = type(limit) == "number" and limit / 1e9 or LIMIT }, Door)
-  door.watch = core.unix_watch(world.handle, fd)
-  world.repl_server = door
-  return door
+  local server = setmetatable({ world = world, fd = fd, path = path, clients = {},
+    limit = type(limit) == "number" and limit / 1e9 or DEFAULT_TIME_LIMIT }, Server)
+  server.watch = core.unix_watch(world.handle, fd)
+  world.repl_server = server
+  return server
 end
 
 local function names_of(world)
@@ -47,126 +48,143 @@ local function names_of(world)
   return table.concat(names, " ")
 end
 
--- ---- clients ------------------------------------------------------------------------------------
+-- ---- Clients ------------------------------------------------------------------------------------
 
-local function drop(door, client)
-  if client.gone then return end
-  client.gone = true
-  -- Later: a trace whose line could not be said is at work now.
-  if client.session then door.world:defer(client.session.end_traces) end
+local function disconnect(server, client)
+  if client.closed then return end
+  client.closed = true
+  -- Deferred, because this may be a failed write inside the callback of one of those traces.
+  if client.session then server.world:defer(client.session.end_traces) end
   core.unix_unwatch(client.watch)
   core.unix_close(client.fd)
-  for index, other in ipairs(door.clients) do
-    if other == client then return table.remove(door.clients, index) end
+  for index, other in ipairs(server.clients) do
+    if other == client then return table.remove(server.clients, index) end
   end
 end
 
-local function say(door, client, kind, text)
-  if client.gone then return end
-  if not frames.write(client.fd, kind, text) then drop(door, client) end
+local function send(server, client, kind, text)
+  if client.closed then return end
+  if not frames.write(client.fd, kind, text) then disconnect(server, client) end
 end
 
--- What is printed, in pieces that a frame can take.
-local function say_all(door, client, text)
-  for at = 1, #text, PIECE do say(door, client, "print", text:sub(at, at + PIECE - 1)) end
+-- Sends output, split into as many frames as needed.
+local function send_output(server, client, text)
+  for at = 1, #text, PRINT_FRAME_BYTES do
+    send(server, client, "print", text:sub(at, at + PRINT_FRAME_BYTES - 1))
+  end
 end
 
-local answers = {}
+-- Request handlers, by frame kind.
+local handlers = {}
 
-function answers.hello(door, client, text)
+function handlers.hello(server, client, text)
   local mode = text:match "^%l+"
-  client.session = session.new { world = door.world, limit = door.limit, reading = mode ~= "write",
-    print = function(line) say_all(door, client, line .. "\n") end,
+  client.session = session.new { world = server.world, limit = server.limit,
+    readonly = mode ~= "write",
+    print = function(line) send_output(server, client, line .. "\n") end,
     colour = text:find " colour" ~= nil }
-  client.session.patient = text:find " piped" ~= nil
-  words.add(client.session)
-  say(door, client, "hello", names_of(door.world))
+  client.session.sequential = text:find " piped" ~= nil
+  commands.register(client.session)
+  send(server, client, "hello", names_of(server.world))
 end
 
-local function done(door, client, result)
-  client.waits = client.session.patient and session.waits(client.session)
-  if client.waits then return end
-  if result == "done" and client.session.over then
+-- Responds to `run`. If a piped client's chunk is still suspended, Server:serve retries later.
+local function send_done(server, client, result)
+  client.awaiting_done = client.session.sequential and session.is_suspended(client.session)
+  if client.awaiting_done then return end
+  if result == "done" and client.session.exiting then
     result = "over"
   elseif result == "done" and client.session.failed then
     result = "failed"
   end
-  say(door, client, "done", result)
+  send(server, client, "done", result)
 end
 
-function answers.run(door, client, text) done(door, client, session.run(client.session, text)) end
+function handlers.run(server, client, text)
+  send_done(server, client, session.run(client.session, text))
+end
 
-function answers.complete(door, client, text)
+function handlers.complete(server, client, text)
   local ok, found = pcall(complete.at, client.session, text)
   local lines = {}
   if ok and found then
     lines[1] = found.word
     for index, word in ipairs(found.words) do
-      lines[index + 1] = ("%s\t%s\t%s"):format(word, found.shown[index], found.notes[index] or "")
+      lines[index + 1] = ("%s\t%s\t%s"):format(word, found.labels[index],
+        found.details[index] or "")
     end
   end
-  say(door, client, "found", table.concat(lines, "\n"))
+  send(server, client, "found", table.concat(lines, "\n"))
 end
 
-local function listen(door, client)
+local function receive(server, client)
   local bytes = frames.read(client.fd, client.bytes)
-  if not bytes then return drop(door, client) end
+  if not bytes then return disconnect(server, client) end
   client.bytes = bytes
-  while not client.gone do
-    local kind, text, rest = frames.first(client.bytes)
+  while not client.closed do
+    local kind, text, rest = frames.parse(client.bytes)
     if kind == nil then return end
-    local answer = kind and answers[kind]
-    if not answer or (kind ~= "hello") ~= (client.session ~= nil) then return drop(door, client) end
+    local handler = kind and handlers[kind]
+    local in_order = (kind == "hello") == (client.session == nil) -- hello comes first, and once.
+    if not handler or not in_order then return disconnect(server, client) end
     client.bytes = rest
-    answer(door, client, text)
+    handler(server, client, text)
   end
 end
 
--- What members see, for all who are attached.
-local function tell(door, text)
-  for index = #door.clients, 1, -1 do
-    local session_of = door.clients[index].session
-    if session_of then session_of.tell(text) end
+-- Prints a notification on all clients.
+local function broadcast(server, text)
+  for index = #server.clients, 1, -1 do
+    local client = server.clients[index]
+    if client.session then client.session.notify(text) end
   end
 end
 
-function Door:view(channel, view)
-  tell(self, ("%s   view %s { %s }"):format(channel.name, view.id,
+--- Notifies the clients that a channel has installed a view.
+---@param channel table
+---@param view neap.View
+function Server:view(channel, view)
+  broadcast(self, ("%s   view %s { %s }"):format(channel.name, view.id,
     table.concat(view.members, " ")))
 end
 
-function Door:warning(channel, text)
-  tell(self, ("%s   warning: %s"):format(channel.name, text))
+--- Forwards a channel's warning to the clients.
+---@param channel table
+---@param text string
+function Server:warning(channel, text)
+  broadcast(self, ("%s   warning: %s"):format(channel.name, text))
 end
 
--- One too many is sent away: left waiting, it would wake the world without end.
-local function let_in(door)
-  local fd = core.unix_wait(door.fd, 0) and core.unix_accept(door.fd)
+-- Accepts a pending connection. A connection over the limit is accepted and closed, because it
+-- would wake the event loop continuously if it stayed in the backlog.
+local function accept(server)
+  local fd = core.unix_wait(server.fd, 0) and core.unix_accept(server.fd)
   if not fd then return end
-  if #door.clients < CLIENTS_MAX then
-    return table.insert(door.clients, { fd = fd, bytes = "",
-      watch = core.unix_watch(door.world.handle, fd) })
+  if #server.clients < CLIENTS_MAX then
+    return table.insert(server.clients, { fd = fd, bytes = "",
+      watch = core.unix_watch(server.world.handle, fd) })
   end
   core.unix_close(fd)
 end
 
--- For who drives the world: lets in who waits, and answers what was asked.
-function Door:serve()
+--- Handles pending requests and connections. The world calls this from its event loop.
+function Server:serve()
   for index = #self.clients, 1, -1 do
-    if self.clients[index].waits then done(self, self.clients[index], "done") end
+    if self.clients[index].awaiting_done then send_done(self, self.clients[index], "done") end
   end
   if not core.unix_was_readable() then return end
   for index = #self.clients, 1, -1 do
-    if self.clients[index] then listen(self, self.clients[index]) end
+    if self.clients[index] then receive(self, self.clients[index]) end
   end
-  let_in(self)
+  accept(self)
 end
 
-function Door:close()
-  while self.clients[1] do drop(self, self.clients[1]) end
-  core.unix_unwatch(self.watch)
+--- Disconnects all clients and removes the socket.
+function Server:close()
+  while self.clients[1] do disconnect(self, self.clients[1]) end
+  core.unix_unwatch(self.guard_coroutine)
   core.unix_close(self.fd, self.path)
   self.world.repl_server = nil
 end
 
-return Door
+return Server

@@ -1,40 +1,60 @@
--- session: reads chunks, runs them, prints what comes out.
+-- A REPL session: compiles input, evaluates it and prints the results. The session does no I/O of
+-- its own; reader.lua connects it to standard input, and server.lua to an attached client.
 --
--- A chunk runs in a coroutine of the world, so it may call what waits.  Words that move simulated
--- time cannot run inside that coroutine: they hand a request to the session (session.ask), which
--- does it outside and resumes the chunk.
+-- One complete input, which may span several lines, is called a chunk. Each chunk runs in its own
+-- coroutine, so it can call functions that yield. If it does, the REPL accepts further input and
+-- prints the chunk's results when it finishes.
 --
---     chunk --ask--> session: sim:run --> chunk goes on        chunk waits --> prompt, it goes on
---                                                               when time does
+-- The simulator cannot be run from one of its own coroutines. Commands that advance time therefore
+-- call session.drive(f), which hands f to the code that started the chunk:
 --
--- All of it runs under a guard (csrc/bind/interrupt.c): ^C, or a limit in time, ends what loops.
+--     chunk:      request = f; yield ..................... continue, or raise f's error
+--     execute():                     call request; resume
+--
+-- User code runs under a guard (csrc/bind/interrupt.c): a debug hook that aborts it on Ctrl-C or
+-- when it exceeds the session's time limit. The JIT compiler is off meanwhile, because compiled
+-- code does not call hooks.
 
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local reading = require "neap.repl.readonly"
+local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 
+---@class ReplSession
+---@field members table<string,table> channels by member name, including closed channels
+---@field order string[] member names in join order
+---@field env table the environment of chunks
+---@field globals table REPL commands and the user's global variables
+---@field builtins table the sandboxed standard library
+---@field failed? boolean the last chunk raised an error or was interrupted
+---@field exiting? boolean quit() was called
+---@field sequential? boolean the caller waits for each chunk to finish before running the next
+---@field join? function set by the creator of a simulated session: adds a member, given its name
+---@field run_due? function set likewise: runs the work that is due, without advancing time
+---@field before_run? function called with the text of each chunk before it runs
+---@field after_run? function called with the text and "done", "suspended", "failed" or "stopped"
 local session = {}
 
-local watch -- defined below
+local guard_coroutine, guarded, drive -- Forward declarations.
 
-local LINES_MAX = 10000 -- that one chunk prints
+local LINES_MAX = 10000 -- Output limit per chunk, so that a runaway loop cannot flood the terminal.
+local UNPRINTABLE = "(error object cannot be converted to a string)"
 
--- ---- making one ---------------------------------------------------------------------------------
+-- ---- Name lookup and construction ---------------------------------------------------------------
 
--- What to say of a name that a chunk before had as a local.
-local function gone(self, name)
+-- Returns a hint if an earlier chunk declared `name` as a local, otherwise nil.
+local function expired_local_hint(self, name)
   return self.locals and self.locals[name]
-    and (": a local is gone with the entry that has it; %s = ... stays"):format(name)
+    and (" (locals last for one input only; write %s = ... without 'local')"):format(name)
 end
 
--- The member that is meant where none is named: the first that is open, if any is.
-local function first(self)
+-- Returns the member that commands use by default: the first open one, or else the first.
+local function default_member(self)
   local names = self.names()
   for _, name in ipairs(names) do
     if self.members[name]:is_open() then return self.members[name] end
@@ -42,58 +62,65 @@ local function first(self)
   return self.members[names[1]]
 end
 
--- The name of a member in another process is not nil, which words would take for the one here.
-local function elsewhere(self, name)
-  local member = not self.sim and first(self)
+-- Raises an error if `name` is a member in another process. If the name evaluated to nil instead,
+-- a command such as view(bob) would silently use the default member.
+local function reject_remote_member(self, name)
+  local member = not self.sim and default_member(self)
   local view = member and member:view()
   for _, other in ipairs(view and view.members or {}) do
     if other == name then
-      errors.raise("%s runs elsewhere: on(%q, \"why\"), on(%q, \"nakack\"), diff(%q, %q)", name,
-        name, name, name, member.name)
+      errors.raise("%s is in another process; use on(%q, \"why\"), on(%q, \"nakack\") or "
+        .. "diff(%q, %q)", name, name, name, name, member.name)
     end
   end
 end
 
--- What a word was given for a member: one, its name, or nothing.
-local function member_of(self, given)
-  if given == nil then return first(self) or errors.raise "there are no members here" end
-  if type(given) == "table" and rawget(given, PRIVATE) then return given end
-  if type(given) ~= "string" then errors.raise "that is no member; members() lists them" end
+-- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
+local function resolve_member(self, member)
+  if member == nil then
+    return default_member(self) or errors.raise "this REPL session has no members"
+  end
+  if type(member) == "table" and rawget(member, PRIVATE) then return member end
+  if type(member) ~= "string" then
+    errors.raise("expected a member or its name, got %s; see members()", type(member))
+  end
   local names = self.names()
-  return self.members[given] or elsewhere(self, given)
-    or errors.raise("nobody is called '%s'%s", given, suggest.nearest(given, names))
+  return self.members[member] or reject_remote_member(self, member)
+    or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
--- Globals of the prompt: locals of a caller, its own words, members, then Lua's; what is unknown is
--- answered when it is near to something.
+-- Creates the environment of chunks. A name is looked up among the locals of neap.repl's caller,
+-- the session's globals, members, the sandbox and _G, in that order. An undefined name raises an
+-- error if it looks like a misspelling, and is nil otherwise.
 local function environment(self)
   local env = {}
-  self.words, self.base = {}, sandbox(self)
-  self.base._G = env
+  self.globals, self.builtins = {}, sandbox(self)
+  self.builtins._G = env
   return setmetatable(env, { __index = function(_, key)
     local found, value
     if self.scope then found, value = self.scope.get(key) end
     if found then return value end
-    value = rawget(self.words, key)
-    if value == nil then value = self.lent(self.members[key]) end
-    if value == nil then value = rawget(self.words, aliases.repl_commands[key]) end
-    if value == nil then value = rawget(self.base, key) end
-    if value == nil and not self.reading then value = rawget(_G, key) end
+    value = rawget(self.globals, key)
+    if value == nil then value = self.wrap(self.members[key]) end
+    if value == nil then value = rawget(self.globals, aliases.repl_commands[key]) end
+    if value == nil then value = rawget(self.builtins, key) end
+    if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
-    elsewhere(self, key)
-    local close = suggest.nearest(tostring(key), complete.globals(self))
-    if close ~= "" then
-      errors.raise("nothing is called '%s'%s", tostring(key), gone(self, key) or close)
+    reject_remote_member(self, key)
+    local hint = suggest.nearest(tostring(key), complete.globals(self))
+    if hint ~= "" then
+      errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key) or hint)
     end
     return nil
   end, __newindex = function(_, key, value)
     if self.scope and self.scope.set(key, value) then return end
-    rawset(self.words, key, value)
-  end, __metatable = "the globals of the prompt" })
+    rawset(self.globals, key, value)
+  end, __metatable = "REPL environment" })
 end
 
--- Members of a world by name, as they are now: who came last has a name that two had.
-local function follow(self)
+-- Updates `members` and `order` from the world. If several channels have the same name, the newest
+-- open one wins.
+local function refresh_members(self)
   local world, found = self.world, {}
   for id = 1, world and world.last_id or 0 do
     local channel = world.channels[id]
@@ -106,19 +133,24 @@ local function follow(self)
   end
 end
 
-local function same(...) return ... end
+local function identity(...) return ... end
 
--- options: world (nil: nothing but Lua), print (of whole lines), sim, limit (seconds that a chunk
--- may hold everything up; 0: none), reading (nothing is changed), scope (locals of a caller),
--- colour.
+--- Creates a session without commands; commands.register adds them.
+---@param options table
+---  `print`: receives one or more complete lines of output, without the final newline.
+---  `world`, `sim`: the world whose channels are the members, and its simulation; both optional.
+---  `limit`: seconds that user code may run without yielding; the default, 0, means no limit.
+---  `readonly`: reject operations that modify members.
+---  `scope`: variables to expose (see scope.lua).
+---  `colour`: use ANSI colours.
+---@return ReplSession
 function session.new(options)
   local self = { members = {}, order = {}, world = options.world, sim = options.sim,
-    limit = options.limit or 0, reading = options.reading, scope = options.scope,
+    limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
     printed = 0, paint = session.painter(options.colour) }
-  self.follow = follow
-  self.member = function(given) return member_of(self, given) end
+  self.member = function(member) return resolve_member(self, member) end
   self.names = function()
-    follow(self)
+    refresh_members(self)
     return { unpack(self.order) }
   end
   self.print = function(text)
@@ -127,46 +159,48 @@ function session.new(options)
     if before >= LINES_MAX then return end
     options.print(text)
     if self.printed >= LINES_MAX then
-      options.print(("(more than %d lines; the rest is not shown)"):format(LINES_MAX))
+      options.print(("(output truncated after %d lines)"):format(LINES_MAX))
     end
   end
-  -- What members hear and see.
-  self.tell = function(text)
+  -- Prints a message, view or warning that a member received, unless mute() is in effect.
+  self.notify = function(text)
     if not self.muted then options.print(text) end
   end
-  -- Members as a chunk gets them, and what words make of what a chunk gives them.
-  self.lent, self.raw = reading.lent, reading.raw
-  if not self.reading then self.lent, self.raw = same, same end
+  -- In a read-only session, user code gets proxies for channels, and commands unwrap them.
+  self.wrap, self.unwrap = readonly.wrap, readonly.unwrap
+  if not self.readonly then self.wrap, self.unwrap = identity, identity end
   self.env = environment(self)
-  self.ask, self.bounded = session.asker(self), session.bounder(self)
-  self.watch = function(co)
-    if self.limit > 0 and self.world then watch(self, co) end
+  self.drive = function(f) return drive(self, f) end
+  self.guarded = function(f) return type(f) == "function" and guarded(self, f) or f end
+  self.guard_coroutine = function(co)
+    if self.limit > 0 and self.world then guard_coroutine(self, co) end
   end
   return self
 end
 
--- ---- reading ------------------------------------------------------------------------------------
+-- ---- Compilation --------------------------------------------------------------------------------
 
--- An expression, or a statement; nil and the problem, or nil, "more" when it is not finished.
+-- Compiles `text` as an expression or, failing that, as statements. Returns the function, or nil
+-- and the syntax error, or nil and "more" if the input is incomplete.
 local function compile(text, env)
-  local chunk, as_value = load("return " .. text .. "\n", "=prompt", "t", env)
-  local problem
-  if not chunk then chunk, problem = load(text, "=prompt", "t", env) end
-  if not chunk and as_value:find "near '<eof>'$" then problem = as_value end
+  local chunk, expression_err = load("return " .. text .. "\n", "=prompt", "t", env)
+  local err
+  if not chunk then chunk, err = load(text, "=prompt", "t", env) end
+  if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
   if chunk then
-    jit.off(chunk, true) -- It may wait, and go on when there is a compiler again.
+    jit.off(chunk, true) -- The chunk may yield and be resumed after the JIT is turned on again.
     return chunk
   end
-  if problem:find "near '<eof>'$" then return nil, "more" end
-  return nil, problem
+  if err:find "near '<eof>'$" then return nil, "more" end
+  return nil, err
 end
 
--- ---- telling ------------------------------------------------------------------------------------
+-- ---- Results and errors -------------------------------------------------------------------------
 
 local function pack(...) return { n = select("#", ...), ... } end
 
--- Locals of the chunks before: who types `local y = 6` and then `y` is told why it is not there.
-local function note_locals(self, text)
+-- Records the locals that `text` declares, to explain why `y` is undefined after `local y = 6`.
+local function record_locals(self, text)
   self.locals = self.locals or {}
   for names in text:gmatch "%f[%w_]local%s+([%a_][%w_%s,]*)" do
     names = names:gsub("^function%s", "")
@@ -174,80 +208,84 @@ local function note_locals(self, text)
   end
 end
 
--- What may have been meant by a name that nobody knows; "" for one that is known elsewhere.
-local function near(self, name)
-  if gone(self, name) then return gone(self, name) end
+-- Returns a hint for an undefined name, or "" if it is a correctly spelled member, method or layer.
+local function hint_for(self, name)
+  if expired_local_hint(self, name) then return expired_local_hint(self, name) end
   local known = complete.known(self)
   return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
 end
 
--- A problem as it is read at a prompt: the place says nothing when the chunk is one line, and the
--- way to it nothing when it leads through the prompt alone.
-local function problem_text(self, text, problem)
-  problem = tostring(problem):gsub("^%?: ", "")
-  if not text:find "\n" then problem = problem:gsub("^prompt:1: ", "") end
-  local head, trace = problem:match "^(.-)\nstack traceback:\n(.*)$"
-  local name = (head or problem):match "attempt to %a+ %a+ '([%w_]+)' %(a nil value%)$"
-  head = (head or problem) .. (name and near(self, name) or "")
+-- Formats an error raised by the chunk `text`. Omits the position if the chunk has only one line,
+-- and removes C functions and Neap's own frames (except those of layers) from the traceback.
+local function format_error(self, text, err)
+  err = tostring(err):gsub("^%?: ", "")
+  if not text:find "\n" then err = err:gsub("^prompt:1: ", "") end
+  local first_part, trace = err:match "^(.-)\nstack traceback:\n(.*)$"
+  local name = (first_part or err):match "attempt to %a+ %a+ '([%w_]+)' %(a nil value%)$"
+  first_part = (first_part or err) .. (name and hint_for(self, name) or "")
   local lines = {}
   for line in (trace or ""):gmatch "[^\n]+" do
-    local ours = line:find "lua/neap/" and not line:find "lua/neap/layers/"
+    local is_internal = line:find "lua/neap/" and not line:find "lua/neap/layers/"
     if line:find "repl/session" then break end
-    if not ours and not line:find "^%s*%[C%]" and not line:find "^%s*%[builtin" then
+    if not is_internal and not line:find "^%s*%[C%]" and not line:find "^%s*%[builtin" then
       lines[#lines + 1] = line
     end
   end
-  if not lines[2] then return head end -- One frame: the chunk itself.
-  return head .. "\nstack traceback:\n" .. table.concat(lines, "\n")
+  if not lines[2] then return first_part end -- A traceback that shows only the chunk adds nothing.
+  return first_part .. "\nstack traceback:\n" .. table.concat(lines, "\n")
 end
 
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
-local function told(self, text, outcome)
+-- Prints `outcome`, the packed results of calling the chunk with xpcall.
+local function print_outcome(self, text, outcome)
   self.flush()
-  -- Where time was stopped is said, also by a chunk that does not give it.
-  if self.stood and not rawequal(outcome[2], self.stood) then self.print(tostring(self.stood)) end
-  self.stood = nil
+  -- Report a breakpoint even if the chunk discarded the result of run() or step().
+  if self.breakpoint_hit and not rawequal(outcome[2], self.breakpoint_hit) then
+    self.print(tostring(self.breakpoint_hit))
+  end
+  self.breakpoint_hit = nil
   if not outcome[1] and core.guard_interrupted() then
-    return -- Its end is told by who called it.
+    return -- The caller of the guard reports the interruption.
   elseif not outcome[1] then
     self.printed = 0
-    self.print(self.paint("bad", problem_text(self, text, outcome[2])))
+    self.print(self.paint("error", format_error(self, text, outcome[2])))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
     local name = text:match "[%w_]+"
-    self.print(("nil: nothing is called '%s'%s"):format(name, near(self, name)))
+    self.print(("nil: '%s' is not defined%s"):format(name, hint_for(self, name)))
   elseif outcome.n == 2 and outcome[2] == nil and text:match "^[%w_.]+%.[%w_]+$" then
-    self.print("nil" .. near(self, text:match "([%w_]+)$"))
+    self.print("nil" .. hint_for(self, text:match "([%w_]+)$"))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
     local is_call = load(text) ~= nil and load("return " .. text) ~= nil
-    while is_call and values.n > 1 and outcome[values.n + 1] == nil do -- ok, and no detail
+    -- Drop trailing nils, so that a call returning `true, nil, nil` prints just "true".
+    while is_call and values.n > 1 and outcome[values.n + 1] == nil do
       values.n = values.n - 1
     end
     for index = 1, values.n do values[index] = outcome[index + 1] end
-    self.print(show.whole(values))
+    self.print(show.results(values))
   end
 end
 
--- What came out; a value that cannot be shown is a failure of the chunk, not of the prompt.
+-- Prints the outcome and sets `failed`. An error in a result's __tostring fails the chunk.
 local function report(self, text, outcome)
-  local ok, problem = xpcall(told, errors.traceback, self, text, outcome)
+  local ok, err = xpcall(print_outcome, errors.traceback, self, text, outcome)
   self.failed = not (ok and outcome[1])
-  if ok or core.guard_interrupted() then return end -- Its end is told by who called it.
-  ok, problem = pcall(problem_text, self, text, problem)
-  self.print(self.paint("bad", ok and problem or "(an error that cannot be shown)"))
+  if ok or core.guard_interrupted() then return end -- The caller of the guard reports the interruption.
+  ok, err = pcall(format_error, self, text, err)
+  self.print(self.paint("error", ok and err or UNPRINTABLE))
 end
 
--- ---- running ------------------------------------------------------------------------------------
+-- ---- Evaluation ---------------------------------------------------------------------------------
 
 local function resume(self, co)
   if self.world then return self.world:resume(co) end
   coroutine.resume(co)
 end
 
--- Compiled code looks at no hook: what was compiled before is forgotten, and is again afterwards.
-local function uncompiled(f, ...)
+-- Calls f with the JIT compiler off and its traces flushed, so that the guard's hook always runs.
+local function without_jit(f, ...)
   local before = jit.status()
   if before then
     jit.flush()
@@ -260,183 +298,187 @@ end
 
 local STOPPED = {
   interrupted = "interrupted",
-  late = "stopped: it held the member up for %s s; what waits (neap.sleep) does not",
+  late = "aborted: blocked the event loop for %s s; call neap.sleep in long-running code",
 }
 
-local function stopped_text(self, why) return STOPPED[why]:format(tostring(self.limit)) end
+local function stopped_text(self, reason) return STOPPED[reason]:format(tostring(self.limit)) end
 
--- Where chunks have a limit in time, so has each part of one that waits, and of a coroutine that it
--- began: the guard, at which the world resumes it.
-function watch(self, co)
+-- Makes the world resume `co` under the guard, so that the time limit also applies after a yield.
+function guard_coroutine(self, co)
   local world = self.world
   world.guards = world.guards or setmetatable({}, { __mode = "k" })
   world.guards[co] = function(...)
-    if core.guard_active() then return coroutine.resume(...) end -- It is a part of the chunk.
-    local _, stopped, ok, problem = uncompiled(core.guard_call, world.handle, self.limit,
+    if core.guard_active() then return coroutine.resume(...) end -- An enclosing guard applies.
+    local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
       errors.source_prefix, coroutine.resume, ...)
-    if not stopped then return ok, problem end
-    self.print(self.paint("bad", stopped_text(self, stopped)))
+    if not stopped then return ok, err end
+    self.print(self.paint("error", stopped_text(self, stopped)))
     return true
   end
 end
 
--- An error becomes text while the guard still stands: its __tostring is the user's code, too.
-local function as_text(ok, ...)
+-- Unpacks the results of pcall. Converts an error to a string while the guard is still active,
+-- because its __tostring is user code and may loop.
+local function stringify_error(ok, ...)
   if ok then return ... end
   local _, text = pcall(tostring, (...))
-  error(type(text) == "string" and text or "(an error that cannot be shown)", 0)
+  error(type(text) == "string" and text or UNPRINTABLE, 0)
 end
 
--- f as others may call it later, from anywhere: it can be stopped, and may hold nobody up longer
--- than a chunk may.
-local function bounded(self, f)
+-- Wraps a user callback, such as a trace filter, that may be called after its chunk has finished.
+-- The wrapper enforces the time limit and raises an error if the callback yields.
+function guarded(self, f)
   return function(...)
-    local co = coroutine.create(function(...) return as_text(pcall(f, ...)) end)
+    local co = coroutine.create(function(...) return stringify_error(pcall(f, ...)) end)
     local result
     if self.limit > 0 and self.world and not core.guard_active() then
-      result = pack(uncompiled(core.guard_call, self.world.handle, self.limit, errors.source_prefix,
-        coroutine.resume, co, ...))
+      result = pack(without_jit(core.guard_call, self.world.handle, self.limit,
+        errors.source_prefix, coroutine.resume, co, ...))
       if result[2] then error(stopped_text(self, result[2]), 0) end
       result = pack(unpack(result, 3, result.n))
     else
       result = pack(coroutine.resume(co, ...))
     end
     if not result[1] then error(result[2], 0) end
-    if coroutine.status(co) ~= "dead" then errors.raise("this function cannot wait") end
+    if coroutine.status(co) ~= "dead" then errors.raise("a filter or condition must not yield") end
     return unpack(result, 2, result.n)
   end
 end
 
--- A table that is raised is shown by what is in it.
-local function traceback(problem)
-  local bare = type(problem) == "table" and not getmetatable(problem) and not problem.message
-  return errors.traceback(bare and show.value(problem) or problem)
+-- Calls f outside the chunk's coroutine and rethrows its error. See the file comment.
+function drive(self, f)
+  if not coroutine.running() or self.driving then
+    f()
+    return
+  end
+  if coroutine.running() ~= self.active_chunk then
+    errors.raise "cannot advance time from a coroutine or callback; use neap.sleep to wait there"
+  end
+  self.request = function()
+    self.driving = true
+    local ok, err = pcall(f)
+    self.driving = false
+    if not ok then error(err, 0) end
+  end
+  coroutine.yield()
+  local failure = self.request_error
+  self.request_error = nil
+  if failure then error(failure, 0) end
 end
 
--- Runs a chunk to its end, or until it waits for something that needs time; what comes out of it
--- then is printed when it comes.
+-- Error handler for chunks. Shows the contents of a plain table instead of its address.
+local function traceback(err)
+  local bare = type(err) == "table" and not getmetatable(err) and not err.message
+  return errors.traceback(bare and show.value(err) or err)
+end
+
+-- Runs a chunk and serves its drive() requests. Returns true if it finished, or false if it is
+-- suspended; in that case it prints its own results later.
 local function execute(self, text, chunk)
-  local outcome, over
+  local outcome, finished
   local co = coroutine.create(function()
     outcome = pack(xpcall(chunk, traceback))
     report(self, text, outcome)
-    over = true
+    finished = true
   end)
-  if self.limit > 0 and self.world then watch(self, co) end
-  self.last, self.served = co, co
+  if self.limit > 0 and self.world then guard_coroutine(self, co) end
+  self.last_chunk, self.active_chunk = co, co
   resume(self, co)
   while not outcome and self.request do
     local request = self.request
     self.request = nil
-    local ok, problem = pcall(request)
-    self.failure = not ok and problem or nil
+    local ok, err = pcall(request)
+    self.request_error = not ok and err or nil
     resume(self, co)
   end
-  self.served = nil -- Nobody takes its requests from here on.
-  if not outcome and self.still then self.still() end
-  return over or outcome ~= nil
+  self.active_chunk = nil -- From here on, drive() fails instead of yielding forever.
+  if not outcome and self.run_due then self.run_due() end
+  return finished or outcome ~= nil
 end
 
--- Words that everybody tries without parentheses; and ?nakack.
+-- Commands that also work without parentheses.
 local BARE = { help = "help()", quit = "quit()", exit = "quit()" }
 
--- In help(bob.nakack.sent) the name is asked about, not its value; unless it is a user's table.
+-- Returns "bob.nakack.sent" for the input help(bob.nakack.sent), which asks about the attribute
+-- rather than its value. Returns nil for other input and for paths into the user's own tables.
 local function path_in_help(self, text)
-  local path, head = text:match "^%s*help%s*%(%s*(([%w_]+)[.:][%w_.:]+)%s*%)%s*$"
-  local own = path and self.words[head]
-  return (own == nil or debug.getmetatable(own)) and path or nil
+  local path, first_part = text:match "^%s*help%s*%(%s*(([%w_]+)[.:][%w_.:]+)%s*%)%s*$"
+  local variable = path and self.globals[first_part]
+  return (variable == nil or debug.getmetatable(variable)) and path or nil
 end
 
-local function meant(self, text)
-  local about = text:match "^%s*%?%s*([%w_.:]*)%s*$" or path_in_help(self, text)
-  if about then return about == "" and "help()" or ("help %q"):format(about) end
+-- Translates shorthands such as `?nakack` and `quit` to Lua.
+local function expand_shorthand(self, text)
+  local topic = text:match "^%s*%?%s*([%w_.:]*)%s*$" or path_in_help(self, text)
+  if topic then return topic == "" and "help()" or ("help %q"):format(topic) end
   return BARE[text:match "^%s*(%a+)%s*$"] or text
 end
 
--- What a chunk may have left behind.
-local function tidy_up(self)
+-- Resets state that a chunk may have left behind, for example because it was interrupted.
+local function reset(self)
   collectgarbage "restart"
   if self.world then self.world.on_assign = nil end
-  self.request, self.failure, self.driving = nil, nil, nil
+  self.request, self.request_error, self.driving = nil, nil, nil
 end
 
--- "done", or "more" if the text is not finished.
+--- Evaluates one input and prints its results or its error. Sets `self.failed`. Does not wait for
+--- a chunk that yields.
+---@param self ReplSession
+---@param text string
+---@return "done"|"more" status "more" if the text is incomplete and was not run
 function session.run(self, text)
   self.printed = 0
-  follow(self)
-  local chunk, problem = compile(meant(self, text), self.env)
+  refresh_members(self)
+  local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
-    if problem == "more" then return "more" end
-    self.print(self.paint("bad", problem_text(self, text, problem)))
+    if err == "more" then return "more" end
+    self.print(self.paint("error", format_error(self, text, err)))
     self.failed = true
     return "done"
   end
   self.failed = false
-  if self.runs then self.runs(text) end
+  if self.before_run then self.before_run(text) end
   if self.world then self.world.on_assign = function(entry) self.print(tostring(entry)) end end
-  local ok, stopped, over = uncompiled(core.guard_call, self.world and self.world.handle,
+  local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
-  tidy_up(self)
-  note_locals(self, text)
-  self.printed = 0 -- How it ended is said, however much it has printed.
+  reset(self)
+  record_locals(self, text)
+  self.printed = 0 -- Print the final status even if the output was truncated.
   if stopped then
     self.failed = true
-    self.print(self.paint("bad", stopped_text(self, stopped)))
+    self.print(self.paint("error", stopped_text(self, stopped)))
   elseif not ok then
     self.failed = true
-    self.print(self.paint("bad", tostring(over)))
-  elseif not over and self.sim then
-    self.print "(it waits, and goes on when time does)"
-  elseif not over and not self.patient then
-    self.print "(it waits; what comes of it is printed when it comes)"
+    self.print(self.paint("error", tostring(finished)))
+  elseif not finished and self.sim then
+    self.print "(waiting; advance time to continue, for example with run \"1s\")"
+  elseif not finished and not self.sequential then
+    self.print "(waiting; the result will be printed when it is ready)"
   end
-  if self.ran then
-    self.ran(text, stopped and "stopped" or self.failed and "failed" or over and "done" or "waits")
+  if self.after_run then
+    self.after_run(text,
+      stopped and "stopped" or self.failed and "failed" or finished and "done" or "suspended")
   end
   return "done"
 end
 
--- Does the last chunk still wait?  Where the session is `patient` the next one is not run so long.
-function session.waits(self)
-  return self.last ~= nil and coroutine.status(self.last) == "suspended"
+--- Tests whether the most recent chunk has yielded and not yet finished.
+---@param self ReplSession
+---@return boolean
+function session.is_suspended(self)
+  return self.last_chunk ~= nil and coroutine.status(self.last_chunk) == "suspended"
 end
 
--- For words that keep a function of the user's: session.bounded(f).
-function session.bounder(self)
-  return function(f) return type(f) == "function" and bounded(self, f) or f end
-end
+-- ---- Colour -------------------------------------------------------------------------------------
 
--- For words that move time: does f outside of the chunk's coroutine.
-function session.asker(self)
-  return function(f)
-    if coroutine.running() and not self.driving then
-      if coroutine.running() ~= self.served then
-        errors.raise "time is moved by the line itself: a coroutine or a callback has neap.sleep"
-      end
-      self.request = function()
-        self.driving = true
-        local ok, problem = pcall(f)
-        self.driving = false
-        if not ok then error(problem, 0) end
-      end
-      coroutine.yield()
-      local failure = self.failure
-      self.failure = nil
-      if failure then error(failure, 0) end
-      return
-    end
-    f()
-  end
-end
+local COLOURS = { error = "31", prompt = "1" } -- ANSI codes for red and bold.
 
--- ---- colour -------------------------------------------------------------------------------------
-
-local COLOURS = { bad = "31", faint = "2", prompt = "1" }
-
--- Text in a colour, where there are any.
-function session.painter(on)
+--- Returns a function paint(kind, text) that colours text; `kind` is "error" or "prompt".
+---@param enabled? boolean if not set, the function returns the text unchanged
+---@return function paint
+function session.painter(enabled)
   return function(kind, text)
-    if not on then return text end
+    if not enabled then return text end
     return ("\27[%sm%s\27[0m"):format(COLOURS[kind], text)
   end
 end

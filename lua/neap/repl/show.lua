@@ -1,11 +1,10 @@
--- show: values as a person wants to read them.
+-- Formats Lua values for the REPL.
 --
--- Tables with their keys in order, cycles marked, lists of records in columns, 64-bit numbers
--- exact, channels and layers by what they hold.  What would be too deep, too wide or too long is
--- cut, and says so; show.full(...) is cut nowhere.
+-- Table keys are sorted, cycles are marked, lists of records are shown in columns and 64-bit
+-- integers are exact. Large values are visibly truncated unless they are wrapped in show.full.
 --
--- Nothing of a value is called but its __tostring; its errors inside of another value are shown in
--- its place.
+-- The only metamethod called is __tostring. If it fails for a nested value, the error is shown in
+-- place of that value.
 
 local core = require "neap.core"
 local format = require "neap.base.format"
@@ -14,26 +13,31 @@ local quantity = require "neap.base.quantity"
 
 local show = {}
 
--- What is shown: levels, columns, entries of a table, of so many keys that are put in order, values
--- in all, bytes of a string in a value and of one that is the value.
-local LIMITS = { depth = 4, width = 80, entries = 200, keys = 2000, values = 1000, bytes = 4000,
-  text = 20000 }
-local NONE = { depth = math.huge, width = 80, entries = math.huge, keys = math.huge,
+local LIMITS = {
+  depth = 4, -- levels of nested tables
+  width = 80, -- characters per line
+  entries = 200, -- entries shown per table
+  keys = 2000, -- keys sorted per table
+  values = 1000, -- values shown in total
+  bytes = 4000, -- length of a quoted string
+  text = 20000, -- length of a top-level string
+}
+local UNLIMITED = { depth = math.huge, width = 80, entries = math.huge, keys = math.huge,
   values = math.huge, bytes = math.huge, text = math.huge }
 
 local function text_of(value)
   local ok, text = pcall(tostring, value)
   if ok and type(text) == "string" then return text end
-  return ("(a %s that cannot be shown: %s)"):format(type(value),
-    ok and "its text is none" or type(text) == "string" and text or type(text))
+  return ("(__tostring of a %s failed: %s)"):format(type(value),
+    ok and "the result is not a string" or type(text) == "string" and text or type(text))
 end
 
--- Keys in order, but for those of the list up to `from`; at most so many.
-local function sorted_keys(t, from, most)
+-- Returns up to `max` keys of `t`, sorted. Omits the array indexes 1 to `skip`, if given.
+local function sorted_keys(t, skip, max)
   local list, texts = {}, {}
   for key in next, t do -- any order: sorted below
-    if #list >= (most or math.huge) then break end
-    if not (from and type(key) == "number" and key >= 1 and key <= from
+    if #list >= (max or math.huge) then break end
+    if not (skip and type(key) == "number" and key >= 1 and key <= skip
       and key == math.floor(key)) then
       list[#list + 1] = key
       texts[key] = type(key) == "string" and key or text_of(key)
@@ -46,12 +50,12 @@ local function sorted_keys(t, from, most)
   return list
 end
 
-local function cut(text, bytes)
+local function truncate(text, bytes)
   if #text <= bytes then return text end
   return ("%s... (%d bytes; full(...) shows all)"):format(text:sub(1, bytes), #text)
 end
 
--- Quoted; what is bytes rather than text has all its unreadable ones as numbers.
+-- Quotes a string. If it looks like binary data, also escapes the bytes above 127.
 local function quoted(value, limits)
   local part = #value > limits.bytes and value:sub(1, limits.bytes) or value
   local text = ("%q"):format(part):gsub("\\\n", "\\n"):gsub("\r", "\\r")
@@ -62,7 +66,7 @@ local function quoted(value, limits)
   return ("%s... (%d bytes; full(...) shows all)"):format(text, #value)
 end
 
--- As short as reads back the same.
+-- Formats a number with just enough digits to convert back to the same value.
 local function number_text(value)
   for digits = 14, 17 do
     local text = ("%." .. digits .. "g"):format(value)
@@ -91,31 +95,32 @@ local function meta_of(value)
   return type(meta) == "table" and meta or nil
 end
 
-local function plain(value)
+-- True if the value is printed as a whole: it is not a table, or it has a __tostring.
+local function is_scalar(value)
   local meta = meta_of(value)
   return type(value) ~= "table" or (meta and rawget(meta, "__tostring") ~= nil)
 end
 
--- ---- columns ------------------------------------------------------------------------------------
+-- ---- Lists of records ---------------------------------------------------------------------------
 
--- Scalars in each entry, and no key that the first has not: a table with columns.
+-- True if `list` is a sequence of flat tables whose keys all occur in the first one.
 local function is_records(list)
   local first = rawget(list, 1)
-  if type(first) ~= "table" or plain(first) or next(first) == nil then return false end
-  for key, row in next, list do -- any order: only looked at
-    if type(key) ~= "number" or type(row) ~= "table" or plain(row) then return false end
+  if type(first) ~= "table" or is_scalar(first) or next(first) == nil then return false end
+  for key, row in next, list do -- any order: a test of all entries
+    if type(key) ~= "number" or type(row) ~= "table" or is_scalar(row) then return false end
     if key < 1 or key > #list or key % 1 ~= 0 or rawget(list, math.max(key - 1, 1)) == nil then
       return false
     end
-    for name, value in next, row do -- any order: only looked at
-      if not plain(value) or rawget(first, name) == nil then return false end
+    for name, value in next, row do -- any order: a test of all fields
+      if not is_scalar(value) or rawget(first, name) == nil then return false end
     end
   end
   return true
 end
 
--- The names of columns: who it is about first.
-local function heads_of(list)
+-- Returns the column names in sorted order, but with "name" and "id" first.
+local function column_names(list)
   local names = sorted_keys(rawget(list, 1))
   for c, name in ipairs(names) do
     if name == "name" or name == "id" then table.insert(names, 1, table.remove(names, c)) end
@@ -123,28 +128,30 @@ local function heads_of(list)
   return names
 end
 
--- The widest column gives way until a row fits.
+local MIN_COLUMN_WIDTH = 8
+
+-- Truncates the cells of the widest columns, in place, until the table fits in `width`.
 local function squeeze(rows, width)
-  local wide, all = {}, 0
+  local widths, total = {}, 0
   for _, row in ipairs(rows) do
-    for c, cell in ipairs(row) do wide[c] = math.max(wide[c] or 0, #cell) end
+    for c, cell in ipairs(row) do widths[c] = math.max(widths[c] or 0, #cell) end
   end
-  for _, column in ipairs(wide) do all = all + column + 2 end
-  while all > width do
-    local most = 1
-    for c = 2, #wide do if wide[c] > wide[most] then most = c end end
-    if wide[most] <= 8 then break end
-    wide[most], all = wide[most] - 1, all - 1
+  for _, column in ipairs(widths) do total = total + column + 2 end
+  while total > width do
+    local widest = 1
+    for c = 2, #widths do if widths[c] > widths[widest] then widest = c end end
+    if widths[widest] <= MIN_COLUMN_WIDTH then break end
+    widths[widest], total = widths[widest] - 1, total - 1
   end
   for _, row in ipairs(rows) do
     for c, cell in ipairs(row) do
-      if #cell > wide[c] then row[c] = cell:sub(1, wide[c] - 3) .. "..." end
+      if #cell > widths[c] then row[c] = cell:sub(1, widths[c] - 3) .. "..." end
     end
   end
 end
 
 local function columns(list, limits)
-  local names, rows, count = heads_of(list), {}, #list
+  local names, rows, count = column_names(list), {}, #list
   rows[1] = {}
   for c, name in ipairs(names) do rows[1][c] = text_of(name) end
   for index = 1, math.min(count, limits.entries) do
@@ -156,25 +163,25 @@ local function columns(list, limits)
     end
     rows[#rows + 1] = cells
   end
-  if limits ~= NONE then squeeze(rows, limits.width - 2) end
+  if limits ~= UNLIMITED then squeeze(rows, limits.width - 2) end
   local text = format.columns(rows)
   if count <= limits.entries then return text end
   return ("%s\n  ... and %d more; full(...) shows all"):format(text, count - limits.entries)
 end
 
--- ---- tables -------------------------------------------------------------------------------------
+-- ---- Nested tables ------------------------------------------------------------------------------
 
 local render
 
--- The entries of a table as text, and whether all are there.
+-- Returns the formatted entries of a table. The last one is "..." if some were omitted.
 local function entries(value, depth, state)
   local parts, n, limits = {}, 0, state.limits
-  while rawget(value, n + 1) ~= nil and n < limits.entries and state.left > 0 do
+  while rawget(value, n + 1) ~= nil and n < limits.entries and state.budget > 0 do
     n = n + 1
     parts[n] = render(rawget(value, n), depth + 1, state)
   end
   for _, key in ipairs(sorted_keys(value, n, limits.keys)) do
-    if #parts >= limits.entries or state.left <= 0 then
+    if #parts >= limits.entries or state.budget <= 0 then
       parts[#parts + 1] = "..."
       break
     end
@@ -185,11 +192,11 @@ local function entries(value, depth, state)
 end
 
 function render(value, depth, state)
-  -- No hook raises in code of Neap's, and what is cut nowhere may take for ever.
-  if state.limits == NONE and core.guard_interrupted() then error("interrupted", 0) end
-  state.left = state.left - 1
-  if plain(value) then return scalar(value, state.limits) end
-  if state.seen[value] then return "(seen above)" end
+  -- Unlimited output can take very long, and the guard does not interrupt Neap's own code.
+  if state.limits == UNLIMITED and core.guard_interrupted() then error("interrupted", 0) end
+  state.budget = state.budget - 1
+  if is_scalar(value) then return scalar(value, state.limits) end
+  if state.seen[value] then return "(cycle)" end
   if depth > state.limits.depth then return next(value) == nil and "{}" or "{...}" end
   state.seen[value] = true
   local parts = entries(value, depth, state)
@@ -201,24 +208,29 @@ function render(value, depth, state)
   return "{\n" .. pad .. table.concat(parts, ",\n" .. pad) .. "\n" .. ("  "):rep(depth) .. "}"
 end
 
--- ---- what others call ---------------------------------------------------------------------------
+-- ---- Interface ----------------------------------------------------------------------------------
 
 local function value_text(value, limits)
   if type(value) == "string" then
     if value:sub(-1) == "\n" then value = value:sub(1, -2) end
-    return cut(value, limits.text)
+    return truncate(value, limits.text)
   end
-  if not plain(value) and is_records(value) then return columns(value, limits) end
-  if type(value) == "table" and plain(value) and not quantity.is(value) then
-    return cut(tostring(value), limits.text) -- Its error is the chunk's.
+  if not is_scalar(value) and is_records(value) then return columns(value, limits) end
+  if type(value) == "table" and is_scalar(value) and not quantity.is(value) then
+    return truncate(tostring(value), limits.text) -- Errors in __tostring propagate.
   end
-  return render(value, 0, { seen = {}, limits = limits, left = limits.values })
+  return render(value, 0, { seen = {}, limits = limits, budget = limits.values })
 end
 
--- One value as text.  Strings at the top stand as they are: they are meant to be read.
+--- Formats one value. A top-level string is not quoted, because commands return text for display.
+---@param value any
+---@return string
 function show.value(value) return value_text(value, LIMITS) end
 
--- What another member sent: it gets no say over the terminal, and no line of its own.
+--- Formats a message body. Escapes control characters, so that a sender cannot inject terminal
+--- sequences or forge lines of output.
+---@param body string|nil
+---@return string
 function show.body(body)
   return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
 end
@@ -233,27 +245,29 @@ local function values_text(list, limits)
   return table.concat(parts, "\t")
 end
 
--- All results of an expression.
-function show.values(list) return values_text(list, LIMITS) end
-
 local Full = {}
 
--- What each stands for; a prompt that only reads must not get at members through it.
+-- Maps each result of show.full to its values. They are kept outside the wrapper because they may
+-- be unwrapped channels, which a read-only session must not reach.
 local lists = setmetatable({}, { __mode = "k" })
 
-function Full.__tostring(full) return values_text(lists[full], NONE) end
+function Full.__tostring(full) return values_text(lists[full], UNLIMITED) end
 
--- A value that shows all of these.
+--- Wraps values so that they are printed without truncation.
+---@param ... any
+---@return table wrapper
 function show.full(...)
   local full = setmetatable({}, Full)
   lists[full] = { n = select("#", ...), ... }
   return full
 end
 
--- What show.value gives for it, cut nowhere if it is a full one.
-function show.whole(list)
-  local one = list.n == 1 and list[1]
-  if lists[one] then return values_text(lists[one], NONE) end
+--- Formats the results of a chunk, separated by tabs.
+---@param list table the values, with their count in `n`
+---@return string
+function show.results(list)
+  local single = list.n == 1 and list[1]
+  if lists[single] then return values_text(lists[single], UNLIMITED) end
   return values_text(list, LIMITS)
 end
 

@@ -1,16 +1,17 @@
--- simulated: a session of simulated members that have come together; time stands still.
+-- Creates the default session of `neap repl`: a simulated group whose members have already joined.
 --
--- The run is kept from its beginning, and what is typed is remembered: word/keep.lua.
+-- The run and the user's input are recorded from the start, for the commands `record` and `save`.
 
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
-local LOG = 4000     -- packets that ladder() can look back on
-local TOGETHER = 300 -- tenths of virtual seconds at most: a stack need not have views
+local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
+-- Steps of 100 ms to wait for a full view. A stack without gms never installs one.
+local MAX_JOIN_STEPS = 300
 
--- Where no layer tells names, as without gms, a sender is an address; here its name is known.
+-- Returns the name of a sender. Without gms, messages identify their sender only by address.
 local function sender(self, from)
   for _, name in ipairs(self.order) do
     if self.members[name].address == from then return name end
@@ -18,20 +19,20 @@ local function sender(self, from)
   return from
 end
 
--- What a member hears is shown above the line.
+-- Returns channel handlers that print a member's messages, views and warnings.
 local function handlers(self, name)
   return {
     message = function(msg)
-      self.tell(("%s < %s: %s"):format(name, sender(self, msg.from), show.body(msg.body)))
+      self.notify(("%s < %s: %s"):format(name, sender(self, msg.from), show.body(msg.body)))
     end,
     view = function(view)
-      self.tell(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
+      self.notify(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
     end,
-    warning = function(warning) self.tell(("%s   warning: %s"):format(name, warning.text)) end,
+    warning = function(warning) self.notify(("%s   warning: %s"):format(name, warning.text)) end,
   }
 end
 
-local function all_together(self)
+local function all_joined(self)
   for _, name in ipairs(self.order) do
     local view = self.members[name]:view()
     if not view or #view.members ~= #self.order then return false end
@@ -39,19 +40,19 @@ local function all_together(self)
   return true
 end
 
--- { { text, how } }: "done", "waits", "failed", "stopped".
-local function remember(self, options)
+-- Logs each chunk and its status in `self.script`, for save.lua.
+local function log_input(self, options)
   self.script = { chunks = {}, options = { stack = options.stack, nodes = options.nodes,
     seed = options.seed, loss = options.loss, group = options.group } }
-  self.runs = function(text) self.world.recorder:add { "typed", text } end
-  self.ran = function(text, how)
-    table.insert(self.script.chunks, { text = text, how = how })
+  self.before_run = function(text) self.world.recorder:add { "typed", text } end
+  self.after_run = function(text, status)
+    table.insert(self.script.chunks, { text = text, status = status })
   end
 end
 
-local function come_together(self, sim)
-  for _ = 1, TOGETHER do
-    if all_together(self) then break end
+local function form_group(self, sim)
+  for _ = 1, MAX_JOIN_STEPS do
+    if all_joined(self) then break end
     sim:run "100ms"
   end
   for _, name in ipairs(self.order) do
@@ -59,35 +60,38 @@ local function come_together(self, sim)
   end
 end
 
--- options: stack, nodes ("ann,bob"), group, seed, loss; print, colour as in session.new (without
--- print it is silent).  Or nil and why not.
+--- Creates a simulation and its session, and runs until all members have joined.
+---@param options table `nodes` (such as "ann,bob") and optionally `stack`, `group`, `seed`, `loss`,
+---  `print` and `colour`. Without `print`, output is discarded.
+---@return ReplSession|nil session the caller must close `session.sim`
+---@return string? error
 local function new_session(options)
-  local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = LOG,
+  local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = PACKET_LOG_SIZE,
     report = true, record = true }
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
-  self.still = function() sim:run(0) end
+  self.run_due = function() sim:run(0) end
   self.join = function(name)
     return sim:join(options.group or "chat", { stack = options.stack or "lan", name = name,
       on = handlers(self, name) })
   end
   self.env.sim = sim
-  words.add(self)
+  commands.register(self)
   for name in (options.nodes or ""):gmatch "[^,%s]+" do
     local channel, code, detail = self.join(name)
     if not channel then
       sim:close()
-      return nil, ("%s: %s"):format(code, tostring(detail))
+      return nil, ("member '%s' cannot join: %s: %s"):format(name, code, tostring(detail))
     end
-    channel:on("view", function() end)
+    channel:on("view", function() end) -- Do not print views while the group is forming.
   end
   if #self.names() == 0 then
     sim:close()
-    return nil, "--nodes is followed by names: --nodes ann,bob"
+    return nil, "option '--nodes' requires member names, as in --nodes ann,bob"
   end
-  come_together(self, sim)
+  form_group(self, sim)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
-  remember(self, options)
+  log_input(self, options)
   self.script.new_session = new_session -- Lets save.lua verify the script.
   return self
 end

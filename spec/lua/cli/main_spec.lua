@@ -205,7 +205,7 @@ describe("neap", function()
       ["new layer end"] = "neap new: invalid layer name 'end': it is a Lua keyword",
       ["repl --seed x"] = "neap repl: option '--seed' must be a number, got 'x'",
       ["show"] = "neap show: missing argument 'stack'\nUsage: neap show",
-      ["repl --nodes ,"] = "neap repl: --nodes is followed by names",
+      ["repl --nodes ,"] = "neap repl: option '--nodes' requires member names",
     } do
       local text, code = neap(arguments)
       assert.equal(2, code)
@@ -238,7 +238,7 @@ describe("neap repl", function()
     local text = neap("repl --nodes ann,bob", 'now() == now()\nann:send("x", { rsvp = true })\n'
       .. 'run "50ms"\n')
     has(text, "true\n")
-    has(text, "(it waits, and goes on when time does)\n")
+    has(text, "(waiting; advance time to continue, for example with run \"1s\")\n")
     has(text, "bob < ann: x")
     has(text, "{ left = {} }")
   end)
@@ -249,7 +249,7 @@ describe("neap repl", function()
       'ann:send("x", { rsvp = true })\nladder()\nmembers()\n')
     assert.equal(1, code) -- ladder() fails in a live group.
     has(text, "ann < ann: x")
-    has(text, "ladder is for simulated members")
+    has(text, "ladder requires a simulation")
     has(text, "ann|0")
     assert(not text:find("leave waits", 1, true), text)
     text, code = neap("repl --live --name ann --group " .. group, "ann.name\n")
@@ -274,7 +274,7 @@ describe("neap repl", function()
       .. "drop { layer = 'nakack', times = 1 }\nann.stack:undo()\nann.unicast:ack()\n"
       .. "ann:send('x', { rsvp = true, timeout = '1s' })\npending()\n")
     has(text, "nobody is called 'bo' (did you mean 'bob'?) (not a member)\n")
-    has(text, "join takes a name: join \"dee\"\n")
+    has(text, "join: expected a name, as in join \"dee\"\n")
     has(neap("repl --nodes ann,bob", "members()\n"), "  name  coordinator  members  view\n")
     has(text, "the stack has no layer called 'und' (did you mean 'undo'?)\nnil\n1\n")
     has(text, "\"ann has no change to undo\"\n")
@@ -288,7 +288,8 @@ return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr
 ]])
     local text, code = neap("repl " .. path, "ann\n")
     assert.equal(1, code)
-    has(text, "neap repl: system: drop: cannot open: when: no header has a field 'layr'")
+    has(text, "neap repl: member 'ann' cannot join: system: drop: cannot open: "
+      .. "when: no header has a field 'layr'")
   end)
 
   it("continues after evaluation and formatting errors, then exits with status 1", function()
@@ -305,7 +306,7 @@ return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr
   it("prints the usage of a command typed without arguments, and accepts a bare quit", function()
     local text, code = neap("repl --nodes ann", "drop\nhelp\nquit\nann.name\n")
     assert.equal(0, code)
-    has(text, "drop { layer = \"nakack\", seqno = 5, times = 1 }\n    lose what fits")
+    has(text, "drop { layer = \"nakack\", seqno = 5, times = 1 }\n    drop messages that match")
     has(text, "pending()")
     assert(not text:find("function: ", 1, true) and not text:find("\nann\n", 1, true), text)
   end)

@@ -5,26 +5,26 @@ local group = require "support.group"
 local keys = require "neap.base.keys"
 local look = require "neap.debug.remote"
 local neap = require "neap"
-local reading = require "neap.repl.readonly"
+local readonly = require "neap.repl.readonly"
 local remote = require "neap.repl.commands.remote"
 
 -- A session as at a prompt; `names`: the members that are here.  Of others it knows by asking.
 -- reads: it only reads, as one that is attached.
 local function session_of(g, names, reads)
-  local session = { members = {}, world = g.sim.world, words = {} }
+  local session = { members = {}, world = g.sim.world, globals = {} }
   for _, name in ipairs(names) do session.members[name] = g[name] end
   function session.names() return { unpack(names) } end
-  function session.ask(f) f() end
-  session.lent = reads and reading.lent or function(channel) return channel end
-  session.raw, session.watched = reading.raw, 0
-  session.watch = function(co)
+  function session.drive(f) f() end
+  session.wrap = reads and readonly.wrap or function(channel) return channel end
+  session.unwrap, session.watched = readonly.unwrap, 0
+  session.guard_coroutine = function(co)
     assert.equal("thread", type(co))
     session.watched = session.watched + 1
   end
   if #names == #g.names then session.sim = g.sim end
   function session.member() return session.members[session.names()[1]] end
-  remote.add(session, function(word, f) session.words[word] = f end)
-  return session.words, session
+  remote.register(session, function(word, f) session.globals[word] = f end)
+  return session.globals, session
 end
 
 describe("another member", function()
@@ -95,7 +95,7 @@ describe("on and all", function()
     assert.same(here.all(f), there.all(f))
     assert.equal(3, #there.all "view.id")
     assert.equal("cho", there.all("view.id")[3].name)
-    fails("nobody is called 'bbo' (did you mean 'bob'?)", there.on, "bbo", f)
+    fails("unknown member 'bbo' (did you mean 'bob'?)", there.on, "bbo", f)
     fails("a function or a path", there.on, "bob", 7)
   end)
 
@@ -113,9 +113,9 @@ describe("on and all", function()
     local began = g.sim:now()
     local rows = words.all "view.id"
     assert.same({
-      { name = "ann", value = g.ann:view().id, problem = "" },
-      { name = "bob", value = "", problem = "no answer in 2s" },
-      { name = "cho", value = g.ann:view().id, problem = "" },
+      { name = "ann", value = g.ann:view().id, error = "" },
+      { name = "bob", value = "", error = "no answer in 2s" },
+      { name = "cho", value = g.ann:view().id, error = "" },
     }, rows)
     assert.equal(2e9, g.sim:now() - began)
     assert.same({ n = 2, nil, "no answer in 1s" }, { n = 2, words.on("bob", "view.id",
@@ -136,8 +136,8 @@ describe("diff", function()
     assert.same(here.all "view.id", attached.all "view.id")
     assert.same({ { name = "mfc.max_credits", ann = "4MB", bob = "10MB", cho = "4MB" } },
       there.diff())
-    assert.equal("nothing differs", there.diff("ann", "cho"))
-    fails("diff compares members", there.diff, "ann")
+    assert.equal("no differences", there.diff("ann", "cho"))
+    fails("diff: expected at least two members", there.diff, "ann")
   end)
 
   it("leaves out who is gone", function()
@@ -145,7 +145,7 @@ describe("diff", function()
     local here = session_of(g, { "ann", "bob", "cho" })
     g.sim:kill "cho"
     g.sim:run "60s"
-    assert.equal("nothing differs", here.diff())
+    assert.equal("no differences", here.diff())
     local _, problem = here.diff(g.ann, g.cho)
     assert.equal("cho: cho is closed", problem)
   end)

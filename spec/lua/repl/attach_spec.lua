@@ -1,5 +1,5 @@
--- A prompt that is attached to a running member: it looks, it changes when told to, and it can
--- neither hold the member up nor be left hanging.
+-- Tests `neap repl --attach` against a real process: read-only and write access, the time limit,
+-- and connection handling. The cases share one process, which the last case stops.
 
 local build = require "support.build"
 local core = require "neap.core"
@@ -8,12 +8,12 @@ local has = require("support.expect").has
 local lfs = require "lfs"
 local pty = require "support.pty"
 
--- A member of a group of its own, in a process that lets prompts in; it says "over" in the end.
+-- The target process: a single-member group with a REPL server. It prints "over" when it exits.
 local MEMBER = [[
 local neap = require "neap"
 local stack = neap.stack(function(s)
   return s.extend("lan",
-    { "As lan, to be disturbed.", s.before("rsvp", s.drop { declare_breaks = false }),
+    { "lan with fault injection layers.", s.before("rsvp", s.drop { declare_breaks = false }),
     s.before("rsvp", s.delay { declare_breaks = false }),
       s.before("rsvp", s.dupl { declare_breaks = false }) })
 end)
@@ -37,11 +37,11 @@ end, { repl = os.getenv "NEAP_SAN" and "1s" or "300ms" })
 print "over"
 ]]
 
-describe("an attached prompt #real", function()
+describe("an attached REPL #real", function()
   local home, member
   local here = build.scratch:match "^/" and "" or lfs.currentdir() .. "/"
 
-  -- What is printed for these lines, and for `more`, which come a little later.
+  -- Pipes `lines` to an attached REPL, then `more` after a delay. Returns output and exit status.
   local function attach(arguments, lines, more)
     local input = build.write("attach/typed.txt", lines)
     local later = more and ("sleep 0.5; echo '%s'"):format(more) or ":"
@@ -59,13 +59,13 @@ describe("an attached prompt #real", function()
   end)
   teardown(function() member:close() end)
 
-  it("has a place that only its owner can enter", function()
+  it("uses a socket that only its owner can access", function()
     assert.equal("rwx------", lfs.attributes(home .. "/neap").permissions)
     local socket = build.run(("ls %s/neap"):format(home)):match "%d+"
     assert.equal("rw-------", lfs.attributes(home .. "/neap/" .. socket).permissions)
   end)
 
-  it("looks at everything, and is told how to change something", function()
+  it("allows inspection but rejects changes without --write", function()
     local text, code = attach("bob", "members()\nbob.stable.interval\nbob.nakack:windows()\n"
       .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
     assert.equal(0, code)
@@ -77,7 +77,7 @@ describe("an attached prompt #real", function()
       "bob.nakack:trigger_xmit()", "drop { times = 1 }", "undo()", "bob.stack:undo()",
       "on('bob', function(m) m:send 'x' end)", "reload 'x'" }
     text = attach("", table.concat(lines, "\n") .. "\nbob.stable.interval\n")
-    local refused = select(2, text:gsub("this prompt only reads: neap repl %-%-attach", ""))
+    local refused = select(2, text:gsub("this REPL is read%-only; attach with %-%-write", ""))
     assert.equal(#lines, refused, text)
     has(text, "20s\n")
     text = attach("", "os.execute 'true'\nrequire 'ffi'\nio.open 'x'\nneap.stop()\n1 + 1\n")
@@ -85,7 +85,7 @@ describe("an attached prompt #real", function()
     has(text, "2\n")
   end)
 
-  it("changes what it is told to with --write, and disturbs through layers", function()
+  it("changes parameters and injects faults with --write", function()
     local text = attach("bob --write", "bob.stable.interval = '3s'\nbob.stable.interval\nundo()\n"
       .. "bob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
     has(text, "3s\n")
@@ -97,15 +97,15 @@ describe("an attached prompt #real", function()
     has(text, "drop")
     has(text, "no rules")
     assert(not member:expect("bob got\tkept"):find "lost")
-    has(attach("bob --write", "loss(0.1)\n"), "loss is for simulated members")
-    has(attach("bob", "stop.when {}\n"), "stop is for simulated members")
+    has(attach("bob --write", "loss(0.1)\n"), "loss requires a simulation")
+    has(attach("bob", "stop.when {}\n"), "stop requires a simulation")
   end)
 
-  it("is ended when it loops, and the member goes on", function()
+  it("aborts endless loops and leaves the member running", function()
     local text = attach("bob", "while true do end\n1 + 1\n")
-    has(text, "stopped: it held the member up for ")
+    has(text, "aborted: blocked the event loop for ")
     has(text, "2\n")
-    text = attach("bob", "print(('x'):rep(5e6))\n1 + 1\n") -- More than a frame has room for.
+    text = attach("bob", "print(('x'):rep(5e6))\n1 + 1\n") -- Larger than one frame.
     assert.equal(("x"):rep(5e6) .. "\n2\n", text)
     for _, line in ipairs { "neap.sleep '1ms' while true do end",
       "neap.spawn(function() while true do pcall(error) end end)",
@@ -114,17 +114,17 @@ describe("an attached prompt #real", function()
       "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'",
       "trace(function() error(setmetatable({}, { __tostring = function() while true do end end }))"
         .. " end); bob:send 'raised'",
-      "load('while true do end', require('neap.base.errors').ours .. 'x.lua')()" } do
+      "load('while true do end', require('neap.base.errors').source_prefix .. 'x.lua')()" } do
       text = attach("bob --write", line .. "\n", "1 + 1")
-      has(text, "stopped: it held the member up for ")
+      has(text, "aborted: blocked the event loop for ")
       has(text, "2\n")
     end
   end)
 
-  it("is the same at a terminal: completion, history, ^C, output above the line", function()
+  it("supports completion, Ctrl-C and asynchronous output at a terminal", function()
     local t = pty.start(build.neap .. " repl --attach --write", { HOME = home,
       XDG_RUNTIME_DIR = home, XDG_STATE_HOME = "" })
-    t:expect "attached to bob"
+    t:expect "Attached to bob"
     t:expect "neap> "
     assert.equal("42\n", t:ask "6 * 7")
     t:type "bob.nak\t.retr\t\r"
@@ -142,10 +142,10 @@ describe("an attached prompt #real", function()
     t:type "print('lo' .. 'ops') while true do end\r"
     t:expect "loops"
     t:type "\3"
-    t:expect "not waited for"
+    t:expect "stopped waiting"
     t:expect "neap> "
-    t:type "for i = 6, 6 do\r" -- It is not told what the loop came to.
-    t:expect "it held the member up"
+    t:type "for i = 6, 6 do\r" -- The late response to the loop must not answer this input.
+    t:expect "blocked the event loop"
     t:type "print(i * 7) end\r"
     t:expect "42\n"
     t:expect "neap> "
@@ -153,15 +153,15 @@ describe("an attached prompt #real", function()
     assert.equal(0, t:wait())
     t:close()
     member:type ""
-    has(attach("bob", "1\n"), "1\n") -- The member does not mind.
+    has(attach("bob", "1\n"), "1\n") -- The member is still running.
   end)
 
-  it("takes its traces along when it leaves", function()
+  it("stops its traces when it detaches", function()
     attach("bob", "trace { layer = 'app', time = '1h' }\n")
-    has(attach("bob", "trace.list()\n"), "nothing is traced")
+    has(attach("bob", "trace.list()\n"), "no active traces")
   end)
 
-  it("is sent away when there are too many", function()
+  it("is disconnected when the client limit is reached", function()
     local fds = {}
     finally(function() for _, fd in ipairs(fds) do core.unix_close(fd) end end)
     for n = 1, 9 do
@@ -173,45 +173,46 @@ describe("an attached prompt #real", function()
     assert.is_nil(frames.read(fds[9], ""))
   end)
 
-  it("runs lines from a pipe one after the other, as a live one and one in a script do", function()
+  it("runs piped chunks sequentially, like --live and neap.repl()", function()
     local lines = "neap.sleep '9ms' x = 42\nx\nneap.sleep '9ms' error 'late'\n"
     assert.same({ "42\nlate\n", 1 }, { attach("bob --write", lines) })
     local script = build.write("attach/here.lua",
       "local neap = require 'neap' neap.run(function() neap.repl() end)")
-    for _, words in ipairs { "run " .. script, "repl --live --group piped-" .. member.pid } do
+    for _, args in ipairs { "run " .. script, "repl --live --group piped-" .. member.pid } do
       has(build.run(("cat %s | timeout 20 %s %s"):format(build.write("attach/typed.txt", lines),
-        build.neap, words)), "42\nlate\n")
+        build.neap, args)), "42\nlate\n")
     end
   end)
 
-  it("finds the rules that the one before has left, none of which replaces another", function()
+  it("keeps fault rules after detaching and rejects a second delay rule", function()
     has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "one rule at a time")
     has(attach("bob", "rules()\n"), 'from="bob"')
     assert.equal("true\n0\n", (attach("bob --write", "clear()\n#bob.delay.when\n")))
   end)
 
-  it("is possible only where somebody asked for it", function()
-    local path = build.write("attach/door.lua", "require('neap').run(function() "
-      .. "print('doors', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")
-    local doors = {}
-    for index, words in ipairs { "run", "run --repl" } do
-      doors[index] = build.run(("XDG_RUNTIME_DIR=%s %s %s %s"):format(home, build.neap, words,
+  it("is available only with --repl or NEAP_REPL", function()
+    local path = build.write("attach/count_sockets.lua", "require('neap').run(function() "
+      .. "print('sockets', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")
+    local sockets = {}
+    for index, args in ipairs { "run", "run --repl" } do
+      sockets[index] = build.run(("XDG_RUNTIME_DIR=%s %s %s %s"):format(home, build.neap, args,
         path))
     end
-    doors[3] = build.run(("NEAP_REPL=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
+    sockets[3] = build.run(("NEAP_REPL=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
       path))
-    assert.same({ "doors\t1\n", "doors\t2\n", "doors\t2\n" }, doors) -- One is the member's.
+    -- One of the sockets belongs to the shared target process.
+    assert.same({ "sockets\t1\n", "sockets\t2\n", "sockets\t2\n" }, sockets)
   end)
 
-  it("says who is there when nobody is called so, and when nobody is", function()
+  it("reports an unknown member name and a missing process", function()
     local text, code = attach("bbo", "1\n")
     assert.equal(1, code)
-    has(text, "nobody is called 'bbo' (did you mean 'bob'?); there are:\n  ")
+    has(text, "unknown member 'bbo' (did you mean 'bob'?); available processes:\n  ")
     attach("bob --write", "bob:send 'end'\n")
     member:expect "over"
     assert.equal(0, member:wait())
     text, code = attach("bob", "1\n")
     assert.equal(1, code)
-    has(text, "no process here can be attached to; neap run --repl FILE starts one")
+    has(text, "no process to attach to; start one with: neap run --repl FILE")
   end)
 end)

@@ -1,8 +1,8 @@
--- keep: a session at the prompt becomes a file that comes to the same: a kept run for
--- `neap replay`, a Lua script, or a spec of busted.
+-- Tests that a REPL session can be reproduced from a recording, a saved script or a saved spec.
 
 local build = require "support.build"
 local cli = require "neap.cli"
+local has = require("support.expect").has
 local pty = require "support.pty"
 local replay = require "neap.sim.replay"
 local script = require "neap.repl.script"
@@ -10,7 +10,7 @@ local session = require "neap.repl.session"
 local simulated = require "neap.repl.simulated"
 local syntax = require "neap.cli.syntax"
 
-local function prompt()
+local function new_session()
   local out = {}
   local self = assert(simulated { stack = "lan", nodes = "ann,bob,cho", seed = 3,
     print = function(text) out[#out + 1] = text end })
@@ -23,10 +23,10 @@ end
 
 local files = {}
 
-local function file(ending)
+local function file(suffix)
   local base = os.tmpname()
   os.remove(base)
-  files[#files + 1] = base .. ending
+  files[#files + 1] = base .. suffix
   return files[#files]
 end
 
@@ -46,7 +46,7 @@ local function busted(path)
     :format(path)))
 end
 
--- What is printed while f runs.
+-- Calls f and returns its printed output and its result.
 local function printed(f)
   local lines, before = {}, print
   rawset(_G, "print", function(text) lines[#lines + 1] = text end)
@@ -58,7 +58,7 @@ end
 
 local function interrupt() require("ffi").C.kill(require("neap.core").pid(), 2) end
 
-local BY_HAND = {
+local INPUT = {
   'stop.when { member = "bob", layer = "nakack", type = "msg", body = "change me" }',
   'ann:send "change me"',
   'run "10ms"',
@@ -78,20 +78,21 @@ local BY_HAND = {
   'settle()',
 }
 
-describe("a session at the prompt", function()
-  local self, say
+describe("a simulated REPL session", function()
+  local self, eval
   before_each(function()
-    self, say = prompt()
+    self, eval = new_session()
   end)
   after_each(function()
     self.sim:close()
     remove_files()
   end)
 
-  it("is kept, and replays to the same hash", function()
-    for _, text in ipairs(BY_HAND) do say(text) end
+  it("is recorded and replays to the same hash", function()
+    for _, text in ipairs(INPUT) do eval(text) end
     local path = file ".run"
-    assert.equal("kept: neap replay " .. path, say(("record %q"):format(path)))
+    assert.equal("recording written; play it with: neap replay " .. path,
+      eval(("record %q"):format(path)))
     local player = replay.open(replay.read(path))
     assert.equal("end", player:play())
     assert.is_true(player.same)
@@ -100,90 +101,90 @@ describe("a session at the prompt", function()
   end)
 
   for what, text in pairs {
-    ["^C while time runs"] = 'ann:send "x" trace { count = 1, print = interrupt } run "1h"',
-    ["^C between two runs"] = 'ann:send "x" interrupt() run "1h"',
+    ["Ctrl-C during a run"] = 'ann:send "x" trace { count = 1, print = interrupt } run "1h"',
+    ["Ctrl-C between two runs"] = 'ann:send "x" interrupt() run "1h"',
     ["a predicate that raises"] = "n = 0 run_until(function() n = n + 1 assert(n < 4) end)",
     ["a predicate that sends"] = 'n = 0 run_until(function() n = n + 1 ann:send(n) '
       .. "return n > 5 end)",
     ["a trace that raises"] = 'trace { print = error } ann:send "x" run "1h"',
     ["a condition that sends"] = 'stop.when { layer = "nakack", member = "bob", times = 1, '
       .. 'where = function() return bob:send "y" end } ann:send "x" run "1s"',
-    ["members in place of names"] = "drop { from = ann, to = bob, times = 1 }",
-    ["what is no data"] = 'drop { to = print, ["end"] = 0/0 }',
+    ["passing channels instead of names"] = "drop { from = ann, to = bob, times = 1 }",
+    ["arguments that cannot be serialized"] = 'drop { to = print, ["end"] = 0/0 }',
   } do
     it("replays to the same hash after " .. what, function()
       self.env.interrupt = interrupt
-      say(text)
-      say 'ann:send "later" run "1s"'
+      eval(text)
+      eval 'ann:send "later" run "1s"'
       local player = replay.play(self.world.recorder:contents())
       assert.is_true(player.same)
       player.sim:close()
     end)
   end
 
-  it("is saved as a spec of what was typed", function()
-    for _, text in ipairs(BY_HAND) do say(text) end
+  it("is saved as a spec that contains its input", function()
+    for _, text in ipairs(INPUT) do eval(text) end
     local path = file "_spec.lua"
-    assert.equal("saved: what was typed, which comes to the same hash",
-      say(("save %q"):format(path)))
+    assert.equal("saved the input as a script and verified that it reproduces this run",
+      eval(("save %q"):format(path)))
     local text = content(path)
     assert.truthy(text:find('held.edit(1, { body = "changed" })', 1, true), text)
     assert.truthy(text:find "meanwhile%(function%(%)\n +ann:send%(\"waits\"", text)
     assert.truthy(text:find "try%(function%(%)\n +ann:nonsense%(%)", text)
     assert.truthy(text:find(self.sim:hash(), 1, true))
-    local body = text:match "(local function again.-\nend)\n"
-    local its = assert(loadstring('local script = require "neap.repl.script"\n' .. body
-      .. "\nreturn again()"))()
-    assert.equal(self.sim:hash(), its.sim:hash())
-    its.sim:close()
+    local body = text:match "(local function reproduce.-\nend)\n"
+    local reproduced = assert(loadstring('local script = require "neap.repl.script"\n' .. body
+      .. "\nreturn reproduce()"))()
+    assert.equal(self.sim:hash(), reproduced.sim:hash())
+    reproduced.sim:close()
   end)
 
-  it("is saved as a Lua script that says when it comes out otherwise", function()
-    say 'ann:send "x"'
-    say 'run "10ms"'
+  it("is saved as a script that fails if the run differs", function()
+    eval 'ann:send "x"'
+    eval 'run "10ms"'
     local path = file ".lua"
-    say(("save %q"):format(path))
+    eval(("save %q"):format(path))
     local text = content(path)
     assert(loadstring(text))()
-    local ok, problem = pcall(assert(loadstring((text:gsub('send "x"', 'send "y"')))))
+    local ok, err = pcall(assert(loadstring((text:gsub('send "x"', 'send "y"')))))
     assert.is_false(ok)
-    assert.truthy(problem:find("it comes out otherwise", 1, true), problem)
+    assert.truthy(err:find("the run differs from the saved session", 1, true), err)
   end)
 
-  it("is saved as the kept run where typing it again comes out otherwise", function()
-    say 'ann:send(tostring({}))' -- An address.
-    say 'ann:send "]==]"'
-    say 'run "10ms"'
+  it("is saved as a recording if its input is not deterministic", function()
+    eval 'ann:send(tostring({}))' -- The table's address differs between runs.
+    eval 'ann:send "]==]"'
+    eval 'run "10ms"'
     local path = file "_spec.lua"
-    assert.truthy(say(("save %q"):format(path)):find("saved: the kept run", 1, true))
+    assert.truthy(eval(("save %q"):format(path)):find("saved a recording", 1, true))
     local text = content(path)
     assert.truthy(text:find('{ "send", "ann", body = "table: 0x', 1, true), text)
-    local body = text:match "(local function again.-\nend)\n"
+    local body = text:match "(local function reproduce.-\nend)\n"
     local player = assert(loadstring('local replay = require "neap.sim.replay"\n' .. body
-      .. "\nreturn again()"))()
+      .. "\nreturn reproduce()"))()
     assert.equal(self.sim:hash(), player.sim:hash())
     player.sim:close()
   end)
 
-  it("is saved as the kept run where a chunk was interrupted", function()
-    say 'ann:send "x"'
-    table.insert(self.script.chunks, { text = "while true do end", how = "stopped" })
+  it("is saved as a recording if a chunk was interrupted", function()
+    eval 'ann:send "x"'
+    table.insert(self.script.chunks, { text = "while true do end", status = "stopped" })
     local path = file ".lua"
-    assert.truthy(say(("save %q"):format(path)):find("saved: the kept run", 1, true))
+    assert.truthy(eval(("save %q"):format(path)):find("saved a recording", 1, true))
     assert(loadstring(content(path)))()
   end)
 
-  it("is not saved where nobody can write", function()
-    assert.truthy(say 'save "/dev/full"':find("cannot be saved: /dev/full", 1, true))
-    assert.truthy(say 'record "/dev/full"':find("cannot write the recording: /dev/full", 1, true))
-    assert.truthy(say 'save "/nowhere/x.lua"':find("cannot be saved: /nowhere", 1, true))
-    assert.truthy(say 'record "/nowhere/x.run"':find("cannot write the recording: /nowhere", 1, true))
-    assert.truthy(say 'save(7)':find("save takes the name of a file", 1, true))
+  it("reports invalid paths and write errors", function()
+    has(eval 'save "/dev/full"', "cannot write the session: /dev/full")
+    has(eval 'record "/dev/full"', "cannot write the recording: /dev/full")
+    has(eval 'save "/nowhere/x.lua"', "cannot write the session: /nowhere")
+    has(eval 'record "/nowhere/x.run"', "cannot write the recording: /nowhere")
+    has(eval 'save(7)', "save: expected a file name, got number")
   end)
 end)
 
 describe("a session at a terminal #real", function()
-  it("is kept and saved, and comes to the same in other processes", function()
+  it("is reproduced by other processes from its recording and its saved spec", function()
     local home = file ".home"
     build.run("mkdir " .. home)
     local t = pty.start(build.neap .. " repl --seed 3", { HOME = home, XDG_STATE_HOME = "",
@@ -194,13 +195,13 @@ describe("a session at a terminal #real", function()
       build.run("rm -rf " .. home)
     end)
     t:expect "neap> "
-    for _, text in ipairs(BY_HAND) do t:ask((text:gsub("\n", " "))) end
+    for _, text in ipairs(INPUT) do t:ask((text:gsub("\n", " "))) end
     assert.truthy(t.seen:find("bob < ann: changed", 1, true))
     assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
     assert.equal("false\n", t:ask "cho:is_open()")
     local run, spec = file ".run", file "_spec.lua"
-    assert.truthy(t:ask(("record %q"):format(run)):find("kept: neap replay ", 1, true))
-    assert.truthy(t:ask(("save %q"):format(spec)):find("saved: what was typed", 1, true))
+    has(t:ask(("record %q"):format(run)), "recording written; play it with: neap replay ")
+    has(t:ask(("save %q"):format(spec)), "saved the input as a script")
     local hash = t:ask "sim:hash()":match "%x+"
     local text, code = build.run(build.neap .. " replay " .. run)
     assert.equal(0, code, text)
@@ -212,13 +213,13 @@ describe("a session at a terminal #real", function()
 end)
 
 describe("script.run", function()
-  it("raises what is wrong in it, and knows who has joined since", function()
+  it("propagates errors and exposes members that join during the script", function()
     local options = { stack = "lan", nodes = "ann", seed = 1 }
-    local ok, problem = pcall(script.run, options, function()
+    local ok, err = pcall(script.run, options, function()
       ann:nonsense() -- luacheck: ignore
     end)
     assert.is_false(ok)
-    assert.truthy(problem:find "nonsense")
+    assert.truthy(err:find "nonsense")
     local self = script.run(options, function()
       -- luacheck: ignore
       join "bob"
@@ -228,9 +229,9 @@ describe("script.run", function()
     end)
     assert.equal("bob", self.env.found)
     self.sim:close()
-    ok, problem = pcall(script.run, { nodes = "", stack = "lan" }, function() end)
+    ok, err = pcall(script.run, { nodes = "", stack = "lan" }, function() end)
     assert.is_false(ok)
-    assert.truthy(problem:find "followed by names", problem)
+    assert.truthy(err:find "requires member names", err)
   end)
 end)
 
@@ -238,17 +239,17 @@ describe("neap replay", function()
   local path
 
   before_each(function()
-    local self, say = prompt()
-    say 'for i = 1, 3 do ann:send(i) run "10ms" end'
-    say 'settle()'
+    local self, eval = new_session()
+    eval 'for i = 1, 3 do ann:send(i) run "10ms" end'
+    eval 'settle()'
     path = file ".run"
-    say(("record %q"):format(path))
+    eval(("record %q"):format(path))
     self.sim:close()
   end)
 
   after_each(remove_files)
 
-  it("says whether it comes to the same hash", function()
+  it("reports whether the hash matches the recording", function()
     local text, code = printed(function() return cli.main { "replay", path } end)
     assert.equal(0, code)
     assert.truthy(text:find "ends at [%d.]+s with the same hash, %x+$", text)
@@ -267,30 +268,30 @@ describe("neap replay", function()
     assert.truthy(text:find "the recording is incomplete", text)
   end)
 
-  it("stands still at a time or at an event, where the prompt is", function()
-    local neap, there = require "neap", {}
+  it("opens a REPL at a given time or breakpoint", function()
+    local neap, stops = require "neap", {}
     local before = neap.repl
     finally(function() neap.repl = before end)
     function neap.repl(sim) -- luacheck: ignore
-      there[#there + 1] = { at = sim:now(), stopped = tostring(sim:stopped()) }
+      stops[#stops + 1] = { at = sim:now(), stopped = tostring(sim:stopped()) }
       sim:settle()
-      there[#there].hash = sim:hash()
+      stops[#stops].hash = sim:hash()
     end
     local text = printed(function() return cli.main { "replay", path, "--until", "1215ms" } end)
     assert.truthy(text:find("paused at 1.215s", 1, true), text)
-    assert.equal(1215e6, there[1].at)
+    assert.equal(1215e6, stops[1].at)
     text = printed(function()
       return cli.main { "replay", path, "--stop", 'member = "bob", layer = "nakack", body = "2"' }
     end)
     assert.truthy(text:find("bob, up into nakack: nakack msg #2 from ann", 1, true), text)
-    assert.truthy(there[2].stopped:find("bob, up into nakack", 1, true))
-    assert.equal(there[1].hash, there[2].hash)
-    assert.equal(2, #there)
+    assert.truthy(stops[2].stopped:find("bob, up into nakack", 1, true))
+    assert.equal(stops[1].hash, stops[2].hash)
+    assert.equal(2, #stops)
     printed(function() return cli.main { "replay", path, "--repl" } end)
-    assert.equal(3, #there)
+    assert.equal(3, #stops)
   end)
 
-  it("says what it does not understand", function()
+  it("rejects invalid arguments", function()
     for text, args in pairs {
       ["unknown option '--untill'"] = { path, "--untill", "1s" },
       ["option '--until' requires an argument"] = { path, "--until" },
@@ -298,12 +299,12 @@ describe("neap replay", function()
       ["no kept run: /nowhere"] = { "/nowhere" },
       ["a time"] = { path, "--until", "2 parsecs" },
     } do
-      local ok, problem = pcall(function()
+      local ok, err = pcall(function()
         local parsed, err = syntax.parse { "replay", unpack(args) }
         require("neap.cli.replay").main(parsed or error(err, 0))
       end)
       assert.is_false(ok)
-      assert.truthy(problem:find(text, 1, true), problem)
+      assert.truthy(err:find(text, 1, true), err)
     end
   end)
 end)

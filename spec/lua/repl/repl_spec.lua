@@ -1,24 +1,24 @@
--- The prompt at a terminal: one row of needs after the other, as somebody who types meets it.
+-- End-to-end tests of the REPL, most of them through a pseudo-terminal.
 
 local build = require "support.build"
 local has = require("support.expect").has
 local pty = require "support.pty"
 
 local function lacks(text, unwanted)
-  assert(not text:find(unwanted, 1, true), ("%q in:\n%s"):format(unwanted, text))
+  assert(not text:find(unwanted, 1, true), ("unexpected %q in:\n%s"):format(unwanted, text))
 end
 
--- A folder of one's own for what prompts remember.
+-- Creates an empty home directory for history files and sockets.
 local function home_of(name)
   local home = ("%s/%s"):format(build.scratch, name)
   build.run(("rm -rf %s; mkdir -p %s"):format(home, home))
   return home:match "^/" and home or build.run("pwd"):match "%S+" .. "/" .. home
 end
 
-local function prompt(arguments, home, environment)
-  local words = { HOME = home, XDG_STATE_HOME = "", XDG_RUNTIME_DIR = home }
-  for key, value in pairs(environment or {}) do words[key] = value end
-  local t = pty.start(("%s repl %s"):format(build.neap, arguments), words)
+local function start_repl(arguments, home, environment)
+  local env = { HOME = home, XDG_STATE_HOME = "", XDG_RUNTIME_DIR = home }
+  for key, value in pairs(environment or {}) do env[key] = value end
+  local t = pty.start(("%s repl %s"):format(build.neap, arguments), env)
   t:expect "neap> "
   return t
 end
@@ -27,22 +27,22 @@ local function history_of(home)
   return build.run(("cat %s/.local/state/neap/history/*"):format(home))
 end
 
-describe("the prompt at a terminal #real", function()
+describe("the REPL at a terminal #real", function()
   local home, t
   setup(function()
     home = home_of "prompt"
-    t = prompt("", home)
+    t = start_repl("", home)
   end)
   teardown(function() t:close() end)
 
-  it("completes members, layers, attributes and operations, and says what they are", function()
+  it("completes layers, attributes, operations, help topics and files", function()
     t:type "ann.nak\t.retr\t\r"
     t:expect "ann.nakack.retransmission"
     has(t:expect "neap> ", "nak")
     t:type "bob.nakack.xmit\t\t"
     t:expect "bob.nakack.xmit_"
     has(t:expect "xmit_not_found", "xmit_interval            param, ns")
-    t:type "\21" -- ^U: the line goes.
+    t:type "\21" -- Ctrl-U clears the line.
     t:type "bob.nakack:win\t()\r"
     t:expect "bob.nakack:windows()"
     has(t:expect "neap> ", "low=")
@@ -53,11 +53,11 @@ describe("the prompt at a terminal #real", function()
     t:expect "Makefile"
   end)
 
-  it("prints what an expression gives, and nothing too long", function()
+  it("prints results and truncates large values", function()
     assert.equal("1\tnil\t\"a\"\n", t:ask "1, nil, 'a'")
     assert.equal("9007199254740992\n", t:ask "2^53")
     assert.equal("18446744073709551615\n", t:ask "0xffffffffffffffffULL")
-    assert.equal("{ t = (seen above) }\n", t:ask "x = {} x.t = x return x")
+    assert.equal("{ t = (cycle) }\n", t:ask "x = {} x.t = x return x")
     t:ask "y = {} for i = 1, 5000 do y[i] = i end"
     assert(#t:ask "y" < 3000)
     has(t:ask "full(y)", "4999,")
@@ -65,7 +65,7 @@ describe("the prompt at a terminal #real", function()
     for line in t:ask("members()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
   end)
 
-  it("goes on with what is not finished, under a mark that can be copied", function()
+  it("continues incomplete input after a blank prompt", function()
     t:type "for i = 1, 2 do\r"
     t:expect "for i = 1, 2 do\n"
     t:type "print(i * 21)\r"
@@ -86,8 +86,8 @@ describe("the prompt at a terminal #real", function()
     assert.equal("1\n", t:ask "count")
   end)
 
-  it("keeps what was typed as one entry, and finds it again", function()
-    t:type "\27[A\27[A" -- Two back: the pasted text, whole.
+  it("stores multi-line input as one history entry and searches the history", function()
+    t:type "\27[A\27[A" -- Two entries back is the whole pasted text.
     t:type "\r"
     t:expect "sum\t4851\t2\n"
     t:expect "neap> "
@@ -105,7 +105,7 @@ describe("the prompt at a terminal #real", function()
     assert.equal("2\n", t:ask "count")
   end)
 
-  it("stops what loops at ^C, whatever it catches, and time that runs", function()
+  it("interrupts loops and simulations on Ctrl-C, even inside pcall", function()
     for _, line in ipairs { "while true do end",
       "while true do pcall(function() while true do end end) end",
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
@@ -123,9 +123,9 @@ describe("the prompt at a terminal #real", function()
     assert.equal("42\n", t:ask "6 * 7")
   end)
 
-  it("answers what is wrong with the nearest name, and the way to it", function()
-    has(t:ask "foo", "nil: nothing is called 'foo'")
-    has(t:ask "anm", "nothing is called 'anm' (did you mean 'ann'?)")
+  it("suggests names for misspellings and shows tracebacks of user code", function()
+    has(t:ask "foo", "nil: 'foo' is not defined")
+    has(t:ask "anm", "'anm' is not defined (did you mean 'ann'?)")
     has(t:ask "ann.stable.intervl", "did you mean 'interval'")
     has(t:ask "help 'patition'", "did you mean 'partition'")
     local text = t:ask "function f() error 'deep' end function g() f() end g()"
@@ -134,26 +134,26 @@ describe("the prompt at a terminal #real", function()
     lacks(text, "session.lua")
   end)
 
-  it("helps in 80 columns, by rooms, and gives examples", function()
+  it("prints grouped help and examples within 80 columns", function()
     for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
       "help 'stable.interval'", "examples()", "examples 'partition'", "help 'view'" } do
       local text = t:ask(line)
       assert(#text > 100, text)
       for row in text:gmatch "[^\n]+" do assert(#row <= 80, row) end
     end
-    has(t:ask "help()", "\nDisturb\n\n  drop {")
-    has(t:ask "help 'stable.interval'", "for instance: ann.stable.interval = \"20s\"")
+    has(t:ask "help()", "\nInject faults\n\n  drop {")
+    has(t:ask "help 'stable.interval'", "Example: ann.stable.interval = \"20s\"")
     has(t:ask "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
     has(t:ask "?stable.interval", "Default: 20s. Values: 0 or 1ms .. 24h")
     for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",
       "?bob.stack.stable.interval" } do
       has(t:ask(line), "Default: 20s")
     end
-    has(t:ask "?stop.when", "stops time before this happens")
+    has(t:ask "?stop.when", "set a breakpoint; other keys are")
     has(t:ask "help(why.blocked)", "explain why sends block")
   end)
 
-  it("shows what members hear, unless it is muted", function()
+  it("prints incoming messages unless muted", function()
     t:ask "ann:send 'hello'"
     has(t:ask "run '20ms'", "bob < ann: hello\n")
     t:ask "mute()"
@@ -162,7 +162,7 @@ describe("the prompt at a terminal #real", function()
     t:ask "mute(false)"
   end)
 
-  it("takes back what was set, also for all", function()
+  it("undoes local and group-wide changes", function()
     has(t:ask "bob.stable.interval = '5s'",
       " bob: stable.interval 20s -> 5s (restarts its timer immediately)\n")
     has(t:ask "undo()", "bob, undo: stable.interval 5s -> 20s")
@@ -172,33 +172,32 @@ describe("the prompt at a terminal #real", function()
     t:ask "undo()"
     t:ask "run '100ms'"
     assert.equal("20s\t20s\n", t:ask "ann.stable.interval, cho.stable.interval")
-    has(t:ask "undo()", "nothing was set that is not taken back")
+    has(t:ask "undo()", "there is no configuration change to undo")
   end)
 
-  it("has colours unless they are not wanted", function()
-    has(t.seen, "\27[31mnothing is called 'anm'")
-    local plain = prompt("--nodes ann", home, { NO_COLOR = 1 })
+  it("uses colours unless NO_COLOR is set", function()
+    has(t.seen, "\27[31m'anm' is not defined")
+    local plain = start_repl("--nodes ann", home, { NO_COLOR = 1 })
     has(plain:ask "anm", "did you mean")
     lacks(plain.seen, "\27[31m")
     plain:close()
   end)
 end)
 
--- What somebody does who wants to see a loss repaired, in nak and in ack mode.
-describe("a story at the prompt #real", function()
-  it("is a loss, its announcement, request and repair, a pause, and a toggle", function()
-    local t = prompt("", home_of "story")
-    local function lost(mode)
+describe("a debugging session #real", function()
+  it("shows a retransmission in NAK and ACK mode and diagnoses a paused member", function()
+    local t = start_repl("", home_of "debugging")
+    local function check_repair(mode)
       t:ask "drop { from = 'ann', to = 'cho', layer = 'nakack', body = '5', times = 1 }"
       t:ask "for i = 1, 5 do ann:send(i) end"
       has(t:ask "run '50ms'", "cho < ann: 5\n")
-      local picture = t:ask "ladder { layer = 'nakack', last = 12 }"
-      assert(picture:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, asks %d+ +"
-        .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), picture)
-      assert(mode == "nak" or picture:find "%[repair%].-ack seqno", picture)
+      local diagram = t:ask "ladder { layer = 'nakack', last = 12 }"
+      assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, asks %d+ +"
+        .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), diagram)
+      assert(mode == "nak" or diagram:find "%[repair%].-ack seqno", diagram)
       has(t:ask "cho.nakack:windows 'ann'", "gaps=0 bytes=0 mode=" .. mode)
     end
-    lost "nak"
+    check_repair "nak"
     t:ask "pause 'bob'"
     t:ask "sent = ann:send('now', { rsvp = true, wait = false })"
     t:ask "run '1s'"
@@ -208,14 +207,14 @@ describe("a story at the prompt #real", function()
     t:ask "set { nakack = { retransmission = 'ack' } }"
     t:ask "run '1s'"
     assert.equal("ack\n", t:ask "cho.nakack.retransmission")
-    lost "ack"
+    check_repair "ack"
     t:close()
   end)
 end)
 
-describe("bytes at a prompt #real", function()
-  it("leave it alive, whatever they are", function()
-    local t = prompt("--nodes ann", home_of "bytes")
+describe("random bytes at the terminal #real", function()
+  it("do not crash the REPL", function()
+    local t = start_repl("--nodes ann", home_of "bytes")
     local state = 7
     local function below(n)
       state = state * 48271 % 2147483647
@@ -224,12 +223,12 @@ describe("bytes at a prompt #real", function()
     for _ = 1, 150 do
       local line = {}
       for index = 1, 1 + below(40) do line[index] = string.char(below(256)) end
-      -- Not what ends or stops a process: ^C ^D ^Z ^\ and ^V, ^Q, ^S.
+      -- Remove the terminal's control characters: Ctrl-C, -D, -Z, -\, -V, -Q and -S.
       t:type((table.concat(line):gsub("[\3\4\26\28\22\17\19]", "")) .. "\r")
       t:type "\3"
     end
-    t:type "\18\200\200\r" -- Looked for, though it is no text.
-    -- A ^C that is on its way takes what is typed behind it along.
+    t:type "\18\200\200\r" -- Search the history for invalid UTF-8.
+    -- Retry, because a pending Ctrl-C discards the input that follows it.
     local alive
     for _ = 1, 5 do
       t:type "\27[201~\7\21\rprint('still ' .. 'alive')\r"
@@ -241,10 +240,10 @@ describe("bytes at a prompt #real", function()
   end)
 end)
 
-describe("the history of a prompt #real", function()
-  it("survives its death, for this folder alone, without what begins with a space", function()
+describe("the REPL history #real", function()
+  it("survives SIGKILL and omits input that starts with a space", function()
     local home = home_of "history"
-    local t = prompt("--nodes ann", home)
+    local t = start_repl("--nodes ann", home)
     t:ask "'first'"
     t:ask " 'secret'"
     t:type "for i = 1, 2 do\rprint(i)\rend\r"
@@ -254,8 +253,8 @@ describe("the history of a prompt #real", function()
     assert.equal(-9, t:wait())
     t:close()
     assert.equal("'first'\nfor i = 1, 2 do\\nprint(i)\\nend\n1 + 1\n", history_of(home))
-    t = prompt("--nodes ann", home)
-    t:type "\27[A\27[A\r" -- Both lines of it, at once.
+    t = start_repl("--nodes ann", home)
+    t:type "\27[A\27[A\r" -- Recalls all lines of the loop.
     t:expect "1\n2\n"
     t:expect "neap> "
     t:type "\4"
@@ -264,9 +263,9 @@ describe("the history of a prompt #real", function()
   end)
 end)
 
-describe("a member of a real group #real", function()
-  it("hears others above the line, whose callbacks cannot hold the prompt", function()
-    local t = prompt("bare --live --name ann --group prompt-" .. os.time(), home_of "live")
+describe("neap repl --live #real", function()
+  it("prints messages above the input line and interrupts a looping callback", function()
+    local t = start_repl("bare --live --name ann --group prompt-" .. os.time(), home_of "live")
     t:type "neap.spawn(function() neap.sleep '100ms' ann:send 'while you type' end)\rhalf a li"
     t:expect "ann < ann: while you type\n"
     t:expect "half a li"
@@ -285,23 +284,23 @@ describe("a member of a real group #real", function()
   end)
 end)
 
--- A script over real sockets, and what is typed meanwhile.
+-- Writes a script that requires neap, and returns its path.
 local function script(name, text)
   return build.write(name, "local neap = require 'neap'\n" .. text)
 end
 
 describe("neap.repl() in a script #real", function()
-  it("has the caller's locals, and each line that is printed meanwhile whole", function()
+  it("exposes the caller's locals and keeps concurrent output intact", function()
     local home = home_of "script"
     local path = script("script.lua", [[
 neap.run(function()
   local secret, going = 41, true
   local function spin(n) for i = 1, n do secret = secret + i - i end end
-  spin(1e5) -- So that it is compiled.
+  spin(1e5) -- Makes the JIT compile the loop.
   neap.spawn(function()
     for n = 1, 60 do
       if not going then return end
-      print(("line %03d of what others say, long enough to be seen torn"):format(n))
+      print(("line %03d of background output, long enough to be split"):format(n))
       neap.sleep "5ms"
     end
   end)
@@ -332,7 +331,7 @@ end)
     t:expect "after it\t42"
     assert.equal(0, t:wait())
     local whole = 0
-    for n in t.seen:gmatch "line (%d%d%d) of what others say, long enough to be seen torn\r\n" do
+    for n in t.seen:gmatch "line (%d%d%d) of background output, long enough to be split\r\n" do
       whole = whole + 1
       assert.equal(whole, tonumber(n))
     end
@@ -340,7 +339,7 @@ end)
     t:close()
   end)
 
-  it("stops a simulation where it stands, with the same words", function()
+  it("finds a simulation among the caller's locals and controls it", function()
     local path = script("stopped.lua", [[
 local sim = neap.sim { latency = "1ms" }
 local ann = sim:join("chat", { stack = "lan", name = "ann" })
@@ -355,12 +354,12 @@ print("then", sim:now() / 1e6, bob.nakack.sent)
     assert.equal(0, code)
     has(text, "  name  coordinator  members  view\n")
     has(text, "true\n")
-    has(text, "lose what fits")
+    has(text, "drop messages that match")
     has(text, "rsvp\n")
     has(text, "then\t3007\t")
   end)
 
-  it("stands in a coroutine of a simulation, too, and time stands still", function()
+  it("works inside a simulated coroutine but cannot advance time there", function()
     local path = script("inside.lua", [=[
 local sim = neap.sim { latency = "1ms" }
 sim:join("chat", { stack = "lan", name = "ann" })
@@ -378,11 +377,11 @@ sim:run "3s"
     has(text, "run moves the time of this sim, and is called outside of it\nann\n2s\ninner\t6\n")
   end)
 
-  it("has Lua and help where there is nobody at all", function()
+  it("evaluates Lua and shows help without any members", function()
     local path = script("nobody.lua", "neap.repl() print 'end'")
     local input = build.write("typed.txt", "x = 20\nx + 1\nmembers()\nview()\n?udp\n")
     local text = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
-    has(text, "21\n{}\nthere are no members here\nudp - ")
+    has(text, "21\n{}\nthis REPL session has no members\nudp - ")
     has(text, "\nend\n")
   end)
 end)

@@ -1,5 +1,4 @@
--- What the prompt does with a chunk, without a terminal: completion, words and examples, hostile
--- lines, new code for running layers.
+-- Tests REPL sessions without a terminal: completion, commands, hostile input and layer reloading.
 
 local build = require "support.build"
 local complete = require "neap.repl.complete"
@@ -10,53 +9,53 @@ local guide = require "neap.repl.guide"
 local has = require("support.expect").has
 local reference = require "neap.doc.reference"
 local repl_session = require "support.repl_session"
-local words = require "neap.repl.commands"
+local commands = require "neap.repl.commands"
 
-local function found_at(t, text)
+local function completions(t, text)
   local found = complete.at(t.session, text)
   return found and table.concat(found.words, " ") or ""
 end
 
 describe("completion", function()
-  it("calls no code of the user's, whatever a table does when it is asked", function()
+  it("never calls metamethods", function()
     local t = repl_session.new { "ann" }
     t:ask "called = 0"
     t:ask "trap = setmetatable({ inner = {}, seen = 1 }, { __metatable = 5, "
     t:ask("trap = setmetatable({ inner = setmetatable({ deep = 1 }, { __index = function() "
       .. "called = called + 1 error 'no' end }) }, { __index = function() called = called + 1 "
       .. "error 'no' end, __tostring = error, __call = error })")
-    assert.equal("trap.inner", found_at(t, "print(trap."))
-    assert.equal("trap.inner.deep", found_at(t, "trap.inner."))
-    assert.equal("", found_at(t, "trap.nothing.x"))
+    assert.equal("trap.inner", completions(t, "print(trap."))
+    assert.equal("trap.inner.deep", completions(t, "trap.inner."))
+    assert.equal("", completions(t, "trap.nothing.x"))
     assert.equal("0", t:ask "called")
     t:close()
   end)
 
-  it("knows members, stacks, layers, attributes, operations, topics and files", function()
+  it("covers members, stacks, layers, attributes, operations, topics and files", function()
     local t = repl_session.new { "ann", "bob" }
-    assert.equal("ann", found_at(t, "an"):match "ann")
-    assert.equal("ann.nakack", found_at(t, "x = ann.nak"))
-    assert.equal("ann.stack.stable.interval", found_at(t, "ann.stack.stable.int"))
-    assert.equal("ann.stack:undo", found_at(t, "ann.stack:un"))
-    assert.equal("bob.nakack:windows", found_at(t, "bob.nakack:win"))
-    assert.equal("ann:send", found_at(t, "if ann:sen"))
-    assert.equal("string.format", found_at(t, "string.form"))
-    assert.equal("stable.interval", found_at(t, "help(\"stable.interv"))
-    assert.equal("partition", found_at(t, "examples 'partit"))
-    assert.equal("spec/support/repl_session.lua", found_at(t, "dofile 'spec/support/repl_s"))
-    assert.equal("", found_at(t, "1.5"))
+    assert.equal("ann", completions(t, "an"):match "ann")
+    assert.equal("ann.nakack", completions(t, "x = ann.nak"))
+    assert.equal("ann.stack.stable.interval", completions(t, "ann.stack.stable.int"))
+    assert.equal("ann.stack:undo", completions(t, "ann.stack:un"))
+    assert.equal("bob.nakack:windows", completions(t, "bob.nakack:win"))
+    assert.equal("ann:send", completions(t, "if ann:sen"))
+    assert.equal("string.format", completions(t, "string.form"))
+    assert.equal("stable.interval", completions(t, "help(\"stable.interv"))
+    assert.equal("partition", completions(t, "examples 'partit"))
+    assert.equal("spec/support/repl_session.lua", completions(t, "dofile 'spec/support/repl_s"))
+    assert.equal("", completions(t, "1.5"))
     local found = complete.at(t.session, "ann.stable.interval")
-    assert.equal("param, ns", found.notes[1])
+    assert.equal("param, ns", found.details[1])
     t:close()
   end)
 
-  it("answers within 50 ms in a process of 200 members", function()
+  it("takes less than 50 ms with 200 members", function()
     local names = {}
     for index = 1, 200 do names[index] = ("m%03d"):format(index) end
     local t = repl_session.new(names, { stack = "bare" })
     local begun = os.clock()
     for _, text in ipairs { "m1", "m150.", "m199.stack.", "help 'na", "x = m", "m007.udp:" } do
-      assert(found_at(t, text) ~= "", text)
+      assert(completions(t, text) ~= "", text)
     end
     local each = (os.clock() - begun) / 6
     assert(each < 0.05 * (os.getenv "NEAP_SAN" and 10 or 1), each)
@@ -64,35 +63,35 @@ describe("completion", function()
   end)
 end)
 
-describe("the words of the prompt", function()
-  it("have a line each, and an example that runs", function()
-    for _, room in ipairs(words.rooms) do
-      assert(room.title and #room.rows > 0)
+describe("help and examples", function()
+  it("give a description and a working example for every command", function()
+    for _, group in ipairs(commands.groups) do
+      assert(group.title and #group.usage > 0)
       local t = repl_session.new()
-      for _, row in ipairs(room.rows) do
-        assert(#row[3] > 0, row[1])
-        local text, state = t:ask(row.example or row[2])
-        assert.equal("done", state, row[2])
-        assert(not t:failed(), ("%s\n%s"):format(row.example or row[2], text))
+      for _, entry in ipairs(group.usage) do
+        assert(#entry[3] > 0, entry[1])
+        local text, state = t:ask(entry.example or entry[2])
+        assert.equal("done", state, entry[2])
+        assert(not t:failed(), ("%s\n%s"):format(entry.example or entry[2], text))
         t:ask "run '100ms'"
-        t.session.over = nil
+        t.session.exiting = nil
       end
       t:close()
     end
   end)
 
-  it("have topics whose lines run", function()
-    for _, row in ipairs(examples.rows()) do
+  it("give working input for every example topic", function()
+    for _, entry in ipairs(examples.all()) do
       local t = repl_session.new()
-      for _, line in ipairs(row[3]) do
+      for _, line in ipairs(entry[3]) do
         local text = t:ask(line)
-        assert(not t:failed(), ("%s: %s\n%s"):format(row[1], line, text))
+        assert(not t:failed(), ("%s: %s\n%s"):format(entry[1], line, text))
       end
       t:close()
     end
   end)
 
-  it("read and set every attribute as help says", function()
+  it("give working input for every attribute", function()
     local t = repl_session.new({ "ann", "bob" }, { stack = "state" })
     for _, name in ipairs(t.members.ann.stack:layers()) do
       local layer = reference.layer(name)
@@ -108,26 +107,26 @@ describe("the words of the prompt", function()
 end)
 
 describe("a chunk", function()
-  it("cannot end the process, take its input, or take the prompt apart", function()
+  it("cannot exit the process, consume its input or break the REPL", function()
     local t = repl_session.new { "ann", "bob" }
     for _, line in ipairs(fuzz.hostile) do
       t:ask(line)
       assert.equal("2", t:ask "#view(ann).members", line)
-      t.session.over = nil
+      t.session.exiting = nil
     end
     t:close()
   end)
 
-  it("prints no more than can be read", function()
+  it("has its output truncated after 10000 lines", function()
     local t = repl_session.new { "ann" }
     local text = t:ask "for i = 1, 30000 do print(i) end"
-    has(text, "10000\n(more than 10000 lines; the rest is not shown)")
+    has(text, "10000\n(output truncated after 10000 lines)")
     assert(not text:find "\n10001\n")
     assert.equal("3", t:ask "1 + 2")
     t:close()
   end)
 
-  it("is stopped when it takes all memory there is", function()
+  it("fails when it exhausts memory, and the session continues", function()
     local t = repl_session.new { "ann" }
     has(t:ask "x = {} for i = 1, 1e9 do x[i] = ('x'):rep(1e6) .. i end", "not enough memory")
     t:ask "x = nil"
@@ -135,10 +134,10 @@ describe("a chunk", function()
     t:close()
   end)
 
-  it("is ended in a layer that loops, and other stacks go on", function()
+  it("is aborted inside a looping layer without affecting other stacks", function()
     build.write("layers/endless.lua", [=[
 return require("neap").layer "endless" {
-  doc = "Loops when it meets a certain message.",
+  doc = "Loops forever on a 4-byte message.",
   each_up = function(self, m)
     while m.m.len == 4 do self.loops = (self.loops or 0) + 1 end
     self:pass_up(m)
@@ -147,13 +146,13 @@ return require("neap").layer "endless" {
     local before = package.path
     package.path = build.scratch .. "/layers/?.lua;" .. before
     local stack = require("neap").stack(function(s)
-      return s.extend("lan", { "As lan.", s.before("rsvp", require "endless" {}) })
+      return s.extend("lan", { "Test stack.", s.before("rsvp", require "endless" {}) })
     end)
     package.path = before
     local t = repl_session.new({ "ann", "bob" }, { stack = stack })
     t.session.limit = 0.1
     t:ask "bob:send('loop', { to = 'ann' })"
-    has(t:ask "run '10ms'", "stopped: it held the member up for 0.1 s")
+    has(t:ask "run '10ms'", "aborted: blocked the event loop for 0.1 s")
     t.session.limit = 0
     has(t:ask "run '10ms'", "layer endless stopped its stack")
     has(t:ask "ann:send 'x'", "closed")
@@ -163,15 +162,15 @@ return require("neap").layer "endless" {
     t:close()
   end)
 
-  it("is one of 120 random and hostile ones, and the group lives on", function()
-    local problem = fuzz.round(1, 120)
-    assert(not problem, problem)
+  it("of random or hostile text leaves the group working", function()
+    local err = fuzz.round(1, 120)
+    assert(not err, err)
   end)
 end)
 
-describe("a prompt that only reads", function()
-  it("hands out nothing through which a member is reached or changed", function()
-    local t = repl_session.new({ "ann", "bob" }, { reading = true })
+describe("a read-only session", function()
+  it("returns nothing through which a member can be modified", function()
+    local t = repl_session.new({ "ann", "bob" }, { readonly = true })
     local before = { unpack(t.members.ann:view().members) }
     for _, line in ipairs { "view(ann).members[1] = 'x'", "ann:view().members[1] = 'x'",
       "on('ann', function(m) m:view().members[1] = 'x' end)",
@@ -182,35 +181,35 @@ describe("a prompt that only reads", function()
     assert.equal("nil", t:ask "trace {}.world")
     has(t:ask "journal(ann)", "nothing was set")
     has(t:ask "rules()", "no rules")
-    has(t:ask "clear()", "clear(...) changes something")
+    has(t:ask "clear()", "clear(...) is not allowed")
     t:close()
   end)
 
-  it("runs operations that a layer in Lua calls looks, and no others", function()
+  it("runs only those operations of a Lua layer that are declared readonly", function()
     local neap = require "neap"
-    local looked = neap.layer "looked_at" {
+    local layer = neap.layer "with_ops" {
       doc = "Has operations.",
       ops = {
-        tell = { doc = "Tells.", readonly = true, run = function(_, what) return "told " .. what end },
-        act = { doc = "Acts.", run = function() error "it acted" end },
+        echo = { doc = "Echoes.", readonly = true, run = function(_, s) return "echo " .. s end },
+        act = { doc = "Must not run.", run = function() error "act was called" end },
       },
     }
     local stack = neap.stack(function(s)
-      return s.extend("lan", { "As lan.", s.before("rsvp", looked {}) })
+      return s.extend("lan", { "Test stack.", s.before("rsvp", layer {}) })
     end)
-    local t = repl_session.new({ "ann" }, { stack = stack, reading = true })
-    assert.equal("told x", t:ask "ann.looked_at:tell 'x'")
-    has(t:ask "ann.looked_at:act()", "looked_at:act() changes something")
-    has(t:ask "ann.stable.interval = '5s'", "to set stable.interval changes something")
-    has(t:ask "kill 'ann'", "kill(...) changes something")
+    local t = repl_session.new({ "ann" }, { stack = stack, readonly = true })
+    assert.equal("echo x", t:ask "ann.with_ops:echo 'x'")
+    has(t:ask "ann.with_ops:act()", "with_ops:act() is not allowed")
+    has(t:ask "ann.stable.interval = '5s'", "setting stable.interval is not allowed")
+    has(t:ask "kill 'ann'", "kill(...) is not allowed")
     has(t:ask "ann.stack.stable.interval", "20s")
     has(t:ask "ann.stabel", "did you mean 'stable'")
     t:close()
-    require("neap.stack.classes").remove "looked_at"
+    require("neap.stack.classes").remove "with_ops"
   end)
 end)
 
--- ---- new code for a layer -----------------------------------------------------------------------
+-- ---- Reloading layers ---------------------------------------------------------------------------
 
 local LAYER = [[
 local neap = require "neap"
@@ -219,11 +218,11 @@ local function tick(self)
   self:after("10ms", tick, { background = true })
 end
 return neap.layer "reloaded" {
-  doc = "Counts, and loses each message that its code names.",
-  attrs = {
+  doc = "Counts messages and drops those of one hard-coded length.",
+  stack_proxy = {
     neap.param { "n", default = 3, live = "now", doc = "A number." },
-    neap.counter { "seen", unit = "messages", doc = "Came by." },
-    neap.counter { "ticks", unit = "ticks", doc = "Of its clock." },
+    neap.counter { "seen", unit = "messages", doc = "Messages received from below." },
+    neap.counter { "ticks", unit = "ticks", doc = "Increases each time the timer fires." },
     %s
   },
   peer = function() return { of = 0 } end,
@@ -236,8 +235,8 @@ return neap.layer "reloaded" {
 }
 ]]
 
-local function write_layer(step, lost, attr, more)
-  build.write("layers/reloaded.lua", LAYER:format(step, attr or "", lost, more or ""))
+local function write_layer(step, dropped_length, attr, more)
+  build.write("layers/reloaded.lua", LAYER:format(step, attr or "", dropped_length, more or ""))
 end
 
 describe("reload", function()
@@ -248,43 +247,43 @@ describe("reload", function()
     require("neap.stack.classes").remove "reloaded"
   end)
 
-  it("gives running layers new code, and they keep their state", function()
+  it("replaces the code of running layers and keeps their state", function()
     write_layer(1, 1)
     local stack = require("neap").stack(function(s)
-      return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
+      return s.extend("lan", { "Test stack.", s.before("rsvp", require "reloaded" {}) })
     end)
     local t = repl_session.new({ "ann", "bob" }, { stack = stack })
-    local got = {}
-    t.members.bob:on("message", function(m) table.insert(got, m.body) end)
+    local received = {}
+    t.members.bob:on("message", function(m) table.insert(received, m.body) end)
     t:ask "bob.reloaded.n = 7"
     t:ask "ann:send 'x' ann:send 'yy'"
     t:ask "run '50ms'"
-    assert.same({ "yy" }, got)
+    assert.same({ "yy" }, received)
     local seen, ticks = t.members.bob.reloaded.seen, t.members.bob.reloaded.ticks
     assert(seen >= 2 and ticks > 100)
 
     write_layer(100, 2)
-    assert.equal("reloaded has new code at ann bob", t:ask "reload 'reloaded'")
+    assert.equal("reloaded layer 'reloaded' on ann bob", t:ask "reload 'reloaded'")
     t:ask "ann:send 'x' ann:send 'yy'"
     t:ask "run '50ms'"
-    assert.same({ "yy", "x" }, got)
+    assert.same({ "yy", "x" }, received)
     assert(t.members.bob.reloaded.n == 7 and t.members.bob.reloaded.seen == seen + 2)
     local more = t.members.bob.reloaded.ticks - ticks
-    assert(more >= 400 and more % 100 == 0, more) -- The clock runs the new code, once.
+    assert(more >= 400 and more % 100 == 0, more) -- The timer runs only the new code.
 
     write_layer(1, 0, nil, "each_down = function(self, m) self:free(m) end,")
     t:ask "reload 'reloaded'"
     t:ask "ann:send 'zzz'"
     t:ask "run '50ms'"
-    assert.same({ "yy", "x" }, got)
+    assert.same({ "yy", "x" }, received)
     t:close()
   end)
 
-  it("refuses what running layers cannot become, and says why", function()
+  it("rejects incompatible or invalid code with a reason", function()
     write_layer(1, 1)
     package.loaded.reloaded = nil
     local stack = require("neap").stack(function(s)
-      return s.extend("lan", { "As lan.", s.before("rsvp", require "reloaded" {}) })
+      return s.extend("lan", { "Test stack.", s.before("rsvp", require "reloaded" {}) })
     end)
     local t = repl_session.new({ "ann" }, { stack = stack })
     write_layer(1, 1, 'neap.gauge { "more", unit = "things", doc = "New." },')
@@ -302,14 +301,14 @@ describe("reload", function()
 end)
 
 describe("undo()", function()
-  it("takes back the youngest change of all members, one after the other", function()
+  it("reverts changes across members, newest first", function()
     local t = repl_session.new { "ann", "bob" }
     t:ask "ann.stable.interval = '5s'"
     t:ask "run '1ms'"
     t:ask "bob.fd_all.timeout = '9s'"
     has(t:ask "undo()", "bob, undo: fd_all.timeout 9s -> 40s")
     has(t:ask "undo()", "ann, undo: stable.interval 5s -> 20s")
-    has(t:ask "undo()", "nothing was set that is not taken back")
+    has(t:ask "undo()", "there is no configuration change to undo")
     has(t:ask "journal(ann)", "[undone]")
     t:close()
   end)
@@ -339,7 +338,7 @@ describe("rules", function()
   end)
 end)
 
-it("the guard gives back what it was called with", function()
+it("the interrupt guard passes on results and errors", function()
   local ok, stopped, a, b = core.guard_call(nil, 0, "@", function(x, y) return y, x end, 1, 2)
   assert.same({ true, false, 2, 1 }, { ok, stopped, a, b })
   ok, stopped, a = core.guard_call(nil, 0, "@", error, "bad")
@@ -347,43 +346,43 @@ it("the guard gives back what it was called with", function()
 end)
 
 describe("loss and latency", function()
-  it("take what they set", function()
+  it("require an argument", function()
     local t = repl_session.new { "ann" }
-    has(t:ask "loss()", "loss takes a chance: loss(0.1)")
-    has(t:ask "latency()", "latency takes a time: latency \"5ms\"")
+    has(t:ask "loss()", "loss: expected a probability, as in loss(0.1)")
+    has(t:ask "latency()", "latency: expected a duration, as in latency \"5ms\"")
     assert.equal("true\ntrue", t:ask "loss(0)" .. "\n" .. t:ask 'latency "2ms"')
     t:close()
   end)
 end)
 
 describe("a name", function()
-  it("that was a local is told to be gone", function()
+  it("declared local in an earlier chunk gets a hint", function()
     local t = repl_session.new { "ann" }
     t:ask "local y, why2 = 6, 7 local function f() end"
     for _, name in ipairs { "y", "why2", "f" } do
-      has(t:ask(name), "nothing is called '" .. name .. "': a local is gone")
+      has(t:ask(name), "'" .. name .. "' is not defined (locals last for one input only")
     end
-    has(t:ask "f()", "a local is gone with the entry that has it; f = ... stays")
+    has(t:ask "f()", "locals last for one input only; write f = ... without 'local'")
     t:ask "y = 3"
     assert.equal("3", t:ask "y")
     t:close()
   end)
 
-  it("of a new member can be typed, and a member that is none is told", function()
+  it("is validated by join, pause, kill and ladder", function()
     local t = repl_session.new { "ann", "bob" }
     for _, name in ipairs { "bad name", "1st", "end", "run" } do
-      has(t:ask(("join %q"):format(name)), "could not be typed")
+      has(t:ask(("join %q"):format(name)), "join: invalid member name")
     end
     has(t:ask "pause 'zed'", "nobody is called 'zed'")
     has(t:ask "kill 'bib'", "nobody is called 'bib' (did you mean 'bob'?)")
-    has(t:ask "ladder 'x'", "nobody is called 'x'")
-    has(t:ask "ladder(-1)", "last is a number of packets, 1 or more")
+    has(t:ask "ladder 'x'", "unknown member 'x'")
+    has(t:ask "ladder(-1)", "option 'last' must be a positive integer, got -1")
     t:close()
   end)
 end)
 
 describe("a ladder", function()
-  it("has words for the types of all headers", function()
+  it("shows all header types by name", function()
     local t = repl_session.new()
     local text = t:ask "ladder { background = true, last = 100 }"
     has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings here ")
@@ -392,10 +391,10 @@ describe("a ladder", function()
   end)
 end)
 
-describe("a word", function()
-  it("says what it takes, whatever it is given", function()
+describe("a command", function()
+  it("explains what it expects when an argument is invalid", function()
     local t = repl_session.new { "ann", "bob" }
-    for line, answer in pairs {
+    for line, expected in pairs {
       ["ann.nakack.windows()"] = "windows must be called with a colon",
       ["ann.nakack.windows(bob)"] = "windows must be called with a colon",
       ["follow { from = {}, seqno = 1 }"] = "from and to are members",
@@ -411,20 +410,20 @@ describe("a word", function()
       ["neap.map()"] = "map: options must be a table",
       ["error(setmetatable({}, { __index = error, __tostring = error }))"] =
         "cannot be converted to a string",
-      ["run_until(function() coroutine.yield() end)"] = "this function cannot wait",
-    } do has(t:ask(line), answer) end
+      ["run_until(function() coroutine.yield() end)"] = "a filter or condition must not yield",
+    } do has(t:ask(line), expected) end
     t:close()
   end)
 end)
 
-describe("a look", function()
-  it("only looks, whatever it is asked for", function()
+describe("on() and all()", function()
+  it("reject mutating paths and invalid arguments", function()
     local t = repl_session.new { "ann", "bob" }
-    has(t:ask 'on("ann", "leave")', "ann:leave() changes something, and this only looks")
-    has(t:ask 'all("send")', "bob:send() changes something, and this only looks")
+    has(t:ask 'on("ann", "leave")', "ann:leave() is not allowed: paths given to on() and all()")
+    has(t:ask 'all("send")', "bob:send() is not allowed: paths given to on() and all()")
     has(t:ask 'on("ann", "nakack.windows")', "applied=")
     has(t:ask 'on("ann", "stack.layers")', '"nakack"')
-    has(t:ask 'on(nil, "view")', "that is no member")
+    has(t:ask 'on(nil, "view")', "expected a member or its name")
     has(t:ask 'on("ann", "view", 5)', "options must be a table, got number")
     has(t:ask 'all("view", { timeout = {} })', 'expected a duration such as "50ms", got table')
     assert.truthy(t.members.ann:is_open())
@@ -433,16 +432,16 @@ describe("a look", function()
 end)
 
 describe("members", function()
-  it("that are gone are said to be, and one that is here does not join again", function()
+  it("are listed as closed after a crash, and can rejoin only then", function()
     local t = repl_session.new { "ann", "bob" }
-    has(t:ask 'join "bob"', "bob is here already")
-    has(t:ask "stack(1)", "that is no member; members() lists them")
+    has(t:ask 'join "bob"', "member 'bob' already exists")
+    has(t:ask "stack(1)", "expected a member or its name, got number; see members()")
     has(t:ask "stack(bob)", '"nakack"')
     t:ask 'kill "bob"'
-    has(t:ask "members()", ", gone")
+    has(t:ask "members()", ", closed")
     t:ask 'join "bob"'
     t:ask 'run "60s"'
-    assert.is_nil(t:ask "members()":find("gone", 1, true))
+    assert.is_nil(t:ask "members()":find("closed", 1, true))
     t:close()
   end)
 end)

@@ -1,24 +1,25 @@
--- Words of the prompt for time and sight: typed into a session, as somebody would.
+-- Tests the REPL commands for time, breakpoints and tracing by piping input to `neap repl`.
 
 local build = require "support.build"
 
-local function typed(lines, options)
-  local path = build.write("time-words.txt", table.concat(lines, "\n") .. "\n")
+local function run_repl(lines, options)
+  local path = build.write("time-input.txt", table.concat(lines, "\n") .. "\n")
   return build.run(("timeout 60 %s repl %s <%s"):format(build.neap, options or "", path))
 end
 
+-- Asserts that `text` contains the given strings in order.
 local function has(text, ...)
   local at = 1
   for _, expected in ipairs { ... } do
     local _, last = text:find(expected, at, true)
-    assert(last, ("no %q, in this order, in:\n%s"):format(expected, text))
+    assert(last, ("%q is missing or out of order in:\n%s"):format(expected, text))
     at = last
   end
 end
 
-describe("at the prompt", function()
-  it("a lost message is seen announced, asked for and repaired, in both modes", function()
-    local text = typed {
+describe("the REPL", function()
+  it("shows the detection and repair of a lost message in NAK and ACK mode", function()
+    local text = run_repl {
       'drop { from = "ann", to = "cho", layer = "nakack", seqno = 5, times = 1 }',
       'for i = 1, 5 do ann:send("x" .. i) end',
       'run "100ms"',
@@ -56,8 +57,8 @@ describe("at the prompt", function()
       "<-------|-------o        nakack ack seqno=12")
   end)
 
-  it("time stops, goes by steps, and what is held is changed", function()
-    local text = typed {
+  it("stops at breakpoints, steps and edits held messages", function()
+    local text = run_repl {
       "stop()",
       'stop.when { member = "bob", layer = "nakack", direction = "up", header = "nakack" }',
       'ann:send "one"', 'ann:send "two"',
@@ -87,29 +88,30 @@ describe("at the prompt", function()
       'nakack msg seqno=1, tp cluster=chat flag=0  "one"', '  2  ann -> all', '"two"',
       '  1  ann -> all  nakack msg seqno=1, tp cluster=chat flag=0  "other"',
       "did you mean 'seqno'?",
-      "bob      nakack         up ", "nothing is held",
-      "there is no stop 9; stop() lists them",
+      "bob      nakack         up ", "no held messages",
+      "no breakpoint has id 9; see stop()",
       "trace 2: 0 rows", "cho      app            up         ", "nakack msg #1..2 x2 from ann",
-      "bob < ann: other", "bob < ann: two", "trace 2: 1 rows", "nothing is traced", "true",
+      "bob < ann: other", "bob < ann: two", "trace 2: 1 rows", "no active traces", "true",
       "stop_when: expected a condition", 'stop.when { violation = true }')
   end)
 
-  it("a living group is traced above the line #real", function()
-    local text = typed({ 'trace { layer = "app", direction = "up" }', 'ann:send "hello"',
+  it("traces a live group #real", function()
+    local text = run_repl({ 'trace { layer = "app", direction = "up" }', 'ann:send "hello"',
       'trace { event = "vieu" }', 'neap.sleep "50ms" trace.stop() print(trace.list())',
       "step()", 'neap.sleep "60ms" quit()' }, "--live --name ann --group time" .. os.time())
-    has(text, "trace 1: 0 rows", "did you mean 'view'?", "step is for simulated members")
+    has(text, "trace 1: 0 rows", "did you mean 'view'?", "step requires a simulation")
     has(text, "ann      app            up ", "nakack msg #1 from ann, 5 B")
-    assert(text:find "%f[%d]%d?%d?%d?%d%.%d%d%d%d%d%dms ann ", text) -- Since the trace began.
+    -- Times are relative to the start of the trace.
+    assert(text:find "%f[%d]%d?%d?%d?%d%.%d%d%d%d%d%dms ann ", text)
   end)
 
-  it("a checker's complaint stops time and is said, and the session goes on", function()
-    local stack = build.write("complaining.lua", [[
-return extend("lan", { "As lan, with a checker of what is broken below it.",
+  it("stops at a checker violation and can continue afterwards", function()
+    local stack = build.write("violating.lua", [[
+return extend("lan", { "lan with a FIFO checker above a layer that duplicates messages.",
   before("stable", check_fifo {}),
-    before("unicast", dupl { declare_breaks = false, as = "twice" }) })]])
-    local text, code = typed({ "bob.twice.up = 1", 'ann:send "x"', 'run "1s"', "21 * 2", 'run "1s"',
-      "now()" }, stack)
+    before("unicast", dupl { declare_breaks = false, as = "dupl2" }) })]])
+    local text, code = run_repl({ "bob.dupl2.up = 1", 'ann:send "x"', 'run "1s"', "21 * 2",
+      'run "1s"', "now()" }, stack)
     has(text, "stopped at", "a checker complains: bob check_fifo: of ann's multicasts", "; stop 1",
       "42\n", "2.2")
     assert.equal(0, code)

@@ -1,59 +1,60 @@
--- disturb: faults by name: those of a simulated network and of its members; on real ones what the
--- layers drop, delay and dupl can do, where a stack has them.
+-- REPL commands for fault injection.
 --
--- Every rule made here has a number, which hits, clear and rules know; on real members one number
--- stands for the rule in each stack that has the layer.
+-- In a simulation they act on the simulated network and its members. In a live process only drop,
+-- delay and dupl can inject faults, by configuring the layer of the same name in each local stack
+-- that has it. One rule id then refers to the rule in all of these stacks.
 
 local Record = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 
-local disturb = { title = "Disturb", changes = true }
+local faults = { title = "Inject faults", mutates = true }
 
-disturb.rows = {
+faults.usage = {
   { "drop", "drop { layer = \"nakack\", seqno = 5, times = 1 }",
-    "lose what fits: from, to, layer and its header's fields, body; gives the rule's number" },
-  { "delay", "delay { to = \"bob\", by = \"30ms\" }", "the same, but it only comes later" },
-  { "dupl", "dupl { to = \"bob\", times = 3 }", "the same, but it comes twice" },
-  { "rules", "rules()", "what is in force, and how often each has hit", looks = true },
-  { "hits", "hits(1)", "how often rule 1 has hit", looks = true,
+    "drop messages that match from, to, layer, header fields or body; returns a rule id" },
+  { "delay", "delay { to = \"bob\", by = \"30ms\" }", "delay matching messages (see drop)" },
+  { "dupl", "dupl { to = \"bob\", times = 3 }", "duplicate matching messages (see drop)" },
+  { "rules", "rules()", "list the active faults and their match counts", readonly = true },
+  { "hits", "hits(1)", "show how many times rule 1 has matched", readonly = true,
     example = "hits(drop { to = \"bob\" })" },
-  { "clear", "clear(1)", "ends rule 1; clear() ends all" },
-  { "loss", "loss(0.1)", "lose one packet in ten", simulated = true },
-  { "latency", "latency \"5ms\"", "how long a packet takes", simulated = true },
-  { "partition", "partition({ \"ann\" }, { \"bob\" })", "no packets between them; heal() ends it",
+  { "clear", "clear(1)", "remove rule 1; clear() removes all rules" },
+  { "loss", "loss(0.1)", "drop 10% of all packets at random", simulated = true },
+  { "latency", "latency \"5ms\"", "set the one-way network latency", simulated = true },
+  { "partition", "partition({ \"ann\" }, { \"bob\" })", "block traffic between sets of members",
     simulated = true },
-  { "cut", "cut { from = \"ann\", to = \"bob\" }", "one way; heal() ends it", simulated = true },
-  { "heal", "heal()", "ends what partition and cut did", simulated = true },
-  { "pause", "pause \"bob\"", "bob stands still, and packets wait; resume \"bob\"",
+  { "cut", "cut { from = \"ann\", to = \"bob\" }", "block traffic in one direction",
     simulated = true },
-  { "resume", "resume \"bob\"", "bob goes on", simulated = true },
-  { "kill", "kill \"bob\"", "bob stops without a goodbye", simulated = true },
-  { "join", "join \"dee\"", "one more member", simulated = true },
+  { "heal", "heal()", "remove all partitions and cuts", simulated = true },
+  { "pause", "pause \"bob\"", "suspend a member; its incoming packets are queued",
+    simulated = true },
+  { "resume", "resume \"bob\"", "resume a paused member", simulated = true },
+  { "kill", "kill \"bob\"", "crash a member without notifying the group", simulated = true },
+  { "join", "join \"dee\"", "add a member to the group", simulated = true },
 }
 
--- ---- rules --------------------------------------------------------------------------------------
+-- ---- Listing and removing rules -----------------------------------------------------------------
 
--- Rules are the world's, not a prompt's: whoever is attached next finds them.  By their number:
--- what, given, cleared; of real members also two functions, hits and clear.
-local function ruled(session)
+-- Returns the fault rules by id. They are stored in the simulation or world, so they outlive an
+-- attached session. Rules in a live process also have the functions `hits` and `clear`.
+local function rules_of(session)
   local owner = session.sim or session.world or session
   owner.ruled = owner.ruled or {}
   return owner.ruled
 end
 
 local function each_rule(session, f)
-  local all = ruled(session)
+  local all = rules_of(session)
   for _, id in ipairs(keys.sorted(all)) do
     if not all[id].cleared then f(all[id], id) end
   end
 end
 
 local function rule_of(session, id)
-  local rule = ruled(session)[id]
+  local rule = rules_of(session)[id]
   if rule and not rule.cleared then return rule end
-  errors.raise("there is no rule %s; rules() lists them", tostring(id))
+  errors.raise("no fault rule has id %s; see rules()", tostring(id))
 end
 
 local function hits_of(session, id)
@@ -66,14 +67,14 @@ local function list(session)
     lines[#lines + 1] = { id = id, what = rule.what == "duplicate" and "dupl" or rule.what,
       rule = format.arguments(rule.given), hits = hits_of(session, id) }
   end)
-  for _, one in ipairs(session.sim and session.sim.divided or {}) do
-    lines[#lines + 1] = { id = "-", what = one.what, rule = one.text .. "; heal() ends it",
+  for _, fault in ipairs(session.sim and session.sim.divided or {}) do
+    lines[#lines + 1] = { id = "-", what = fault.what, rule = fault.text .. "; heal() ends it",
       hits = "" }
   end
   for _, key in ipairs(keys.sorted(session.sim and session.sim.chances or {})) do
-    local one = session.sim.chances[key]
-    lines[#lines + 1] = { id = "-", what = one.what, hits = "",
-      rule = ("%s of %s; 0 ends it"):format(one.value, one.link or "all packets") }
+    local fault = session.sim.chances[key]
+    lines[#lines + 1] = { id = "-", what = fault.what, hits = "",
+      rule = ("%s of %s; 0 ends it"):format(fault.value, fault.link or "all packets") }
   end
   return lines[1] and lines or "no rules"
 end
@@ -90,64 +91,67 @@ local function clear(session, id)
   return true
 end
 
--- ---- simulated ----------------------------------------------------------------------------------
+-- ---- Faults in a simulation ---------------------------------------------------------------------
 
-local SIM = { drop = "drop", delay = "delay", dupl = "duplicate" }
+local SIM_METHODS = { drop = "drop", delay = "delay", dupl = "duplicate" }
 
-local function simulated_rule(session, word)
+local function simulated_rule(session, command)
   local sim = session.sim
-  return function(options) return sim[SIM[word]](sim, options) end
+  return function(options) return sim[SIM_METHODS[command]](sim, options) end
 end
 
 local function name_of(member)
   return type(member) == "table" and member.name or member
 end
 
-local function network(sim, word)
-  word("loss", function(chance)
-    if chance == nil then errors.raise("loss takes a chance: loss(0.1)") end
-    return sim:set { loss = chance }
+local function register_network(sim, define)
+  define("loss", function(probability)
+    if probability == nil then errors.raise("loss: expected a probability, as in loss(0.1)") end
+    return sim:set { loss = probability }
   end)
-  word("latency", function(time)
-    if time == nil then errors.raise("latency takes a time: latency \"5ms\"") end
+  define("latency", function(time)
+    if time == nil then errors.raise("latency: expected a duration, as in latency \"5ms\"") end
     return sim:set { latency = time }
   end)
-  word("partition", function(...) return sim:partition(...) end)
-  word("cut", function(ends) return sim:cut(ends) end)
-  word("heal", function() return sim:heal() end)
+  define("partition", function(...) return sim:partition(...) end)
+  define("cut", function(link) return sim:cut(link) end)
+  define("heal", function() return sim:heal() end)
 end
 
--- A member is called by its name, which has to be a name of Lua's and no word of the prompt.
+-- A member's name becomes a variable, so it must be an identifier that is not already in use.
 local function check_name(session, name)
-  local word = rawget(session.words, name)
+  local existing = rawget(session.globals, name)
   if not name:match "^[%a_][%w_]*$" or not load("local " .. name .. " = 1") then
-    errors.raise("a member called %q could not be typed here: letters, digits and _", name)
-  elseif word ~= nil and not (type(word) == "table" and word.stack) then
-    errors.raise("a member called %q could not be typed here: that is a word already", name)
+    errors.raise("join: invalid member name %q: must be a Lua identifier", name)
+  elseif existing ~= nil and not (type(existing) == "table" and existing.stack) then
+    errors.raise("join: invalid member name %q: already used by a command or variable", name)
   end
 end
 
-local function members(session, word)
+local function register_members(session, define)
   local sim = session.sim
   for _, name in ipairs { "pause", "resume", "kill" } do
-    word(name, function(member)
+    define(name, function(member)
       local ok, code, detail = sim[name](sim, name_of(member))
       if not ok and detail then errors.raise("%s (%s)", detail, code) end
       return ok, code
     end)
   end
-  word("join", function(name)
-    if type(name) ~= "string" then errors.raise("join takes a name: join \"dee\"") end
-    local there = session.members[name]
-    if there and there:is_open() then errors.raise("%s is here already", name) end
+  define("join", function(name)
+    if type(name) ~= "string" then errors.raise("join: expected a name, as in join \"dee\"") end
+    local existing = session.members[name]
+    if existing and existing:is_open() then
+      errors.raise("join: member '%s' already exists", name)
+    end
     check_name(session, name)
     return session.join(name)
   end)
 end
 
--- ---- real ---------------------------------------------------------------------------------------
+-- ---- Faults in a live process -------------------------------------------------------------------
 
--- How a layer is told of a rule; gives what tells its hits and what ends it.
+-- LAYERS[name](member, options) installs a rule in the member's fault layer. It returns a function
+-- that counts the rule's matches and a function that removes the rule.
 local LAYERS = {}
 
 function LAYERS.drop(member, options)
@@ -161,7 +165,7 @@ function LAYERS.drop(member, options)
   end, function() return member.drop:clear(id) end
 end
 
-local function ended(member, layer)
+local function remover(member, layer)
   return function() return member.stack:set { [layer] = { when = "", up = 0, down = 0 } } end
 end
 
@@ -171,71 +175,70 @@ function LAYERS.delay(member, options)
     if key ~= "by" then rest[key] = options[key] end
   end
   member.stack:set { delay = { when = format.arguments(rest), up = by, down = by } }
-  return function() return member.delay.delayed - before end, ended(member, "delay")
+  return function() return member.delay.delayed - before end, remover(member, "delay")
 end
 
 function LAYERS.dupl(member, options)
   local before = member.dupl.copies_up + member.dupl.copies_down
   member.stack:set { dupl = { when = format.arguments(options), up = 1, down = 1 } }
   return function() return member.dupl.copies_up + member.dupl.copies_down - before end,
-    ended(member, "dupl")
+    remover(member, "dupl")
 end
 
--- A member that has closed has taken its part of the rule along.
+-- Wraps f to return 0 once the member has closed, because its layers no longer exist then.
 local function while_open(member, f)
   return function() return member:is_open() and f() or 0 end
 end
 
-local function layered_rule(session, word)
+local function live_rule(session, layer)
   return function(options)
     if type(options) ~= "table" then
-      errors.raise("%s takes a table: %s { layer = \"nakack\", times = 1 }", word, word)
+      errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", layer, layer)
     end
     options = Record.plain(options)
     each_rule(session, function(rule, id)
-      if rule.what ~= word or word == "drop" then return end
-      errors.raise("the layer %s has one rule at a time: clear(%d) first", word, id)
+      if rule.what ~= layer or layer == "drop" then return end
+      errors.raise("%s: the layer supports one rule at a time; call clear(%d) first", layer, id)
     end)
-    local hits, ends = {}, {}
+    local hits, removers = {}, {}
     for _, name in ipairs(session.names()) do
       local member = session.members[name]
-      if member:is_open() and member[word] then
-        local count, finish = LAYERS[word](member, options)
-        hits[#hits + 1], ends[#ends + 1] = while_open(member, count), while_open(member, finish)
+      if member:is_open() and member[layer] then
+        local count, remove = LAYERS[layer](member, options)
+        hits[#hits + 1] = while_open(member, count)
+        removers[#removers + 1] = while_open(member, remove)
       end
     end
     if not hits[1] then
-      errors.raise("no stack here has the layer %s: extend(\"lan\", { \"...\", before(\"udp\", "
-        .. "%s {}) }) in a stack file makes one", word, word)
+      errors.raise("no stack in this process has a %s layer; add one in the stack file, as in "
+        .. "extend(\"lan\", { before(\"udp\", %s {}) })", layer, layer)
     end
-    table.insert(ruled(session), { what = word, given = options, hits = function()
+    table.insert(rules_of(session), { what = layer, given = options, hits = function()
       local all = 0
       for _, count in ipairs(hits) do all = all + count() end
       return all
     end, clear = function()
-      for _, finish in ipairs(ends) do finish() end
+      for _, remove in ipairs(removers) do remove() end
     end })
-    return #ruled(session)
+    return #rules_of(session)
   end
 end
 
-function disturb.add(session, word)
-  local make = session.sim and simulated_rule or layered_rule
-  for _, name in ipairs { "drop", "delay", "dupl" } do
-    local rule = make(session, name)
-    word(name, function(options) return rule(options) end)
-  end
-  word("rules", function() return list(session) end)
-  word("hits", function(id)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function faults.register(session, define)
+  local make = session.sim and simulated_rule or live_rule
+  for _, name in ipairs { "drop", "delay", "dupl" } do define(name, make(session, name)) end
+  define("rules", function() return list(session) end)
+  define("hits", function(id)
     if type(id) ~= "number" then
-      errors.raise("hits takes a rule's number: hits(1)")
+      errors.raise("hits: expected a rule id, as in hits(1)")
     end
     return hits_of(session, id)
   end)
-  word("clear", function(id) return clear(session, id) end)
+  define("clear", function(id) return clear(session, id) end)
   if not session.sim then return end
-  network(session.sim, word)
-  members(session, word)
+  register_network(session.sim, define)
+  register_members(session, define)
 end
 
-return disturb
+return faults

@@ -1,31 +1,30 @@
--- words: what the prompt knows beyond Lua.
+-- The registry of REPL commands, and the general commands help, examples, full, mute and quit.
 --
--- A room of words is a file in word/:
+-- Each other file in this directory returns a group of commands:
 --
---     { title = "Time", simulated = true | nil, add = function(session, word) ... end,
---       rows = { { "run", "run \"30ms\"", "lets time pass", example = nil }, ... } }
+--     title       the group's heading in help()
+--     usage       a list of { name, synopsis, description }; a command may have several entries
+--     register    function(session, define); calls define(name, f) for each command
+--     simulated   true if the commands need a simulation; may also be set on one usage entry
+--     mutates     true if read-only sessions reject the commands, except entries marked `readonly`
 --
--- A row says how a word is written and what it does; `how`, or the example where `how` cannot stand
--- alone, is typed by a spec into a new session (ann, bob and cho, stack lan).  `simulated`: the
--- room needs simulated members, or a row of it does; `changes`: a prompt that only reads refuses
--- them, unless the row says `looks`.  `add` gives a word its function: word("run", f);
--- session.ask(f) does what moves time outside of the chunk's coroutine; session.bounded(f) is a
--- function of the user's as a word may keep it.
+-- The specs run every synopsis in a session with the members ann, bob and cho on the lan stack. An
+-- entry whose synopsis cannot run there provides an `example` instead.
 --
--- `help` prints the rows, `help "drop"` those of a word and what the tables say, `examples "drop"`
--- what can be typed; a word without its parentheses prints its own rows.
+-- A command must advance time inside session.drive(f), and must wrap any user function that it
+-- stores with session.guarded(f).
 
 local examples = require "neap.repl.examples"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
-local reading = require "neap.repl.readonly"
+local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 
-local words = {}
+local commands = {}
 
--- As help() shows them.
-local ROOMS = {
+-- In the order in which help() lists them.
+local GROUPS = {
   require "neap.repl.commands.inspect",
   require "neap.repl.commands.why",
   require "neap.repl.commands.remote",
@@ -37,163 +36,174 @@ local ROOMS = {
   require "neap.repl.commands.record",
 }
 
-local OWN = {
-  add = function() end,
-  title = "The prompt",
-  rows = {
+local GENERAL = {
+  register = function() end,
+  title = "General",
+  usage = {
     { "help", "help \"nakack\"",
-      "a layer; \"stable.interval\", an attribute; \"view\", a promise; \"flush_sent\", a call; "
-        .. "?nakack is the same" },
-    { "examples", "examples \"partition\"", "what can be typed; examples() lists the topics" },
-    { "full", "full(members())", "all of a value, however deep and long" },
-    { "mute", "mute()", "hides what members hear and see; mute(false) shows it" },
-    { "quit", "quit()", "or ^D" },
+      "describe a command, layer, attribute (\"stable.interval\"), guarantee (\"view\") or "
+        .. "function (\"flush_sent\"); ?nakack is a shorthand" },
+    { "examples", "examples \"partition\"", "show sample input; examples() lists the topics" },
+    { "full", "full(members())", "print a value without truncating it" },
+    { "mute", "mute()", "stop printing incoming messages, views and warnings; mute(false) "
+      .. "prints them again" },
+    { "quit", "quit()", "leave the REPL (or press Ctrl-D)" },
   },
 }
 
-words.rooms = { OWN, unpack(ROOMS) }
+local INTRODUCTION = [[
+Type Lua expressions or statements. Each member is a variable that holds its
+channel; the examples use ann and bob. Tab completes names, Ctrl-R searches the
+history and Ctrl-C interrupts.]]
 
--- The rows of a room that this session has.
-local function rows_in(session, room)
-  local rows = {}
-  for _, row in ipairs(room.rows) do
-    if session.sim or not (room.simulated or row.simulated) then rows[#rows + 1] = row end
+commands.groups = { GENERAL, unpack(GROUPS) }
+
+-- Returns the usage entries of a group that are available in this session.
+local function group_usage(session, group)
+  local entries = {}
+  for _, entry in ipairs(group.usage) do
+    if session.sim or not (group.simulated or entry.simulated) then table.insert(entries, entry) end
   end
-  return rows
+  return entries
 end
 
-local function rows_of(session)
-  local rows = {}
-  for _, room in ipairs(words.rooms) do
-    for _, row in ipairs(rows_in(session, room)) do rows[#rows + 1] = row end
+local function all_usage(session)
+  local entries = {}
+  for _, group in ipairs(commands.groups) do
+    for _, entry in ipairs(group_usage(session, group)) do entries[#entries + 1] = entry end
   end
-  return rows
+  return entries
 end
-words.rows = rows_of
 
--- Names of all words of this session, in the order of help().
-function words.names(session)
+--- Lists the commands that are available in a session.
+---@param session ReplSession
+---@return string[] names in the order of help()
+function commands.names(session)
   local names, seen = {}, {}
-  for _, row in ipairs(rows_of(session)) do
-    if not seen[row[1]] then names[#names + 1] = row[1] end
-    seen[row[1]] = true
+  for _, entry in ipairs(all_usage(session)) do
+    if not seen[entry[1]] then names[#names + 1] = entry[1] end
+    seen[entry[1]] = true
   end
   return names
 end
 
-local function shown(rows)
+local function format_usage(entries)
   local columns = {}
-  for index, row in ipairs(rows) do columns[index] = { row[2], row[3] } end
+  for index, entry in ipairs(entries) do columns[index] = { entry[2], entry[3] } end
   return guide.lines(columns)
 end
 
-function words.overview(session)
-  local parts = {}
-  for _, room in ipairs(words.rooms) do
-    local rows = rows_in(session, room)
-    if rows[1] then parts[#parts + 1] = room.title .. "\n\n" .. shown(rows) end
+local function overview(session)
+  local parts = { INTRODUCTION }
+  for _, group in ipairs(commands.groups) do
+    local entries = group_usage(session, group)
+    if entries[1] then parts[#parts + 1] = group.title .. "\n\n" .. format_usage(entries) end
   end
   return table.concat(parts, "\n\n")
 end
 
-local function rows_called(rows, word)
+local function find_usage(entries, name)
   local found = {}
-  for _, row in ipairs(rows) do
-    if row[1] == word or row[2]:match "^[%w_.]+" == word then found[#found + 1] = row end
+  for _, entry in ipairs(entries) do
+    if entry[1] == name or entry[2]:match "^[%w_.]+" == name then found[#found + 1] = entry end
   end
   return found
 end
 
--- A layer, or the name of one, an attribute, a word of this prompt.
-local function topic_of(about)
-  if type(about) == "string" then return about end
-  local name = type(about) == "table" and guide.name_of(about)
-  return name or errors.raise("help takes a word: help \"nakack\"")
+-- Converts the argument of help() to a topic name. Accepts a string, a layer or a command.
+local function topic_of(topic)
+  if type(topic) == "string" then return topic end
+  local name = type(topic) == "table" and guide.name_of(topic)
+  return name or errors.raise("help: expected a topic such as \"nakack\", got %s", type(topic))
 end
 
--- A word's own lines, then what the tables say.
-local function help_for(session, about)
-  if about == nil then return words.overview(session) end
-  about = topic_of(about)
-  local member, part = about:match "^([%w_]+)[.:](.+)$"
-  if session.members[member] then about = part:gsub("^stack%.", "") end
-  local rows = rows_called(rows_of(session), about)
-  if rows[1] and rows[1][1] ~= about then return shown(rows) end -- stop.when is no attribute.
-  local text, problem = guide.text(about)
-  if #rows > 0 then return shown(rows) .. (text and "\n\n" .. text or "") end
+-- Returns the usage of the matching command, if any, followed by the reference documentation.
+local function help_for(session, topic)
+  if topic == nil then return overview(session) end
+  topic = topic_of(topic)
+  local member, part = topic:match "^([%w_]+)[.:](.+)$"
+  if session.members[member] then topic = part:gsub("^stack%.", "") end
+  local entries = find_usage(all_usage(session), topic)
+  -- A subcommand such as stop.when must not be looked up as layer.attribute.
+  if entries[1] and entries[1][1] ~= topic then return format_usage(entries) end
+  local text, err = guide.text(topic)
+  if #entries > 0 then return format_usage(entries) .. (text and "\n\n" .. text or "") end
   if text then return text end
-  errors.raise("%s%s", problem,
-    problem:find "did you mean" and "" or suggest.nearest(about, words.names(session)))
+  errors.raise("%s%s", err,
+    err:find "did you mean" and "" or suggest.nearest(topic, commands.names(session)))
 end
 
-local function examples_for(session, about)
-  if about == nil then return guide.lines(examples.topics()) end
-  local rows = type(about) == "string" and rows_called(rows_of(session), about) or {}
+local function examples_for(session, topic)
+  if topic == nil then return guide.lines(examples.topics()) end
+  local entries = type(topic) == "string" and find_usage(all_usage(session), topic) or {}
   local lines = {}
-  for _, row in ipairs(rows) do
-    lines[#lines + 1] = ("-- %s\n%s"):format(row[3], row.example or row[2])
+  for _, entry in ipairs(entries) do
+    lines[#lines + 1] = ("-- %s\n%s"):format(entry[3], entry.example or entry[2])
   end
-  local text = examples.text(tostring(about))
+  local text = examples.text(tostring(topic))
   if text then lines[#lines + 1] = text end
   if lines[1] then return table.concat(lines, "\n\n") end
-  local known = words.names(session)
-  for _, row in ipairs(examples.topics()) do known[#known + 1] = row[1] end
-  errors.raise("there are no examples of '%s'%s", tostring(about), suggest.nearest(about, known))
+  local known = commands.names(session)
+  for _, entry in ipairs(examples.topics()) do known[#known + 1] = entry[1] end
+  errors.raise("examples: unknown topic '%s'%s", tostring(topic), suggest.nearest(topic, known))
 end
 
-local function changes_something(name)
-  for _, room in ipairs(words.rooms) do
-    for _, row in ipairs(room.rows) do
-      if row[1] == name and not row.looks and (room.changes or row.changes) then return true end
+local function is_mutating(name)
+  for _, group in ipairs(commands.groups) do
+    for _, entry in ipairs(group.usage) do
+      if entry[1] == name and group.mutates and not entry.readonly then return true end
     end
   end
   return false
 end
 
--- A word is called like a function; by itself it says how.
-local function word(session, name, f)
-  if session.reading and changes_something(name) then
-    f = function() reading.refuse(name .. "(...)") end
+-- Defines a command as a callable table, so that typing only its name prints its usage.
+local function define_command(session, name, f)
+  if session.readonly and is_mutating(name) then
+    f = function() readonly.refuse(name .. "(...)") end
   end
-  session.words[name] = setmetatable({}, {
-    __call = function(_, ...) return f(session.raw(...)) end,
-    __tostring = function() return shown(rows_called(rows_of(session), name)) end,
-    word = name,
+  session.globals[name] = setmetatable({}, {
+    __call = function(_, ...) return f(session.unwrap(...)) end,
+    __tostring = function() return format_usage(find_usage(all_usage(session), name)) end,
+    help_topic = name,
   })
 end
 
--- What words consist of (why.blocked) gets members themselves, too.
-local function take_raw(session)
-  for _, name in ipairs(words.names(session)) do
-    local parts = rawget(session.words, name)
-    for key, f in next, type(parts) == "table" and parts or {} do -- any order: each for itself
-      if type(f) == "function" then parts[key] = function(...) return f(session.raw(...)) end end
+-- Makes subcommands such as why.blocked unwrap read-only proxies, as commands do.
+local function unwrap_in_subcommands(session)
+  for _, name in ipairs(commands.names(session)) do
+    local parts = rawget(session.globals, name)
+    for key, f in next, type(parts) == "table" and parts or {} do -- any order: independent keys
+      if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
     end
   end
 end
 
--- The words of a session.  Time and network of real members are not ours to move.
-function words.add(session)
-  local function add(name, f) word(session, name, f) end
-  for _, room in ipairs(words.rooms) do
-    for _, row in ipairs(room.rows) do
-      if not session.sim and (room.simulated or row.simulated) then
+--- Defines all commands in a session. Without a simulation, the commands that need one raise an
+--- error that says so.
+---@param session ReplSession
+function commands.register(session)
+  local function define(name, f) define_command(session, name, f) end
+  for _, group in ipairs(commands.groups) do
+    for _, entry in ipairs(group.usage) do
+      if not session.sim and (group.simulated or entry.simulated) then
         local function refuse()
-          errors.raise("%s is for simulated members: neap repl without --live or --attach", row[1])
+          errors.raise("%s requires a simulation; run neap repl without --live or --attach",
+            entry[1])
         end
-        session.words[row[1]] = setmetatable({}, { __call = refuse, __index = refuse,
+        session.globals[entry[1]] = setmetatable({}, { __call = refuse, __index = refuse,
           __tostring = refuse })
       end
     end
-    if session.sim or not room.simulated then room.add(session, add) end
+    if session.sim or not group.simulated then group.register(session, define) end
   end
-  if session.reading then take_raw(session) end
-  add("help", function(about) return help_for(session, about) end)
-  add("examples", function(about) return examples_for(session, about) end)
-  add("full", show.full)
-  add("mute", function(on) session.muted = on ~= false end)
-  add("quit", function() session.over = true end)
-  session.words.exit = session.words.quit
+  if session.readonly then unwrap_in_subcommands(session) end
+  define("help", function(topic) return help_for(session, topic) end)
+  define("examples", function(topic) return examples_for(session, topic) end)
+  define("full", show.full)
+  define("mute", function(on) session.muted = on ~= false end)
+  define("quit", function() session.exiting = true end)
+  session.globals.exit = session.globals.quit
 end
 
-return words
+return commands

@@ -1,38 +1,38 @@
--- look: who is here, what they believe, what they are made of.
+-- REPL commands that show the members of the session, their views and their stacks.
 
 local format = require "neap.base.format"
-local reading = require "neap.repl.readonly"
+local readonly = require "neap.repl.readonly"
 
-local look = { title = "Look" }
+local inspect = { title = "Inspect" }
 
-look.rows = {
-  { "members", "members()", "who is here, and what they believe" },
-  { "view", "view(bob)", "the group as bob sees it" },
-  { "stack", "stack(bob)", "the layers of bob, top first" },
-  { "layer", "ann.nakack", "a layer's attributes, counters and operations" },
-  { "windows", "bob.nakack:windows()",
-    "each sender's stream: low, applied, received, gaps, bytes, mode" },
+inspect.usage = {
+  { "members", "members()", "list the members in this process and their views" },
+  { "view", "view(bob)", "show bob's view, its current list of group members" },
+  { "stack", "stack(bob)", "list bob's layers from top to bottom" },
+  { "layer", "ann.nakack", "show a layer's parameters, metrics and operations" },
+  { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
 
--- Everybody: names, in the order of joining.
+-- Returns one record per member, in join order.
 local function members(session)
   local list = {}
   for index, name in ipairs(session.names()) do
     local member = session.members[name]
     local view = member:view()
     list[index] = { name = name, view = (view and view.id or "none")
-      .. (member:is_open() and "" or ", gone"),
+      .. (member:is_open() and "" or ", closed"),
       members = view and format.names(view.members) or "",
       coordinator = view and view.coordinator or "" }
   end
   return list
 end
 
-function look.add(session, word)
-  local given = session.member
-  word("members", function() return members(session) end)
-  word("view", function(member) return reading.copied(given(member):view()) end)
-  word("stack", function(member) return given(member).stack:layers() end)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function inspect.register(session, define)
+  local resolve = session.member
+  define("members", function() return members(session) end)
+  define("view", function(member) return readonly.deep_copy(resolve(member):view()) end)
+  define("stack", function(member) return resolve(member).stack:layers() end)
 end
 
-return look
+return inspect

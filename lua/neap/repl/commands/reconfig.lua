@@ -1,25 +1,27 @@
--- change: what members do, and what they are made of, while they run.
+-- REPL commands that reconfigure running members: set, undo, journal and reload.
 
 local Options = require "neap.base.options"
 local ffi = require "ffi"
 
-local change = { title = "Change", changes = true }
+local reconfig = { title = "Send and reconfigure", mutates = true }
 
-change.rows = {
-  { "send", "ann:send(\"hello\")", "to all; { to = \"bob\" }, { rsvp = true, timeout = \"2s\" }" },
-  { "get_state", "ann:get_state()", "takes the state of the group, with the stack state",
-    example = "ann.stack:layers() -- neap repl state: ann:get_state()" },
-  { "set", "ann.stable.interval = \"5s\"", "change one attribute while it runs" },
-  { "set", "ann.stack:set { ... }", "several, all or nothing",
+reconfig.usage = {
+  { "send", "ann:send(\"hello\")", "multicast a message; add the options { to = \"bob\" } for a "
+    .. "unicast, or { rsvp = true } to wait for acks" },
+  { "get_state", "ann:get_state()", "fetch the application state from another member; needs "
+    .. "state transfer, as in `neap repl state`",
+    example = "ann.stack:layers() -- If this lists state_transfer, try ann:get_state()" },
+  { "set", "ann.stable.interval = \"5s\"", "change a parameter of one member" },
+  { "set", "ann.stack:set { ... }", "change several parameters atomically",
     example = "ann.stack:set { stable = { interval = \"5s\" }, fd_all = { timeout = \"20s\" } }" },
-  { "set", "set { stable = { interval = \"5s\" } }", "the same at every member of the group" },
-  { "undo", "undo()", "takes back the last change; undo(bob): of bob's; journal() lists them" },
-  { "journal", "journal(ann)", "who set what, and when", looks = true },
-  { "reload", "reload \"my_layer\"", "new code for a layer in Lua, which keeps its state",
+  { "set", "set { stable = { interval = \"5s\" } }", "change parameters on all members" },
+  { "undo", "undo()", "revert the latest change; undo(bob) reverts the latest made by bob" },
+  { "journal", "journal(ann)", "list a member's configuration changes", readonly = true },
+  { "reload", "reload \"my_layer\"", "reload the code of a Lua layer, keeping its state",
     example = "reload \"fifo_lua\"" },
 }
 
--- Whose last change, not taken back so far, is the youngest of all; nil: nobody's.
+-- Returns the member that made the most recent change that can be undone, or nil.
 local function last_changed(session)
   local found, latest
   for _, name in ipairs(session.names()) do
@@ -36,14 +38,14 @@ end
 
 local function undo(session, member)
   member = member and session.member(member) or last_changed(session)
-  if not member then return nil, "refused", "nothing was set that is not taken back" end
+  if not member then return nil, "refused", "there is no configuration change to undo" end
   local ok, code, detail = member.stack:undo()
   if not ok then return nil, code, detail end
-  return code -- The journal's entry, which says what it is now.
+  return code -- On success, the second result is the new journal entry.
 end
 
--- Whose layer it is that has new code now.
-local function reloaded(session, name, count)
+-- Describes the result of reloading `count` instances of the layer `name`.
+local function describe_reload(session, name, count)
   local names = {}
   for _, instance in ipairs(require("neap.layer").instances(name)) do
     local stack = instance.c.layer.stack
@@ -51,23 +53,24 @@ local function reloaded(session, name, count)
       names[#names + 1] = ffi.string(stack.self.name)
     end
   end
-  if count == 0 then return ("%s has new code; nobody has the layer so far"):format(name) end
-  return ("%s has new code at %s"):format(name, names[1] and table.concat(names, " ")
+  if count == 0 then return ("reloaded layer '%s'; no member is using it"):format(name) end
+  return ("reloaded layer '%s' on %s"):format(name, names[1] and table.concat(names, " ")
     or ("%d members of another group"):format(count))
 end
 
-function change.add(session, word)
-  word("set", function(shape, options)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function reconfig.register(session, define)
+  define("set", function(changes, options)
     options = Options.check("set", options, { ["*"] = "any" })
     options.all = options.all ~= false
-    return session.member().stack:set(shape, options)
+    return session.member().stack:set(changes, options)
   end)
-  word("undo", function(member) return undo(session, member) end)
-  word("journal", function(member) return session.member(member).stack:journal() end)
-  word("reload", function(name)
+  define("undo", function(member) return undo(session, member) end)
+  define("journal", function(member) return session.member(member).stack:journal() end)
+  define("reload", function(name)
     local count = require("neap.layer.reload")(name)
-    return reloaded(session, name, count)
+    return describe_reload(session, name, count)
   end)
 end
 
-return change
+return reconfig

@@ -1,41 +1,44 @@
--- keep: the run as a file, and what was typed.
+-- REPL commands that write a simulated session to a file: record and save.
 
 local errors = require "neap.base.errors"
 local save = require "neap.repl.save"
 
-local keep = { title = "Keeping", simulated = true }
+local record = { title = "Record and save", simulated = true }
 
-keep.rows = {
-  { "record", "record \"bug.run\"", "the run so far as a file: neap replay bug.run plays it again",
+record.usage = {
+  { "record", "record \"bug.run\"", "write a recording of the run for `neap replay`",
     example = "record(os.tmpname())" },
-  { "save", "save \"bug.lua\"", "what was typed, as a script that does it again; "
-    .. "save \"bug_spec.lua\": as a spec for busted", example = "save(os.tmpname())" },
+  { "save", "save \"bug.lua\"", "save the session's input as a Lua script, or as a busted spec if "
+    .. "the name ends in _spec.lua", example = "save(os.tmpname())" },
 }
 
-local WAYS = {
-  typed = "what was typed, which comes to the same hash",
-  kept = "the kept run: what was typed does not come to the same hash by itself",
+local SAVE_MESSAGES = {
+  script = "saved the input as a script and verified that it reproduces this run",
+  recording = "saved a recording, because the input alone does not reproduce this run",
 }
 
-local function path_of(path, word)
-  if type(path) ~= "string" then errors.raise("%s takes the name of a file", word) end
+local function check_path(path, command)
+  if type(path) ~= "string" then
+    errors.raise("%s: expected a file name, got %s", command, type(path))
+  end
   return path
 end
 
-function keep.add(session, word)
-  word("record", function(path)
-    session.sim:record(path_of(path, "record"))
-    return ("kept: neap replay %s"):format(path)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function record.register(session, define)
+  define("record", function(path)
+    session.sim:record(check_path(path, "record"))
+    return ("recording written; play it with: neap replay %s"):format(path)
   end)
-  word("save", function(path)
-    path_of(path, "save")
+  define("save", function(path)
+    check_path(path, "save")
     if not session.world.recorder then
-      errors.raise("a run is kept from its beginning: neap.sim { record = true }")
+      errors.raise("save: the simulation must be created with neap.sim { record = true }")
     end
-    local way
-    session.ask(function() way = save.write(session, path) end)
-    return ("saved: %s"):format(WAYS[way])
+    local method
+    session.drive(function() method = save.write(session, path) end)
+    return SAVE_MESSAGES[method]
   end)
 end
 
-return keep
+return record

@@ -1,52 +1,60 @@
--- remote: the same looks at other members of a group, and what members differ in.
+-- REPL commands that inspect and compare any members of the group: on, all and diff.
 --
--- Members that are here (simulated, or of this process) are looked at directly.  Others are asked,
--- by lua/neap/debug/remote.lua: the function runs here, with a member that is read like a channel.  Nothing
--- is changed, and who does not answer in time is a row that says so.
+-- The user's function always runs in this process. For a local member it receives the channel. For
+-- a member in another process it receives a read-only proxy (neap.debug.remote) that fetches values
+-- over the network. A member that does not respond in time produces an error result.
 
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
-local look = require "neap.debug.remote"
-local reading = require "neap.repl.readonly"
+local inspector = require "neap.debug.remote"
+local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 
-local remote = { title = "Look at others" }
+local remote = { title = "Query the group" }
 
 local TIMEOUT = "2s"
-local COLUMNS = 6 -- members that diff puts side by side; of more, values that it lists
+local COLUMNS = 6 -- With more members than this, diff prints one line per value instead of columns.
+local PATH_IS_READONLY = "paths given to on() and all() are read-only"
 
-remote.rows = {
+remote.usage = {
   { "on", "on(\"bob\", function(m) return m.nakack.sent end)",
-    "what bob says; on(\"bob\", \"nakack.sent\") is the same" },
+    "evaluate a function for one member, even a remote one; a path also works, as in "
+    .. "on(\"bob\", \"nakack.sent\")" },
   { "all", "all(function(m) return m:view().id end)",
-    "what everybody says; who does not answer in 2s is a row, too" },
-  { "diff", "diff(ann, bob)", "parameters, layers, views and wire versions that differ" },
+    "like on(), for every member; waits up to 2s for responses" },
+  { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
 }
 
--- ---- who is asked -------------------------------------------------------------------------------
+-- ---- Running queries ----------------------------------------------------------------------------
 
--- A channel of this session, or nil and the channel that can ask for it.
-local function local_one(session, who)
+local function raise_not_member(value)
+  errors.raise("expected a member or its name, got %s; see members()", type(value))
+end
+
+-- Returns the channel of a local member. For a remote member, returns nil and the local channel
+-- through which to query it.
+local function locate(session, who)
   if type(who) == "table" and who.stack then return who end
-  if type(who) ~= "string" then errors.raise("that is no member; members() lists them") end
+  if type(who) ~= "string" then raise_not_member(who) end
   if session.members[who] then return session.members[who] end
   local first = session.member()
   local view = first:view()
   for _, name in ipairs(view and view.members or {}) do
     if name == who then return nil, first end
   end
-  errors.raise("nobody is called '%s'%s", who, suggest.nearest(who, view and view.members
+  errors.raise("unknown member '%s'%s", who, suggest.nearest(who, view and view.members
     or session.names()))
 end
 
--- A path as a function: "nakack.sent", "stack.stable.interval", "view".
-local function reader(f)
+-- Converts a path such as "nakack.sent" or "view" to a function of a member. Methods along the
+-- path are called without arguments. A function is returned unchanged.
+local function to_query(f)
   if type(f) == "function" then return f end
   if type(f) ~= "string" then
-    errors.raise("what is to be looked at is a function or a path such as \"nakack.sent\"")
+    errors.raise("expected a function or a path such as \"nakack.sent\", got %s", type(f))
   end
   local steps = {}
   for step in f:gmatch "[%w_]+" do steps[#steps + 1] = step end
@@ -54,7 +62,7 @@ local function reader(f)
     local value = member
     for index, step in ipairs(steps) do
       if type(value) ~= "table" then
-        errors.raise("%s has no %s: %s is %s", member.name, f, table.concat(steps, ".", 1,
+        errors.raise("%s: cannot read '%s': %s is %s", member.name, f, table.concat(steps, ".", 1,
           index - 1), tostring(value))
       end
       local next_value = value[step]
@@ -65,84 +73,91 @@ local function reader(f)
   end
 end
 
-local function short(problem)
-  return (tostring(problem):gsub("^[^\n:]*:%d+: ", ""):gsub("^%?: ", ""):match "^[^\n]*")
+-- Returns the first line of an error, without the source position.
+local function first_line(err)
+  return (tostring(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^%?: ", ""):match "^[^\n]*")
 end
 
--- The time that others have.
-local function limit_of(options)
+-- Returns the validated `timeout` option, or the default.
+local function timeout_of(options)
   local timeout = Options.check("remote inspection", options, { timeout = "any" }).timeout
     or TIMEOUT
-  quantity.ns(timeout) -- It raises what is none.
+  quantity.ns(timeout) -- Raises an error if the duration is invalid.
   return timeout
 end
 
--- Runs every job, those of members elsewhere at the same time: rows { name, ok, value }.
+-- Evaluates f for each member, querying remote members concurrently. Returns a list of
+-- { name, ok, value }, where `value` is the error if `ok` is false. May yield.
 local function gather(session, names, f, timeout)
   local is_path = type(f) == "string"
-  f = reader(f)
-  local rows, open, world = {}, 0, session.world
+  f = to_query(f)
+  local results, pending, world = {}, 0, session.world
   local done = world:waiter()
   for index, name in ipairs(names) do
-    local row = { name = name }
-    rows[index] = row
-    local channel, asker = local_one(session, name)
+    local result = { name = name }
+    results[index] = result
+    local channel, via = locate(session, name)
     if channel then
-      row.ok, row.value = pcall(f, is_path and reading.lent(channel) or session.lent(channel))
-      if not row.ok and not session.reading then row.value = reading.kept_out(row.value) end
+      local member = session.wrap(channel)
+      if is_path and not session.readonly then member = readonly.wrap(channel, PATH_IS_READONLY) end
+      result.ok, result.value = pcall(f, member)
     else
-      open = open + 1
+      pending = pending + 1
       local co = world:spawn(function()
-        row.ok, row.value = pcall(f, look.member(asker, name, { timeout = timeout }))
-        open = open - 1
-        if open == 0 then done.wake() end
+        result.ok, result.value = pcall(f, inspector.member(via, name, { timeout = timeout }))
+        pending = pending - 1
+        if pending == 0 then done.wake() end
       end)
-      session.watch(co)
+      session.guard_coroutine(co)
     end
   end
-  if open > 0 and world.driving then -- Somebody else drives: a script, or the process attached to.
+  if pending > 0 and world.driving then -- The application is already running the event loop.
     world:wait(done, tonumber(quantity.ns(timeout)) * 2)
-  elseif open > 0 then
-    session.ask(function()
+  elseif pending > 0 then
+    session.drive(function()
       local limit = world:now() + tonumber(quantity.ns(timeout)) * 2
-      world:drive(limit, false, function() return open == 0 end)
+      world:drive(limit, false, function() return pending == 0 end)
     end)
   end
-  for _, row in ipairs(rows) do
-    if row.ok == nil then row.ok, row.value = false, "no answer in " .. tostring(timeout) end
+  for _, result in ipairs(results) do
+    if result.ok == nil then
+      result.ok, result.value = false, "no response within " .. tostring(timeout)
+    end
   end
-  return rows
+  return results
 end
 
--- ---- one, all -----------------------------------------------------------------------------------
+-- ---- on and all ---------------------------------------------------------------------------------
 
 local function on(session, who, f, options)
   local name = type(who) == "table" and who.name or who
-  if name == nil then errors.raise("that is no member; members() lists them") end
-  local row = gather(session, { name }, f, limit_of(options))[1]
-  if row.ok then return row.value end
-  return nil, short(row.value)
+  if name == nil then raise_not_member(who) end
+  local result = gather(session, { name }, f, timeout_of(options))[1]
+  if result.ok then return result.value end
+  return nil, first_line(result.value)
 end
 
-local function everybody(session)
+local function all_names(session)
   local list, seen = {}, {}
-  local function learn(name)
+  local function add(name)
     if not seen[name] then list[#list + 1] = name end
     seen[name] = true
   end
-  for _, name in ipairs(session.names()) do learn(name) end
+  for _, name in ipairs(session.names()) do add(name) end
   if session.sim then return list end
   local view = list[1] and session.member():view()
-  for _, name in ipairs(view and view.members or {}) do learn(name) end
+  for _, name in ipairs(view and view.members or {}) do add(name) end
   return list
 end
 
--- One row of columns: a plain value, or what a table holds; every row with the same names.
-local function cells(row)
-  if not row.ok then return { problem = short(row.value) } end
-  if type(row.value) ~= "table" or getmetatable(row.value) then return { value = row.value } end
+-- Converts a result to table cells: one per field of a plain table, or else a single cell.
+local function cells(result)
+  if not result.ok then return { error = first_line(result.value) } end
+  if type(result.value) ~= "table" or getmetatable(result.value) then
+    return { value = result.value }
+  end
   local fields = {}
-  for key, value in pairs(row.value) do -- any order: it is a table
+  for key, value in pairs(result.value) do -- any order: copies keys
     local plain = type(value) ~= "table" and value or show.value(value)
     if key ~= "name" then fields[tostring(key)] = plain end
   end
@@ -150,49 +165,49 @@ local function cells(row)
 end
 
 local function all(session, f, options)
-  local rows = gather(session, everybody(session), f, limit_of(options))
+  local results = gather(session, all_names(session), f, timeout_of(options))
   local list, known = {}, {}
-  for index, row in ipairs(rows) do
-    list[index] = cells(row)
+  for index, result in ipairs(results) do
+    list[index] = cells(result)
     for key in pairs(list[index]) do known[key] = true end -- any order: a set
-    list[index].name = row.name
+    list[index].name = result.name
   end
   for _, fields in ipairs(list) do
-    for key in pairs(known) do -- any order: each is filled
+    for key in pairs(known) do -- any order: fills in missing cells
       if fields[key] == nil then fields[key] = "" end
     end
   end
   return list
 end
 
--- ---- differences --------------------------------------------------------------------------------
+-- ---- diff ---------------------------------------------------------------------------------------
 
--- What is compared: text by name.
-local function facts(session, member)
-  local rows = {}
-  member = session.raw(member)
-  local elsewhere = member.params ~= nil
-  if not elsewhere and not member:is_open() then errors.raise("%s is closed", member.name) end
-  local params = elsewhere and member:params() or look.answer(member, "params")
-  for name, value in pairs(params) do rows[name] = value end -- any order: it is a table
+-- Returns the properties that diff compares, as strings keyed by name.
+local function properties(session, member)
+  local results = {}
+  member = session.unwrap(member)
+  local is_remote = member.params ~= nil
+  if not is_remote and not member:is_open() then errors.raise("%s is closed", member.name) end
+  local params = is_remote and member:params() or inspector.answer(member, "params")
+  for name, value in pairs(params) do results[name] = value end -- any order: copies keys
   local view = member:view()
-  rows["(layers)"] = table.concat(member.stack:layers(), " ")
-  rows["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
-  return rows
+  results["(layers)"] = table.concat(member.stack:layers(), " ")
+  results["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
+  return results
 end
 
--- Who can differ: a member that is gone has no parameters left.
-local function alive(session)
+-- Returns the names of all members except closed ones, whose parameters cannot be read.
+local function open_names(session)
   local names = {}
-  for _, name in ipairs(everybody(session)) do
+  for _, name in ipairs(all_names(session)) do
     local channel = session.members[name]
     if not channel or channel:is_open() then names[#names + 1] = name end
   end
   return names
 end
 
--- Of many members: a row for each value, with who has it.
-local function add_by_value(rows, key, names, lists)
+-- Appends one line per distinct value of `key`, listing the members that have that value.
+local function add_by_value(results, key, names, lists)
   local values, holders = {}, {}
   for index, name in ipairs(names) do
     local value = lists[index][key] or ""
@@ -200,49 +215,53 @@ local function add_by_value(rows, key, names, lists)
     table.insert(holders[value], name)
   end
   for _, value in ipairs { unpack(values, 1, COLUMNS) } do
-    rows[#rows + 1] = { name = key, value = value, who = format.names(holders[value]) }
+    results[#results + 1] = { name = key, value = value, who = format.names(holders[value]) }
   end
   if #values <= COLUMNS then return end
-  rows[#rows + 1] = { name = key, value = ("(%d more values)"):format(#values - COLUMNS), who = "" }
+  local omitted = ("(%d more values)"):format(#values - COLUMNS)
+  results[#results + 1] = { name = key, value = omitted, who = "" }
 end
 
 local function diff(session, ...)
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
     local who = select(index, ...)
-    if who == nil then errors.raise("that is no member; members() lists them") end
+    if who == nil then raise_not_member(who) end
     names[index] = type(who) == "table" and who.name or who
   end
-  if #names == 0 then names = alive(session) end
-  if #names == 1 then errors.raise("diff compares members: diff(ann, bob)") end
-  local function compared(member) return facts(session, member) end
-  local problems, keys_seen = {}, {}
-  for index, row in ipairs(gather(session, names, compared, TIMEOUT)) do
-    if not row.ok then problems[#problems + 1] = ("%s: %s"):format(row.name, short(row.value)) end
-    lists[index] = row.ok and row.value or {}
+  if #names == 0 then names = open_names(session) end
+  if #names == 1 then errors.raise("diff: expected at least two members, as in diff(ann, bob)") end
+  local function compared(member) return properties(session, member) end
+  local failures, keys_seen = {}, {}
+  for index, result in ipairs(gather(session, names, compared, TIMEOUT)) do
+    if not result.ok then
+      failures[#failures + 1] = ("%s: %s"):format(result.name, first_line(result.value))
+    end
+    lists[index] = result.ok and result.value or {}
     for key in pairs(lists[index]) do keys_seen[key] = true end -- any order: sorted below
   end
-  if problems[1] then return nil, table.concat(problems, "; ") end
-  local rows = {}
+  if failures[1] then return nil, table.concat(failures, "; ") end
+  local results = {}
   for _, key in ipairs(require("neap.base.keys").sorted(keys_seen)) do
-    local row, differs = { name = key }, false
+    local result, differs = { name = key }, false
     for index, name in ipairs(names) do
-      row[name] = lists[index][key] or ""
-      differs = differs or row[name] ~= row[names[1]]
+      result[name] = lists[index][key] or ""
+      differs = differs or result[name] ~= result[names[1]]
     end
     if differs and #names > COLUMNS then
-      add_by_value(rows, key, names, lists)
+      add_by_value(results, key, names, lists)
     elseif differs then
-      rows[#rows + 1] = row
+      results[#results + 1] = result
     end
   end
-  return rows[1] and rows or "nothing differs"
+  return results[1] and results or "no differences"
 end
 
-function remote.add(session, word)
-  word("on", function(who, f, options) return on(session, who, f, options) end)
-  word("all", function(f, options) return all(session, f, options) end)
-  word("diff", function(...) return diff(session, ...) end)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function remote.register(session, define)
+  define("on", function(who, f, options) return on(session, who, f, options) end)
+  define("all", function(f, options) return all(session, f, options) end)
+  define("diff", function(...) return diff(session, ...) end)
 end
 
 return remote

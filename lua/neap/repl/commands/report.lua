@@ -1,22 +1,24 @@
--- report: the run so far as a page for a browser (lua/neap/report).
+-- The REPL command `report`, which writes the simulated run as an HTML page (see neap.report).
 
 local quantity = require "neap.base.quantity"
 local report = require "neap.report"
 
-local room = { title = "Report", simulated = true }
+local group = { title = "Report", simulated = true }
 
-room.rows = {
-  { "report", "report \"run.html\"", "the run so far as one page: verdicts, space-time diagram, "
-    .. "charts; report(\"run.html\", { title = \"a toggle\" })", example = "report \"/dev/null\"" },
+group.usage = {
+  { "report", "report \"run.html\"", "write an HTML report with checker results, a space-time "
+    .. "diagram and charts; accepts options such as { title = \"My run\" }",
+    example = "report \"/dev/null\"" },
 }
 
-function room.add(session, word)
-  word("report", function(path, options)
-    local ok, code, why = report.write(session.sim, path, options)
-    if not ok then return nil, code, why end
-    return ("%s: the run until %s; open it in a browser"):format(path,
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function group.register(session, define)
+  define("report", function(path, options)
+    local ok, code, detail = report.write(session.sim, path, options)
+    if not ok then return nil, code, detail end
+    return ("wrote %s, covering the run up to %s; open it in a browser"):format(path,
       tostring(quantity.time(session.sim:now())))
   end)
 end
 
-return room
+return group

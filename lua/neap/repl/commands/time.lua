@@ -1,123 +1,127 @@
--- time: words that move the time of a simulation, which stands still between them, and that stop it
--- in the middle of things (lua/neap/debug/breakpoint.lua).
+-- REPL commands that advance simulated time and manage breakpoints (see neap.debug.breakpoint).
 --
--- A checker's complaint stops it from the beginning: that is stop 1.
+-- Time does not advance between commands. Each session starts with one breakpoint, which stops the
+-- simulation when a checker reports a violation.
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
-local time = { title = "Time", simulated = true }
+local time = { title = "Time and breakpoints", simulated = true }
 
-time.rows = {
-  { "run", "run \"30ms\"", "lets time pass" },
-  { "settle", "settle()", "lets time pass until only heartbeats are left" },
+time.usage = {
+  { "run", "run \"30ms\"", "advance simulated time" },
+  { "settle", "settle()", "run until only background work, such as heartbeats, remains" },
   { "run_until", "run_until(function() return bob.nakack.received > 2 end)",
-    "until it is true; a limit may follow",
+    "run until the function returns true; an optional second argument limits the time",
     example = "run_until(function() return now() > \"12s\" end)" },
-  { "step", "step()", "one turn of a member, or a packet, a timer, the application's work" },
-  { "step", "step(bob)", "of bob: what waits for it while it is paused, else until its next turn" },
+  { "step", "step()", "run one stack turn, packet, timer or application task" },
+  { "step", "step(bob)", "run until bob's next turn; if bob is paused, step its queued work" },
   { "stop", "stop.when { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = 5 }",
-    "stops time before this happens: also direction, event, view, timer, packet, from, body, "
-    .. "header fields, ranges as \"5..9\", where = a function, times" },
+    "set a breakpoint; other keys are direction, event, view, timer, packet, from, body, times, "
+    .. "where (a function) and any header field (a value or a range such as \"5..9\")" },
   { "stop", "stop.when { counter = \"bob.nakack.xmit_reqs_sent\" }",
-    "when it changes; with above = or below = a number, when it comes to be" },
-  { "stop", "stop.when { violation = true }", "when a checker finds something wrong" },
-  { "stop", "stop()", "lists them; stop.clear(2) ends one, stop.clear() all" },
-  { "held", "held()", "the messages in the mailbox where time stands, headers decoded" },
+    "stop when a metric changes, or when it crosses a threshold given as above = N or below = N" },
+  { "stop", "stop.when { violation = true }", "stop when a checker reports a violation" },
+  { "stop", "stop()", "list breakpoints; stop.clear(2) removes one and stop.clear() removes all" },
+  { "held", "held()", "list the messages held at the current breakpoint" },
   { "held", "held.edit(1, { body = \"x\", nakack = { seqno = 7 } })",
-    "changes one of them before time goes on",
+    "change the body or headers of held message 1",
     example = "stop.when { layer = \"app\", body = \"x\" }; ann:send \"x\"; run \"1s\"; "
       .. "held.edit(1, { body = \"y\" })" },
-  { "held", "held.drop(1)", "loses it; also held.dupl(1), held.delay(1, \"30ms\")",
+  { "held", "held.drop(1)", "drop held message 1; held.dupl(1) duplicates it and "
+    .. "held.delay(1, \"30ms\") delays it",
     example = "stop.when { layer = \"app\", body = \"x\" }; ann:send \"x\"; run \"1s\"; "
       .. "held.drop(1)" },
-  { "now", "now()", "the virtual time" },
-  { "pending", "pending()", "what is waited for: timers that are due, packets on their way" },
+  { "now", "now()", "show the simulated time" },
+  { "pending", "pending()", "list pending timers and packets in flight" },
 }
 
--- Does f outside of the chunk; what it gives, or where it was stopped.
-local function moved(session, f)
+-- Calls f, which runs the simulator. Returns its results, or the breakpoint hit that stopped it.
+local function advance(session, f)
   local results
-  session.ask(function() results = { f() } end)
+  session.drive(function() results = { f() } end)
   if results[2] == "stopped" then
-    session.stood = results[3] or nil
-    return session.stood
+    session.breakpoint_hit = results[3] or nil
+    return session.breakpoint_hit
   end
   return unpack(results, 1, math.max(table.maxn(results), 1))
 end
 
-local function stops_of(session)
+local function list_breakpoints(session)
   local list = session.sim:stops()
-  if #list == 0 then return "nothing stops time; stop.when { ... } does" end
+  if #list == 0 then return "no breakpoints; set one with stop.when { ... }" end
   return list
 end
 
-local function add_stops(session, word)
+local function register_stop(session, define)
   local sim = session.sim
-  word("stop", function() return stops_of(session) end)
-  local stop = session.words.stop
+  define("stop", function() return list_breakpoints(session) end)
+  local stop = session.globals.stop
   stop.when = function(options)
     if type(options) == "table" and type(options.where) == "function" then
-      options.where = session.bounded(options.where)
+      options.where = session.guarded(options.where)
     end
-    return sim:stop_when(session.bounded(options))
+    return sim:stop_when(session.guarded(options))
   end
-  stop.list = function() return stops_of(session) end
+  stop.list = function() return list_breakpoints(session) end
   stop.clear = function(id)
     if not sim:stop_clear(id) and id ~= nil then
-      errors.raise("there is no stop %s; stop() lists them", tostring(id))
+      errors.raise("stop.clear: no breakpoint has id %s; see stop()", tostring(id))
     end
   end
 end
 
-local function add_held(session, word)
+local function register_held(session, define)
   local sim = session.sim
-  word("held", function()
-    return sim:held() or "nothing is held: time does not stand before messages"
+  define("held", function()
+    return sim:held() or "no held messages: the simulation is not stopped at a message"
   end)
-  local held = session.words.held
-  local function shown(act)
+  local held = session.globals.held
+  local function then_list(act)
     return function(...)
-      act(sim, session.raw(...))
+      act(sim, session.unwrap(...))
       return sim:held()
     end
   end
-  held.edit, held.drop = shown(sim.held_edit), shown(sim.held_drop)
-  held.dupl, held.delay = shown(sim.held_duplicate), shown(sim.held_delay)
+  held.edit, held.drop = then_list(sim.held_edit), then_list(sim.held_drop)
+  held.dupl, held.delay = then_list(sim.held_duplicate), then_list(sim.held_delay)
 end
 
--- What a chunk has left to do is not done while time stands in the middle of things.
-local function keep_still(session)
-  local still, sim = session.still, session.sim
-  if not still then return end
-  session.still = function()
-    if not sim:halted() then still() end
+-- Disables session.run_due while stopped at a breakpoint, because it would resume the simulation.
+local function respect_breakpoints(session)
+  local run_due, sim = session.run_due, session.sim
+  if not run_due then return end
+  session.run_due = function()
+    if not sim:halted() then run_due() end
   end
 end
 
-function time.add(session, word)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function time.register(session, define)
   local sim = session.sim
-  keep_still(session)
+  respect_breakpoints(session)
   sim:stop_when { violation = true }
-  word("run", function(duration)
-    local result = moved(session, function() return sim:run(duration) end)
+  define("run", function(duration)
+    local result = advance(session, function() return sim:run(duration) end)
     if result ~= true then return result end
   end)
-  word("settle", function()
-    local result = moved(session, function() return sim:settle() end)
+  define("settle", function()
+    local result = advance(session, function() return sim:settle() end)
     if result ~= true then return result end
   end)
-  word("run_until", function(f, limit)
-    return moved(session, function() return sim:run_until(session.bounded(f), limit) end)
+  define("run_until", function(f, limit)
+    return advance(session, function() return sim:run_until(session.guarded(f), limit) end)
   end)
-  word("step", function(member) return moved(session, function() return sim:step(member) end) end)
-  add_stops(session, word)
-  add_held(session, word)
-  word("now", function() return quantity.time(sim:now()) end)
-  word("pending", function()
-    -- What is due now, such as a send.
-    if not sim:halted() then session.ask(function() sim:run(0) end) end
+  define("step", function(member)
+    return advance(session, function() return sim:step(member) end)
+  end)
+  register_stop(session, define)
+  register_held(session, define)
+  define("now", function() return quantity.time(sim:now()) end)
+  define("pending", function()
+    -- First run the work that is already due, so that a message just sent is listed as a packet.
+    if not sim:halted() then session.drive(function() sim:run(0) end) end
     return core.sim_pending(sim.handle)
   end)
 end

@@ -4,9 +4,9 @@
 local puzzle = require "neap.repl.puzzle"
 local why = require "neap.why"
 
-local words = { title = "Diagnose" }
+local group = { title = "Diagnose" }
 
-words.rows = {
+group.usage = {
   { "why", "why()", "show what is stuck, the cause, and what to try" },
   { "why", "why(ann)", "show what one member is waiting for" },
   { "why", "why(send)", "show which acks a synchronous send is waiting for",
@@ -24,18 +24,18 @@ words.rows = {
 
 local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
 
---- Registers the commands in a session by calling `register(name, f)` for each.
-function words.add(session, register)
+--- Defines the commands of this group by calling `define(name, f)` for each.
+function group.register(session, define)
   local default_member = session.member
   local function resolve(value)
-    if type(value) ~= "string" then return (session.raw(value)) end
+    if type(value) ~= "string" then return (session.unwrap(value)) end
     return session.member(value)
   end
-  register("why", function(value) return why(resolve(value), default_member()) end)
+  define("why", function(value) return why(resolve(value), default_member()) end)
   if session.sim then
-    register("puzzle", function(number) return puzzle.begin(session, number) end)
+    define("puzzle", function(number) return puzzle.begin(session, number) end)
   end
-  local queries = session.words.why
+  local queries = session.globals.why
   for _, query in ipairs(QUERIES) do
     -- Without an argument, reports on the first member that has this problem.
     queries[query] = function(value)
@@ -55,4 +55,4 @@ function words.add(session, register)
   end
 end
 
-return words
+return group
