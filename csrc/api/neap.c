@@ -1,7 +1,8 @@
-/* embed: libneap, the C face of csrc/neap.h.
+/* libneap: the implementation of neap.h, where the functions are documented.
  *
- * A thin shell: it brings a Lua state, loads neap/core.so and lua/neap/embed.lua into it, and
- * translates.  Where they are was fixed when it was built; NEAP_LIB and NEAP_ROOT say otherwise. */
+ * Each instance has a private Lua state, and each API function calls its counterpart in
+ * lua/neap/embed.lua. Lua identifies members by an integer id and reports their events through
+ * notify(), which runs the application's callbacks. */
 
 #include "neap.h"
 
@@ -14,11 +15,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { WHY = 512, NAMES_MAX = 1024 };
+enum { ERROR_SIZE = 512, MAX_VIEW_SIZE = 1024 };
 
 struct neap {
   lua_State *L;
-  struct neap_member *members;
+  struct neap_member *members; /* Owned linked list. */
   int next_id;
 };
 
@@ -30,31 +31,33 @@ struct neap_member {
   int id;
 };
 
-static _Thread_local char why[WHY];
+static _Thread_local char last_error[ERROR_SIZE];
 
 const char *neap_last_error(void)
 {
-  return why;
+  return last_error;
 }
 
-static int mistake(lua_State *L)
+/* Saves the Lua error on top of the stack for neap_last_error(), without popping it. */
+static int save_error(lua_State *L)
 {
   const char *text = lua_tostring(L, -1);
-  if (!text) text = "error";
-  if (!strncmp(text, "?: ", 3)) text += 3; /* There is no line of Lua to point at. */
-  snprintf(why, sizeof why, "%s", text);
+  if (!text) text = "unknown error (the Lua error value is not a string)";
+  if (!strncmp(text, "?: ", 3)) text += 3; /* Strip the placeholder for a Lua source location. */
+  snprintf(last_error, sizeof last_error, "%s", text);
   return NEAP_E_INVALID;
 }
 
 /* Pushes embed.<name>. */
-static void push(lua_State *L, const char *name)
+static void push_function(lua_State *L, const char *name)
 {
   lua_getfield(L, LUA_REGISTRYINDEX, "neap.embed");
   lua_getfield(L, -1, name);
   lua_remove(L, -2);
 }
 
-static int code_of(const char *text)
+/* Maps an error code of the Lua API to an enum neap_status. NULL and "" mean success. */
+static int status_of(const char *text)
 {
   static const struct {
     const char *text;
@@ -74,9 +77,9 @@ static int code_of(const char *text)
   return text && *text ? NEAP_E_REFUSED : 0;
 }
 
-/* ---- what is told ---- */
+/* ---- Callbacks ---- */
 
-static void tell_message(struct neap_member *m, lua_State *L)
+static void dispatch_message(struct neap_member *m, lua_State *L)
 {
   struct neap_message message = {.from = lua_tostring(L, 3), .to = lua_tostring(L, 4)};
   message.body = lua_tolstring(L, 5, &message.len);
@@ -84,13 +87,13 @@ static void tell_message(struct neap_member *m, lua_State *L)
   if (m->on.message) m->on.message(m, &message, m->context);
 }
 
-static void tell_view(struct neap_member *m, lua_State *L)
+static void dispatch_view(struct neap_member *m, lua_State *L)
 {
-  const char *names[NAMES_MAX];
+  const char *names[MAX_VIEW_SIZE];
   unsigned count = 0;
-  for (; count < NAMES_MAX; count++) {
+  for (; count < MAX_VIEW_SIZE; count++) {
     lua_rawgeti(L, 4, (int)count + 1);
-    names[count] = lua_tostring(L, -1); /* The table keeps it. */
+    names[count] = lua_tostring(L, -1); /* The table keeps the string alive. */
     lua_pop(L, 1);
     if (!names[count]) break;
   }
@@ -99,39 +102,39 @@ static void tell_view(struct neap_member *m, lua_State *L)
 
 static void member_free(struct neap_member *m)
 {
-  struct neap_member **at = &m->neap->members;
-  while (*at != m) at = &(*at)->next;
-  *at = m->next;
+  struct neap_member **link = &m->neap->members;
+  while (*link != m) link = &(*link)->next;
+  *link = m->next;
   free(m);
 }
 
-/* notify(id, what, ...) */
+/* notify(id, callback_name, ...): called by embed.lua to run a callback of a member. */
 static int notify(lua_State *L)
 {
   struct neap *neap = lua_touserdata(L, lua_upvalueindex(1));
   int id = (int)lua_tointeger(L, 1);
-  const char *what = lua_tostring(L, 2);
+  const char *callback = lua_tostring(L, 2);
   struct neap_member *m = neap->members;
   while (m && m->id != id) m = m->next;
-  if (!m || !what) return 0;
-  if (!strcmp(what, "message")) {
-    tell_message(m, L);
-  } else if (!strcmp(what, "view")) {
-    tell_view(m, L);
-  } else if (!strcmp(what, "writable")) {
+  if (!m || !callback) return 0;
+  if (!strcmp(callback, "message")) {
+    dispatch_message(m, L);
+  } else if (!strcmp(callback, "view")) {
+    dispatch_view(m, L);
+  } else if (!strcmp(callback, "writable")) {
     if (m->on.writable) m->on.writable(m, m->context);
-  } else if (!strcmp(what, "done")) {
+  } else if (!strcmp(callback, "done")) {
     if (m->on.done)
       m->on.done(
-        m, (int)lua_tointeger(L, 3), code_of(lua_tostring(L, 4)), lua_tostring(L, 5), m->context);
-  } else if (!strcmp(what, "closed")) {
+        m, (int)lua_tointeger(L, 3), status_of(lua_tostring(L, 4)), lua_tostring(L, 5), m->context);
+  } else if (!strcmp(callback, "closed")) {
     if (m->on.closed) m->on.closed(m, lua_tostring(L, 3), m->context);
     member_free(m);
   }
   return 0;
 }
 
-/* ---- life ---- */
+/* ---- Instances and members ---- */
 
 static int set_paths(lua_State *L)
 {
@@ -150,14 +153,14 @@ static int set_paths(lua_State *L)
 
 struct neap *neap_new(void)
 {
-  /* core.so takes the machine's functions from whoever brought it in: they have to be visible, also
-   * when this library itself was loaded privately. */
-  Dl_info here;
-  if (dladdr((void *)luaL_newstate, &here)) dlopen(here.dli_fname, RTLD_NOW | RTLD_GLOBAL);
+  /* core.so is not linked against LuaJIT and resolves its symbols in the global scope. Make them
+   * global, in case the application loaded libneap with RTLD_LOCAL. */
+  Dl_info luajit;
+  if (dladdr((void *)luaL_newstate, &luajit)) dlopen(luajit.dli_fname, RTLD_NOW | RTLD_GLOBAL);
   struct neap *neap = calloc(1, sizeof *neap);
   lua_State *L = neap ? luaL_newstate() : NULL;
   if (!L) {
-    snprintf(why, sizeof why, "out of memory");
+    snprintf(last_error, sizeof last_error, "neap_new: out of memory");
     free(neap);
     return NULL;
   }
@@ -168,12 +171,12 @@ struct neap *neap_new(void)
   lua_pushliteral(L, "neap.embed");
   if (lua_pcall(L, 1, 1, 0) == 0) {
     lua_setfield(L, LUA_REGISTRYINDEX, "neap.embed");
-    push(L, "start");
+    push_function(L, "start");
     lua_pushlightuserdata(L, neap);
     lua_pushcclosure(L, notify, 1);
     if (lua_pcall(L, 1, 0, 0) == 0) return neap;
   }
-  mistake(L);
+  save_error(L);
   lua_close(L);
   free(neap);
   return NULL;
@@ -182,18 +185,18 @@ struct neap *neap_new(void)
 void neap_free(struct neap *neap)
 {
   if (!neap) return;
-  push(neap->L, "finish");
-  if (lua_pcall(neap->L, 0, 0, 0)) mistake(neap->L);
+  push_function(neap->L, "finish");
+  if (lua_pcall(neap->L, 0, 0, 0)) save_error(neap->L);
   lua_close(neap->L);
   while (neap->members) member_free(neap->members);
   free(neap);
 }
 
-/* Calls what was pushed; 0, or a code.  On success `results` values are on the stack. */
+/* Calls the pushed function. Returns 0 with `results` values on the stack, or NEAP_E_INVALID. */
 static int call(lua_State *L, int arguments, int results)
 {
   if (lua_pcall(L, arguments, results, 0) == 0) return 0;
-  int code = mistake(L);
+  int code = save_error(L);
   lua_pop(L, 1);
   return code;
 }
@@ -203,12 +206,15 @@ struct neap_member *neap_join(struct neap *neap, const char *group, const char *
 {
   lua_State *L = neap->L;
   struct neap_member *m = calloc(1, sizeof *m);
-  if (!m) return NULL;
+  if (!m) {
+    snprintf(last_error, sizeof last_error, "neap_join: out of memory");
+    return NULL;
+  }
   *m = (struct neap_member){.neap = neap, .context = context, .id = ++neap->next_id};
   if (on) m->on = *on;
   m->next = neap->members;
   neap->members = m;
-  push(L, "join");
+  push_function(L, "join");
   lua_pushinteger(L, m->id);
   lua_pushstring(L, group);
   lua_pushstring(L, stack);
@@ -216,7 +222,7 @@ struct neap_member *neap_join(struct neap *neap, const char *group, const char *
   int code = call(L, 4, 2);
   if (code == 0) {
     bool joined = lua_toboolean(L, -2);
-    if (!joined) mistake(L);
+    if (!joined) save_error(L);
     lua_pop(L, 2);
     if (joined) return m;
   }
@@ -224,16 +230,17 @@ struct neap_member *neap_join(struct neap *neap, const char *group, const char *
   return NULL;
 }
 
-/* What a call gave that returned `code`: a number, or nil, a code and a detail. */
-static int ticket_of(lua_State *L, int code)
+/* Pops the three results of a request, either a number or `nil, code, detail`, and converts them to
+ * a C return value. `code` is the result of call(); if it is negative, there is nothing to pop. */
+static int pop_request_result(lua_State *L, int code)
 {
   if (code < 0) return code;
   if (lua_isnumber(L, -3)) {
     code = (int)lua_tointeger(L, -3);
   } else {
-    code = code_of(lua_tostring(L, -2));
-    snprintf(
-      why, sizeof why, "%s", lua_isstring(L, -1) ? lua_tostring(L, -1) : lua_tostring(L, -2));
+    code = status_of(lua_tostring(L, -2));
+    snprintf(last_error, sizeof last_error, "%s",
+      lua_isstring(L, -1) ? lua_tostring(L, -1) : lua_tostring(L, -2));
   }
   lua_pop(L, 3);
   return code;
@@ -242,7 +249,7 @@ static int ticket_of(lua_State *L, int code)
 int neap_send(struct neap_member *m, const char *to, const void *body, size_t len, unsigned flags)
 {
   lua_State *L = m->neap->L;
-  push(L, "send");
+  push_function(L, "send");
   lua_pushinteger(L, m->id);
   lua_pushstring(L, to);
   if (body)
@@ -250,12 +257,12 @@ int neap_send(struct neap_member *m, const char *to, const void *body, size_t le
   else
     lua_pushnil(L);
   lua_pushinteger(L, (lua_Integer)flags);
-  return ticket_of(L, call(L, 4, 3));
+  return pop_request_result(L, call(L, 4, 3));
 }
 
 int neap_set(struct neap_member *m, const char *attribute, const char *value)
 {
-  push(m->neap->L, "set");
+  push_function(m->neap->L, "set");
   lua_pushinteger(m->neap->L, m->id);
   lua_pushstring(m->neap->L, attribute);
   lua_pushstring(m->neap->L, value);
@@ -264,17 +271,17 @@ int neap_set(struct neap_member *m, const char *attribute, const char *value)
 
 int neap_set_all(struct neap_member *m, const char *attribute, const char *value)
 {
-  push(m->neap->L, "set_all");
+  push_function(m->neap->L, "set_all");
   lua_pushinteger(m->neap->L, m->id);
   lua_pushstring(m->neap->L, attribute);
   lua_pushstring(m->neap->L, value);
-  return ticket_of(m->neap->L, call(m->neap->L, 3, 3));
+  return pop_request_result(m->neap->L, call(m->neap->L, 3, 3));
 }
 
 int neap_get(struct neap_member *m, const char *attribute, char *value, size_t size)
 {
   lua_State *L = m->neap->L;
-  push(L, "get");
+  push_function(L, "get");
   lua_pushinteger(L, m->id);
   lua_pushstring(L, attribute);
   int code = call(L, 2, 1);
@@ -284,28 +291,28 @@ int neap_get(struct neap_member *m, const char *attribute, char *value, size_t s
   return 0;
 }
 
-static void tell_to(struct neap_member *m, const char *name)
+static void call_member(struct neap_member *m, const char *name)
 {
-  push(m->neap->L, name);
+  push_function(m->neap->L, name);
   lua_pushinteger(m->neap->L, m->id);
   call(m->neap->L, 1, 0);
 }
 
 void neap_leave(struct neap_member *m)
 {
-  tell_to(m, "leave");
+  call_member(m, "leave");
 }
 
 void neap_close(struct neap_member *m)
 {
-  tell_to(m, "close");
+  call_member(m, "close");
 }
 
-/* ---- running ---- */
+/* ---- Event loop ---- */
 
-static int number(struct neap *neap, const char *name)
+static int call_for_integer(struct neap *neap, const char *name)
 {
-  push(neap->L, name);
+  push_function(neap->L, name);
   int code = call(neap->L, 0, 1);
   if (code < 0) return code;
   code = (int)lua_tointeger(neap->L, -1);
@@ -315,7 +322,7 @@ static int number(struct neap *neap, const char *name)
 
 int neap_step(struct neap *neap, int timeout_ms)
 {
-  push(neap->L, "step");
+  push_function(neap->L, "step");
   lua_pushinteger(neap->L, timeout_ms);
   int code = call(neap->L, 1, 1);
   if (code < 0) return code;
@@ -326,10 +333,10 @@ int neap_step(struct neap *neap, int timeout_ms)
 
 int neap_fd(struct neap *neap)
 {
-  return number(neap, "fd");
+  return call_for_integer(neap, "fd");
 }
 
 int neap_wait(struct neap *neap)
 {
-  return number(neap, "wait");
+  return call_for_integer(neap, "wait");
 }

@@ -1,22 +1,21 @@
-/* plugin: a C layer outside the tree.
+/* The API for plug-ins: C layers that are built outside Neap and loaded at run time.
  *
  *     #define NEAP_LAYER
- *     #include <neap.h>                     this file, and core/layer.h
+ *     #include <neap.h>
  *     ...
  *     static const struct neap_class crc = {.name = "crc", ...};
- *     NEAP_PLUGIN(crc)
+ *     NEAP_PLUGIN(crc);
  *
  *     cc -O2 -fPIC -shared $(pkg-config --cflags neap) -o crc.so crc.c
  *
- * A shared object with one exported constant, `neap_plugin`.  It does not link with anything: what
- * it calls of the core it reaches by a table of functions (api/plugin.def), which it is given when
- * it is loaded.  Here each of these functions is a jump through the table, so a layer is written as
- * one in the tree is.
+ * A plug-in is written like a built-in layer; see core/layer.h and examples/11-plugin. It is a
+ * shared object that exports one symbol, `neap_plugin`, and is not linked against Neap. Instead,
+ * the loader (bind/plugin.c) gives it a table of the functions listed in api/plugin.def, and this
+ * header defines a stub for each that calls through the table:
  *
  *     neap_pass_up(layer, batch)  ->  neap_core_table->neap_pass_up(layer, batch)
  *
- * Two things must be equal on both sides, and are compared before anything is called: NEAP_ABI,
- * which is counted by hand, and NEAP_LAYOUT_HASH, which comes from the sizes of what both look into. */
+ * The loader rejects a plug-in that was built with a different NEAP_ABI or NEAP_LAYOUT_HASH. */
 
 #ifndef NEAP_API_PLUGIN_H
 #define NEAP_API_PLUGIN_H
@@ -26,7 +25,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#pragma GCC visibility push(hidden) /* What a plug-in has is its own. */
+#pragma GCC visibility push(hidden) /* Do not export the stubs from a plug-in. */
 
 #include "base/text.h"
 #include "core/layer.h"
@@ -34,6 +33,8 @@
 #include "wire/payload.h"
 #include "core/window.h"
 
+/* A checksum of the sizes of the structs that plug-ins access directly. It detects most layout
+ * changes even if NEAP_ABI, which is maintained by hand, was not incremented. */
 #define NEAP_LAYOUT_HASH                                                                           \
   (sizeof(struct neap_layer) + 3 * sizeof(struct neap_class) + 5 * sizeof(struct neap_msg) +       \
     7 * sizeof(struct neap_event) + 11 * sizeof(struct neap_attr) +                                \
@@ -43,11 +44,12 @@
     41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FIELD_TYPE_COUNT +              \
     53 * sizeof(struct neap_slab) + 59 * sizeof(struct neap_result))
 
-/* These have a list of arguments of any length, or do not return. */
+/* The function table. The first entries are variadic or do not return, so they cannot be generated
+ * from plugin.def. */
 struct neap_core {
-  void (*neap_assert_failed)(const char *belief, const char *file, int line);
+  void (*neap_assert_failed)(const char *expression, const char *file, int line);
   void (*neap_warn)(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...);
-  int (*neap_error)(struct neap_error *trail, int code, const char *format, ...);
+  int (*neap_error)(struct neap_error *err, int code, const char *format, ...);
   void (*neap_text_add)(struct neap_text *text, const char *format, ...);
   void (*neap_checker_violation)(const struct neap_layer *layer, const char *format, ...);
 #define CALL(type, name, parameters, arguments) type(*name) parameters;
@@ -57,58 +59,60 @@ struct neap_core {
 #undef VOID
 };
 
-/* What a plug-in exports.  Its beginning never changes. */
+/* The descriptor that a plug-in exports. The first two fields must stay the same in all versions,
+ * because the loader reads them to check compatibility. */
 struct neap_plugin {
-  uint32_t abi;   /* NEAP_ABI */
-  uint32_t shape; /* NEAP_LAYOUT_HASH */
+  uint32_t abi;         /* NEAP_ABI */
+  uint32_t layout_hash; /* NEAP_LAYOUT_HASH */
   const struct neap_class *class;
-  const struct neap_core **core; /* to be set before anything else is done */
+  const struct neap_core **core; /* The loader stores the address of the function table here. */
 };
 
 #ifdef NEAP_LAYER
 
-/* ---- the jumps: weak, so each file of a plug-in may have them ---- */
+/* The stubs are weak symbols, so several source files of a plug-in can include this header. */
 
 #define NEAP_STUB __attribute__((weak))
 
 NEAP_STUB const struct neap_core *neap_core_table;
 
-NEAP_STUB void neap_assert_failed(const char *belief, const char *file, int line)
+NEAP_STUB void neap_assert_failed(const char *expression, const char *file, int line)
 {
-  neap_core_table->neap_assert_failed(belief, file, line);
+  neap_core_table->neap_assert_failed(expression, file, line);
   __builtin_unreachable();
 }
 
-/* A sentence for those whose arguments cannot be handed on: as long as the longest trail. */
-#define NEAP_FORMAT_ARGS(said)                                                                     \
-  char said[NEAP_ERROR_MAX];                                                                       \
+/* C cannot forward variadic arguments, so the variadic stubs format them into a local buffer.
+ * The output is truncated to NEAP_ERROR_MAX bytes. */
+#define NEAP_FORMAT_ARGS(message)                                                                  \
+  char message[NEAP_ERROR_MAX];                                                                    \
   va_list arguments;                                                                               \
   va_start(arguments, format);                                                                     \
-  vsnprintf(said, sizeof said, format, arguments);                                                 \
+  vsnprintf(message, sizeof message, format, arguments);                                           \
   va_end(arguments)
 
 NEAP_STUB void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
 {
-  NEAP_FORMAT_ARGS(said);
-  neap_core_table->neap_warn(layer, peer, "%s", said);
+  NEAP_FORMAT_ARGS(message);
+  neap_core_table->neap_warn(layer, peer, "%s", message);
 }
 
-NEAP_STUB int neap_error(struct neap_error *trail, int code, const char *format, ...)
+NEAP_STUB int neap_error(struct neap_error *err, int code, const char *format, ...)
 {
-  NEAP_FORMAT_ARGS(said);
-  return neap_core_table->neap_error(trail, code, "%s", said);
+  NEAP_FORMAT_ARGS(message);
+  return neap_core_table->neap_error(err, code, "%s", message);
 }
 
 NEAP_STUB void neap_text_add(struct neap_text *text, const char *format, ...)
 {
-  NEAP_FORMAT_ARGS(said);
-  neap_core_table->neap_text_add(text, "%s", said);
+  NEAP_FORMAT_ARGS(message);
+  neap_core_table->neap_text_add(text, "%s", message);
 }
 
 NEAP_STUB void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
 {
-  NEAP_FORMAT_ARGS(said);
-  neap_core_table->neap_checker_violation(layer, "%s", said);
+  NEAP_FORMAT_ARGS(message);
+  neap_core_table->neap_checker_violation(layer, "%s", message);
 }
 
 #define CALL(type, name, parameters, arguments)                                                    \
@@ -125,11 +129,11 @@ NEAP_STUB void neap_checker_violation(const struct neap_layer *layer, const char
 #undef CALL
 #undef VOID
 
-/* The last line of the layer's file. */
-#define NEAP_PLUGIN(the_class)                                                                     \
+/* Exports a struct neap_class as the plug-in's layer. Use it once, at file scope. */
+#define NEAP_PLUGIN(layer_class)                                                                   \
   extern const struct neap_plugin neap_plugin __attribute__((visibility("default")));              \
   const struct neap_plugin neap_plugin = {                                                         \
-    NEAP_ABI, (uint32_t)(NEAP_LAYOUT_HASH), &the_class, &neap_core_table}
+    NEAP_ABI, (uint32_t)(NEAP_LAYOUT_HASH), &layer_class, &neap_core_table}
 
 #endif
 

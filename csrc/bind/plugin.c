@@ -88,7 +88,7 @@ const struct neap_class *neap_bind_plugin(const char *path, char *why, int size)
   else if (plugin->abi != NEAP_ABI)
     neap_text_add(&text, "it is built for version %u of layers, this is version %u: build it anew",
       plugin->abi, NEAP_ABI);
-  else if (plugin->shape != (uint32_t)NEAP_LAYOUT_HASH)
+  else if (plugin->layout_hash != (uint32_t)NEAP_LAYOUT_HASH)
     neap_text_add(&text, "it is built with headers of another neap: build it anew");
   else if (!plugin->core)
     neap_text_add(&text, "it has no place for the core's functions");

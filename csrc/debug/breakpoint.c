@@ -1,3 +1,5 @@
+/* Breakpoint evaluation and modification of held messages. See breakpoint.h. */
+
 #include "debug/breakpoint.h"
 
 #include "base/text.h"
@@ -11,7 +13,7 @@
 #include <stdlib.h>
 #include <strings.h>
 
-/* ---- the list ---- */
+/* ---- Adding and removing breakpoints ---- */
 
 struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world)
 {
@@ -22,7 +24,7 @@ struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world)
   return world->stops;
 }
 
-static struct neap_stack *stack_called(const struct neap_world *world, const char *name)
+static struct neap_stack *find_stack(const struct neap_world *world, const char *name)
 {
   for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
     struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
@@ -31,87 +33,87 @@ static struct neap_stack *stack_called(const struct neap_world *world, const cha
   return NULL;
 }
 
-/* What the counter shows; NAN when nobody has one. */
-static double reading(const struct neap_world *world, const struct neap_breakpoint *stop)
+/* Returns the watched value, or NAN if the member, layer or attribute does not exist. */
+static double read_counter(const struct neap_world *world, const struct neap_breakpoint *bp)
 {
-  struct neap_stack *stack = stack_called(world, stop->filter.member);
-  struct neap_layer *layer = stack ? neap_stack_layer(stack, stop->filter.layer) : NULL;
+  struct neap_stack *stack = find_stack(world, bp->filter.member);
+  struct neap_layer *layer = stack ? neap_stack_layer(stack, bp->filter.layer) : NULL;
   for (const struct neap_attr *attr = layer ? layer->class->attrs : NULL; attr && attr->kind;
        attr++) {
-    if (strcmp(attr->name, stop->counter) != 0) continue;
+    if (strcmp(attr->name, bp->counter) != 0) continue;
     struct neap_value value = neap_attr_get(layer, attr);
     return value.type == NEAP_REAL ? value.real : (double)value.number;
   }
   return (double)NAN;
 }
 
-static void stop_free(struct neap_breakpoint *stop)
+static void breakpoint_free(struct neap_breakpoint *bp)
 {
-  neap_filter_free(&stop->filter);
-  free(stop->counter);
+  neap_filter_free(&bp->filter);
+  free(bp->counter);
 }
 
 void neap_breakpoints_free(struct neap_world *world)
 {
   for (uint32_t s = 0; world->stops && s < world->stops->count; s++)
-    stop_free(&world->stops->entries[s]);
+    breakpoint_free(&world->stops->entries[s]);
   free(world->stops);
   world->stops = NULL;
 }
 
-uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *stop)
+uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp)
 {
-  struct neap_breakpoints *stops = neap_breakpoints_of(world);
-  if (stops->count == NEAP_BREAKPOINTS_MAX) return 0;
-  stop->id = ++stops->last_id;
-  stop->previous = stop->kind == NEAP_BREAK_ON_COUNTER ? reading(world, stop) : 0;
-  if (stop->kind == NEAP_BREAK_ON_VIOLATION) stops->violations_seen = neap_oracle_violations(world);
-  stops->entries[stops->count++] = *stop;
-  return stop->id;
+  struct neap_breakpoints *state = neap_breakpoints_of(world);
+  if (state->count == NEAP_BREAKPOINTS_MAX) return 0;
+  bp->id = ++state->last_id;
+  bp->previous = bp->kind == NEAP_BREAK_ON_COUNTER ? read_counter(world, bp) : 0;
+  if (bp->kind == NEAP_BREAK_ON_VIOLATION) state->violations_seen = neap_oracle_violations(world);
+  state->entries[state->count++] = *bp;
+  return bp->id;
 }
 
 struct neap_breakpoint *neap_breakpoint_find(const struct neap_world *world, uint32_t id)
 {
-  struct neap_breakpoints *stops = world->stops;
-  for (uint32_t s = 0; stops && s < stops->count; s++)
-    if (stops->entries[s].id == id) return &stops->entries[s];
+  struct neap_breakpoints *state = world->stops;
+  for (uint32_t s = 0; state && s < state->count; s++)
+    if (state->entries[s].id == id) return &state->entries[s];
   return NULL;
 }
 
 bool neap_breakpoint_clear(struct neap_world *world, uint32_t id)
 {
-  struct neap_breakpoint *stop = neap_breakpoint_find(world, id);
-  if (!stop) return false;
+  struct neap_breakpoint *bp = neap_breakpoint_find(world, id);
+  if (!bp) return false;
   const struct neap_breakpoint *end = &world->stops->entries[world->stops->count--];
-  stop_free(stop);
-  memmove(stop, stop + 1, (size_t)(end - (stop + 1)) * sizeof *stop);
+  breakpoint_free(bp);
+  memmove(bp, bp + 1, (size_t)(end - (bp + 1)) * sizeof *bp);
   return true;
 }
 
-/* ---- does time stop? ---- */
+/* ---- Evaluation ---- */
 
 static void halt(
-  struct neap_breakpoints *stops, struct neap_breakpoint *stop, const struct neap_halt *where)
+  struct neap_breakpoints *state, struct neap_breakpoint *bp, const struct neap_halt *where)
 {
-  stops->halt = *where;
-  stops->halt.active = true;
-  if (!stop) return;
-  stops->halt.breakpoint_id = stop->id;
-  stop->hits++;
+  state->halt = *where;
+  state->halt.active = true;
+  if (!bp) return;
+  state->halt.breakpoint_id = bp->id;
+  bp->hits++;
 }
 
-/* The first stop that fits this move; NULL. */
-static struct neap_breakpoint *fitting(struct neap_world *world,
-  const struct neap_trace_point *moving, const struct neap_item *item, struct neap_halt *where)
+/* Returns the first enabled breakpoint whose filter and condition match, or NULL. */
+static struct neap_breakpoint *find_match(struct neap_world *world,
+  const struct neap_trace_point *point, const struct neap_item *item, struct neap_halt *where)
 {
-  struct neap_breakpoints *stops = world->stops;
-  for (uint32_t s = 0; s < stops->count; s++) {
-    struct neap_breakpoint *stop = &stops->entries[s];
-    if (stop->kind != NEAP_BREAK_ON_TRACE || stop->hits >= stop->times) continue;
-    if (!neap_filter_matches(&stop->filter, moving, &where->msg_index)) continue;
-    if (stop->condition_ref && !stops->condition(world, stop, &where->entry, item, where->reason))
+  struct neap_breakpoints *state = world->stops;
+  for (uint32_t s = 0; s < state->count; s++) {
+    struct neap_breakpoint *bp = &state->entries[s];
+    if (bp->kind != NEAP_BREAK_ON_TRACE || bp->hits >= bp->times) continue;
+    if (!neap_filter_matches(&bp->filter, point, &where->msg_index)) continue;
+    if (bp->condition_ref && !state->condition(world, bp, &where->entry, item, where->reason))
       continue;
-    return stop;
+    return bp;
   }
   return NULL;
 }
@@ -120,99 +122,103 @@ bool neap_breakpoints_before_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
   struct neap_world *world = stack->world;
-  struct neap_breakpoints *stops = world->stops;
+  struct neap_breakpoints *state = world->stops;
   const struct neap_item *item = box->first;
-  bool there = world->steps == stops->steps && stack->sweep.processed + 1 == stops->items;
-  if (!stops->armed || (!stops->count && !there)) return false;
-  if (!item->is_event && !item->batch.first) return false; /* All of it was taken out. */
+  bool at_position = world->steps == state->steps && stack->sweep.processed + 1 == state->items;
+  if (!state->armed || (!state->count && !at_position)) return false;
+  if (!item->is_event && !item->batch.first) return false; /* The user removed all held messages. */
   struct neap_halt where = {.mid_turn = true, .stack = stack, .layer = layer, .box = box, .up = up};
   neap_trace_entry(stack, layer, item, up, &where.entry);
-  struct neap_trace_point moving = {.kind = where.entry.kind,
+  struct neap_trace_point point = {.kind = where.entry.kind,
     .member = stack->self->name,
     .layer = where.entry.layer,
     .batch = item->is_event ? NULL : &item->batch,
     .event = item->is_event ? item->event : NULL,
     .name = where.entry.detail};
-  struct neap_breakpoint *stop = fitting(world, &moving, item, &where);
-  if (!stop && !there) return false;
-  halt(stops, stop, &where);
+  struct neap_breakpoint *bp = find_match(world, &point, item, &where);
+  if (!bp && !at_position) return false;
+  halt(state, bp, &where);
   return true;
 }
 
 bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer)
 {
-  struct neap_breakpoints *stops = world->stops;
+  struct neap_breakpoints *state = world->stops;
   struct neap_layer *layer = timer->layer;
-  bool there = world->steps == stops->steps && stops->items == NEAP_BEFORE_TIMER;
-  if (timer->id == stops->resumed_timer || !stops->armed || (!stops->count && !there)) return false;
+  bool at_position = world->steps == state->steps && state->items == NEAP_BEFORE_TIMER;
+  if (timer->id == state->resumed_timer || !state->armed || (!state->count && !at_position))
+    return false;
   if (!layer || layer->stack->paused) return false;
   struct neap_halt where = {.stack = layer->stack, .layer = layer, .timer = timer->id};
   struct neap_item item = {.is_event = true, .event = &(struct neap_event){0}};
   neap_trace_entry(layer->stack, layer, &item, false, &where.entry);
   where.entry.kind = NEAP_TRACE_TIMER;
   snprintf(where.entry.detail, sizeof where.entry.detail, "timer");
-  struct neap_trace_point moving = {
+  struct neap_trace_point point = {
     .kind = NEAP_TRACE_TIMER, .member = layer->stack->self->name, .layer = layer->name};
-  struct neap_breakpoint *stop = fitting(world, &moving, NULL, &where);
-  if (!stop && !there) return false;
-  halt(stops, stop, &where);
+  struct neap_breakpoint *bp = find_match(world, &point, NULL, &where);
+  if (!bp && !at_position) return false;
+  halt(state, bp, &where);
   return true;
 }
 
-void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *moving,
-  const struct neap_trace_entry *row)
+void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *point,
+  const struct neap_trace_entry *entry)
 {
-  struct neap_breakpoints *stops = world->stops;
-  if (!stops->armed || stops->halt.pending || !stops->count) return;
-  struct neap_halt where = {.pending = true, .entry = *row};
-  struct neap_breakpoint *stop = fitting(world, moving, NULL, &where);
-  if (stop) halt(stops, stop, &where);
+  struct neap_breakpoints *state = world->stops;
+  if (!state->armed || state->halt.pending || !state->count) return;
+  struct neap_halt where = {.pending = true, .entry = *entry};
+  struct neap_breakpoint *bp = find_match(world, point, NULL, &where);
+  if (bp) halt(state, bp, &where);
 }
 
-static bool counter_stops(struct neap_world *world, struct neap_breakpoint *stop, char *why)
+/* Threshold tests are edge-triggered: they hit only when the value crosses the limit. */
+static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, char *reason)
 {
-  double now = reading(world, stop), before = stop->previous;
-  bool changes = !isnan(before) && now != before;
-  bool beyond = stop->test == NEAP_ABOVE ? now > stop->limit : now < stop->limit;
-  bool was = stop->test == NEAP_ABOVE ? before > stop->limit : before < stop->limit;
-  stop->previous = now;
-  if (isnan(now) || !(stop->test == NEAP_CHANGES ? changes : beyond && !was)) return false;
-  snprintf(why, NEAP_HALT_REASON_SIZE, "%s.%s.%s is %.16g, was %.16g", stop->filter.member,
-    stop->filter.layer, stop->counter, now, isnan(before) ? 0 : before);
+  double now = read_counter(world, bp), before = bp->previous;
+  bool changed = !isnan(before) && now != before;
+  bool beyond = bp->test == NEAP_ABOVE ? now > bp->limit : now < bp->limit;
+  bool was_beyond = bp->test == NEAP_ABOVE ? before > bp->limit : before < bp->limit;
+  bp->previous = now;
+  if (isnan(now) || !(bp->test == NEAP_CHANGES ? changed : beyond && !was_beyond)) return false;
+  snprintf(reason, NEAP_HALT_REASON_SIZE, "%s.%s.%s is %.16g, was %.16g", bp->filter.member,
+    bp->filter.layer, bp->counter, now, isnan(before) ? 0 : before);
   return true;
 }
 
-static bool complaint_stops(struct neap_world *world, char *why)
+/* Returns true if there is a new violation, and copies the latest one to `reason`. */
+static bool violation_hits(struct neap_world *world, char *reason)
 {
-  struct neap_breakpoints *stops = world->stops;
+  struct neap_breakpoints *state = world->stops;
   const char *text = neap_oracle_text(world), *last = text;
-  if (neap_oracle_violations(world) == stops->violations_seen) return false;
-  stops->violations_seen = neap_oracle_violations(world);
+  if (neap_oracle_violations(world) == state->violations_seen) return false;
+  state->violations_seen = neap_oracle_violations(world);
   for (const char *at = text; *at; at++)
     if (*at == '\n' && at[1]) last = at + 1;
-  snprintf(why, NEAP_HALT_REASON_SIZE, "a checker complains: %.*s", (int)strcspn(last, "\n"), last);
+  snprintf(
+    reason, NEAP_HALT_REASON_SIZE, "a checker complains: %.*s", (int)strcspn(last, "\n"), last);
   return true;
 }
 
 bool neap_breakpoints_after_step(struct neap_world *world)
 {
-  struct neap_breakpoints *stops = world->stops;
+  struct neap_breakpoints *state = world->stops;
   struct neap_halt where = {.active = false};
-  if (stops->halt.pending) {
-    stops->halt.pending = false;
+  if (state->halt.pending) {
+    state->halt.pending = false;
     return true;
   }
-  for (uint32_t s = 0; s < stops->count; s++) {
-    struct neap_breakpoint *stop = &stops->entries[s];
-    bool stands = false;
-    if (stop->hits >= stop->times) continue;
-    if (stop->kind == NEAP_BREAK_ON_COUNTER) stands = counter_stops(world, stop, where.reason);
-    if (stop->kind == NEAP_BREAK_ON_VIOLATION) stands = complaint_stops(world, where.reason);
-    if (!stands) continue;
+  for (uint32_t s = 0; s < state->count; s++) {
+    struct neap_breakpoint *bp = &state->entries[s];
+    bool hit = false;
+    if (bp->hits >= bp->times) continue;
+    if (bp->kind == NEAP_BREAK_ON_COUNTER) hit = counter_hits(world, bp, where.reason);
+    if (bp->kind == NEAP_BREAK_ON_VIOLATION) hit = violation_hits(world, where.reason);
+    if (!hit) continue;
     where.entry.time = world->now;
     where.entry.turn = world->turn;
     where.entry.kind = NEAP_TRACE_NOTE;
-    halt(stops, stop, &where);
+    halt(state, bp, &where);
     return true;
   }
   return false;
@@ -220,11 +226,11 @@ bool neap_breakpoints_after_step(struct neap_world *world)
 
 bool neap_breakpoints_at_position(struct neap_world *world)
 {
-  struct neap_breakpoints *stops = world->stops;
-  if (world->steps != stops->steps || stops->items) return false;
+  struct neap_breakpoints *state = world->stops;
+  if (world->steps != state->steps || state->items) return false;
   struct neap_halt where = {.entry = {.time = world->now, .turn = world->turn}};
   where.entry.kind = NEAP_TRACE_NOTE;
-  halt(stops, NULL, &where);
+  halt(state, NULL, &where);
   return true;
 }
 
@@ -238,7 +244,9 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
   where->mid_turn = false;
 }
 
-/* A message on its way back into the mailbox that it was taken out of. */
+/* ---- Held messages ---- */
+
+/* A delayed message (owned) and the mailbox to which it returns when the timer fires. */
 struct neap_delayed_msg {
   struct neap_delayed_msg *next;
   struct neap_timer timer;
@@ -254,35 +262,35 @@ struct neap_batch *neap_held(const struct neap_world *world)
   return item && !item->is_event ? &item->batch : NULL;
 }
 
-/* Where the link to this message stands. */
-static struct neap_msg **link_at(struct neap_batch *batch, uint32_t place)
+/* Returns the list link that points to the message at the 1-based `index`, or NULL. */
+static struct neap_msg **link_at(struct neap_batch *batch, uint32_t index)
 {
   struct neap_msg **link = &batch->first;
-  for (; place > 1 && *link; place--) link = &(*link)->next;
-  return place && *link ? link : NULL;
+  for (; index > 1 && *link; index--) link = &(*link)->next;
+  return index && *link ? link : NULL;
 }
 
-struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t place)
+struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t index)
 {
   struct neap_batch *batch = neap_held(world);
-  struct neap_msg **link = batch ? link_at(batch, place) : NULL;
+  struct neap_msg **link = batch ? link_at(batch, index) : NULL;
   return link ? *link : NULL;
 }
 
-static struct neap_msg **wanted(
-  const struct neap_world *world, uint32_t place, char *why, size_t size)
+static struct neap_msg **find_held(
+  const struct neap_world *world, uint32_t index, char *reason, size_t size)
 {
   struct neap_batch *batch = neap_held(world);
-  struct neap_msg **link = batch ? link_at(batch, place) : NULL;
+  struct neap_msg **link = batch ? link_at(batch, index) : NULL;
   if (link) return link;
   if (batch)
-    snprintf(why, size, "there is no message %u: %u are held", place, batch->count);
+    snprintf(reason, size, "there is no message %u: %u are held", index, batch->count);
   else
-    snprintf(why, size, "no messages are held: time does not stand before a batch");
+    snprintf(reason, size, "no messages are held: time does not stand before a batch");
   return NULL;
 }
 
-/* What is known of a batch without looking at its messages is found out again. */
+/* Recomputes the tail pointer, totals and header mask of a batch after an edit. */
 static void recount(struct neap_batch *batch)
 {
   struct neap_msg *m = batch->first;
@@ -293,11 +301,9 @@ static void recount(struct neap_batch *batch)
   }
 }
 
-/* ---- acts ---- */
-
-int neap_held_drop(struct neap_world *world, uint32_t place, char *why, size_t size)
+int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_t size)
 {
-  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
+  struct neap_msg **link = find_held(world, index, reason, size), *m = link ? *link : NULL;
   if (!m) return NEAP_REFUSED;
   *link = m->next;
   m->next = NULL;
@@ -306,9 +312,9 @@ int neap_held_drop(struct neap_world *world, uint32_t place, char *why, size_t s
   return 0;
 }
 
-int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, size_t size)
+int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, size_t size)
 {
-  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
+  struct neap_msg **link = find_held(world, index, reason, size), *m = link ? *link : NULL;
   if (!m) return NEAP_REFUSED;
   struct neap_msg *copy = neap_msg_clone(m);
   copy->next = m->next;
@@ -317,40 +323,41 @@ int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, siz
   return 0;
 }
 
-static void late_free(struct neap_stack *stack, struct neap_delayed_msg *late)
+static void delayed_free(struct neap_stack *stack, struct neap_delayed_msg *delayed)
 {
   struct neap_delayed_msg **at = &stack->delayed;
-  while (*at != late) at = &(*at)->next;
-  *at = late->next;
-  neap_timer_stop(&late->timer);
-  free(late);
+  while (*at != delayed) at = &(*at)->next;
+  *at = delayed->next;
+  neap_timer_stop(&delayed->timer);
+  free(delayed);
 }
 
-static void come_back(struct neap_layer *layer, struct neap_timer *timer)
+static void on_delay_expired(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_stack *stack = layer->stack;
-  struct neap_delayed_msg *late = NEAP_CONTAINER_OF(timer, struct neap_delayed_msg, timer);
+  struct neap_delayed_msg *delayed = NEAP_CONTAINER_OF(timer, struct neap_delayed_msg, timer);
   struct neap_batch batch = {0};
-  neap_batch_push(&batch, late->msg);
-  neap_mailbox_push_batch(stack, late->box, &batch);
-  late_free(stack, late);
+  neap_batch_push(&batch, delayed->msg);
+  neap_mailbox_push_batch(stack, delayed->box, &batch);
+  delayed_free(stack, delayed);
 }
 
-int neap_held_delay(struct neap_world *world, uint32_t place, uint64_t time, char *why, size_t size)
+int neap_held_delay(
+  struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size)
 {
-  struct neap_msg **link = wanted(world, place, why, size), *m = link ? *link : NULL;
-  struct neap_halt *halt = &world->stops->halt;
+  struct neap_msg **link = find_held(world, index, reason, size), *m = link ? *link : NULL;
   if (!m) return NEAP_REFUSED;
+  struct neap_halt *halt = &world->stops->halt;
   struct neap_layer *layer = halt->layer ? halt->layer : halt->stack->layers[0];
-  struct neap_delayed_msg *late = calloc(1, sizeof *late);
-  NEAP_ASSERT(late);
+  struct neap_delayed_msg *delayed = calloc(1, sizeof *delayed);
+  NEAP_ASSERT(delayed);
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
-  *late = (struct neap_delayed_msg){.next = halt->stack->delayed, .box = halt->box, .msg = m};
-  halt->stack->delayed = late;
-  neap_timer_init(layer, &late->timer, come_back);
-  neap_timer_start(layer, &late->timer, time);
+  *delayed = (struct neap_delayed_msg){.next = halt->stack->delayed, .box = halt->box, .msg = m};
+  halt->stack->delayed = delayed;
+  neap_timer_init(layer, &delayed->timer, on_delay_expired);
+  neap_timer_start(layer, &delayed->timer, delay);
   return 0;
 }
 
@@ -358,14 +365,14 @@ void neap_held_free_delayed(struct neap_stack *stack)
 {
   while (stack->delayed) {
     neap_msg_free(stack->delayed->msg);
-    late_free(stack, stack->delayed);
+    delayed_free(stack, stack->delayed);
   }
 }
 
-/* ---- edits ---- */
+/* ---- Editing payloads and headers ---- */
 
-/* The message as one that nobody else holds. */
-static struct neap_msg *own(struct neap_msg **link)
+/* Replaces the message at `link` with a clone if it is shared. Returns the message to edit. */
+static struct neap_msg *unshare(struct neap_msg **link)
 {
   struct neap_msg *m = *link;
   if (m->refs == 1) return m;
@@ -377,13 +384,13 @@ static struct neap_msg *own(struct neap_msg **link)
   return copy;
 }
 
-/* Bytes of the parts of headers that vary in length; with `to` they move there, as the slab that
- * they lie in is the body's. */
-static uint32_t slices(struct neap_msg *m, uint8_t *to)
+/* Returns the total size of the variable-length header fields, and moves them to `to` unless it is
+ * NULL. They share a slab with the payload, so they must move when the payload is replaced. */
+static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
 {
   uint32_t size = 0;
-  for (uint64_t left = m->present; left; left &= left - 1) {
-    const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(left)];
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(mask)];
     for (unsigned f = 0; f < slot->field_count; f++) {
       struct neap_slice *slice = (void *)((char *)neap_slot_at(slot, m) + slot->fields[f].at);
       if (slot->fields[f].type < NEAP_FIELD_str || !slice->at || !slice->len) continue;
@@ -394,17 +401,17 @@ static uint32_t slices(struct neap_msg *m, uint8_t *to)
   return size;
 }
 
-int neap_held_body(
-  struct neap_world *world, uint32_t place, const void *bytes, uint32_t len, char *why, size_t size)
+int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
+  char *reason, size_t size)
 {
-  struct neap_msg **link = wanted(world, place, why, size);
+  struct neap_msg **link = find_held(world, index, reason, size);
   if (!link) return NEAP_REFUSED;
-  struct neap_msg *m = own(link);
-  uint32_t room = slices(m, NULL) + len;
-  struct neap_slab *slab = neap_slab_new(world, room ? room : 1);
-  uint32_t at = slices(m, slab->at);
+  struct neap_msg *m = unshare(link);
+  uint32_t total = move_header_slices(m, NULL) + len;
+  struct neap_slab *slab = neap_slab_new(world, total ? total : 1);
+  uint32_t at = move_header_slices(m, slab->at);
   if (len) memcpy(slab->at + at, bytes, len);
-  slab->used = room;
+  slab->used = total;
   if (m->slab) neap_slab_free(world, m->slab);
   m->slab = slab;
   m->body = slab->at + at;
@@ -415,32 +422,32 @@ int neap_held_body(
   return 0;
 }
 
-static int unknown(
-  const struct neap_msg *m, const struct neap_held_field *wanted_field, char *why, size_t size)
+static int report_unknown_field(
+  const struct neap_msg *m, const struct neap_held_field *edit, char *reason, size_t size)
 {
-  struct neap_text text = neap_text_of(why, size);
+  struct neap_text text = neap_text_of(reason, size);
   const struct neap_registry *registry = &m->stack->registry;
   bool header = false;
-  struct neap_suggestion nearest = neap_suggestion_for(wanted_field->field);
-  for (uint64_t left = m->present; left; left &= left - 1) {
-    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    if (strcmp(slot->variants[0]->name, wanted_field->header) != 0) continue;
+  struct neap_suggestion suggestion = neap_suggestion_for(edit->field);
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
+    if (strcmp(slot->variants[0]->name, edit->header) != 0) continue;
     header = true;
     for (unsigned f = 0; f < slot->field_count; f++)
-      neap_suggestion_consider(&nearest, slot->fields[f].name);
+      neap_suggestion_consider(&suggestion, slot->fields[f].name);
   }
   if (header) {
-    neap_text_add(
-      &text, "no field '%s' in the header of %s", wanted_field->field, wanted_field->header);
-    neap_suggestion_append(&text, &nearest);
+    neap_text_add(&text, "no field '%s' in the header of %s", edit->field, edit->header);
+    neap_suggestion_append(&text, &suggestion);
   } else {
-    neap_text_add(&text, "the message has no header of %s", wanted_field->header);
+    neap_text_add(&text, "the message has no header of %s", edit->header);
   }
   return NEAP_CONFIG;
 }
 
-/* Fields that the edit makes present have to have something in them. */
-static bool hollow(const struct neap_slot *slot, const void *before, const void *after)
+/* Returns true if an edit enabled an optional non-numeric field. Such a field has no value and
+ * could not be encoded. */
+static bool enables_unset_field(const struct neap_slot *slot, const void *before, const void *after)
 {
   for (unsigned f = 0; f < slot->field_count; f++) {
     const struct neap_field *field = &slot->fields[f];
@@ -470,27 +477,28 @@ static void put_number(const struct neap_field *field, void *at, int64_t number)
   case NEAP_FIELD_cint:
     *(uint32_t *)at = (uint32_t)number;
     return;
-  default: /* i64 and clong; other forms are no numbers. */
+  default: /* i64 and clong, the remaining numeric types. */
     *(uint64_t *)at = (uint64_t)number;
   }
 }
 
-/* The number that a type's word stands for, or false. */
-static bool word_number(const struct neap_header *header, const char *word, int64_t *number)
+/* Looks up a message type by name. Returns false if the header has no such type. */
+static bool find_type(const struct neap_header *header, const char *name, int64_t *number)
 {
   for (*number = 0; *number < 32; ++*number) {
     const char *known = neap_header_type_name(header, *number);
-    if (known && !strcasecmp(known, word)) return true;
+    if (known && !strcasecmp(known, name)) return true;
   }
   return false;
 }
 
+/* Sets a field from a type name, member name or address. Returns false if `text` is invalid. */
 static bool put_text(struct neap_msg *m, const struct neap_field *field,
   const struct neap_header *header, void *at, const char *text)
 {
   int64_t number;
   if (neap_field_is_number(field->type)) {
-    if (strcmp(field->name, "type") != 0 || !word_number(header, text, &number)) return false;
+    if (strcmp(field->name, "type") != 0 || !find_type(header, text, &number)) return false;
     put_number(field, at, number);
     return true;
   }
@@ -507,44 +515,44 @@ static bool put_text(struct neap_msg *m, const struct neap_field *field,
   return true;
 }
 
-static int change(struct neap_msg *m, const struct neap_slot *slot, const struct neap_field *field,
-  const struct neap_held_field *wanted_field, char *why, size_t size)
+static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
+  const struct neap_field *field, const struct neap_held_field *edit, char *reason, size_t size)
 {
   uint64_t before[NEAP_HEADER_MAX / 8];
   const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
-  char *head = neap_slot_at(slot, m), *at = head + field->at;
-  memcpy(before, head, slot->size);
+  char *hdr = neap_slot_at(slot, m), *at = hdr + field->at;
+  memcpy(before, hdr, slot->size);
   bool number = neap_field_is_number(field->type);
-  bool fits = wanted_field->text ? put_text(m, field, header, at, wanted_field->text) : number;
-  if (!fits) {
-    snprintf(why, size, "%s.%s: %s", header->name, field->name,
+  bool valid = edit->text ? put_text(m, field, header, at, edit->text) : number;
+  if (!valid) {
+    snprintf(reason, size, "%s.%s: %s", header->name, field->name,
       number                           ? "a number is expected, or the word of a type"
       : field->type == NEAP_FIELD_addr ? "a member or an address is expected"
                                        : "only numbers, types and members can be changed");
     return NEAP_CONFIG;
   }
-  if (!wanted_field->text) put_number(field, at, (int64_t)wanted_field->number);
-  if (!hollow(slot, before, head)) return 0;
-  memcpy(head, before, slot->size);
-  snprintf(why, size, "%s.%s: a message of that type carries more than this one has", header->name,
-    field->name);
+  if (!edit->text) put_number(field, at, (int64_t)edit->number);
+  if (!enables_unset_field(slot, before, hdr)) return 0;
+  memcpy(hdr, before, slot->size);
+  snprintf(reason, size, "%s.%s: a message of that type carries more than this one has",
+    header->name, field->name);
   return NEAP_CONFIG;
 }
 
-int neap_held_edit(struct neap_world *world, uint32_t place, const struct neap_held_field *field,
-  char *why, size_t size)
+int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
+  char *reason, size_t size)
 {
-  struct neap_msg **link = wanted(world, place, why, size);
+  struct neap_msg **link = find_held(world, index, reason, size);
   if (!link) return NEAP_REFUSED;
-  struct neap_msg *m = own(link);
+  struct neap_msg *m = unshare(link);
   const struct neap_registry *registry = &m->stack->registry;
   recount(neap_held(world));
-  for (uint64_t left = m->present; left; left &= left - 1) {
-    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
     if (strcmp(slot->variants[0]->name, field->header) != 0) continue;
     for (unsigned f = 0; f < slot->field_count; f++)
       if (!strcmp(slot->fields[f].name, field->field))
-        return change(m, slot, &slot->fields[f], field, why, size);
+        return edit_field(m, slot, &slot->fields[f], field, reason, size);
   }
-  return unknown(m, field, why, size);
+  return report_unknown_field(m, field, reason, size);
 }

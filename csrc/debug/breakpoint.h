@@ -1,20 +1,19 @@
-/* stop: time stands still when something happens.
+/* Breakpoints for the simulator (sim:stop_when in Lua).
  *
- * A stop is a filter (debug/trace_filter.h), a counter of a layer, or a checker's complaint.  Virtual time
- * stops for all members; only the simulator looks at stops.
+ * When a breakpoint hits, virtual time halts for all members. The exact point depends on the cause:
  *
- *      [batch]   [batch]        a move: before it happens, the batch still in the mailbox, in the
- *         \         ^           middle of a turn, which goes on from there as if nothing had been
- *          layer    |
- *         <stop>  [held]        a timer: before it fires
- *                               a packet, a counter, a complaint: after the turn, packet or timer
+ *     batch or event     in the middle of a turn, while the item is still in the layer's mailbox
+ *     timer              before the timer fires
+ *     packet, drop,      after the step in which it occurred
+ *     counter, violation
  *
- * Stopping only looks: the run stays the same.  What lies in the mailbox can be changed before time
- * goes on (debug/breakpoint.h), and that is an input as any other.
+ * Halting and resuming does not change a run. Modifying the held messages (see below) does, and is
+ * recorded like any other input.
  *
- * Places are counted: `steps` turns, packets, timers and visits of the application are done with,
- * and, inside a turn, time stands before its item number `items`, from 1 (0: between turns;
- * NEAP_BEFORE_TIMER: where a timer is about to fire).  The same run comes by the same places. */
+ * A run can also halt at a position, which is a pair (steps, items). `steps` counts the completed
+ * turns, packet arrivals, timers and deliveries to the application. `items` is the 1-based index of
+ * the next mailbox item in the current turn, 0 between turns, or NEAP_BEFORE_TIMER if a timer is
+ * about to fire. A replay passes through the same positions as the original run. */
 
 #ifndef NEAP_DEBUG_BREAKPOINT_H
 #define NEAP_DEBUG_BREAKPOINT_H
@@ -25,111 +24,120 @@ enum { NEAP_BREAKPOINTS_MAX = 64, NEAP_HALT_REASON_SIZE = 320 };
 #define NEAP_BEFORE_TIMER UINT32_MAX
 
 enum neap_breakpoint_kind { NEAP_BREAK_ON_TRACE, NEAP_BREAK_ON_COUNTER, NEAP_BREAK_ON_VIOLATION };
+/* Selects whether a counter breakpoint hits on every change or when the value crosses `limit`. */
 enum neap_breakpoint_test { NEAP_CHANGES, NEAP_ABOVE, NEAP_BELOW };
 
 struct neap_breakpoint {
   uint32_t id;
-  uint8_t kind;              /* enum neap_breakpoint_kind */
-  uint8_t test;              /* enum neap_breakpoint_test */
-  int condition_ref;         /* not 0: the host is asked too, see neap_breakpoint_condition */
-  struct neap_filter filter; /* of moves; of counters its member and layer */
-  char *counter;
-  double limit, previous; /* before: what it was when we looked last */
-  uint64_t hits, times;   /* it ends with so many hits */
+  uint8_t kind;      /* enum neap_breakpoint_kind */
+  uint8_t test;      /* enum neap_breakpoint_test */
+  int condition_ref; /* Identifies a user-defined condition to the Lua binding; 0 if none. */
+  struct neap_filter filter; /* Owned. A counter breakpoint uses only its member and layer. */
+  char *counter;             /* Owned name of the watched attribute. */
+  double limit;              /* Threshold for NEAP_ABOVE and NEAP_BELOW. */
+  double previous;           /* Value of the attribute at the previous check. */
+  uint64_t hits, times;      /* The breakpoint is disabled once `hits` reaches `times`. */
 };
 
-/* Somebody's own condition, in the middle of a turn: stop here?  It only looks.  `item` NULL: a
- * timer or a packet.  `why` has room for NEAP_HALT_REASON_SIZE bytes. */
-typedef bool neap_breakpoint_condition(struct neap_world *world, const struct neap_breakpoint *stop,
-  const struct neap_trace_entry *row, const struct neap_item *item, char *why);
+/* Evaluates the user-defined condition of a breakpoint whose filter matched. Returns true to halt.
+ * Runs in the middle of a turn and must not change the world. `item` is NULL for timers, packets
+ * and drops. May write an explanation of up to NEAP_HALT_REASON_SIZE bytes to `reason`. */
+typedef bool neap_breakpoint_condition(struct neap_world *world, const struct neap_breakpoint *bp,
+  const struct neap_trace_entry *entry, const struct neap_item *item, char *reason);
 
-/* Where time stands.  Inside a turn the item is the first in its mailbox. */
+/* Describes where and why the simulation is halted. */
 struct neap_halt {
   bool active;
-  bool mid_turn;            /* the turn of `stack` was stopped in the middle */
-  bool pending;             /* by a packet: it stops when that is done with */
-  uint32_t breakpoint_id;   /* 0: none, it was a place */
-  uint32_t msg_index;       /* of the message that fits, in its batch, from 1; 0: none */
-  struct neap_stack *stack; /* NULL when it is gone */
-  struct neap_layer *layer; /* whose mailbox; NULL: the application's */
+  bool mid_turn;            /* The turn of `stack` is suspended before the first item in `box`. */
+  bool pending;             /* The halt takes effect when the current step ends. */
+  uint32_t breakpoint_id;   /* 0 if the run reached a requested position. */
+  uint32_t msg_index;       /* 1-based index of the matching message in its batch, or 0. */
+  struct neap_stack *stack; /* Borrowed. Reset to NULL when the stack closes. */
+  struct neap_layer *layer; /* Owner of the mailbox or timer; NULL for the application. */
   struct neap_mailbox *box;
   bool up;
-  uint64_t timer; /* its id, where one is about to fire */
+  uint64_t timer; /* Id of the timer that is about to fire, or 0. */
   struct neap_trace_entry entry;
   char reason[NEAP_HALT_REASON_SIZE];
 };
 
 struct neap_breakpoints {
   uint32_t count, last_id;
-  bool armed;             /* the world runs, so it may stop */
-  uint64_t resumed_timer; /* id of the timer that it stopped at and that fires now */
-  uint64_t steps;         /* the place to stop at; UINT64_MAX: none */
+  bool armed;             /* Breakpoints hit only while this is set, during a run. */
+  uint64_t resumed_timer; /* Id of the timer that caused the last halt; it must not halt again. */
+  uint64_t steps;         /* With `items`, the position to halt at; UINT64_MAX for none. */
   uint32_t items;
-  uint64_t violations_seen; /* that were seen */
+  uint64_t violations_seen; /* The oracle's violation count at the previous check. */
   neap_breakpoint_condition *condition;
   struct neap_halt halt;
   struct neap_breakpoint entries[NEAP_BREAKPOINTS_MAX];
 };
 
-/* Those of a world, made if need be. */
+/* Returns the breakpoint state of a world, creating it on first use. */
 struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world);
+/* Frees all breakpoints of a world. */
 void neap_breakpoints_free(struct neap_world *world);
 
-/* The one with this id, or NULL. */
+/* Returns a breakpoint, or NULL. The pointer is valid until a breakpoint is cleared. */
 struct neap_breakpoint *neap_breakpoint_find(const struct neap_world *world, uint32_t id);
-/* Takes over filter and counter; the id, or 0 when there are too many. */
-uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *stop);
+/* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id. Returns
+ * 0, leaving ownership with the caller, if NEAP_BREAKPOINTS_MAX breakpoints exist. */
+uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp);
+/* Removes and frees a breakpoint. Returns false if the id is unknown. */
 bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
 
-/* ---- for the engine and the simulator ---- */
+/* ---- Hooks for the engine and the simulator. The breakpoint state must exist. ---- */
 
-/* An item is about to go into `layer` (NULL: the application): does time stop before it? */
+/* Returns true to halt before the first item in `box` enters `layer` (NULL: the application). */
 bool neap_breakpoints_before_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
-/* A timer is about to fire. */
+/* Returns true to halt before `timer` fires. */
 bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer);
-/* A packet was sent, arrived or was lost. */
-void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *moving,
-  const struct neap_trace_entry *row);
-/* A turn, a packet or a timer is done with: does time stop now? */
+/* Reports a packet or a dropped message. A match halts the run after the current step. */
+void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *point,
+  const struct neap_trace_entry *entry);
+/* Checks pending halts, counters and violations after a step. Returns true to halt. */
 bool neap_breakpoints_after_step(struct neap_world *world);
-/* Is this the place? */
+/* Called between steps. Returns true to halt because the requested position is reached. */
 bool neap_breakpoints_at_position(struct neap_world *world);
-/* The stack goes away. */
+/* Clears the references that the current halt has to a closing stack. */
 void neap_breakpoints_on_stack_close(struct neap_stack *stack);
 
-/* held: what lies in a mailbox where time stands (debug/breakpoint.h), to be looked at and changed.
+/* ---- Held messages ----
  *
- *     layer above          1 #4  2 #5  3 #6      drop 2        1 #4  2 #6
- *        [held]            - - - - - - - - -     delay 2       #5 comes back later, alone
- *     layer below                                duplicate 2   1 #4  2 #5  3 #5  4 #6
- *                                                edit 2        its body, or a field of a header
+ * While the simulation is halted before a batch, that batch is "held" and can be modified.
+ * `index` selects a message in it, starting at 1. A message that is shared, for example with a
+ * retransmission window, is cloned before it is edited.
  *
- * Messages are counted from 1.  One that somebody else holds as well (a window) is cloned before it
- * is changed, so that only what lies here is another.  All return 0, or negative and `why`. */
+ * The functions that modify the batch return 0, or a negative code with a message in `reason`. */
 
-/* The batch that is held; NULL when none is. */
+/* Returns the held batch (borrowed), or NULL if the simulation is not halted before a batch. */
 struct neap_batch *neap_held(const struct neap_world *world);
-/* One of its messages; NULL. */
-struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t place);
+/* Returns a held message (borrowed), or NULL if there is none at `index`. */
+struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t index);
 
-/* A new value for a field of one of its headers. */
+/* A new value for a header field. */
 struct neap_held_field {
   const char *header, *field;
-  const char *text; /* a word of a type, a member; NULL: `number` */
+  const char *text; /* A type name, member name or address; NULL to use `number`. */
   double number;
 };
 
-int neap_held_drop(struct neap_world *world, uint32_t place, char *why, size_t size);
-int neap_held_duplicate(struct neap_world *world, uint32_t place, char *why, size_t size);
+/* Removes a message from the batch and frees it. */
+int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_t size);
+/* Inserts a clone of a message directly after it. */
+int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, size_t size);
+/* Removes a message from the batch and appends it to the same mailbox after `delay` ns. */
 int neap_held_delay(
-  struct neap_world *world, uint32_t place, uint64_t time, char *why, size_t size);
-int neap_held_body(struct neap_world *world, uint32_t place, const void *bytes, uint32_t len,
-  char *why, size_t size);
-int neap_held_edit(struct neap_world *world, uint32_t place, const struct neap_held_field *field,
-  char *why, size_t size);
+  struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size);
+/* Replaces the payload of a message with a copy of `bytes`. */
+int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
+  char *reason, size_t size);
+/* Sets a numeric or address field in one of the message's headers. */
+int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
+  char *reason, size_t size);
 
-/* The stack goes away, and with it what was to come back. */
+/* Frees the messages of a closing stack that neap_held_delay() has not yet put back. */
 void neap_held_free_delayed(struct neap_stack *stack);
 
 #endif

@@ -1,3 +1,5 @@
+/* The pcapng writer. The format is specified in the IETF draft draft-ietf-opsawg-pcapng. */
+
 #include "debug/capture.h"
 
 #include "base/assert.h"
@@ -11,27 +13,31 @@ enum {
   BLOCK_SECTION = 0x0a0d0d0a,
   BLOCK_INTERFACE = 1,
   BLOCK_FRAME = 6,
+  SECTION_SIZE = 28,
+  INTERFACE_SIZE = 32,
+  BYTE_ORDER_MAGIC = 0x1a2b3c4d,
   LINK_RAW = 101,
   OPTION_RESOLUTION = 9,
   OPTION_FLAGS = 2,
-  CAME = 1,
-  LEFT = 2,                    /* of the frame's flags */
-  FRAME_AROUND = 12 + 20 + 12, /* block, its fixed part, options */
-  UDP_HEAD = 8,
-  IP4_HEAD = 20,
-  IP6_HEAD = 40,
+  FLAG_INBOUND = 1,
+  FLAG_OUTBOUND = 2,
+  FRAME_OVERHEAD = 12 + 20 + 12, /* Block type and lengths, fixed fields, options. */
+  UDP_HDR_SIZE = 8,
+  IP4_HDR_SIZE = 20,
+  IP6_HDR_SIZE = 40,
   UDP = 17,
-  HOPS = 64,
+  TTL = 64,
 };
 
 struct neap_capture {
   FILE *file;
-  uint64_t limit, epoch; /* epoch: what is added to the world's time */
+  uint64_t limit; /* Maximum file size in bytes. */
+  uint64_t epoch; /* Added to the world's clock to form timestamps, in ns. */
   bool arrivals;
   struct neap_capture_counts counts;
 };
 
-/* ---- writing ---- */
+/* ---- File output ---- */
 
 static void put(struct neap_capture *c, const void *bytes, size_t len)
 {
@@ -39,7 +45,7 @@ static void put(struct neap_capture *c, const void *bytes, size_t len)
   c->counts.bytes += len;
 }
 
-/* In the order of this machine, which the section tells. */
+/* pcapng uses host byte order; readers detect it from BYTE_ORDER_MAGIC. */
 static void put_u32(struct neap_capture *c, uint32_t value)
 {
   put(c, &value, sizeof value);
@@ -50,93 +56,95 @@ static void put_u16(struct neap_capture *c, uint16_t value)
   put(c, &value, sizeof value);
 }
 
-static void put_head(struct neap_capture *c)
+static void put_file_header(struct neap_capture *c)
 {
   put_u32(c, BLOCK_SECTION);
-  put_u32(c, 28);
-  put_u32(c, 0x1a2b3c4d);
-  put_u16(c, 1); /* version 1.0 */
+  put_u32(c, SECTION_SIZE);
+  put_u32(c, BYTE_ORDER_MAGIC);
+  put_u16(c, 1); /* Format version 1.0. */
   put_u16(c, 0);
-  put_u32(c, UINT32_MAX); /* of unknown length, as two halves */
+  put_u32(c, UINT32_MAX); /* A 64-bit section length of -1 means unspecified. */
   put_u32(c, UINT32_MAX);
-  put_u32(c, 28);
+  put_u32(c, SECTION_SIZE);
 
   put_u32(c, BLOCK_INTERFACE);
-  put_u32(c, 32);
+  put_u32(c, INTERFACE_SIZE);
   put_u16(c, LINK_RAW);
   put_u16(c, 0);
-  put_u32(c, 0); /* whole packets */
+  put_u32(c, 0); /* No snapshot length: packets are not truncated. */
   put_u16(c, OPTION_RESOLUTION);
   put_u16(c, 1);
-  put(c, "\x09\0\0", 4); /* 10^-9 s */
-  put_u32(c, 0);         /* the end of the options */
-  put_u32(c, 32);
+  put(c, "\x09\0\0", 4); /* Timestamps are in units of 10^-9 s. */
+  put_u32(c, 0);         /* End of options. */
+  put_u32(c, INTERFACE_SIZE);
 }
 
 /* ---- IP and UDP ---- */
 
-static uint32_t sum_of(const uint8_t *at, size_t len)
+static uint32_t sum_words(const uint8_t *data, size_t len)
 {
   uint32_t sum = 0;
-  for (size_t i = 0; i < len; i++) sum += i % 2 ? at[i] : (uint32_t)at[i] << 8;
+  for (size_t i = 0; i < len; i++) sum += i % 2 ? data[i] : (uint32_t)data[i] << 8;
   return sum;
 }
 
-static uint16_t folded(uint32_t sum)
+/* Turns a sum of 16-bit words into an Internet checksum (RFC 1071). */
+static uint16_t fold_checksum(uint32_t sum)
 {
   while (sum >> 16) sum = (sum & 0xffff) + (sum >> 16);
   return (uint16_t)~sum;
 }
 
-/* The heads in front of a datagram; returns their length. */
-static uint32_t heads(uint8_t *head, const struct neap_addr *from, const struct neap_addr *to,
-  const uint8_t *at, uint32_t len)
+/* Writes the IP and UDP headers for a datagram to `headers` and returns their length. */
+static uint32_t build_headers(uint8_t *headers, const struct neap_addr *from,
+  const struct neap_addr *to, const uint8_t *data, uint32_t len)
 {
-  uint32_t size = to->size, udp_len = UDP_HEAD + len;
-  bool six = size == 16;
-  uint32_t ip_len = six ? IP6_HEAD : IP4_HEAD;
-  struct neap_writer w = {head, head + IP6_HEAD + UDP_HEAD, false};
-  if (six) {
+  uint32_t size = to->size, udp_len = UDP_HDR_SIZE + len;
+  bool is_ipv6 = size == 16;
+  uint32_t ip_len = is_ipv6 ? IP6_HDR_SIZE : IP4_HDR_SIZE;
+  struct neap_writer w = {headers, headers + IP6_HDR_SIZE + UDP_HDR_SIZE, false};
+  if (is_ipv6) {
     neap_write_u32(&w, 6u << 28);
     neap_write_u16(&w, (uint16_t)udp_len);
     neap_write_u8(&w, UDP);
-    neap_write_u8(&w, HOPS);
+    neap_write_u8(&w, TTL);
   } else {
     neap_write_u16(&w, 0x4500);
     neap_write_u16(&w, (uint16_t)(ip_len + udp_len));
     neap_write_u32(&w, 0);
-    neap_write_u8(&w, HOPS);
+    neap_write_u8(&w, TTL);
     neap_write_u8(&w, UDP);
     neap_write_u16(&w, 0);
   }
   neap_write_bytes(&w, from->bytes, size);
   neap_write_bytes(&w, to->bytes, size);
-  if (!six) {
-    uint16_t check = folded(sum_of(head, IP4_HEAD));
-    head[10] = (uint8_t)(check >> 8);
-    head[11] = (uint8_t)check;
+  if (!is_ipv6) {
+    uint16_t checksum = fold_checksum(sum_words(headers, IP4_HDR_SIZE));
+    headers[10] = (uint8_t)(checksum >> 8);
+    headers[11] = (uint8_t)checksum;
   }
   neap_write_u16(&w, from->port);
   neap_write_u16(&w, to->port);
   neap_write_u16(&w, (uint16_t)udp_len);
-  uint32_t sum = sum_of(from->bytes, size) + sum_of(to->bytes, size) + UDP + udp_len + from->port +
-                 to->port + udp_len;
-  uint16_t check = folded((uint32_t)(sum + sum_of(at, len)));
-  neap_write_u16(&w, check ? check : UINT16_MAX);
-  return ip_len + UDP_HEAD;
+  uint32_t sum = sum_words(from->bytes, size) + sum_words(to->bytes, size) + UDP + udp_len +
+                 from->port + to->port + udp_len;
+  uint16_t checksum = fold_checksum((uint32_t)(sum + sum_words(data, len)));
+  neap_write_u16(&w, checksum ? checksum : UINT16_MAX);
+  return ip_len + UDP_HDR_SIZE;
 }
 
-/* ---- frames ---- */
+/* ---- Packet blocks ---- */
 
-static void frame(struct neap_world *world, uint32_t flags, const struct neap_addr *from,
-  const struct neap_addr *to, const uint8_t *at, uint32_t len)
+static void put_frame(struct neap_world *world, uint32_t flags, const struct neap_addr *from,
+  const struct neap_addr *to, const uint8_t *data, uint32_t len)
 {
   struct neap_capture *c = world->capture;
-  uint8_t head[IP6_HEAD + UDP_HEAD];
+  uint8_t headers[IP6_HDR_SIZE + UDP_HDR_SIZE];
   static const uint8_t zeros[4];
   if (from->kind != NEAP_ADDR_IP || to->kind != NEAP_ADDR_IP || from->size != to->size) return;
-  uint32_t ip_len = to->size == 16 ? IP6_HEAD : IP4_HEAD, size = ip_len + UDP_HEAD + len;
-  uint32_t block = FRAME_AROUND + (size + 3) / 4 * 4;
+  uint32_t ip_len = to->size == 16 ? IP6_HDR_SIZE : IP4_HDR_SIZE,
+           size = ip_len + UDP_HDR_SIZE + len;
+  uint32_t block = FRAME_OVERHEAD + (size + 3) / 4 * 4;
   if (c->counts.error || size > UINT16_MAX || c->counts.bytes + block > c->limit) {
     c->counts.dropped++;
     return;
@@ -149,8 +157,8 @@ static void frame(struct neap_world *world, uint32_t flags, const struct neap_ad
   put_u32(c, (uint32_t)time);
   put_u32(c, size);
   put_u32(c, size);
-  put(c, head, heads(head, from, to, at, len));
-  put(c, at, len);
+  put(c, headers, build_headers(headers, from, to, data, len));
+  put(c, data, len);
   put(c, zeros, (4 - size % 4) % 4);
   put_u16(c, OPTION_FLAGS);
   put_u16(c, 4);
@@ -161,21 +169,23 @@ static void frame(struct neap_world *world, uint32_t flags, const struct neap_ad
 }
 
 void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
-  const struct neap_addr *to, const uint8_t *at, uint32_t len)
+  const struct neap_addr *to, const uint8_t *data, uint32_t len)
 {
-  if (world->capture) frame(world, LEFT, from, to, at, len);
+  if (world->capture) put_frame(world, FLAG_OUTBOUND, from, to, data, len);
 }
 
 void neap_capture_received(
-  struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len)
+  struct neap_port *port, const struct neap_addr *from, const uint8_t *data, uint32_t len)
 {
   const struct neap_capture *c = port->world->capture;
-  bool group = len > 2 && at[2] & NEAP_PACKET_MULTICAST && port->spec.group.kind == NEAP_ADDR_IP;
+  bool is_multicast =
+    len > 2 && data[2] & NEAP_PACKET_MULTICAST && port->spec.group.kind == NEAP_ADDR_IP;
   if (c && c->arrivals)
-    frame(port->world, CAME, from, group ? &port->spec.group : &port->local, at, len);
+    put_frame(
+      port->world, FLAG_INBOUND, from, is_multicast ? &port->spec.group : &port->local, data, len);
 }
 
-/* ---- life ---- */
+/* ---- Starting and stopping ---- */
 
 int neap_capture_start(struct neap_world *world, const struct neap_capture_options *options)
 {
@@ -189,7 +199,7 @@ int neap_capture_start(struct neap_world *world, const struct neap_capture_optio
   c->limit = options->bytes;
   c->epoch = options->seconds ? options->seconds * NEAP_S(1) - world->now : 0;
   c->arrivals = options->arrivals;
-  put_head(c);
+  put_file_header(c);
   world->capture = c;
   int error = fflush(file) ? errno : 0;
   if (error) neap_capture_stop(world, &unused);
@@ -201,7 +211,7 @@ bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *cou
   struct neap_capture *c = world->capture;
   if (!c) return false;
   world->capture = NULL;
-  if (fclose(c->file)) c->counts.error = errno; /* The last ones may not be there. */
+  if (fclose(c->file)) c->counts.error = errno; /* Flushing the last frames can fail. */
   *counts = c->counts;
   free(c);
   return true;

@@ -1,12 +1,10 @@
-/* capture: what ports send and get, as a file that Wireshark, tshark and `neap decode` read.
+/* Packet capture in the pcapng format, for Wireshark, tshark and `neap decode`.
  *
- * The file is pcapng.  Each datagram is a frame of its own: an IP and a UDP head with its two ends
- * (link type 101, raw), its bytes, the time, and if it came or left.
+ *     section header | interface description | packet | packet | ...
  *
- *     section | interface, ns | frame | frame | ...
- *
- * Nothing is looked at and nobody is told: a run is the same with and without.  The file has a
- * bound; what comes behind it is counted and not written. */
+ * Each datagram is stored with synthesized IP and UDP headers (LINKTYPE_RAW), its direction and a
+ * timestamp in nanoseconds. Packets that would exceed the file size limit are only counted.
+ * Capturing does not change a simulated run. */
 
 #ifndef NEAP_DEBUG_CAPTURE_H
 #define NEAP_DEBUG_CAPTURE_H
@@ -15,24 +13,27 @@
 
 struct neap_capture_options {
   const char *path;
-  uint64_t bytes;   /* the file's bound */
-  uint64_t seconds; /* on the calendar, now; 0: time is the world's own */
-  bool arrivals;    /* what comes in too; where all ends are in one world it would be there twice */
+  uint64_t bytes;   /* Maximum file size. */
+  uint64_t seconds; /* Current Unix time, or 0 to use the world's clock for timestamps. */
+  bool arrivals;    /* Also record received packets. In a simulation they would appear twice. */
 };
 
 struct neap_capture_counts {
-  uint64_t frames, bytes, dropped; /* dropped: behind the bound, or the system could not write */
-  int error;                       /* errno, if so: the file has less than `frames` */
+  uint64_t frames, bytes; /* Written to the file. */
+  uint64_t dropped;       /* Packets omitted because of a size limit or a write error. */
+  int error;              /* errno of a failed write, in which case the file is incomplete. */
 };
 
-/* Ends an earlier one.  0, or errno. */
+/* Stops any running capture and starts a new one. Returns 0 or a positive errno value. */
 int neap_capture_start(struct neap_world *world, const struct neap_capture_options *options);
-/* False when there was none. */
+/* Closes the file and fills in `counts`. Returns false if no capture was running. */
 bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *counts);
 
+/* Records an outgoing datagram of `len` bytes, if a capture is running. */
 void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
   const struct neap_addr *to, const uint8_t *at, uint32_t len);
-/* To the port's group when the packet says so. */
+/* Records an incoming datagram, if the capture includes them. The recorded destination is the
+ * port's group if the packet has the multicast flag, and otherwise its local address. */
 void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len);
 

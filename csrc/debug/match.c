@@ -1,3 +1,5 @@
+/* Matching, validation and parsing of message rules. match.h describes the syntax. */
+
 #include "debug/match.h"
 
 #include "base/text.h"
@@ -12,51 +14,51 @@
 #include <string.h>
 #include <strings.h>
 
-enum { TYPES_MAX = 31 }; /* numbers that a type may have a word for */
+enum { TYPES_MAX = 31 }; /* Highest message type number that can have a name. */
 
-/* ---- does it fit? ---- */
+/* ---- Matching ---- */
 
-static bool is_address(unsigned form)
+static bool is_address(unsigned type)
 {
-  return form == NEAP_FIELD_addr || form == NEAP_FIELD_ip || form == NEAP_FIELD_ip_opt;
+  return type == NEAP_FIELD_addr || type == NEAP_FIELD_ip || type == NEAP_FIELD_ip_opt;
 }
 
-static bool is_text(unsigned form)
+static bool is_text(unsigned type)
 {
-  return form == NEAP_FIELD_str || form == NEAP_FIELD_utf || form == NEAP_FIELD_ascii ||
-         form == NEAP_FIELD_bytes;
+  return type == NEAP_FIELD_str || type == NEAP_FIELD_utf || type == NEAP_FIELD_ascii ||
+         type == NEAP_FIELD_bytes;
 }
 
-/* A member's name, or a place or member address as text. */
-static bool address_fits(const struct neap_rule_context *scene, const struct neap_addr *addr,
-  const struct neap_rule_term *row)
+/* The term's value is a member name, or a logical or physical address in text form. */
+static bool address_matches(const struct neap_rule_context *ctx, const struct neap_addr *addr,
+  const struct neap_rule_term *term)
 {
   struct neap_addr wanted;
-  return (scene->address(scene->context, row->text, &wanted) ||
-           neap_addr_parse(row->text, &wanted)) &&
+  return (ctx->address(ctx->context, term->text, &wanted) ||
+           neap_addr_parse(term->text, &wanted)) &&
          neap_addr_equal(&wanted, addr);
 }
 
-static bool field_fits(const struct neap_rule_context *scene, const struct neap_header *header,
-  const struct neap_field *field, const void *head, const struct neap_rule_term *row)
+static bool field_matches(const struct neap_rule_context *ctx, const struct neap_header *header,
+  const struct neap_field *field, const void *hdr, const struct neap_rule_term *term)
 {
-  const void *at = (const char *)head + field->at;
-  if (!neap_field_present(field, head)) return false;
+  const void *at = (const char *)hdr + field->at;
+  if (!neap_field_present(field, hdr)) return false;
   if (neap_field_is_number(field->type)) {
-    int64_t number = neap_field_number(field, head);
-    if (row->range) return number >= (int64_t)row->number && number <= (int64_t)row->last;
-    if (!row->text) return number == (int64_t)row->number;
-    const char *word = neap_header_type_name(header, number);
-    return word && !strcasecmp(word, row->text);
+    int64_t number = neap_field_number(field, hdr);
+    if (term->range) return number >= (int64_t)term->number && number <= (int64_t)term->last;
+    if (!term->text) return number == (int64_t)term->number;
+    const char *type_name = neap_header_type_name(header, number);
+    return type_name && !strcasecmp(type_name, term->text);
   }
-  if (!row->text) return false;
-  if (is_address(field->type)) return address_fits(scene, at, row);
+  if (!term->text) return false;
+  if (is_address(field->type)) return address_matches(ctx, at, term);
   if (!is_text(field->type)) return false;
   const struct neap_slice *slice = at;
-  return slice->len == row->len && (!row->len || !memcmp(slice->at, row->text, row->len));
+  return slice->len == term->len && (!term->len || !memcmp(slice->at, term->text, term->len));
 }
 
-static const struct neap_field *field_named(const struct neap_header *header, const char *name)
+static const struct neap_field *find_field(const struct neap_header *header, const char *name)
 {
   unsigned count;
   const struct neap_field *fields = neap_header_fields(header, &count);
@@ -65,38 +67,38 @@ static const struct neap_field *field_named(const struct neap_header *header, co
   return NULL;
 }
 
-/* The field that a row is about: the registry knows the one that is asked for most. */
+/* Returns the field that a term names, or NULL. The common case, seqno, needs no search. */
 static const struct neap_field *field_of(
-  const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *row)
+  const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *term)
 {
-  if (row->is_seqno) return slot->seqno ? &slot->fields[slot->seqno - 1u] : NULL;
-  return field_named(header, row->name);
+  if (term->is_seqno) return slot->seqno ? &slot->fields[slot->seqno - 1u] : NULL;
+  return find_field(header, term->name);
 }
 
-static bool header_fits(const struct neap_rule_context *scene, const struct neap_rule *rule,
+static bool header_matches(const struct neap_rule_context *ctx, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
   const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
-  const void *head = neap_slot_at(slot, m);
+  const void *hdr = neap_slot_at(slot, m);
   if (rule->layer && strcmp(rule->layer, header->name) != 0) return false;
   for (uint32_t r = 0; r < rule->field_count; r++) {
     const struct neap_field *field = field_of(slot, header, &rule->fields[r]);
-    if (!field || !field_fits(scene, header, field, head, &rule->fields[r])) return false;
+    if (!field || !field_matches(ctx, header, field, hdr, &rule->fields[r])) return false;
   }
   return true;
 }
 
 bool neap_rule_matches(
-  const struct neap_rule *rule, const struct neap_rule_context *scene, const struct neap_msg *m)
+  const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m)
 {
   if (rule->body &&
       (!m || m->len != rule->body_len || (m->len && memcmp(m->body, rule->body, m->len))))
     return false;
   if (!rule->layer && !rule->field_count) return true;
-  uint64_t left = m ? m->present : 0;
-  if (rule->seqno) left &= scene->registry->seqno_mask;
-  for (; left; left &= left - 1)
-    if (header_fits(scene, rule, &scene->registry->slots[__builtin_ctzll(left)], m)) return true;
+  uint64_t mask = m ? m->present : 0;
+  if (rule->seqno) mask &= ctx->registry->seqno_mask;
+  for (; mask; mask &= mask - 1)
+    if (header_matches(ctx, rule, &ctx->registry->slots[__builtin_ctzll(mask)], m)) return true;
   return false;
 }
 
@@ -108,109 +110,110 @@ bool neap_rule_hit(struct neap_rule *rule)
   return true;
 }
 
-/* ---- making ---- */
+/* ---- Construction and validation ---- */
 
-/* Can this field be compared with what the row gives? */
-static bool comparable(const struct neap_field *field, const struct neap_rule_term *row)
+/* Returns true if the term's value has a type that can be compared with the field. */
+static bool comparable(const struct neap_field *field, const struct neap_rule_term *term)
 {
   if (neap_field_is_number(field->type))
-    return !row->text || row->range || !strcmp(row->name, "type");
-  return row->text && (is_address(field->type) || is_text(field->type));
+    return !term->text || term->range || !strcmp(term->name, "type");
+  return term->text && (is_address(field->type) || is_text(field->type));
 }
 
-/* Does any known header, of this layer if one is named, have such a field? */
+/* Returns true if a header of `layer` (NULL: any layer) has a field that the term can match. */
 static bool field_known(
-  const struct neap_registry *registry, const char *layer, const struct neap_rule_term *row)
+  const struct neap_registry *registry, const char *layer, const struct neap_rule_term *term)
 {
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
-      const struct neap_field *field = field_named(slot->variants[f], row->name);
-      if (field && comparable(field, row)) return true;
+      const struct neap_field *field = find_field(slot->variants[f], term->name);
+      if (field && comparable(field, term)) return true;
     }
   }
   return false;
 }
 
-static int field_unknown(const struct neap_registry *registry, const char *layer,
-  const struct neap_rule_term *row, char *why, size_t size)
+static int report_unknown_field(const struct neap_registry *registry, const char *layer,
+  const struct neap_rule_term *term, char *error, size_t size)
 {
   static const char *const reserved[] = {
     "from", "to", "layer", "body", "times", "probability", "by", NULL};
-  struct neap_text text = neap_text_of(why, size);
-  struct neap_suggestion nearest = neap_suggestion_for(row->name);
-  for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&nearest, reserved[r]);
+  struct neap_text text = neap_text_of(error, size);
+  struct neap_suggestion suggestion = neap_suggestion_for(term->name);
+  for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&suggestion, reserved[r]);
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_header *header = registry->slots[s].variants[0];
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (layer && strcmp(layer, header->name) != 0) continue;
-    for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&nearest, fields[f].name);
+    for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
   }
-  if (nearest.word && !strcmp(nearest.word, row->name)) {
-    neap_text_add(&text, "%s: no header with it can be compared with a %s", row->name,
-      row->text ? "text" : "number");
+  if (suggestion.word && !strcmp(suggestion.word, term->name)) {
+    neap_text_add(&text, "%s: no header with it can be compared with a %s", term->name,
+      term->text ? "text" : "number");
     return NEAP_CONFIG;
   }
   neap_text_add(
-    &text, "no header%s%s has a field '%s'", layer ? " of " : "", layer ? layer : "", row->name);
-  neap_suggestion_append(&text, &nearest);
+    &text, "no header%s%s has a field '%s'", layer ? " of " : "", layer ? layer : "", term->name);
+  neap_suggestion_append(&text, &suggestion);
   return NEAP_CONFIG;
 }
 
-static int layer_unknown(
-  const struct neap_registry *registry, const char *layer, char *why, size_t size)
+static int validate_layer(
+  const struct neap_registry *registry, const char *layer, char *error, size_t size)
 {
-  struct neap_suggestion nearest = neap_suggestion_for(layer);
+  struct neap_suggestion suggestion = neap_suggestion_for(layer);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned f = 0; f < registry->slots[s].count; f++) {
       const char *name = registry->slots[s].variants[f]->name;
       if (!strcmp(name, layer)) return 0;
-      neap_suggestion_consider(&nearest, name);
+      neap_suggestion_consider(&suggestion, name);
     }
   }
-  struct neap_text text = neap_text_of(why, size);
+  struct neap_text text = neap_text_of(error, size);
   neap_text_add(&text, "no layer called '%s' has a header", layer);
-  neap_suggestion_append(&text, &nearest);
+  neap_suggestion_append(&text, &suggestion);
   return NEAP_CONFIG;
 }
 
-static int type_unknown(const struct neap_registry *registry, const char *layer,
-  const struct neap_rule_term *row, char *why, size_t size)
+static int validate_type(const struct neap_registry *registry, const char *layer,
+  const struct neap_rule_term *term, char *error, size_t size)
 {
-  struct neap_suggestion nearest = neap_suggestion_for(row->text);
+  struct neap_suggestion suggestion = neap_suggestion_for(term->text);
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
       for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *word = neap_header_type_name(slot->variants[f], type);
-        if (!word) continue;
-        if (!strcasecmp(word, row->text)) return 0;
-        neap_suggestion_consider(&nearest, word);
+        const char *type_name = neap_header_type_name(slot->variants[f], type);
+        if (!type_name) continue;
+        if (!strcasecmp(type_name, term->text)) return 0;
+        neap_suggestion_consider(&suggestion, type_name);
       }
     }
   }
-  struct neap_text text = neap_text_of(why, size);
+  struct neap_text text = neap_text_of(error, size);
   neap_text_add(&text, "type: no header%s%s has a type '%s'", layer ? " of " : "",
-    layer ? layer : "", row->text);
-  neap_suggestion_append(&text, &nearest);
+    layer ? layer : "", term->text);
+  neap_suggestion_append(&text, &suggestion);
   return NEAP_CONFIG;
 }
 
-static char *copy(const struct neap_rule_term *row)
+static char *copy_value(const struct neap_rule_term *term)
 {
-  char *text = malloc(row->len + 1);
+  char *text = malloc(term->len + 1);
   NEAP_ASSERT(text);
-  memcpy(text, row->text, row->len);
-  text[row->len] = 0;
+  memcpy(text, term->text, term->len);
+  text[term->len] = 0;
   return text;
 }
 
-/* A row that is about the rule itself or about the whole message: 1 if it was one. */
-static int reserved(
-  struct neap_rule *rule, const struct neap_rule_term *row, char *why, size_t size)
+/* Stores a term that has a reserved name in the rule. Returns 1 if it did, 0 if the name is not
+ * reserved, or a negative code if the value is invalid. */
+static int apply_reserved(
+  struct neap_rule *rule, const struct neap_rule_term *term, char *error, size_t size)
 {
   struct {
     const char *name;
@@ -218,35 +221,35 @@ static int reserved(
   } texts[] = {
     {"from", &rule->from}, {"to", &rule->to}, {"layer", &rule->layer}, {"body", &rule->body}};
   for (unsigned t = 0; t < sizeof texts / sizeof *texts; t++) {
-    if (strcmp(row->name, texts[t].name) != 0) continue;
-    if (!row->text) {
-      snprintf(why, size, "%s: a text is expected", row->name);
+    if (strcmp(term->name, texts[t].name) != 0) continue;
+    if (!term->text) {
+      snprintf(error, size, "%s: a text is expected", term->name);
       return NEAP_CONFIG;
     }
     free(*texts[t].to);
-    *texts[t].to = copy(row);
-    if (texts[t].to == &rule->body) rule->body_len = row->len;
+    *texts[t].to = copy_value(term);
+    if (texts[t].to == &rule->body) rule->body_len = term->len;
     return 1;
   }
-  bool times = !strcmp(row->name, "times"), probability = !strcmp(row->name, "probability");
+  bool times = !strcmp(term->name, "times"), probability = !strcmp(term->name, "probability");
   if (times || probability) {
-    if (row->text || (times ? row->number < 1 : row->number < 0 || row->number > 1)) {
-      snprintf(why, size, "%s: %s", row->name,
+    if (term->text || (times ? term->number < 1 : term->number < 0 || term->number > 1)) {
+      snprintf(error, size, "%s: %s", term->name,
         times ? "a number above 0 is expected" : "a number from 0 to 1 is expected");
       return NEAP_CONFIG;
     }
     if (times)
-      rule->times = (uint64_t)row->number;
+      rule->times = (uint64_t)term->number;
     else
-      rule->probability = row->number;
+      rule->probability = term->number;
     return 1;
   }
-  if (strcmp(row->name, "by") != 0) return 0;
-  char what[120];
-  int code =
-    row->text ? neap_quantity_parse(row->text, "ns", &rule->by, what, sizeof what) : NEAP_CONFIG;
+  if (strcmp(term->name, "by") != 0) return 0;
+  char detail[120];
+  int code = term->text ? neap_quantity_parse(term->text, "ns", &rule->by, detail, sizeof detail)
+                        : NEAP_CONFIG;
   if (code < 0)
-    snprintf(why, size, "by: %s", row->text ? what : "a time such as \"50ms\" is expected");
+    snprintf(error, size, "by: %s", term->text ? detail : "a time such as \"50ms\" is expected");
   return code < 0 ? code : 1;
 }
 
@@ -264,30 +267,30 @@ void neap_rule_free(struct neap_rule *rule)
   *rule = (struct neap_rule){0};
 }
 
-/* "5..9" is a range of numbers; where a text is compared it stays one. */
-static void read_range(struct neap_rule_term *row)
+/* Recognizes a range such as "5..9". The text is kept for comparison with string fields. */
+static void read_range(struct neap_rule_term *term)
 {
   char *end = NULL;
-  if (!row->text || !isdigit((unsigned char)*row->text)) return;
-  row->number = (double)strtoull(row->text, &end, 10);
+  if (!term->text || !isdigit((unsigned char)*term->text)) return;
+  term->number = (double)strtoull(term->text, &end, 10);
   if (strncmp(end, "..", 2) != 0 || !isdigit((unsigned char)end[2])) return;
-  row->last = (double)strtoull(end + 2, &end, 10);
-  row->range = !*end;
+  term->last = (double)strtoull(end + 2, &end, 10);
+  term->range = !*end;
 }
 
-/* The rows, and whether each can ever fit. */
-static int fill(struct neap_rule *rule, const struct neap_registry *registry,
-  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
+/* Copies the terms into the rule and rejects unknown layers, fields and type names. */
+static int add_terms(struct neap_rule *rule, const struct neap_registry *registry,
+  const struct neap_rule_term *terms, uint32_t count, char *error, size_t size)
 {
   for (uint32_t r = 0; r < count; r++) {
-    const struct neap_rule_term *row = &rows[r];
-    int code = reserved(rule, row, why, size);
+    const struct neap_rule_term *term = &terms[r];
+    int code = apply_reserved(rule, term, error, size);
     if (code < 0) return code;
     if (code > 0) continue;
     struct neap_rule_term *field = &rule->fields[rule->field_count++];
-    *field = *row;
-    field->name = strdup(row->name);
-    field->text = row->text ? copy(row) : NULL;
+    *field = *term;
+    field->name = strdup(term->name);
+    field->text = term->text ? copy_value(term) : NULL;
     read_range(field);
     field->is_seqno = !strcmp(field->name, "seqno");
     if (!field->is_seqno) continue;
@@ -295,41 +298,41 @@ static int fill(struct neap_rule *rule, const struct neap_registry *registry,
     rule->seqno_first = (int64_t)field->number;
     rule->seqno_last = (int64_t)(field->range ? field->last : field->number);
   }
-  int code = rule->layer ? layer_unknown(registry, rule->layer, why, size) : 0;
+  int code = rule->layer ? validate_layer(registry, rule->layer, error, size) : 0;
   for (uint32_t f = 0; f < rule->field_count && !code; f++) {
-    const struct neap_rule_term *row = &rule->fields[f];
-    if (!field_known(registry, rule->layer, row))
-      code = field_unknown(registry, rule->layer, row, why, size);
-    else if (row->text && !row->range && !strcmp(row->name, "type"))
-      code = type_unknown(registry, rule->layer, row, why, size);
+    const struct neap_rule_term *term = &rule->fields[f];
+    if (!field_known(registry, rule->layer, term))
+      code = report_unknown_field(registry, rule->layer, term, error, size);
+    else if (term->text && !term->range && !strcmp(term->name, "type"))
+      code = validate_type(registry, rule->layer, term, error, size);
   }
   return code;
 }
 
 int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,
-  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size)
+  const struct neap_rule_term *terms, uint32_t count, char *error, size_t size)
 {
   *rule = (struct neap_rule){.times = UINT64_MAX, .probability = 1};
   rule->fields = calloc(count + 1, sizeof *rule->fields);
   NEAP_ASSERT(rule->fields);
-  int code = fill(rule, registry, rows, count, why, size);
+  int code = add_terms(rule, registry, terms, count, error, size);
   if (code < 0) neap_rule_free(rule);
   return code;
 }
 
-/* ---- reading ---- */
+/* ---- Parsing ---- */
 
-static bool refuse(char *why, size_t size, const char *name, const char *what)
+static bool syntax_error(char *error, size_t size, const char *name, const char *detail)
 {
-  snprintf(why, size, "%s: %s", name, what);
+  snprintf(error, size, "%s: %s", name, detail);
   return false;
 }
 
-/* What stands in quotes at `*at`, written over itself without them. */
-static bool read_quoted(char **at, struct neap_rule_term *row, char *why, size_t size)
+/* Unescapes the quoted string at `*at` in place and advances `*at` past it. */
+static bool read_quoted(char **at, struct neap_rule_term *term, char *error, size_t size)
 {
   char *from = *at + 1, *to = *at, digits[3] = "";
-  row->text = to;
+  term->text = to;
   for (; *from && *from != '"'; from++) {
     if (*from != '\\') {
       *to++ = *from;
@@ -343,53 +346,55 @@ static bool read_quoted(char **at, struct neap_rule_term *row, char *why, size_t
     } else if (*from == '"' || *from == '\\') {
       *to++ = *from;
     } else {
-      return refuse(why, size, row->name, "a backslash stands before \", \\ or xff");
+      return syntax_error(error, size, term->name, "a backslash stands before \", \\ or xff");
     }
   }
-  if (*from != '"') return refuse(why, size, row->name, "the quotes are not closed");
-  row->len = (size_t)(to - row->text);
+  if (*from != '"') return syntax_error(error, size, term->name, "the quotes are not closed");
+  term->len = (size_t)(to - term->text);
   *at = from + 1;
-  *to = 0; /* Where the quotes ended, or before. */
-  if (**at && **at != ' ') return refuse(why, size, row->name, "a space is expected behind quotes");
+  *to = 0; /* Safe, because the unescaped string is shorter than the quoted one. */
+  if (**at && **at != ' ')
+    return syntax_error(error, size, term->name, "a space is expected behind quotes");
   return true;
 }
 
-static void read_bare(char **at, struct neap_rule_term *row)
+/* Reads an unquoted value: a number, true (1), false (0), or else a string. */
+static void read_bare(char **at, struct neap_rule_term *term)
 {
   char *end;
-  row->text = *at;
-  row->len = strcspn(*at, " ");
-  *at += row->len;
+  term->text = *at;
+  term->len = strcspn(*at, " ");
+  *at += term->len;
   if (**at) *(*at)++ = 0;
-  double number = strtod(row->text, &end);
-  bool yes = !strcmp(row->text, "true"), no = !strcmp(row->text, "false");
-  bool digits = isdigit((unsigned char)row->text[*row->text == '-']) && !*end;
-  if (!digits && !yes && !no) return;
-  row->number = digits ? number : yes;
-  row->text = NULL;
+  double number = strtod(term->text, &end);
+  bool is_true = !strcmp(term->text, "true"), is_false = !strcmp(term->text, "false");
+  bool digits = isdigit((unsigned char)term->text[*term->text == '-']) && !*end;
+  if (!digits && !is_true && !is_false) return;
+  term->number = digits ? number : is_true;
+  term->text = NULL;
 }
 
 int neap_rule_parse(
-  char *text, struct neap_rule_term rows[NEAP_RULE_TERMS_MAX], char *why, size_t size)
+  char *text, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX], char *error, size_t size)
 {
   int count = 0;
   for (char *at = text; at += strspn(at, " "), *at;) {
     if (count == NEAP_RULE_TERMS_MAX) {
-      snprintf(why, size, "a rule has at most %d rows", NEAP_RULE_TERMS_MAX);
+      snprintf(error, size, "a rule has at most %d rows", NEAP_RULE_TERMS_MAX);
       return NEAP_CONFIG;
     }
-    struct neap_rule_term *row = &rows[count++];
-    *row = (struct neap_rule_term){.name = at};
+    struct neap_rule_term *term = &terms[count++];
+    *term = (struct neap_rule_term){.name = at};
     at += strcspn(at, "= ");
-    if (*at != '=' || at == row->name) {
-      snprintf(why, size, "'%.*s': a rule is written name=value, as in layer=nakack seqno=5",
-        (int)strcspn(row->name, " "), row->name);
+    if (*at != '=' || at == term->name) {
+      snprintf(error, size, "'%.*s': a rule is written name=value, as in layer=nakack seqno=5",
+        (int)strcspn(term->name, " "), term->name);
       return NEAP_CONFIG;
     }
     *at++ = 0;
     if (*at != '"')
-      read_bare(&at, row);
-    else if (!read_quoted(&at, row, why, size))
+      read_bare(&at, term);
+    else if (!read_quoted(&at, term, error, size))
       return NEAP_CONFIG;
   }
   return count;

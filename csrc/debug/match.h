@@ -1,18 +1,23 @@
-/* rule: which messages somebody means, and how often.
+/* Rules that select messages by sender, destination, payload and header fields.
  *
- * A rule is rows of a name and a value:
+ * A rule is a list of name=value terms, all of which must match:
  *
  *     layer=nakack type=msg seqno=5 from=ann body="x y" times=1
  *
- * Reserved names: from, to (members), layer (whose header), body (bytes), times (how often it may
- * hit), probability, by (a time, for who delays).  Every other name is a field of a header, and all
- * fields must fit one header of the message, of the rule's layer if it names one.  `type` may be
- * given by name: "msg", "xmit_req", "view"; an address by the name of a member; a number by the
- * first and last of a range: seqno=5..9.
+ *     from, to      name of the sender and of the destination
+ *     layer         the message has a header of this layer
+ *     body          the exact payload
+ *     times         maximum number of hits
+ *     probability   probability that a matching message is a hit
+ *     by            the delay, for rules that delay or duplicate messages
  *
- * The simulator asks rules about packets on their way (csrc/sim/faults.c), the layers that break
- * things on purpose about what passes them (csrc/layers/chosen).  Each rule has a stream of chances
- * of its own, so one does not disturb the other. */
+ * Any other name is a header field. All field terms must match within one header, which must belong
+ * to `layer` if that is given. `type` accepts a type name such as xmit_req, an address field
+ * accepts a member name, and a numeric field accepts an inclusive range such as seqno=5..9.
+ *
+ * The simulator (sim/faults.c), the fault injection layers (layers/fault) and trace filters use
+ * rules. Each rule has its own random generator, so adding one does not shift the random numbers
+ * that the others draw. */
 
 #ifndef NEAP_DEBUG_MATCH_H
 #define NEAP_DEBUG_MATCH_H
@@ -24,50 +29,56 @@ enum { NEAP_RULE_TERMS_MAX = 32, NEAP_RULE_TEXT = 512 };
 
 struct neap_rule_term {
   const char *name;
-  const char *text; /* NULL: `number` */
-  size_t len;       /* of text */
+  const char *text; /* The value, or NULL if the value is `number`. */
+  size_t len;       /* Length of `text`, which may contain NUL bytes. */
   double number;
-  double last; /* of a range; this and what follows is neap_rule_init's */
+  /* The remaining fields are set by neap_rule_init(). */
+  double last; /* If `range` is set, the term matches from `number` to `last`. */
   bool range, is_seqno;
 };
 
 struct neap_rule {
-  struct neap_random random; /* the owner seeds it */
-  uint64_t times, hits, by;
+  struct neap_random random; /* Seeded by the caller after neap_rule_init(). */
+  uint64_t times, hits;      /* Maximum and current number of hits. */
+  uint64_t by;               /* Delay in ns. */
   double probability;
-  char *from, *to, *layer, *body; /* NULL: any */
+  char *from, *to, *layer, *body; /* Owned. NULL matches anything. */
   size_t body_len;
-  struct neap_rule_term *fields; /* what has to fit one header; texts are the rule's */
+  struct neap_rule_term *fields; /* Terms on header fields. Owned, including their strings. */
   uint32_t field_count;
-  bool seqno;                      /* one of them is called that */
-  int64_t seqno_first, seqno_last; /* and has to be one of these */
+  bool seqno;                      /* True if there is a term on the field "seqno". */
+  int64_t seqno_first, seqno_last; /* Range of the seqno term, for rejecting messages quickly. */
 };
 
-/* Where messages come from that a rule is asked about: their headers, and who is called what. */
+/* Provides the header layout and the member names needed to evaluate a rule. */
 struct neap_rule_context {
   const struct neap_registry *registry;
+  /* Resolves a member name to its address. Returns false if the name is unknown. */
   bool (*address)(const void *context, const char *name, struct neap_addr *addr);
   const void *context;
 };
 
-/* Makes a rule of rows; each is checked: could it ever fit?  0, or negative and `why` says which
- * row is wrong and what was expected; then there is nothing to free. */
+/* Builds a rule from copies of `terms`, validating their names and types against the headers in
+ * `registry`. Returns 0, or a negative code with a message in `error` and nothing to free. */
 int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,
-  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size);
+  const struct neap_rule_term *terms, uint32_t count, char *error, size_t size);
 
-/* Reads the form of the picture into rows that lie in `text`, which it takes apart.  A text with
- * spaces or one that looks like a number stands in quotes; \xff is any byte.  How many rows, or
- * negative. */
+/* Splits the text form of a rule into terms. Modifies `text`, into which the terms then point.
+ * A string must be in double quotes if it contains spaces or looks like a number; the escapes \",
+ * \\ and \xHH are recognized there. Returns the number of terms, or a negative code with a message
+ * in `error`. */
 int neap_rule_parse(
-  char *text, struct neap_rule_term rows[NEAP_RULE_TERMS_MAX], char *why, size_t size);
+  char *text, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX], char *error, size_t size);
 
+/* Frees the memory that a rule owns and zeroes the struct. */
 void neap_rule_free(struct neap_rule *rule);
 
-/* Do headers and body fit?  `m` NULL: bytes that could not be decoded. */
+/* Returns true if the headers and payload of `m` match. The caller must compare `from` and `to`.
+ * Pass NULL for an undecodable packet, which matches only rules without header or body terms. */
 bool neap_rule_matches(
-  const struct neap_rule *rule, const struct neap_rule_context *scene, const struct neap_msg *m);
+  const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m);
 
-/* It fits; does it hit?  Counts if so. */
+/* Applies `times` and `probability` to a match. Returns true, and counts it, if it is a hit. */
 bool neap_rule_hit(struct neap_rule *rule);
 
 #endif

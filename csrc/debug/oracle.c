@@ -1,3 +1,5 @@
+/* The checker registry and violation log of a world, created on first use. See oracle.h. */
+
 #include "debug/oracle.h"
 
 #include "base/text.h"
@@ -16,11 +18,11 @@ struct view_seen {
 };
 
 struct neap_oracle {
-  struct neap_link judges;
+  struct neap_link checkers;
   struct view_seen *views;
-  uint64_t complaints;
+  uint64_t violations;
   struct neap_text text;
-  char room[TEXT_MAX];
+  char buffer[TEXT_MAX];
 };
 
 static struct neap_oracle *oracle_of(struct neap_world *world)
@@ -28,8 +30,8 @@ static struct neap_oracle *oracle_of(struct neap_world *world)
   if (!world->oracle) {
     world->oracle = calloc(1, sizeof *world->oracle);
     NEAP_ASSERT(world->oracle);
-    neap_link_init(&world->oracle->judges);
-    world->oracle->text = neap_text_of(world->oracle->room, TEXT_MAX);
+    neap_link_init(&world->oracle->checkers);
+    world->oracle->text = neap_text_of(world->oracle->buffer, TEXT_MAX);
   }
   return world->oracle;
 }
@@ -38,7 +40,7 @@ void neap_oracle_free(struct neap_world *world)
 {
   struct neap_oracle *oracle = world->oracle;
   if (!oracle) return;
-  NEAP_ASSERT(neap_list_empty(&oracle->judges));
+  NEAP_ASSERT(neap_list_empty(&oracle->checkers));
   while (oracle->views) {
     struct view_seen *next = oracle->views->next;
     free(oracle->views);
@@ -48,50 +50,52 @@ void neap_oracle_free(struct neap_world *world)
   world->oracle = NULL;
 }
 
-/* ---- judges ---- */
+/* ---- Checkers ---- */
 
-void neap_checker_open(struct neap_checker *judge, struct neap_layer *layer)
+void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer)
 {
-  judge->layer = layer;
-  neap_link_insert_before(&oracle_of(neap_world_of(layer))->judges, &judge->link);
+  checker->layer = layer;
+  neap_link_insert_before(&oracle_of(neap_world_of(layer))->checkers, &checker->link);
 }
 
-void neap_checker_close(struct neap_checker *judge)
+void neap_checker_close(struct neap_checker *checker)
 {
-  neap_link_remove(&judge->link);
+  neap_link_remove(&checker->link);
 }
 
-struct neap_checker *neap_checker_next(const struct neap_layer *layer, struct neap_checker *at)
+struct neap_checker *neap_checker_next(
+  const struct neap_layer *layer, struct neap_checker *previous)
 {
-  struct neap_link *head = &oracle_of(neap_world_of(layer))->judges;
-  for (struct neap_link *link = at ? at->link.next : head->next; link != head; link = link->next) {
-    struct neap_checker *judge = NEAP_CONTAINER_OF(link, struct neap_checker, link);
-    if (judge->layer->class == layer->class) return judge;
+  struct neap_link *head = &oracle_of(neap_world_of(layer))->checkers;
+  for (struct neap_link *link = previous ? previous->link.next : head->next; link != head;
+       link = link->next) {
+    struct neap_checker *checker = NEAP_CONTAINER_OF(link, struct neap_checker, link);
+    if (checker->layer->class == layer->class) return checker;
   }
   return NULL;
 }
 
 struct neap_checker *neap_checker_find(const struct neap_layer *layer, const struct neap_addr *addr)
 {
-  struct neap_checker *judge = NULL;
-  while ((judge = neap_checker_next(layer, judge)))
-    if (neap_addr_equal(&neap_self(judge->layer)->addr, addr)) return judge;
+  struct neap_checker *checker = NULL;
+  while ((checker = neap_checker_next(layer, checker)))
+    if (neap_addr_equal(&neap_self(checker->layer)->addr, addr)) return checker;
   return NULL;
 }
 
-/* ---- complaints ---- */
+/* ---- Violations ---- */
 
 void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
 {
   struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
-  char who[NEAP_ADDR_TEXT], what[256];
+  char member[NEAP_ADDR_TEXT], message[256];
   va_list list;
   va_start(list, format);
-  vsnprintf(what, sizeof what, format, list);
+  vsnprintf(message, sizeof message, format, list);
   va_end(list);
-  oracle->complaints++;
-  neap_text_add(&oracle->text, "%s %s: %s, at %.6f s\n", neap_peer_text(neap_self(layer), who),
-    layer->name, what, (double)neap_now(layer) / 1e9);
+  oracle->violations++;
+  neap_text_add(&oracle->text, "%s %s: %s, at %.6f s\n", neap_peer_text(neap_self(layer), member),
+    layer->name, message, (double)neap_now(layer) / 1e9);
 }
 
 const char *neap_oracle_text(const struct neap_world *world)
@@ -101,14 +105,14 @@ const char *neap_oracle_text(const struct neap_world *world)
 
 uint64_t neap_oracle_violations(const struct neap_world *world)
 {
-  return world->oracle ? world->oracle->complaints : 0;
+  return world->oracle ? world->oracle->violations : 0;
 }
 
-/* ---- views ---- */
+/* ---- Views ---- */
 
 static uint64_t members_hash(const struct neap_view *view)
 {
-  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a, by words */
+  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a, applied to 64-bit words instead of bytes. */
   for (uint32_t i = 0; i < view->count; i++)
     for (unsigned w = 0; w < 2; w++)
       hash = (hash ^ view->members[i]->addr.words[w]) * 0x100000001b3u;

@@ -1,12 +1,11 @@
-/* oracle: sees all members of a world, and remembers which promise was broken.
+/* The oracle lets checker layers compare their state across members, and collects violations.
  *
- * For each word that the wire does not give by itself there is a checker: an ordinary layer, put
- * above whoever made the promise, that records what passes.  Checkers of one world meet here: each
- * is a judge, and can look at the judges of its class in the other stacks.  What is wrong is told
- * as a line of text, which specs and the swarm read.
+ * A checker (layers/check) is placed above the layer that provides a guarantee and records the
+ * messages that pass. It registers with the oracle of its world, through which it can reach the
+ * checkers of the same class at the other members. Tests read the violations as text.
  *
  *     ann  [check_fifo]----+
- *     bob  [check_fifo]----+--- oracle ---  "bob check_fifo: of ann's multicasts #7 came after #5"
+ *     bob  [check_fifo]----+--- oracle ---> one line per violation
  *     cho  [check_fifo]----+ */
 
 #ifndef NEAP_DEBUG_ORACLE_H
@@ -14,6 +13,7 @@
 
 #include "core/layer.h"
 
+/* The registration of a checker, embedded in the state of its layer. */
 struct neap_checker {
   struct neap_link link;
   struct neap_layer *layer;
@@ -21,29 +21,34 @@ struct neap_checker {
 
 struct neap_oracle;
 
-/* A checker opens and closes. */
-void neap_checker_open(struct neap_checker *judge, struct neap_layer *layer);
-void neap_checker_close(struct neap_checker *judge);
+/* Registers a checker. Call it from the layer's `open` handler. */
+void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer);
+/* Unregisters a checker. Call it from the layer's `close` handler. */
+void neap_checker_close(struct neap_checker *checker);
 
-/* The judges of this layer's class in other stacks and its own, in the order of opening: start at
- * NULL; NULL at the end. */
-struct neap_checker *neap_checker_next(const struct neap_layer *layer, struct neap_checker *at);
+/* Iterates over all checkers of the same class as `layer`, including its own, in registration
+ * order. Pass NULL as `previous` to get the first. Returns NULL after the last. */
+struct neap_checker *neap_checker_next(
+  const struct neap_layer *layer, struct neap_checker *previous);
 
-/* The judge of this class whose member has this address, or NULL. */
+/* Returns the checker of the same class as `layer` at the member `addr`, or NULL. */
 struct neap_checker *neap_checker_find(
   const struct neap_layer *layer, const struct neap_addr *addr);
 
-/* A promise is broken. */
+/* Records a violated guarantee. The member, layer and time are added to the message. */
 void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
-/* The list of members that this view id has everywhere: false if another one was told before. */
+/* Records the membership of a view. Returns false if the same view id was recorded earlier, by any
+ * member, with a different member list. */
 bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
-/* What has been complained of so far: lines, the first 64 kB of them; "" when all is well. */
+/* Returns the violations, one per line and truncated to 64 kB, or "". The oracle owns the text. */
 const char *neap_oracle_text(const struct neap_world *world);
+/* Returns the number of violations, including those that no longer fit in the text. */
 uint64_t neap_oracle_violations(const struct neap_world *world);
 
+/* Frees the oracle of a world, if it has one. All checkers must be closed. */
 void neap_oracle_free(struct neap_world *world);
 
 #endif

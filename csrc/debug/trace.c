@@ -1,3 +1,5 @@
+/* The trace ring buffer, taps, and formatting of trace entries. See trace.h. */
+
 #include "debug/trace.h"
 
 #include "base/array.h"
@@ -10,48 +12,49 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* A row as a line: 320 bytes hold the longest names and numbers. */
+/* Buffer size for one formatted entry. Longer lines are truncated. */
 enum { LINE_MAX_LEN = 320 };
 
 struct neap_taps {
   uint32_t count, last_id;
-  bool ring; /* the ring is theirs: it ends with the last one */
+  bool
+    owns_ring; /* Tracing was enabled only for the taps, and is disabled when the last one closes. */
   struct neap_tap taps[NEAP_TAPS_MAX];
 };
 
-const char *neap_trace_kind_name(unsigned move)
+const char *neap_trace_kind_name(unsigned kind)
 {
-  static const char *const words[] = {
+  static const char *const names[] = {
     "up", "down", "event up", "event down", "timer", "sent", "arrived", "lost", "dropped", "note"};
-  return move < NEAP_TRACE_KINDS ? words[move] : "?";
+  return kind < NEAP_TRACE_KINDS ? names[kind] : "?";
 }
 
-void neap_trace_start(struct neap_world *world, uint32_t rows, bool whole)
+void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detailed)
 {
   free(world->trace);
   world->trace = NULL;
-  if (!rows) return;
+  if (!max_entries) return;
   uint32_t size = 16;
-  while (size < rows && size < 1u << 24) size *= 2;
+  while (size < max_entries && size < 1u << 24) size *= 2;
   world->trace = calloc(1, sizeof *world->trace + size * sizeof world->trace->entries[0]);
   NEAP_ASSERT(world->trace);
   world->trace->size = size;
-  world->trace->detailed = whole;
+  world->trace->detailed = detailed;
 }
 
-/* ---- writing ---- */
+/* ---- Building entries ---- */
 
-static void copy(char *to, size_t size, const char *from)
+static void copy_string(char *to, size_t size, const char *from)
 {
   size_t len = from ? strnlen(from, size - 1) : 0;
   if (len) memcpy(to, from, len);
   to[len] = 0;
 }
 
-/* A peer's name has room for more than a row's. */
+/* Copies a peer's name, truncated. A fixed-size memcpy is faster than measuring the name. */
 static inline void copy_name(char to[16], const struct neap_peer *peer)
 {
-  _Static_assert(NEAP_NAME_MAX >= 16, "so many bytes are there");
+  _Static_assert(NEAP_NAME_MAX >= 16, "copy_name reads 16 bytes of a peer's name");
   if (peer)
     memcpy(to, peer->name, 16);
   else
@@ -61,96 +64,98 @@ static inline void copy_name(char to[16], const struct neap_peer *peer)
 
 static uint64_t seqno_of(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  for (uint64_t left = m->present & registry->seqno_mask; left; left &= left - 1) {
-    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    const char *head = neap_slot_at(slot, m);
-    if (!neap_field_present(&slot->fields[slot->seqno - 1u], head)) continue;
-    return (uint64_t)neap_field_number(&slot->fields[slot->seqno - 1u], head);
+  for (uint64_t mask = m->present & registry->seqno_mask; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
+    const char *hdr = neap_slot_at(slot, m);
+    if (!neap_field_present(&slot->fields[slot->seqno - 1u], hdr)) continue;
+    return (uint64_t)neap_field_number(&slot->fields[slot->seqno - 1u], hdr);
   }
   return 0;
 }
 
-/* The header that says most: the layer's own, else one with a seqno, else the lowest. */
-static void header_of(const struct neap_registry *registry, const struct neap_layer *layer,
-  const struct neap_msg *m, struct neap_trace_entry *row)
+/* Selects the most informative header: that of `layer`, else one with a seqno, else that of the
+ * lowest layer. */
+static void select_header(const struct neap_registry *registry, const struct neap_layer *layer,
+  const struct neap_msg *m, struct neap_trace_entry *entry)
 {
-  uint64_t any = layer ? m->present & layer->hdr_mask : 0;
-  if (!any) any = m->present & registry->seqno_mask;
-  if (!any) any = m->present;
-  if (!any) return;
-  const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(any)];
-  row->header = slot->variants[*neap_slot_variant(slot, m)];
+  uint64_t candidates = layer ? m->present & layer->hdr_mask : 0;
+  if (!candidates) candidates = m->present & registry->seqno_mask;
+  if (!candidates) candidates = m->present;
+  if (!candidates) return;
+  const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(candidates)];
+  entry->header = slot->variants[*neap_slot_variant(slot, m)];
   if (slot->type)
-    row->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
+    entry->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
 }
 
-static const char app[NEAP_LAYER_NAME] = "app", nowhere[NEAP_LAYER_NAME];
+static const char app[NEAP_LAYER_NAME] = "app", no_layer[NEAP_LAYER_NAME];
 
-/* When and where; nothing about what. */
-static inline void mark(struct neap_world *world, const struct neap_stack *stack,
-  const struct neap_layer *layer, enum neap_trace_kind move, struct neap_trace_entry *row)
+/* Sets the time, member, layer and kind of an entry, and clears its description. */
+static inline void init_entry(struct neap_world *world, const struct neap_stack *stack,
+  const struct neap_layer *layer, enum neap_trace_kind kind, struct neap_trace_entry *entry)
 {
-  row->time = world->now;
-  row->turn = world->turn;
-  row->kind = (uint8_t)move;
-  row->first = row->last = 0;
-  row->header = NULL;
-  row->count = row->bytes = 0;
-  row->is_unicast = false;
-  row->from[0] = row->to[0] = row->creator[0] = row->detail[0] = row->fields[0] = 0;
-  memcpy(row->layer, layer ? layer->name : stack ? app : nowhere, sizeof row->layer);
-  row->layer[sizeof row->layer - 1] = 0;
-  copy_name(row->member, stack ? stack->self : NULL);
+  entry->time = world->now;
+  entry->turn = world->turn;
+  entry->kind = (uint8_t)kind;
+  entry->first = entry->last = 0;
+  entry->header = NULL;
+  entry->count = entry->bytes = 0;
+  entry->is_unicast = false;
+  entry->from[0] = entry->to[0] = entry->creator[0] = entry->detail[0] = entry->fields[0] = 0;
+  memcpy(entry->layer, layer ? layer->name : stack ? app : no_layer, sizeof entry->layer);
+  entry->layer[sizeof entry->layer - 1] = 0;
+  copy_name(entry->member, stack ? stack->self : NULL);
 }
 
-static void place(struct neap_world *world, const struct neap_stack *stack,
-  const struct neap_layer *layer, enum neap_trace_kind move, struct neap_trace_entry *row)
+static void init_entry_with_view(struct neap_world *world, const struct neap_stack *stack,
+  const struct neap_layer *layer, enum neap_trace_kind kind, struct neap_trace_entry *entry)
 {
   const struct neap_view *view = layer ? layer->view : stack ? stack->view : NULL;
-  mark(world, stack, layer, move, row);
-  row->type = -1;
+  init_entry(world, stack, layer, kind, entry);
+  entry->type = -1;
   if (!view) return;
-  row->view = view->number;
-  if (view->count) copy_name(row->creator, view->members[0]);
+  entry->view = view->number;
+  if (view->count) copy_name(entry->creator, view->members[0]);
 }
 
 void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
-  const struct neap_item *item, bool up, struct neap_trace_entry *row)
+  const struct neap_item *item, bool up, struct neap_trace_entry *entry)
 {
   if (item->is_event) {
-    place(stack->world, stack, layer, up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN, row);
-    copy(row->detail, sizeof row->detail, neap_event_name(item->event->kind));
-    row->first = row->last = neap_event_key(item->event);
-    neap_event_format(item->event, row->fields, sizeof row->fields);
+    init_entry_with_view(
+      stack->world, stack, layer, up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN, entry);
+    copy_string(entry->detail, sizeof entry->detail, neap_event_name(item->event->kind));
+    entry->first = entry->last = neap_event_key(item->event);
+    neap_event_format(item->event, entry->fields, sizeof entry->fields);
     return;
   }
   const struct neap_batch *batch = &item->batch;
   const struct neap_registry *registry = &stack->registry;
-  place(stack->world, stack, layer, up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN, row);
-  row->count = batch->count;
-  row->bytes = batch->bytes;
-  row->is_unicast = batch->first->to != NULL;
-  copy_name(row->from, batch->first->from);
-  if (row->is_unicast) copy_name(row->to, batch->first->to);
-  header_of(registry, layer, batch->first, row);
-  row->first = seqno_of(registry, batch->first);
-  row->last = batch->first == batch->last ? row->first : seqno_of(registry, batch->last);
+  init_entry_with_view(stack->world, stack, layer, up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN, entry);
+  entry->count = batch->count;
+  entry->bytes = batch->bytes;
+  entry->is_unicast = batch->first->to != NULL;
+  copy_name(entry->from, batch->first->from);
+  if (entry->is_unicast) copy_name(entry->to, batch->first->to);
+  select_header(registry, layer, batch->first, entry);
+  entry->first = seqno_of(registry, batch->first);
+  entry->last = batch->first == batch->last ? entry->first : seqno_of(registry, batch->last);
 }
 
-/* ---- taps ---- */
+/* ---- Recording and taps ---- */
 
-static void keep(struct neap_tap *tap, const struct neap_trace_entry *row)
+static void enqueue(struct neap_tap *tap, const struct neap_trace_entry *entry)
 {
   if (tap->count == NEAP_TAP_MAX_PENDING) {
     tap->suppressed++;
     return;
   }
   NEAP_ARRAY_RESERVE(tap->entries, tap->capacity, tap->count + 1);
-  tap->entries[tap->count++] = *row;
+  tap->entries[tap->count++] = *entry;
   tap->seen++;
 }
 
-static bool hides(const struct neap_tap *tap, const struct neap_msg *m)
+static bool is_msg_hidden(const struct neap_tap *tap, const struct neap_msg *m)
 {
   for (uint32_t h = 0; h < tap->hide_count; h++)
     if (m->len >= tap->hides[h].len && !memcmp(m->body, tap->hides[h].at, tap->hides[h].len))
@@ -158,11 +163,11 @@ static bool hides(const struct neap_tap *tap, const struct neap_msg *m)
   return false;
 }
 
-static bool hidden(const struct neap_tap *tap, const struct neap_batch *batch)
+static bool is_batch_hidden(const struct neap_tap *tap, const struct neap_batch *batch)
 {
   if (!batch || !tap->hide_count) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next)
-    if (!hides(tap, m)) return false;
+    if (!is_msg_hidden(tap, m)) return false;
   return true;
 }
 
@@ -173,9 +178,9 @@ void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len)
   tap->hides[tap->hide_count++].len = (uint32_t)len;
 }
 
-/* Does this tap show it?  Behind its limit it counts it. */
-static bool wants(
-  struct neap_world *world, struct neap_tap *tap, const struct neap_trace_point *moving)
+/* Returns true if the tap should queue an entry. Also handles expiry and the entry limit. */
+static bool accepts(
+  struct neap_world *world, struct neap_tap *tap, const struct neap_trace_point *point)
 {
   uint32_t at;
   if (tap->ended) return false;
@@ -183,116 +188,116 @@ static bool wants(
     tap->ended = world->tap_pending = true;
     return false;
   }
-  if (!neap_filter_matches(&tap->filter, moving, &at) || hidden(tap, moving->batch)) return false;
+  if (!neap_filter_matches(&tap->filter, point, &at) || is_batch_hidden(tap, point->batch))
+    return false;
   if (tap->seen < tap->max_entries) return world->tap_pending = true;
   tap->suppressed++;
   return false;
 }
 
-static void tell(struct neap_world *world, const struct neap_trace_point *moving,
-  const struct neap_trace_entry *row)
+static void offer_to_taps(struct neap_world *world, const struct neap_trace_point *point,
+  const struct neap_trace_entry *entry)
 {
   struct neap_taps *taps = world->taps;
   for (uint32_t t = 0; t < taps->count; t++)
-    if (wants(world, &taps->taps[t], moving)) keep(&taps->taps[t], row);
+    if (accepts(world, &taps->taps[t], point)) enqueue(&taps->taps[t], entry);
 }
 
-/* The same of an item, whose row is only made when somebody wants it. */
-static void tell_item(
+/* Like offer_to_taps() for a mailbox item, but builds the entry only if a tap accepts it. */
+static void offer_item_to_taps(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
   struct neap_world *world = stack->world;
-  struct neap_trace_entry row;
-  bool made = false;
-  struct neap_trace_point moving = {
-    .member = stack->self->name, .layer = layer ? layer->name : app};
+  struct neap_trace_entry entry;
+  bool is_built = false;
+  struct neap_trace_point point = {.member = stack->self->name, .layer = layer ? layer->name : app};
   if (item->is_event) {
-    moving.kind = up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN;
-    moving.event = item->event;
-    moving.name = neap_event_name(item->event->kind);
+    point.kind = up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN;
+    point.event = item->event;
+    point.name = neap_event_name(item->event->kind);
   } else {
-    moving.kind = up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN;
-    moving.batch = &item->batch;
+    point.kind = up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN;
+    point.batch = &item->batch;
   }
   for (uint32_t t = 0; t < world->taps->count; t++) {
     struct neap_tap *tap = &world->taps->taps[t];
-    if (!wants(world, tap, &moving)) continue;
-    if (!made) neap_trace_entry(stack, layer, item, up, &row);
-    made = true;
-    keep(tap, &row);
+    if (!accepts(world, tap, &point)) continue;
+    if (!is_built) neap_trace_entry(stack, layer, item, up, &entry);
+    is_built = true;
+    enqueue(tap, &entry);
   }
 }
 
-static struct neap_trace_entry *next_row(struct neap_trace *trace)
+static struct neap_trace_entry *next_entry(struct neap_trace *trace)
 {
   return &trace->entries[trace->written++ & (trace->size - 1)];
 }
 
 void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
-  enum neap_trace_kind move, const char *what, uint32_t count, uint64_t seqno)
+  enum neap_trace_kind kind, const char *label, uint32_t count, uint64_t seqno)
 {
   if (!world->trace) return;
-  struct neap_trace_entry *row = next_row(world->trace);
-  place(world, layer ? layer->stack : NULL, layer, move, row);
-  row->first = row->last = seqno;
-  row->count = count;
-  copy(row->detail, sizeof row->detail, what);
+  struct neap_trace_entry *entry = next_entry(world->trace);
+  init_entry_with_view(world, layer ? layer->stack : NULL, layer, kind, entry);
+  entry->first = entry->last = seqno;
+  entry->count = count;
+  copy_string(entry->detail, sizeof entry->detail, label);
   if (!world->taps) return;
-  struct neap_trace_point moving = {.kind = move, .member = row->member, .layer = row->layer};
-  tell(world, &moving, row);
+  struct neap_trace_point point = {.kind = kind, .member = entry->member, .layer = entry->layer};
+  offer_to_taps(world, &point, entry);
 }
 
 void neap_trace_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
   struct neap_world *world = stack->world;
-  if (world->taps) tell_item(stack, layer, item, up);
-  if (world->taps && world->taps->ring) return; /* Nobody else reads it. */
-  struct neap_trace_entry *row = next_row(world->trace);
+  if (world->taps) offer_item_to_taps(stack, layer, item, up);
+  if (world->taps && world->taps->owns_ring) return; /* The ring has no reader in this case. */
+  struct neap_trace_entry *entry = next_entry(world->trace);
   if (world->trace->detailed || item->is_event) {
-    neap_trace_entry(stack, layer, item, up, row);
+    neap_trace_entry(stack, layer, item, up, entry);
     return;
   }
-  mark(world, stack, layer, up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN, row);
-  row->count = item->batch.count;
-  row->first = item->batch.first->seqno;
+  init_entry(world, stack, layer, up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN, entry);
+  entry->count = item->batch.count;
+  entry->first = item->batch.first->seqno;
 }
 
 void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m)
 {
   struct neap_world *world = layer->stack->world;
   struct neap_item item = {.batch = {.first = m, .last = m, .count = 1, .bytes = m->len}};
-  struct neap_trace_entry row;
-  neap_trace_entry(layer->stack, layer, &item, true, &row);
-  row.kind = NEAP_TRACE_DROPPED;
-  *next_row(world->trace) = row;
-  struct neap_trace_point moving = {.kind = NEAP_TRACE_DROPPED,
+  struct neap_trace_entry entry;
+  neap_trace_entry(layer->stack, layer, &item, true, &entry);
+  entry.kind = NEAP_TRACE_DROPPED;
+  *next_entry(world->trace) = entry;
+  struct neap_trace_point point = {.kind = NEAP_TRACE_DROPPED,
     .member = layer->stack->self->name,
     .layer = layer->name,
     .batch = &item.batch};
-  if (world->taps) tell(world, &moving, &row);
-  if (world->stops) neap_breakpoints_on_trace(world, &moving, &row);
+  if (world->taps) offer_to_taps(world, &point, &entry);
+  if (world->stops) neap_breakpoints_on_trace(world, &point, &entry);
 }
 
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet)
 {
-  struct neap_trace_entry row;
-  place(world, NULL, NULL, packet->kind, &row);
-  copy(row.member, sizeof row.member, packet->member);
-  copy(row.from, sizeof row.from, packet->from);
-  copy(row.to, sizeof row.to, packet->to);
-  copy(row.detail, sizeof row.detail, packet->reason ? packet->reason : "packet");
-  copy(row.layer, sizeof row.layer, "wire");
-  row.is_unicast = *row.to != 0;
-  row.bytes = packet->bytes;
-  struct neap_trace_point moving = {.kind = row.kind,
-    .member = row.member,
-    .layer = row.layer,
+  struct neap_trace_entry entry;
+  init_entry_with_view(world, NULL, NULL, packet->kind, &entry);
+  copy_string(entry.member, sizeof entry.member, packet->member);
+  copy_string(entry.from, sizeof entry.from, packet->from);
+  copy_string(entry.to, sizeof entry.to, packet->to);
+  copy_string(entry.detail, sizeof entry.detail, packet->reason ? packet->reason : "packet");
+  copy_string(entry.layer, sizeof entry.layer, "wire");
+  entry.is_unicast = *entry.to != 0;
+  entry.bytes = packet->bytes;
+  struct neap_trace_point point = {.kind = entry.kind,
+    .member = entry.member,
+    .layer = entry.layer,
     .world = world,
     .packet = packet,
     .matcher = packet->matcher};
-  if (world->taps) tell(world, &moving, &row);
-  if (world->stops) neap_breakpoints_on_trace(world, &moving, &row);
+  if (world->taps) offer_to_taps(world, &point, &entry);
+  if (world->stops) neap_breakpoints_on_trace(world, &point, &entry);
 }
 
 static struct neap_taps *taps_of(struct neap_world *world)
@@ -303,18 +308,18 @@ static struct neap_taps *taps_of(struct neap_world *world)
 }
 
 uint32_t neap_tap_open(
-  struct neap_world *world, struct neap_filter *filter, uint32_t most, uint64_t time)
+  struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration)
 {
   struct neap_taps *taps = taps_of(world);
   if (taps->count == NEAP_TAPS_MAX) return 0;
   if (!world->trace) {
-    taps->ring = true;
+    taps->owns_ring = true;
     neap_trace_start(world, 1, true);
   }
   taps->taps[taps->count] = (struct neap_tap){.id = ++taps->last_id,
     .filter = *filter,
-    .max_entries = most,
-    .until = time < UINT64_MAX - world->now ? world->now + time : UINT64_MAX};
+    .max_entries = max_entries,
+    .until = duration < UINT64_MAX - world->now ? world->now + duration : UINT64_MAX};
   *filter = (struct neap_filter){0};
   return taps->taps[taps->count++].id;
 }
@@ -335,8 +340,8 @@ void neap_tap_close(struct neap_world *world, uint32_t id)
   free(tap->entries);
   memmove(tap, tap + 1, (size_t)(&taps->taps[taps->count] - (tap + 1)) * sizeof *tap);
   if (--taps->count) return;
-  if (taps->ring) neap_trace_start(world, 0, false);
-  taps->ring = false;
+  if (taps->owns_ring) neap_trace_start(world, 0, false);
+  taps->owns_ring = false;
 }
 
 void neap_taps_free(struct neap_world *world)
@@ -346,50 +351,50 @@ void neap_taps_free(struct neap_world *world)
   world->taps = NULL;
 }
 
-/* ---- reading ---- */
+/* ---- Formatting ---- */
 
-const char *neap_trace_label(const struct neap_trace_entry *row, char *out, size_t size)
+const char *neap_trace_label(const struct neap_trace_entry *entry, char *out, size_t size)
 {
   struct neap_text text = neap_text_of(out, size);
-  if (row->kind > NEAP_TRACE_DOWN && row->kind != NEAP_TRACE_DROPPED) {
-    neap_text_add(&text, "%s", row->detail);
+  if (entry->kind > NEAP_TRACE_DOWN && entry->kind != NEAP_TRACE_DROPPED) {
+    neap_text_add(&text, "%s", entry->detail);
     return out;
   }
-  const char *word = row->header ? neap_header_type_name(row->header, row->type) : NULL;
-  neap_text_add(&text, "%s%s%s", row->header ? row->header->name : "message", word ? " " : "",
-    word ? word : "");
+  const char *type_name = entry->header ? neap_header_type_name(entry->header, entry->type) : NULL;
+  neap_text_add(&text, "%s%s%s", entry->header ? entry->header->name : "message",
+    type_name ? " " : "", type_name ? type_name : "");
   return out;
 }
 
-const char *neap_trace_line(const struct neap_trace_entry *row, char *out, size_t size)
+const char *neap_trace_line(const struct neap_trace_entry *entry, char *out, size_t size)
 {
   struct neap_text text = neap_text_of(out, size);
-  char what[80], view[40] = "";
-  if (*row->creator)
-    snprintf(view, sizeof view, "%s|%llu", row->creator, (unsigned long long)row->view);
-  neap_trace_label(row, what, sizeof what);
-  neap_text_add(&text, "%12.6fms %-8s %-14s %-10s %-8s %s", (double)row->time / 1e6, row->member,
-    row->layer, neap_trace_kind_name(row->kind), view, what);
-  if (row->first) neap_text_add(&text, " #%llu", (unsigned long long)row->first);
-  if (*row->fields) neap_text_add(&text, " %s", row->fields);
-  if (row->last > row->first) neap_text_add(&text, "..%llu", (unsigned long long)row->last);
-  if (row->count > 1) neap_text_add(&text, " x%u", row->count);
-  if (*row->from) neap_text_add(&text, " from %s", row->from);
-  if (row->is_unicast) neap_text_add(&text, " to %s", row->to);
-  if (row->bytes) neap_text_add(&text, ", %u B", row->bytes);
+  char label[80], view[40] = "";
+  if (*entry->creator)
+    snprintf(view, sizeof view, "%s|%llu", entry->creator, (unsigned long long)entry->view);
+  neap_trace_label(entry, label, sizeof label);
+  neap_text_add(&text, "%12.6fms %-8s %-14s %-10s %-8s %s", (double)entry->time / 1e6,
+    entry->member, entry->layer, neap_trace_kind_name(entry->kind), view, label);
+  if (entry->first) neap_text_add(&text, " #%llu", (unsigned long long)entry->first);
+  if (*entry->fields) neap_text_add(&text, " %s", entry->fields);
+  if (entry->last > entry->first) neap_text_add(&text, "..%llu", (unsigned long long)entry->last);
+  if (entry->count > 1) neap_text_add(&text, " x%u", entry->count);
+  if (*entry->from) neap_text_add(&text, " from %s", entry->from);
+  if (entry->is_unicast) neap_text_add(&text, " to %s", entry->to);
+  if (entry->bytes) neap_text_add(&text, ", %u B", entry->bytes);
   return out;
 }
 
-char *neap_trace_text(const struct neap_world *world, uint32_t rows)
+char *neap_trace_text(const struct neap_world *world, uint32_t max_entries)
 {
   const struct neap_trace *trace = world->trace;
-  uint64_t there = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
-  if (rows > there) rows = (uint32_t)there;
-  size_t size = (size_t)rows * LINE_MAX_LEN + 1;
+  uint64_t available = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
+  if (max_entries > available) max_entries = (uint32_t)available;
+  size_t size = (size_t)max_entries * LINE_MAX_LEN + 1;
   char *at = malloc(size), line[LINE_MAX_LEN - 8];
   NEAP_ASSERT(at);
   struct neap_text text = neap_text_of(at, size);
-  for (uint64_t i = there ? trace->written - rows : 0; trace && i < trace->written; i++)
+  for (uint64_t i = available ? trace->written - max_entries : 0; trace && i < trace->written; i++)
     neap_text_add(
       &text, "%s\n", neap_trace_line(&trace->entries[i & (trace->size - 1)], line, sizeof line));
   return at;

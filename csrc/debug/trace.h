@@ -1,15 +1,14 @@
-/* trace: the last moves, in a ring, and those that somebody asked to see.
+/* Tracing of batches, events, timers, drops and packets.
  *
- *     a batch, an event, a timer, a packet  ->  [ring]         an assertion prints its tail
- *                                           \-> tap? [rows]    whoever drives takes them
+ * Trace entries go to two destinations:
  *
- * A row per move: time, turn, member, layer, direction, view, what, from whom, which seqnos.  What
- * it says of a batch is its first and its last message, so it costs the same whatever the batch
- * holds.  Off costs one test.
+ * - The ring buffer keeps the most recent entries. A failed assertion prints the last of them.
+ * - A tap queues the entries that match a filter (debug/trace_filter.h) until Lua collects them.
+ *   Its duration and number of entries are limited, so that it cannot flood the user or grow
+ *   without bound.
  *
- * A tap is a filter (debug/trace_filter.h) with a limit of rows, behind which it only counts, and of time:
- * nobody is flooded, and rows that nobody takes do not grow for ever.  A tap only looks: the run
- * stays the same. */
+ * An entry summarizes a batch from its first and last message, so its cost does not depend on the
+ * batch size. Disabled tracing costs one branch. Tracing does not change a simulated run. */
 
 #ifndef NEAP_DEBUG_TRACE_H
 #define NEAP_DEBUG_TRACE_H
@@ -19,105 +18,119 @@
 
 enum { NEAP_TAPS_MAX = 16, NEAP_TAP_MAX_PENDING = 65536 };
 
+/* Strings are truncated to fit, and are empty if they do not apply. */
 struct neap_trace_entry {
   uint64_t time, turn;
-  uint64_t first, last;             /* seqnos of its messages; of an event its number; 0: none */
-  uint64_t view;                    /* number of the layer's view, if it has a creator */
-  const struct neap_header *header; /* of the first message: the layer's own, else the one that
-                                     * has a seqno, else the lowest; NULL without any */
-  uint32_t count, bytes;            /* messages, and of their bodies; of a packet */
-  int32_t type;                     /* of that header */
-  uint8_t kind;                     /* enum neap_trace_kind */
+  uint64_t first, last; /* Seqnos of the first and last message, or an event's key; 0 if none. */
+  uint64_t view;        /* Number of the layer's current view. Valid if `creator` is set. */
+  /* The most informative header of the first message, or NULL if it has no headers. */
+  const struct neap_header *header;
+  uint32_t count; /* Number of messages in the batch. */
+  uint32_t bytes; /* Total payload size of a batch, or size of a packet. */
+  int32_t type;   /* Message type in `header`, or -1. */
+  uint8_t kind;   /* enum neap_trace_kind */
   bool is_unicast;
-  char layer[NEAP_LAYER_NAME], member[16], creator[16]; /* creator: of the view */
-  char from[24], to[24];                                /* names, cut to 15; places of packets */
-  char detail[40];                                      /* event name, reason */
-  char fields[96]; /* The fields of an event, formatted by neap_event_format. */
+  char layer[NEAP_LAYER_NAME], member[16];
+  char creator[16];      /* Name of the view's coordinator. */
+  char from[24], to[24]; /* Member names, or physical addresses for real packets. */
+  char detail[40];       /* Name of the event, or the reason why a packet was lost. */
+  char fields[96];       /* The fields of an event, formatted by neap_event_format. */
 };
 
 struct neap_trace {
-  uint64_t written; /* rows so far; the last `size` are there */
-  uint32_t size;    /* a power of two */
-  bool detailed;    /* rows say everything; else only where what moved: for an assertion */
+  uint64_t written; /* Total number of entries written; the last `size` are retained. */
+  uint32_t size;    /* Capacity of the ring, a power of two. */
+  bool detailed;    /* If false, batch entries omit headers, addresses and the view, for speed. */
   struct neap_trace_entry entries[];
 };
 
-/* Starts a ring of `rows` (rounded up); 0 turns it off. */
-void neap_trace_start(struct neap_world *world, uint32_t rows, bool whole);
+/* Replaces the ring buffer with an empty one for `max_entries`, rounded up to a power of two.
+ * 0 disables tracing. */
+void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detailed);
 
-/* ---- writing ---- */
+/* ---- Recording ---- */
 
+/* Records a timer or a note, if tracing is on. `layer` may be NULL; `detail` is copied. */
 void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
-  enum neap_trace_kind move, const char *what, uint32_t count, uint64_t seqno);
-/* A batch or an event goes into `layer` (NULL: the application). */
+  enum neap_trace_kind kind, const char *detail, uint32_t count, uint64_t seqno);
+
 struct neap_item;
+/* Records that a batch or event enters `layer` (NULL: the application). Tracing must be on. */
 void neap_trace_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up);
 
-/* `layer` loses this message, which is in no batch. */
+/* Records that `layer` drops `m`, which is borrowed and not in a batch. Tracing must be on. */
 void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m);
 
-/* A packet was sent, arrived or was lost: for taps and stops only. */
+/* A packet that was sent, received or lost. All pointers are borrowed. */
 struct neap_trace_packet {
   enum neap_trace_kind kind;
-  const char *member;    /* where it happened */
-  const char *from, *to; /* "": to all */
-  const char *reason;    /* of a lost one */
+  const char *member;    /* The member at which this occurred. */
+  const char *from, *to; /* `to` is "" for a multicast. */
+  const char *reason;    /* Why the packet was lost, or NULL. */
   uint32_t bytes;
   const uint8_t *at;
-  neap_packet_matcher *matcher; /* who can read it; NULL */
+  neap_packet_matcher *matcher; /* NULL if the world cannot match rules against packet contents. */
 };
+
+/* Passes a packet to taps and breakpoints. Packets are not recorded in the ring buffer. */
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
 /* Records a trace entry if tracing is on. */
 #define NEAP_TRACE(world, ...) (NEAP_TRACED(world) ? neap_trace_write(world, __VA_ARGS__) : (void)0)
 
-/* A row of this item, for whoever wants one without a trace. */
+/* Fills in `entry` for an event or a non-empty batch, without recording it. */
 void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
-  const struct neap_item *item, bool up, struct neap_trace_entry *row);
+  const struct neap_item *item, bool up, struct neap_trace_entry *entry);
 
-/* ---- reading ---- */
+/* ---- Formatting ---- */
 
-/* "12.400ms  bob  nakack  up  ann|3  nakack msg #5..8 x4 from ann, 12 B" */
-const char *neap_trace_line(const struct neap_trace_entry *row, char *text, size_t size);
-const char *neap_trace_kind_name(unsigned move);
-/* What it is: "nakack msg", "event view", "timer"; never NULL. */
-const char *neap_trace_label(const struct neap_trace_entry *row, char *text, size_t size);
+/* Formats an entry into `text` and returns `text`. For example:
+ * "12.400000ms  bob  nakack  up  ann|3  nakack msg #5..8 x4 from ann, 12 B" */
+const char *neap_trace_line(const struct neap_trace_entry *entry, char *text, size_t size);
+/* Returns the name of an enum neap_trace_kind, such as "event up". */
+const char *neap_trace_kind_name(unsigned kind);
+/* Writes a short label, such as "nakack msg" or an event name, to `text` and returns `text`. */
+const char *neap_trace_label(const struct neap_trace_entry *entry, char *text, size_t size);
 
-/* The last `rows` as lines of text, oldest first; malloc'ed. */
-char *neap_trace_text(const struct neap_world *world, uint32_t rows);
+/* Formats the last `max_entries` of the ring, oldest first. The caller frees the result. */
+char *neap_trace_text(const struct neap_world *world, uint32_t max_entries);
 
-/* ---- taps ---- */
+/* ---- Taps ---- */
 
 enum { NEAP_TAP_MAX_PREFIXES = 4, NEAP_TAP_PREFIX_SIZE = 24 };
 
 struct neap_tap {
   uint32_t id;
   struct neap_filter filter;
-  uint64_t until; /* on the world's clock; UINT64_MAX: no limit */
-  uint32_t max_entries,
-    seen;     /* rows to keep, and how many were; beyond that they are only counted */
-  bool ended; /* its time is over; its rows can still be taken */
-  struct neap_trace_entry *entries; /* not taken yet */
+  uint64_t until;       /* Expiry time on the world's clock, or UINT64_MAX. */
+  uint32_t max_entries; /* Limit for `seen`. */
+  uint32_t seen;        /* Number of entries queued since the tap was opened. */
+  bool ended;           /* The tap has expired. Queued entries can still be collected. */
+
+  struct neap_trace_entry *entries; /* Owned queue of entries that await collection. */
   uint32_t count, capacity;
-  uint64_t suppressed; /* beyond `most`, or for want of somebody who takes them */
+  uint64_t suppressed; /* Matches discarded because of `max_entries` or a full queue. */
   struct {
     uint32_t len;
     char at[NEAP_TAP_PREFIX_SIZE];
-  } hides
-    [NEAP_TAP_MAX_PREFIXES]; /* batches of messages whose bodies begin so: who looks hides itself */
+  } hides[NEAP_TAP_MAX_PREFIXES]; /* Payload prefixes added by neap_tap_hide(). */
   uint32_t hide_count;
 };
 
-/* Begins one, and the ring if there is none; the tap takes the filter over.  Its id, or 0 when
- * there are too many. */
+/* Opens a tap for `duration` ns, enables tracing if necessary, and returns the tap's id. Takes
+ * ownership of `filter`, unless it returns 0 because NEAP_TAPS_MAX taps are open. */
 uint32_t neap_tap_open(
-  struct neap_world *world, struct neap_filter *filter, uint32_t most, uint64_t time);
-/* It shows no messages whose bodies begin like this: at most NEAP_TAP_MAX_PREFIXES such beginnings. */
+  struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration);
+/* Adds a payload prefix to hide; a batch is skipped if all its messages are hidden. This keeps the
+ * traffic of remote inspection out of a trace. A tap holds at most NEAP_TAP_MAX_PREFIXES prefixes
+ * of up to NEAP_TAP_PREFIX_SIZE bytes. */
 void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
-/* NULL: there is none, or it was closed. */
+/* Returns an open tap, or NULL. The pointer is valid until any tap is closed. */
 struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id);
+/* Closes a tap and discards its queued entries. Ignores an unknown id. */
 void neap_tap_close(struct neap_world *world, uint32_t id);
+/* Closes all taps of a world. */
 void neap_taps_free(struct neap_world *world);
 
 #endif

@@ -1,20 +1,19 @@
-/* filter: which moves somebody wants to see, or to be stopped at.
+/* Filters that select what a tap records and where a breakpoint halts.
  *
- * A filter is rows of a name and a value, as a rule is (debug/match.h).  Some say where:
+ * A filter is a list of name=value terms. These terms select a location or a kind of entry:
  *
- *     member=bob     in whose stack
- *     layer=nakack   into which layer it goes; "app": the application
- *     direction=up   or down
- *     event=view     events, of this name if one is given; timer, packet ("sent", "arrived",
- *                    "lost"): the same
- *     dropped        messages that a layer loses (neap_drop_msg)
- *     view=5         events that bring a view, of this number if one is given
+ *     member=bob     the stack of this member
+ *     layer=nakack   items that enter this layer; "app" is the application
+ *     direction=up   items that travel up, or down
+ *     event[=NAME]   events, optionally of one kind
+ *     view[=5]       view events, optionally with this view number
+ *     timer          timers
+ *     packet[=lost]  packets, optionally only those "sent", "arrived" or "lost"
+ *     dropped        messages that a layer discards with neap_drop_msg()
  *
- * and all others which message, as rules do: from, to, body, header (whose), type, seqno and every
- * other field of a header; of a packet in a simulation, one of its messages.  Who asks for messages
- * sees no events; who asks for neither sees all.
- *
- * What is plain is looked at for each batch, messages only where all else fits. */
+ * The other terms form a message rule (debug/match.h), whose `layer` term is written `header` here.
+ * A batch or a simulated packet matches if any of its messages does. A filter with a rule never
+ * matches events or timers. An empty filter matches everything. */
 
 #ifndef NEAP_DEBUG_TRACE_FILTER_H
 #define NEAP_DEBUG_TRACE_FILTER_H
@@ -23,56 +22,58 @@
 #include "debug/match.h"
 
 enum neap_trace_kind {
-  NEAP_TRACE_UP,
-  NEAP_TRACE_DOWN, /* a batch goes into a layer */
+  NEAP_TRACE_UP,   /* A batch enters a layer from below. */
+  NEAP_TRACE_DOWN, /* A batch enters a layer from above. */
   NEAP_TRACE_EVENT_UP,
   NEAP_TRACE_EVENT_DOWN,
   NEAP_TRACE_TIMER,
-  NEAP_TRACE_SENT,
+  NEAP_TRACE_SENT, /* A packet is sent. ARRIVED and LOST must follow, in this order. */
   NEAP_TRACE_ARRIVED,
   NEAP_TRACE_LOST,
-  NEAP_TRACE_DROPPED, /* a layer loses a message */
+  NEAP_TRACE_DROPPED, /* A layer discards a message. */
   NEAP_TRACE_NOTE,
   NEAP_TRACE_KINDS
 };
 
 struct neap_filter {
-  uint32_t kinds;               /* bit per enum neap_trace_kind */
-  char *member, *layer, *event; /* NULL: any */
-  bool views;                   /* events that bring a view */
-  bool has_rule;                /* the rule asks about messages */
-  uint64_t view;                /* of this number; 0: any */
+  uint32_t kinds;               /* Bit mask, indexed by enum neap_trace_kind. */
+  char *member, *layer, *event; /* Owned. NULL matches anything. */
+  bool views;                   /* Among events, only view events match. */
+  bool has_rule;                /* `rule` has at least one term. */
+  uint64_t view;                /* Required view number, or 0 for any. */
   struct neap_rule rule;
 };
 
-/* Makes one of rows; each is checked: could it ever fit?  0, or negative and `why`; then there is
- * nothing to free. */
+/* Builds a filter from copies of `terms`, validating header terms against `registry`. Returns 0,
+ * or a negative code with a message in `error` and nothing to free. */
 int neap_filter_init(struct neap_filter *filter, const struct neap_registry *registry,
-  const struct neap_rule_term *rows, uint32_t count, char *why, size_t size);
+  const struct neap_rule_term *terms, uint32_t count, char *error, size_t size);
+/* Frees the memory that a filter owns and zeroes the struct. */
 void neap_filter_free(struct neap_filter *filter);
 
-/* Who can read packets says whether one of the messages in them is what a rule means. */
 struct neap_trace_packet;
+/* Decodes a packet and returns true if any message in it matches `rule`. */
 typedef bool neap_packet_matcher(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet);
 
-/* What a filter is asked about: where something moves, and what it is. */
+/* An occurrence to test against a filter. All pointers are borrowed. */
 struct neap_trace_point {
   enum neap_trace_kind kind;
   const char *member, *layer;
-  const struct neap_batch *batch; /* a batch, or */
-  const struct neap_event *event; /* an event, or neither */
-  const char *name;               /* of the event */
-  struct neap_world *world;       /* of a packet, as the rest */
+  const struct neap_batch *batch; /* Set for batches and dropped messages. */
+  const struct neap_event *event; /* Set for events. */
+  const char *name;               /* Name of the event. */
+  struct neap_world *world;       /* This and the following fields are set for packets. */
   const struct neap_trace_packet *packet;
-  neap_packet_matcher *matcher; /* NULL: nobody can read it */
+  neap_packet_matcher *matcher; /* If NULL, the packet matches no filter that has a rule. */
 };
 
-/* Does it fit?  Of a batch that has a message which fits, `place` says which, from 1; else 0. */
+/* Returns true if `point` matches. Sets `*index` to the 1-based index of the first message of the
+ * batch that matches the filter's rule, or to 0 if there is no rule or no such message. */
 bool neap_filter_matches(
-  const struct neap_filter *filter, const struct neap_trace_point *moving, uint32_t *place);
+  const struct neap_filter *filter, const struct neap_trace_point *point, uint32_t *index);
 
-/* Does this message? */
+/* Returns true if `m` matches the filter's rule, including its `from` and `to` terms. */
 bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m);
 
 #endif

@@ -1,5 +1,7 @@
--- embed: the Lua half of libneap (csrc/neap.h).  C calls these functions and is told what happens
--- by notify(member, what, ...), from inside `step`.
+-- The Lua half of libneap. csrc/api/neap.c implements each function of csrc/neap.h by calling its
+-- counterpart here, and turns a raised error into NEAP_E_INVALID. None of these functions yields.
+--
+-- Each `struct neap` has its own Lua state, so the state of an instance is kept in module locals.
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
@@ -11,17 +13,23 @@ require "neap.debug.remote" -- Lets other members inspect the channels of this p
 local embed = {}
 
 local world, notify
-local members = {} -- by number: channels
+local members = {} -- channels, by the id that C assigned
 
-function embed.start(f)
-  world, notify = require("neap.runtime.real").new(), f
+--- Creates the event loop. Must be called once, before any other function.
+---@param callback function called from `step` with a member id, the name of a field of
+---  struct neap_callbacks, and the arguments for that callback
+function embed.start(callback)
+  world, notify = require("neap.runtime.real").new(), callback
 end
 
--- For a foreign loop: what to watch, and for how many milliseconds at most (-1: for ever).
+--- Returns the descriptor that an external event loop polls for readability.
+---@return integer fd
 function embed.fd() return core.loop_fd(world.handle) end
 
+--- Returns how long an external event loop may sleep before it must call `step`.
+---@return integer milliseconds -1 if there is no limit
 function embed.wait()
-  if world.first <= world.last then return 0 end
+  if world.first <= world.last then return 0 end -- A coroutine is ready to run.
   local due = math.min(core.loop_next(world.handle), world.sleepers[1] and world.sleepers[1].at
     or math.huge)
   if due == math.huge then return -1 end
@@ -33,42 +41,61 @@ local function handlers(id)
     message = function(msg) notify(id, "message", msg.from, msg.to, msg.body, msg.oob) end,
     view = function(view) notify(id, "view", view.id, view.members) end,
     writable = function() notify(id, "writable") end,
-    warning = function() end, -- The program asks by neap_get what it wants to know.
+    warning = function() end, -- The C API has no warning callback.
   }
 end
 
--- True, or nil and a sentence.
+--- Opens a channel and starts joining a group. Raises an error if an argument is invalid.
+---@param id integer identifies the member in later calls and in callbacks
+---@param group string
+---@param stack string stack name or path of a stack file
+---@param name? string member name
+---@return true|nil ok
+---@return string|nil error
 function embed.join(id, group, stack, name)
   local channel, code, detail = Channel.open(world, group, { stack = stack, name = name,
     on = handlers(id) })
   if not channel then return nil, ("%s: %s"):format(code, tostring(detail)) end
   members[id] = channel
-  -- Tells how it ended, whoever ended it.
+  -- Report "closed" when the channel closes, whatever the cause.
   world:spawn(function()
-    local inside, waiter = channel[PRIVATE], world:waiter()
-    table.insert(inside.leavers, waiter)
+    local private, waiter = channel[PRIVATE], world:waiter()
+    table.insert(private.leavers, waiter)
     world:wait(waiter)
-    notify(id, "closed", inside.failure and inside.failure[2] or "left")
+    notify(id, "closed", private.failure and private.failure[2] or "left")
     members[id] = nil
   end)
   return true
 end
 
 local NO_LOOPBACK = C.NEAP_SEND_NO_LOOPBACK
-local tickets = 0
+local MAX_REQUEST_ID = 2147483646 -- Request ids are returned as positive C ints.
+local last_request_id = 0
 
+local function next_request_id()
+  last_request_id = last_request_id % MAX_REQUEST_ID + 1
+  return last_request_id
+end
+
+-- Reports "done" when a synchronous send completes. Returns the request id.
 local function watch_send(id, handle)
-  tickets = tickets % 2147483646 + 1
-  local ticket = tickets
+  local request_id = next_request_id()
   world:spawn(function()
     local ok, code, detail = handle:wait()
     local missing = detail and detail.missing and table.concat(detail.missing, " ") or ""
-    notify(id, "done", ticket, ok and "" or code, missing)
+    notify(id, "done", request_id, ok and "" or code, missing)
   end)
-  return ticket
+  return request_id
 end
 
--- 0 or a ticket; nil, code, detail.
+--- Sends a message without blocking.
+---@param id integer member id
+---@param to? string destination name; nil to multicast
+---@param body? string
+---@param flags integer bitwise OR of enum neap_send_flags
+---@return integer|nil result 0, or a request id if NEAP_SEND_RSVP is set
+---@return string|nil code error code of channel:send
+---@return any detail
 function embed.send(id, to, body, flags)
   local channel = members[id]
   if not channel then return nil, "closed" end
@@ -81,63 +108,84 @@ function embed.send(id, to, body, flags)
   return has(C.NEAP_SEND_RSVP) and watch_send(id, result) or 0
 end
 
-local function place(id, path)
+-- Resolves "layer.attribute" to the layer's proxy object and the attribute name.
+local function resolve(id, path)
   local layer, name = path:match "^([%w_]+)%.([%w_]+)$"
-  if not layer then error(("'%s' is no attribute: write layer.attribute"):format(path), 0) end
-  if not members[id] then error("this member is closed", 0) end
+  if not layer then error(("invalid attribute '%s': expected layer.attribute"):format(path), 0) end
+  if not members[id] then error(("cannot access %s: the member is closed"):format(path), 0) end
   return members[id].stack[layer], name
 end
 
+--- Sets a parameter at this member. Raises an error if the change is rejected.
+---@param id integer member id
+---@param path string "layer.parameter"
+---@param value string
 function embed.set(id, path, value)
-  local layer, name = place(id, path)
+  local layer, name = resolve(id, path)
   layer[name] = tonumber(value) or value
 end
 
--- A ticket, which ends as "done": missing says who did not answer, or why it was refused.
+--- Starts a group-wide parameter change, whose outcome is reported as "done".
+---@param id integer member id
+---@param path string "layer.parameter"
+---@param value string
+---@return integer|nil request_id
+---@return string|nil code error code of stack:set
+---@return any detail
 function embed.set_all(id, path, value)
-  local _, name = place(id, path)
-  local shape = { [path:match "^[%w_]+"] = { [name] = tonumber(value) or value } }
-  local ok, asked, why = members[id].stack:set(shape, { all = true, wait = false })
-  if not ok then return nil, asked, why end
-  tickets = tickets % 2147483646 + 1
-  local ticket = tickets
+  local _, name = resolve(id, path)
+  local changes = { [path:match "^[%w_]+"] = { [name] = tonumber(value) or value } }
+  local ok, pending, reason = members[id].stack:set(changes, { all = true, wait = false })
+  if not ok then return nil, pending, reason end
+  local request_id = next_request_id()
   world:spawn(function()
-    local made, code, detail = asked:wait()
+    local applied, code, detail = pending:wait()
     local missing = type(detail) == "table" and table.concat(detail.missing, " ") or detail or ""
-    notify(id, "done", ticket, made and "" or code, made and "" or missing)
+    notify(id, "done", request_id, applied and "" or code, applied and "" or missing)
   end)
-  return ticket
+  return request_id
 end
 
+--- Reads a parameter or metric. Raises an error if it does not exist.
+---@param id integer member id
+---@param path string "layer.attribute"
+---@return string value
 function embed.get(id, path)
-  local layer, name = place(id, path)
+  local layer, name = resolve(id, path)
   return tostring(layer[name])
 end
 
+--- Starts leaving the group. Does nothing if the member is closed.
+---@param id integer member id
 function embed.leave(id)
   if members[id] then members[id]:leave { wait = false } end
 end
 
+--- Closes a member without notifying the group. Does nothing if it is already closed.
+---@param id integer member id
 function embed.close(id)
   if members[id] then members[id]:close() end
 end
 
--- Runs until something was told or the time is over; whether members are open.
+--- Runs the event loop until an event has been reported to C or the timeout expires.
+---@param milliseconds integer
+---@return boolean open true if any member is still open
 function embed.step(milliseconds)
-  local told = false
-  local tell = notify
+  local notified = false
+  local callback = notify
   notify = function(...)
-    told = true
-    return tell(...)
+    notified = true
+    return callback(...)
   end
-  local ok, problem = pcall(function()
-    world:drive(world:now() + milliseconds * 1e6, false, function() return told end)
+  local ok, err = pcall(function()
+    world:drive(world:now() + milliseconds * 1e6, false, function() return notified end)
   end)
-  notify = tell
-  if not ok then error(problem, 0) end
+  notify = callback
+  if not ok then error(err, 0) end
   return world.open_channels > 0
 end
 
+--- Closes all members and frees the event loop.
 function embed.finish()
   world:finish()
 end

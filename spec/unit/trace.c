@@ -9,33 +9,34 @@
 
 void test_trace(void)
 {
-  struct fixture p;
-  fixture_open(&p, 1);
-  neap_trace_start(&p.world, 20, true);
-  NEAP_ASSERT(p.world.trace->size == 32);
+  struct fixture fixture;
+  fixture_open(&fixture, 1);
+  neap_trace_start(&fixture.world, 20, true);
+  NEAP_ASSERT(fixture.world.trace->size == 32);
   for (uint64_t i = 1; i <= 100; i++)
-    NEAP_TRACE(&p.world, p.layer, NEAP_TRACE_NOTE, "counted", 1, i);
-  char *text = neap_trace_text(&p.world, 3), *line = text;
+    NEAP_TRACE(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "counted", 1, i);
+  char *text = neap_trace_text(&fixture.world, 3), *line = text;
   for (int i = 98; i <= 100; i++) {
-    char end[16];
-    snprintf(end, sizeof end, "#%d\n", i);
-    char *stop = strchr(line, '\n');
-    NEAP_ASSERT(stop && strstr(line, "hole") && strstr(line, "ann") && strstr(line, end) < stop);
-    line = stop + 1;
+    char suffix[16];
+    snprintf(suffix, sizeof suffix, "#%d\n", i);
+    char *newline = strchr(line, '\n');
+    NEAP_ASSERT(
+      newline && strstr(line, "hole") && strstr(line, "ann") && strstr(line, suffix) < newline);
+    line = newline + 1;
   }
   NEAP_ASSERT(!*line);
   free(text);
-  text = neap_trace_text(&p.world, 1000);
+  text = neap_trace_text(&fixture.world, 1000);
   unsigned lines = 0;
   for (line = text; (line = strchr(line, '\n')); line++) lines++;
   NEAP_ASSERT(lines == 32);
   free(text);
-  neap_trace_start(&p.world, 0, false);
-  NEAP_TRACE(&p.world, p.layer, NEAP_TRACE_NOTE, "not written", 1, 0);
-  text = neap_trace_text(&p.world, 10);
+  neap_trace_start(&fixture.world, 0, false);
+  NEAP_TRACE(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "not written", 1, 0);
+  text = neap_trace_text(&fixture.world, 10);
   NEAP_ASSERT(!*text);
   free(text);
-  fixture_close(&p);
+  fixture_close(&fixture);
 }
 
 void test_events(void)
@@ -53,15 +54,15 @@ void test_events(void)
   NEAP_ASSERT(strlen(err.text) == NEAP_ERROR_MAX - 1);
   NEAP_ASSERT(!strcmp(neap_code_text(NEAP_WOULD_BLOCK), "would block"));
 
-  struct fixture p; /* Clearing an event releases its references. */
-  fixture_open(&p, 1);
-  struct neap_peer *peer = fixture_peer(&p, 1);
-  struct neap_member_list *found = neap_member_list_new(2);
-  neap_member_list_add(found, (struct neap_member_info){.peer = peer});
-  neap_member_list_add(found, (struct neap_member_info){.peer = peer});
+  struct fixture fixture; /* Clearing an event releases its references. */
+  fixture_open(&fixture, 1);
+  struct neap_peer *peer = fixture_peer(&fixture, 1);
+  struct neap_member_list *members = neap_member_list_new(2);
+  neap_member_list_add(members, (struct neap_member_info){.peer = peer});
+  neap_member_list_add(members, (struct neap_member_info){.peer = peer});
   struct neap_event event =
-    NEAP_EVENT(sent, .peer = neap_peer_ref(peer), .msg = neap_msg_new(p.stack));
-  struct neap_event result = NEAP_EVENT(members_found, .members = found);
+    NEAP_EVENT(sent, .peer = neap_peer_ref(peer), .msg = neap_msg_new(fixture.stack));
+  struct neap_event result = NEAP_EVENT(members_found, .members = members);
   NEAP_ASSERT(peer->refs == 3);
   struct neap_event copy = neap_event_copy(&event);
   NEAP_ASSERT(peer->refs == 4 && copy.sent.msg->refs == 2);
@@ -69,5 +70,5 @@ void test_events(void)
   neap_event_release(&event);
   neap_event_release(&result);
   NEAP_ASSERT(!peer->refs && !event.sent.peer && !result.members_found.members && !event.sent.msg);
-  fixture_close(&p);
+  fixture_close(&fixture);
 }

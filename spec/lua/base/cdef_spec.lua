@@ -1,31 +1,31 @@
--- cdef: what FFI sees is what C has.
+-- The generated FFI declarations have the same memory layout as the C structs.
 
 local core = require "neap.core"
 local ffi = require "ffi"
 
 require "neap.base.cdef"
 
--- The name in a declaration: "struct neap_peer *to", "char name[64]", "bool oob".
+-- Extracts the field name from a declaration such as "struct neap_peer *to" or "char name[64]".
 local function name_of(field)
   return field:gsub("%b{}", ""):gsub("%[.*$", ""):match "([%w_]+)$"
 end
 
-describe("the declarations", function()
-  it("put every field where C has it, and make every struct as large", function()
-    local rows = core.struct_layouts()
-    assert.is_true(#rows > 800)
-    for index = 1, #rows, 4 do
-      local struct, field = "struct " .. rows[index], rows[index + 1]
-      local at, size = rows[index + 2], rows[index + 3]
+describe("the FFI declarations", function()
+  it("match the field offsets and struct sizes of the C compiler", function()
+    local layouts = core.struct_layouts()
+    assert.is_true(#layouts > 800)
+    for index = 1, #layouts, 4 do
+      local struct, field = "struct " .. layouts[index], layouts[index + 1]
+      local offset, size = layouts[index + 2], layouts[index + 3]
       if field == "" then
         assert.equal(size, ffi.sizeof(struct), struct)
       else
-        assert.equal(at, (ffi.offsetof(struct, name_of(field))), struct .. " " .. field)
+        assert.equal(offset, (ffi.offsetof(struct, name_of(field))), struct .. " " .. field)
       end
     end
   end)
 
-  it("are made once per process", function()
+  it("are not declared again when the module is reloaded", function()
     package.loaded["neap.base.cdef"] = nil
     assert.truthy(require "neap.base.cdef")
   end)
