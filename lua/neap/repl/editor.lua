@@ -88,7 +88,8 @@ local function paste(self, text)
   local line, point = core.line_text()
   lines = line:sub(1, point) .. lines
   core.line_clear()
-  core.line_print_above(prompt_of(self):gsub("\1", "") .. lines:gsub("\n", "\n" .. CONTINUATION) .. "\n")
+  local prompt = prompt_of(self):gsub("\1", "")
+  core.line_print_above(prompt .. lines:gsub("\n", "\n" .. CONTINUATION) .. "\n")
   self.pending = self.pending and self.pending .. "\n" .. lines or lines
   self:start()
   core.line_insert(last .. line:sub(point + 1))

@@ -182,7 +182,7 @@ end
 --- Disconnects all clients and removes the socket.
 function Server:close()
   while self.clients[1] do disconnect(self, self.clients[1]) end
-  core.unix_unwatch(self.guard_coroutine)
+  core.unix_unwatch(self.watch)
   core.unix_close(self.fd, self.path)
   self.world.repl_server = nil
 end

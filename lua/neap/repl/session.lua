@@ -272,7 +272,7 @@ end
 local function report(self, text, outcome)
   local ok, err = xpcall(print_outcome, errors.traceback, self, text, outcome)
   self.failed = not (ok and outcome[1])
-  if ok or core.guard_interrupted() then return end -- The caller of the guard reports the interruption.
+  if ok or core.guard_interrupted() then return end -- The guard's caller reports interruptions.
   ok, err = pcall(format_error, self, text, err)
   self.print(self.paint("error", ok and err or UNPRINTABLE))
 end
@@ -298,7 +298,7 @@ end
 
 local STOPPED = {
   interrupted = "interrupted",
-  late = "aborted: blocked the event loop for %s s; call neap.sleep in long-running code",
+  timeout = "aborted: blocked the event loop for %s s; call neap.sleep in long-running code",
 }
 
 local function stopped_text(self, reason) return STOPPED[reason]:format(tostring(self.limit)) end

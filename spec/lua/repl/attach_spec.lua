@@ -70,8 +70,8 @@ describe("an attached REPL #real", function()
       .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
     assert.equal(0, code)
     has(text, "  bob   bob          bob      bob|0\n")
-    has(text, "20s\nbob low=")
-    has(text, "Who finds a loss")
+    has(text, "20s\nmember=bob low=")
+    has(text, "Reliability mode for this")
     local lines = { "bob:send 'x'", "bob.stable.interval = '3s'", "bob:leave()",
       "bob.stack:set { stable = { interval = '3s' } }", "set { stable = { interval = '3s' } }",
       "bob.nakack:trigger_xmit()", "drop { times = 1 }", "undo()", "bob.stack:undo()",

@@ -47,7 +47,7 @@ describe("the REPL at a terminal #real", function()
     t:expect "bob.nakack:windows()"
     has(t:expect "neap> ", "low=")
     t:type "help \"nakack.retr\t\"\r"
-    has(t:expect "Can be changed at run time", "Who finds a loss")
+    has(t:expect "Can be changed at run time", "Reliability mode for this")
     t:expect "neap> "
     t:type "dofile \"Make\t\"\21"
     t:expect "Makefile"
@@ -195,7 +195,7 @@ describe("a debugging session #real", function()
       assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, asks %d+ +"
         .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), diagram)
       assert(mode == "nak" or diagram:find "%[repair%].-ack seqno", diagram)
-      has(t:ask "cho.nakack:windows 'ann'", "gaps=0 bytes=0 mode=" .. mode)
+      has(t:ask "cho.nakack:windows 'ann'", "missing=0 bytes=0 mode=" .. mode)
     end
     check_repair "nak"
     t:ask "pause 'bob'"

@@ -219,7 +219,7 @@ local function tick(self)
 end
 return neap.layer "reloaded" {
   doc = "Counts messages and drops those of one hard-coded length.",
-  stack_proxy = {
+  attrs = {
     neap.param { "n", default = 3, live = "now", doc = "A number." },
     neap.counter { "seen", unit = "messages", doc = "Messages received from below." },
     neap.counter { "ticks", unit = "ticks", doc = "Increases each time the timer fires." },

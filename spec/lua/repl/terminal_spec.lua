@@ -41,7 +41,7 @@ describe("a REPL with its own group #real", function()
     t:expect "ann   20s\n  bob   20s\n"
     bob:close()
     t:type "all 'stable.interval'\r"
-    t:expect "bob   no response within 2s"
+    t:expect "bob   no answer in 2s"
   end)
 
   it("interrupts an idle simulation on Ctrl-C", function()

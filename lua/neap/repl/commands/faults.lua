@@ -74,7 +74,7 @@ local function list(session)
   for _, key in ipairs(keys.sorted(session.sim and session.sim.chances or {})) do
     local fault = session.sim.chances[key]
     lines[#lines + 1] = { id = "-", what = fault.what, hits = "",
-      rule = ("%s of %s; 0 ends it"):format(fault.value, fault.link or "all packets") }
+      rule = ("%s of %s; set to 0 to disable"):format(fault.value, fault.link or "all packets") }
   end
   return lines[1] and lines or "no rules"
 end

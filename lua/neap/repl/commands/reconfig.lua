@@ -6,8 +6,8 @@ local ffi = require "ffi"
 local reconfig = { title = "Send and reconfigure", mutates = true }
 
 reconfig.usage = {
-  { "send", "ann:send(\"hello\")", "multicast a message; add the options { to = \"bob\" } for a "
-    .. "unicast, or { rsvp = true } to wait for acks" },
+  { "send", "ann:send(\"hello\")", "multicast a message; as a second argument, pass "
+    .. "{ to = \"bob\" } for a unicast or { rsvp = true } to wait for acks" },
   { "get_state", "ann:get_state()", "fetch the application state from another member; needs "
     .. "state transfer, as in `neap repl state`",
     example = "ann.stack:layers() -- If this lists state_transfer, try ann:get_state()" },

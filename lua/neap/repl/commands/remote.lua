@@ -121,7 +121,7 @@ local function gather(session, names, f, timeout)
   end
   for _, result in ipairs(results) do
     if result.ok == nil then
-      result.ok, result.value = false, "no response within " .. tostring(timeout)
+      result.ok, result.value = false, "no answer in " .. tostring(timeout)
     end
   end
   return results

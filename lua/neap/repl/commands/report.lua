@@ -7,7 +7,8 @@ local group = { title = "Report", simulated = true }
 
 group.usage = {
   { "report", "report \"run.html\"", "write an HTML report with checker results, a space-time "
-    .. "diagram and charts; accepts options such as { title = \"My run\" }",
+    .. "diagram and charts; the optional second argument sets options such as "
+    .. "{ title = \"My run\" }",
     example = "report \"/dev/null\"" },
 }
 

@@ -15,13 +15,13 @@ group.usage = {
     "print matching messages and events as they pass between layers; takes the filters of "
     .. "stop.when, plus count (lines to print, default 100), time (duration, default \"10s\") and "
     .. "internal = true (include the REPL's own queries)" },
-  { "trace", "trace(function(event) return event.bytes > 1000 end)",
-    "trace the events for which the function returns true",
-    example = "trace { where = function(event) return event.bytes and event.bytes > 10 end }" },
+  { "trace", "trace(function(event) return (event.bytes or 0) > 1000 end)",
+    "trace the events for which the function returns true" },
   { "trace", "trace { dropped = true }", "trace dropped messages and the layers that drop them" },
   { "trace", "trace.stop()", "stop all traces; trace.list() lists them" },
-  { "ladder", "ladder()", "draw recent packets as a sequence diagram; select them with ladder(50), "
-    .. "ladder(bob) or ladder { layer = \"nakack\", background = true }", simulated = true },
+  { "ladder", "ladder()", "draw recent packets as a sequence diagram; also ladder(50), ladder(bob) "
+    .. "or, with filter options, ladder { layer = \"nakack\", background = true }",
+    simulated = true },
   { "follow", "follow { from = \"ann\", seqno = 1 }",
     "show the path of one message through all members; select it by seqno or body, and add "
     .. "to = \"bob\" for a unicast; also accepts a message in its callback", simulated = true },
