@@ -1,12 +1,19 @@
+/* The entry point of the Lua module `neap.core`, and argument checks shared by its functions. */
+
 #include "bind/bind.h"
 
 #include <stdlib.h>
 
-/* The userdata's environment goes below the arguments, where the functions of Lua layers look. */
-struct neap_bind *neap_bind_enter(lua_State *L)
+struct neap_world *neap_bind_check_world(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
   if (!bind->world) luaL_error(L, "this world is closed");
+  return bind->world;
+}
+
+struct neap_bind *neap_bind_enter(lua_State *L)
+{
+  struct neap_bind *bind = neap_bind_check_world(L)->host;
   if (bind->L)
     luaL_error(L, "this world is in the middle of a turn: a layer cannot do this, it passes on");
   lua_getfenv(L, 1);
@@ -21,17 +28,25 @@ void neap_bind_leave(struct neap_bind *bind)
   bind->L = NULL;
 }
 
-/* What an error handler gets: any value, also none.  Gives text with a traceback. */
-static int traceback(lua_State *L)
+struct neap_channel *neap_bind_check_channel(struct neap_bind *bind)
 {
-  const char *text = lua_tostring(L, 1);
-  if (!text && !luaL_callmeta(L, 1, "__tostring"))
-    lua_pushfstring(L, "(an error that is a %s)", luaL_typename(L, 1));
-  luaL_traceback(L, L, lua_tostring(L, -1), 1);
-  return 1;
+  lua_State *L = bind->L;
+  lua_Integer id = lua_tointeger(L, 3); /* A non-number gives 0, which is never a valid id. */
+  for (struct neap_bind_channel *c = bind->channels; c; c = c->next)
+    if (c->channel->id == (uint32_t)id) return c->channel;
+  neap_bind_leave(bind);
+  luaL_error(L, "there is no channel %d in this world", (int)id);
+  return NULL;
 }
 
-/* Where the file of this module is, so that FFI opens the same one. */
+int neap_bind_fail(lua_State *L, const char *message)
+{
+  lua_pushnil(L);
+  lua_pushstring(L, message);
+  return 2;
+}
+
+/* core.pointer(world) -> lightuserdata: returns the struct neap_world, for use with FFI. */
 static int pointer_of(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
@@ -42,12 +57,11 @@ static int pointer_of(lua_State *L)
 static const luaL_Reg functions[] = {
   {"cdef", neap_bind_cdef},
   {"struct_layouts", neap_bind_struct_layouts},
-  {"traceback", traceback},
   {"pointer", pointer_of},
   {NULL, NULL},
 };
 
-/* Idempotent: everything it makes is new, or the metatable that is there already. */
+/* Called by `require`. It is safe to load the module more than once in a Lua state. */
 NEAP_EXPORT int luaopen_neap_core(lua_State *L);
 NEAP_EXPORT int luaopen_neap_core(lua_State *L)
 {

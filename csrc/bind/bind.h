@@ -1,17 +1,23 @@
-/* bind: the border between C and Lua.
+/* The Lua binding: the internal module `neap.core` and the functions that Lua calls through FFI.
  *
- * Two roads lead over it.  What neither runs a turn nor raises is a plain function that Lua reaches
- * by FFI (NEAP_BINDINGS); what can run a turn, and so a layer written in Lua, is a lua_CFunction,
- * because an FFI call that comes back into Lua crashes compiled code.
+ * LuaJIT cannot safely re-enter Lua from an FFI call in compiled code. Therefore:
  *
- *     Lua drives:   core.step(world)  ->  turns  ->  layers in C
- *                                            \-> layers in Lua, by lua_pcall
- *     then takes what waits, by FFI, and calls the application, never from inside C
+ * - A function that may run a layer, which may be written in Lua, or that may raise an error is a
+ *   lua_CFunction in `neap.core`.
+ * - Other functions, including the data path, are listed in NEAP_BINDINGS and called through FFI.
+ *   cdef.c generates their declarations.
  *
- * A world is a userdata.  Its environment table holds what its Lua layers need, so that worlds and
- * layers that only know each other can be collected together.  No Lua value lives in a C static.
+ * Lua runs the main loop. C never calls the application's message or view handlers:
  *
- * The declarations that FFI reads are made here, from the real structs: see cdef.c. */
+ *     core.step(world)  ->  turns  ->  C layers, and Lua layers through lua_pcall
+ *     neap_bind_next_delivery()  ->  Lua calls the application
+ *
+ * A world is a userdata. Its environment table holds the Lua functions that C refers to, so a world
+ * and its Lua layers are garbage collected together even though they refer to each other.
+ *
+ * The functions of `neap.core` are documented at their definitions, as `core.name(arguments) ->
+ * results`. `world` is that userdata, times are in nanoseconds, and a `code` is 0 or a negative
+ * error code from base/error.h. None of the functions yields. */
 
 #ifndef NEAP_BIND_BIND_H
 #define NEAP_BIND_BIND_H
@@ -24,7 +30,14 @@
 
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
-/* Messages that one sender's callback has in hand: freed when it returns, or with the world. */
+/* Fixed indexes in a world's environment table, filled in by lua/neap/runtime/world.lua. */
+enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2 };
+
+/* Buffer size for error messages that are returned to Lua. */
+enum { NEAP_BIND_ERROR_SIZE = 400 };
+
+/* Owns the messages that an application callback is processing. They are tracked in C so that they
+ * are freed with the channel even if the callback's coroutine never resumes. */
 struct neap_in_flight {
   struct neap_in_flight *next;
   struct neap_bind *bind;
@@ -32,46 +45,47 @@ struct neap_in_flight {
   struct neap_batch batch;
 };
 
-/* A channel's `host`. */
+/* The binding's state for a channel, stored in neap_channel.host. */
 struct neap_bind_channel {
   struct neap_bind_channel *next;
   struct neap_channel *channel;
-  struct neap_event *view; /* the note of the last view: it keeps view and peers alive */
+  struct neap_event *view; /* Owned event that keeps the last delivered view and its peers alive. */
 };
 
-/* The payload of a world's userdata, and the world's `host`. */
+/* The contents of a world's userdata, to which neap_world.host points. */
 struct neap_bind {
-  struct neap_world *world; /* NULL once freed */
-  lua_State *L;             /* who is inside C right now; NULL: nobody */
-  int env;                  /* where its stack has the environment table */
-  uint32_t last_id;         /* of a channel */
+  struct neap_world *world; /* Owned. NULL after the world is closed. */
+  lua_State *L;     /* The calling Lua thread between neap_bind_enter() and _leave(), else NULL. */
+  int env;          /* Stack index of the environment table in `L`. */
+  uint32_t last_id; /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
-  struct neap_in_flight *hands;
+  struct neap_in_flight *in_flight;
 };
 
-/* A message as Lua holds it; `m` NULL: no longer valid.  No padding: compiled code makes it. */
+/* A Lua handle for a message. It has no padding, so the JIT compiler can allocate it inline. */
 struct neap_box {
-  struct neap_msg *m;
-  double place; /* among those a layer holds, from 1; 0: not held */
+  struct neap_msg *m; /* NULL once the handle is invalid. */
+  double place;       /* 1-based index among the messages that the layer holds; otherwise <= 0. */
 };
 
-/* An attribute's value on its way to Lua. */
+/* An attribute value with the metadata needed to convert it to Lua. */
 struct neap_reading {
   uint8_t kind; /* enum neap_attr_kind */
   uint8_t type; /* enum neap_attr_type */
   uint8_t live; /* enum neap_live */
-  uint8_t unit; /* 0 plain, 1 time, 2 size */
+  uint8_t unit; /* enum neap_unit */
   uint64_t number;
   double real;
-  char text[256]; /* as neap_attr_text says it */
+  char text[256]; /* Formatted by neap_attr_text(). */
 };
 
 /* Values of neap_reading.unit. */
 enum neap_unit { NEAP_UNIT_NONE, NEAP_UNIT_TIME, NEAP_UNIT_SIZE };
 
+/* Maximum number of timers and attributes of a Lua layer. */
 enum { NEAP_BIND_TIMERS = 8, NEAP_BIND_ATTRS = 32 };
 
-/* What a Lua layer is called for. */
+/* Selects the handler that the dispatch function of a Lua layer runs. */
 enum neap_lua_callback {
   NEAP_CALLBACK_UP = 1,
   NEAP_CALLBACK_DOWN,
@@ -92,33 +106,40 @@ enum neap_lua_callback {
 struct neap_bind_layer {
   struct neap_layer layer;
   struct neap_bind *bind;
-  int up, down, call; /* functions in the environment table; 0: none */
+  int up, down, call; /* References to Lua functions; `call` dispatches all other handlers. */
   bool running, failed;
-  char why[256];                     /* what it failed of: file, line and problem */
-  uint32_t number;                   /* of the timer or attribute that the call is about */
-  struct neap_batch in;              /* what `up` and `down` were called with */
-  struct neap_msg *at;               /* in it, the next one that the layer has not seen */
-  uint32_t up_run, down_run;         /* first in it: passed on in their order, not moved yet */
-  struct neap_batch rising, falling; /* what the layer passes on, in order */
-  struct neap_batch unwanted;        /* what it neither passes on nor holds */
+  char error[256]; /* First line of the error that made the layer fail. */
+
+  uint32_t number;           /* Index of the timer, attribute or operation for the current call. */
+  struct neap_batch in;      /* Input of the current `up` or `down` call. */
+  struct neap_msg *at;       /* The next message of `in` that the layer's iterator returns. */
+  uint32_t up_run, down_run; /* Messages at the head of `in` that are passed but not yet moved. */
+
+  struct neap_batch rising, falling; /* Output, passed on when the handler returns. */
+  struct neap_batch unwanted;        /* Input that the layer neither passed on nor held. */
+
+  /* Borrowed arguments of the current `event`, `peer_gone` or `validate` call. */
   struct neap_event *event;
   bool event_up;
   struct neap_peer *peer;
   const struct neap_value *value;
-  const char *argument; /* of an operation */
-  char *answer;
-  size_t answer_size;
+
   struct neap_timer timers[NEAP_BIND_TIMERS];
   union {
     uint64_t number;
     double real;
     char *text;
     bool flag;
-  } values[NEAP_BIND_ATTRS]; /* the attributes, mirrored from the Lua object */
+  } values[NEAP_BIND_ATTRS]; /* Attribute values, mirrored from the Lua object. */
 };
 
-/* X(result, name, arguments): what Lua calls by FFI.  No uint32_t results: compiled code reads 64
- * bits of them. */
+/* X(result, name, parameters) for each function that Lua calls through FFI.
+ *
+ * Many only export a hidden or inline function and share its contract: neap_bind_msg_free() is
+ * neap_msg_free(). The others are documented at their definitions in channel.c, layer.c,
+ * layer_api.c, plugin.c and cdef.c.
+ *
+ * Do not return uint32_t: JIT-compiled code reads all 64 bits of the result register. */
 #define NEAP_BINDINGS(X)                                                                           \
   X(void, neap_bind_msg_free, (struct neap_msg * m))                                               \
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
@@ -126,37 +147,33 @@ struct neap_bind_layer {
     (struct neap_layer * layer, struct neap_peer * to, int flags))                                 \
   X(void, neap_bind_msg_set_body, (struct neap_msg * m, const char *bytes, int len))               \
   X(void, neap_bind_batch_push, (struct neap_batch * batch, struct neap_msg * m))                  \
-  X(struct neap_msg *, neap_bind_take, (struct neap_batch * batch))                                \
-  X(void, neap_bind_batch_free, (struct neap_batch * batch))                                       \
   X(struct neap_channel *, neap_bind_next_delivery,                                                \
-    (struct neap_world * world, struct neap_delivery * row))                                       \
+    (struct neap_world * world, struct neap_delivery * delivery))                                  \
   X(struct neap_in_flight *, neap_bind_in_flight_new, (struct neap_channel * channel))             \
-  X(struct neap_msg *, neap_bind_in_flight_take, (struct neap_in_flight * hand, int slot))         \
+  X(struct neap_msg *, neap_bind_in_flight_take, (struct neap_in_flight * in_flight, int slot))    \
   X(const struct neap_msg *, neap_bind_inbox_peek, (struct neap_channel * channel, int slot))      \
   X(struct neap_msg *, neap_bind_inbox_take_matching,                                              \
     (struct neap_channel * channel, int slot, const char *bytes, int len))                         \
   X(int, neap_bind_inbox_last_matches,                                                             \
     (struct neap_channel * channel, int slot, const char *bytes, int len))                         \
-  X(void, neap_bind_in_flight_release, (struct neap_in_flight * hand))                             \
-  X(void, neap_bind_in_flight_free, (struct neap_in_flight * hand))                                \
+  X(void, neap_bind_in_flight_release, (struct neap_in_flight * in_flight))                        \
+  X(void, neap_bind_in_flight_free, (struct neap_in_flight * in_flight))                           \
   X(struct neap_inbox *, neap_bind_next_inbox, (struct neap_channel * channel, uint32_t * slot))   \
-  X(void, neap_bind_free_event, (struct neap_event * note))                                        \
+  X(void, neap_bind_free_event, (struct neap_event * event))                                       \
   X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \
   X(int, neap_bind_send_state,                                                                     \
-    (struct neap_channel * channel, int word, const struct neap_state_args *what))                 \
+    (struct neap_channel * channel, int kind, const struct neap_state_args *args))                 \
   X(void, neap_bind_drained, (struct neap_channel * channel, uint64_t number, int code))           \
   X(void, neap_bind_set_policy, (struct neap_channel * channel, bool on))                          \
   X(int, neap_bind_order_view,                                                                     \
-    (struct neap_channel * channel, uint64_t number, const uint16_t *places, int count))           \
+    (struct neap_channel * channel, uint64_t number, const uint16_t *ranks, int count))            \
   X(double, neap_bind_send, (struct neap_channel * channel, const struct neap_send *send))         \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
-  X(bool, neap_bind_room, (struct neap_channel * channel, struct neap_peer * peer))                \
-  X(void, neap_bind_retain_view, (struct neap_channel * channel, struct neap_event * note))        \
+  X(void, neap_bind_retain_view, (struct neap_channel * channel, struct neap_event * event))       \
   X(void, neap_bind_view_text, (struct neap_view * view, char *text, int size))                    \
   X(struct neap_peer *, neap_bind_peer_ref, (struct neap_peer * peer))                             \
-  X(void, neap_bind_peer_unref, (struct neap_peer * peer))                                         \
   X(void, neap_bind_addr_text, (const struct neap_addr *addr, char *text))                         \
   X(const char *, neap_bind_field_type_name, (unsigned type))                                      \
   X(const char *, neap_bind_field_ctype, (unsigned type))                                          \
@@ -170,19 +187,20 @@ struct neap_bind_layer {
   X(void, neap_bind_attr_value,                                                                    \
     (const struct neap_attr *attr, const struct neap_value *value, struct neap_reading *reading))  \
   X(void, neap_bind_attr_unknown,                                                                  \
-    (const struct neap_class *class, const char *layer, const char *name, char *why, int size))    \
+    (const struct neap_class *class, const char *layer, const char *name, char *error, int size))  \
   X(void, neap_bind_attr_read,                                                                     \
     (const struct neap_layer *layer, const struct neap_attr *attr, struct neap_reading *reading))  \
   X(int, neap_bind_attr_parse,                                                                     \
-    (const struct neap_attr *attr, const char *text, struct neap_value *value, char *why,          \
+    (const struct neap_attr *attr, const char *text, struct neap_value *value, char *error,        \
       int size))                                                                                   \
   X(int, neap_bind_attr_number,                                                                    \
-    (const struct neap_attr *attr, double number, struct neap_value *value, char *why, int size))  \
+    (const struct neap_attr *attr, double number, struct neap_value *value, char *error,           \
+      int size))                                                                                   \
   X(int, neap_bind_quantity_parse,                                                                 \
-    (const char *text, const char *unit, uint64_t *number, char *why, int size))                   \
+    (const char *text, const char *unit, uint64_t *number, char *error, int size))                 \
   X(void, neap_bind_quantity_text, (uint64_t number, const char *unit, char *text, int size))      \
   X(const struct neap_class *, neap_bind_class, (int index))                                       \
-  X(const struct neap_class *, neap_bind_plugin, (const char *path, char *why, int size))          \
+  X(const struct neap_class *, neap_bind_plugin, (const char *path, char *error, int size))        \
   X(const char *, neap_bind_guarantee, (int index, const char **doc))                              \
   X(void, neap_bind_suggest, (const char *wanted, const char *words, char *text, int size))        \
   X(void, neap_bind_flush, (struct neap_bind_layer * layer))                                       \
@@ -205,7 +223,7 @@ struct neap_bind_layer {
   X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t number, uint64_t time))              \
   X(const struct neap_header *, neap_bind_known_header,                                            \
-    (int protocol, int class, const struct neap_field **rows, unsigned *count))                    \
+    (int protocol, int class, const struct neap_field **fields, unsigned *count))                  \
   X(struct neap_peer *, neap_bind_peer_find, (struct neap_layer * layer, const char *text))        \
   X(bool, neap_bind_addr_parse, (const char *text, struct neap_addr *addr))                        \
   X(int, neap_bind_rank, (const struct neap_layer *layer, const struct neap_peer *peer))           \
@@ -215,23 +233,24 @@ struct neap_bind_layer {
   X(const char *, neap_bind_event_ctype, (unsigned type))                                          \
   X(const char *, neap_bind_event_register,                                                        \
     (const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields))    \
-  X(struct neap_digest *, neap_bind_digest, (int room))                                            \
+  X(struct neap_digest *, neap_bind_digest, (int capacity))                                        \
   X(void, neap_bind_digest_add,                                                                    \
     (struct neap_digest * digest, struct neap_peer * peer, uint64_t delivered, uint64_t received)) \
-  X(struct neap_member_list *, neap_bind_member_list, (int room))                                  \
+  X(struct neap_member_list *, neap_bind_member_list, (int capacity))                              \
   X(void, neap_bind_member_list_add,                                                               \
     (struct neap_member_list * list, const struct neap_member_info *entry))                        \
   X(struct neap_receipts *, neap_bind_receipts,                                                    \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t applied))                        \
-  X(void, neap_bind_receipts_close, (struct neap_receipts * run))                                  \
+  X(void, neap_bind_receipts_close, (struct neap_receipts * receipts))                             \
   X(bool, neap_bind_receipt_attach,                                                                \
-    (struct neap_receipts * run, struct neap_msg * m, uint64_t seqno))                             \
-  X(void, neap_bind_receipt_done, (struct neap_receipts * run, uint64_t seqno))                    \
-  X(bool, neap_bind_receipts_reset, (struct neap_receipts * run, uint64_t applied))                \
+    (struct neap_receipts * receipts, struct neap_msg * m, uint64_t seqno))                        \
+  X(void, neap_bind_receipt_done, (struct neap_receipts * receipts, uint64_t seqno))               \
+  X(bool, neap_bind_receipts_reset, (struct neap_receipts * receipts, uint64_t applied))           \
   X(struct neap_byte_counter *, neap_bind_byte_counter,                                            \
     (struct neap_layer * layer, struct neap_peer * peer))                                          \
-  X(bool, neap_bind_byte_counter_attach, (struct neap_byte_counter * tally, struct neap_msg * m))  \
-  X(void, neap_bind_byte_counter_close, (struct neap_byte_counter * tally))                        \
+  X(bool, neap_bind_byte_counter_attach,                                                           \
+    (struct neap_byte_counter * counter, struct neap_msg * m))                                     \
+  X(void, neap_bind_byte_counter_close, (struct neap_byte_counter * counter))                      \
   X(void, neap_bind_gate_set_limit,                                                                \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t bytes, uint64_t messages))       \
   X(uint64_t, neap_bind_gate_space,                                                                \
@@ -239,20 +258,19 @@ struct neap_bind_layer {
   X(uint64_t, neap_bind_gate_admitted,                                                             \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \
   X(bool, neap_bind_gate_admit, (struct neap_layer * layer, struct neap_msg * m))                  \
-  X(void, neap_bind_gate_set_rsvp_limit, (struct neap_layer * layer, uint64_t horizon))            \
+  X(void, neap_bind_gate_set_rsvp_limit, (struct neap_layer * layer, uint64_t limit))              \
   X(uint64_t, neap_bind_rx_space, (const struct neap_layer *layer))                                \
   X(uint64_t, neap_bind_pending_value,                                                             \
     (const struct neap_layer *layer, const struct neap_attr *attr))                                \
-  X(void, neap_bind_violation, (const struct neap_layer *layer, const char *text))                 \
-  X(void, neap_bind_wake, (struct neap_world * world))
+  X(void, neap_bind_violation, (const struct neap_layer *layer, const char *text))
 
 #define X(result, name, arguments) NEAP_EXPORT result name arguments;
 NEAP_BINDINGS(X)
 #undef X
 
-/* The functions of Lua layers that a class made at run time points to. */
+/* The struct neap_class handlers that all Lua layers share. Each is neap_bind_layer_<name>. */
 #define NEAP_BIND_LAYER_FUNCTIONS(X)                                                               \
-  X(int, open, (struct neap_layer * layer, struct neap_error * trail))                             \
+  X(int, open, (struct neap_layer * layer, struct neap_error * err))                               \
   X(void, close, (struct neap_layer * layer))                                                      \
   X(void, up, (struct neap_layer * layer, struct neap_batch * batch))                              \
   X(void, down, (struct neap_layer * layer, struct neap_batch * batch))                            \
@@ -260,7 +278,7 @@ NEAP_BINDINGS(X)
   X(void, end_turn, (struct neap_layer * layer))                                                   \
   X(int, validate,                                                                                 \
     (const struct neap_layer *layer, const struct neap_attr *attr, const struct neap_value *value, \
-      char *why, size_t size))                                                                     \
+      char *error, size_t size))                                                                   \
   X(void, changed, (struct neap_layer * layer, const struct neap_attr *attr))                      \
   X(void, check, (const struct neap_layer *layer))                                                 \
   X(void, peer_gone, (struct neap_layer * layer, struct neap_peer * peer, void *state))            \
@@ -271,23 +289,44 @@ NEAP_BINDINGS(X)
 NEAP_BIND_LAYER_FUNCTIONS(X)
 #undef X
 
-/* Makes the world of the userdata at 1 the one that is inside C; its environment goes to stack
- * index 2, before the arguments.  Raises when it is freed or inside already.  Arguments that may be
- * wrong are read before: what raises behind this leaves the world inside for ever. */
+/* Allows the world in argument 1 to call Lua layers on `L`. Inserts the world's environment table
+ * at stack index 2, which shifts the remaining arguments up by one. Raises an error if the world is
+ * closed or already entered.
+ *
+ * The caller must not raise an error before neap_bind_leave(), or the world stays entered for ever.
+ * Check all arguments first. */
 struct neap_bind *neap_bind_enter(lua_State *L);
+/* Ends the section started by neap_bind_enter(). */
 void neap_bind_leave(struct neap_bind *bind);
 
-/* Calls of layers written in Lua that are under way. */
+/* Returns the world in argument 1 without entering it. Raises an error if it is closed. */
+struct neap_world *neap_bind_check_world(lua_State *L);
+
+/* Returns the channel whose id was argument 2 before neap_bind_enter(). If there is none, leaves
+ * the world and raises an error. */
+struct neap_channel *neap_bind_check_channel(struct neap_bind *bind);
+
+/* Pushes nil and `message`, and returns 2. */
+int neap_bind_fail(lua_State *L, const char *message);
+
+/* Number of Lua layer handlers that are currently running on this thread. */
 extern _Thread_local int neap_bind_in_layer;
 
-/* For hooks: does code run that is not Neap's own? */
+/* For Lua hooks: returns true if `ar` is user code or a Lua layer, not Neap's library code. */
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar);
 
-/* The text of all declarations, for ffi.cdef. */
+/* core.cdef() -> declarations: returns the structs, constants and functions for ffi.cdef. */
 int neap_bind_cdef(lua_State *L);
+
+/* core.struct_layouts() -> list: returns the C compiler's layout, for tests. The flat list has four
+ * values per field: struct name, declaration, offset and size. An empty declaration denotes the
+ * whole struct. */
 int neap_bind_struct_layouts(lua_State *L);
 
+/* Creates the metatable of world objects, unless it exists. Returns 0. */
 int neap_bind_register_world_type(lua_State *L);
+
+/* The functions of `neap.core`, grouped by topic. */
 extern const luaL_Reg neap_bind_world_functions[];
 extern const luaL_Reg neap_bind_sim_functions[];
 extern const luaL_Reg neap_bind_breakpoint_functions[];

@@ -1,4 +1,4 @@
-/* bind_time: where the time of a simulation stops, and what lies in the mailbox there. */
+/* Lua functions for running a simulation: breakpoints, single steps and held messages. */
 
 #include "bind/trace.h"
 
@@ -8,113 +8,103 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { WHY = 400 };
+/* ---- Breakpoints ---- */
 
-static struct neap_world *world_of(lua_State *L)
-{
-  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) luaL_error(L, "this world is closed");
-  return bind->world;
-}
-
-static int refused(lua_State *L, const char *why)
-{
-  lua_pushnil(L);
-  lua_pushstring(L, why);
-  return 2;
-}
-
-/* ---- stops ---- */
-
-/* Calls the condition with a row, and the messages where there are some. */
-static bool ask(struct neap_world *world, const struct neap_breakpoint *stop,
-  const struct neap_trace_entry *row, const struct neap_item *item, char *why)
+/* Calls a Lua condition with the trace entry and its messages. An error in it causes a halt. */
+static bool call_condition(struct neap_world *world, const struct neap_breakpoint *bp,
+  const struct neap_trace_entry *entry, const struct neap_item *item, char *error)
 {
   struct neap_bind *bind = world->host;
   lua_State *L = bind->L;
   if (!L) return false;
-  luaL_checkstack(L, 24, "too deep");
-  lua_rawgeti(L, bind->env, 1);
-  lua_rawgeti(L, bind->env, stop->condition_ref);
-  neap_bind_push_trace_entry(L, row);
+  luaL_checkstack(L, 24, "cannot call the breakpoint condition");
+  lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
+  lua_rawgeti(L, bind->env, bp->condition_ref);
+  neap_bind_push_trace_entry(L, entry);
   if (item && !item->is_event) {
     neap_bind_push_batch(L, &item->batch);
     lua_setfield(L, -2, "messages");
   }
-  bool stops = true;
-  if (lua_pcall(L, 1, 1, -3)) { /* Its first line: the traceback leads through Neap alone. */
+  bool should_halt = true;
+  if (lua_pcall(L, 1, 1, -3)) { /* Report only the first line, without the traceback. */
     const char *text = lua_tostring(L, -1);
     snprintf(
-      why, NEAP_HALT_REASON_SIZE, "its condition failed: %.*s", (int)strcspn(text, "\n"), text);
+      error, NEAP_HALT_REASON_SIZE, "its condition failed: %.*s", (int)strcspn(text, "\n"), text);
   } else
-    stops = lua_toboolean(L, -1);
+    should_halt = lua_toboolean(L, -1);
   lua_pop(L, 2);
-  return stops;
+  return should_halt;
 }
 
-/* core.stop_add(world, rows, { kind =, counter =, test =, limit =, times = }, condition): its id,
- * or nil and why. */
+/* core.stop_add(world, terms, options, condition?) -> id | nil, error
+ * Adds a breakpoint. `terms` is a filter as for neap_bind_filter(). `options` has the fields kind,
+ * counter, test, limit and times of struct neap_breakpoint. `condition` receives a trace entry and
+ * returns true to halt. */
 static int stop_add(lua_State *L)
 {
-  struct neap_breakpoint stop = {.times = UINT64_MAX};
-  struct neap_world *world = world_of(L);
-  char why[WHY] = "";
+  struct neap_breakpoint bp = {.times = UINT64_MAX};
+  struct neap_world *world = neap_bind_check_world(L);
+  char error[NEAP_BIND_ERROR_SIZE] = "";
   lua_settop(L, 4);
   lua_getfield(L, 3, "kind");
-  stop.kind = (uint8_t)lua_tointeger(L, -1);
+  bp.kind = (uint8_t)lua_tointeger(L, -1);
   lua_getfield(L, 3, "test");
-  stop.test = (uint8_t)lua_tointeger(L, -1);
+  bp.test = (uint8_t)lua_tointeger(L, -1);
   lua_getfield(L, 3, "limit");
-  stop.limit = lua_tonumber(L, -1);
+  bp.limit = lua_tonumber(L, -1);
   lua_getfield(L, 3, "times");
-  if (!lua_isnil(L, -1)) stop.times = (uint64_t)lua_tonumber(L, -1);
+  if (!lua_isnil(L, -1)) bp.times = (uint64_t)lua_tonumber(L, -1);
   lua_getfield(L, 3, "counter");
-  if (!neap_bind_filter(L, world, 2, &stop.filter, why, sizeof why)) return refused(L, why);
-  if (lua_isstring(L, -1)) stop.counter = strdup(lua_tostring(L, -1));
+  if (!neap_bind_filter(L, world, 2, &bp.filter, error, sizeof error))
+    return neap_bind_fail(L, error);
+  if (lua_isstring(L, -1)) bp.counter = strdup(lua_tostring(L, -1));
   if (lua_isfunction(L, 4)) {
     lua_getfenv(L, 1);
     lua_pushvalue(L, 4);
-    stop.condition_ref = luaL_ref(L, -2);
+    bp.condition_ref = luaL_ref(L, -2);
   }
-  neap_breakpoints_of(world)->condition = ask;
-  uint32_t id = neap_breakpoint_add(world, &stop);
+  neap_breakpoints_of(world)->condition = call_condition;
+  uint32_t id = neap_breakpoint_add(world, &bp);
   if (!id) {
-    neap_filter_free(&stop.filter);
-    free(stop.counter);
-    return refused(L, "there are too many stops: clear some");
+    neap_filter_free(&bp.filter);
+    free(bp.counter);
+    return neap_bind_fail(L, "there are too many stops: clear some");
   }
   lua_pushinteger(L, (lua_Integer)id);
   return 1;
 }
 
-/* core.stop_clear(world, id) */
+/* core.stop_clear(world, id) -> boolean: removes a breakpoint; false if the id is unknown. */
 static int stop_clear(lua_State *L)
 {
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   uint32_t id = (uint32_t)luaL_checkinteger(L, 2);
-  struct neap_breakpoint *stop = neap_breakpoint_find(world, id);
-  if (stop && stop->condition_ref) {
+  struct neap_breakpoint *bp = neap_breakpoint_find(world, id);
+  if (bp && bp->condition_ref) {
     lua_getfenv(L, 1);
-    luaL_unref(L, -1, stop->condition_ref);
+    luaL_unref(L, -1, bp->condition_ref);
   }
   lua_pushboolean(L, neap_breakpoint_clear(world, id));
   return 1;
 }
 
-/* core.stop_hits(world, id): how often time stopped there; nil when it is gone. */
+/* core.stop_hits(world, id) -> count | nothing: returns the hits of an existing breakpoint. */
 static int stop_hits(lua_State *L)
 {
-  const struct neap_breakpoint *stop =
-    neap_breakpoint_find(world_of(L), (uint32_t)luaL_checkinteger(L, 2));
-  if (!stop) return 0;
-  lua_pushnumber(L, (lua_Number)stop->hits);
+  const struct neap_breakpoint *bp =
+    neap_breakpoint_find(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2));
+  if (!bp) return 0;
+  lua_pushnumber(L, (lua_Number)bp->hits);
   return 1;
 }
 
-/* core.halted(world): a row with where time stands, or nil. */
+/* core.halted(world) -> table | nothing
+ * Describes the current halt. The result is a trace entry with these additional fields: `stop`
+ * (breakpoint id, or 0), `index` (of the matching message), `why` (explanation), `held` (true if a
+ * batch is held) and `inside` (true in the middle of a turn). */
 static int halted(lua_State *L)
 {
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
   if (!halt || !halt->active) return 0;
   neap_bind_push_trace_entry(L, &halt->entry);
@@ -129,39 +119,42 @@ static int halted(lua_State *L)
   return 1;
 }
 
-/* core.sim_position(world): turns, packets and timers so far, and the item of the turn that stands. */
-static int place(lua_State *L)
+/* core.sim_position(world) -> steps, items: returns the position; see debug/breakpoint.h. */
+static int sim_position(lua_State *L)
 {
-  const struct neap_world *world = world_of(L);
+  const struct neap_world *world = neap_bind_check_world(L);
   const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
-  bool inside = halt && halt->active && halt->mid_turn;
+  bool mid_turn = halt && halt->active && halt->mid_turn;
   lua_pushnumber(L, (lua_Number)world->steps);
   lua_Number items = 0;
-  if (inside && halt->stack) items = (lua_Number)halt->stack->sweep.processed + 1;
+  if (mid_turn && halt->stack) items = (lua_Number)halt->stack->sweep.processed + 1;
   if (halt && halt->active && halt->timer) items = NEAP_BEFORE_TIMER;
   lua_pushnumber(L, items);
   return 2;
 }
 
-/* core.run(world, until, settle, once, steps, items): "work", "time", "idle" or "stop". */
+/* core.run(world, until?, settle?, once?, steps?, items?) -> "work" | "time" | "idle" | "stop"
+ * Like core.step for a simulation, but also returns "stop" at a breakpoint, after one step if
+ * `once` is true, or at the position (steps, items). */
 static int run(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop"};
   lua_Number until = luaL_optnumber(L, 2, -1), steps = luaL_optnumber(L, 5, -1);
   uint32_t items = (uint32_t)luaL_optnumber(L, 6, 0);
-  struct neap_bind *bind = neap_bind_enter(L); /* The environment is at 2 now. */
-  struct neap_sim_run how = {.until = until < 0 ? UINT64_MAX : (uint64_t)until,
+  struct neap_bind *bind = neap_bind_enter(L); /* Shifts the arguments up by one. */
+  struct neap_sim_run options = {.until = until < 0 ? UINT64_MAX : (uint64_t)until,
     .settle = lua_toboolean(L, 4),
     .once = lua_toboolean(L, 5),
     .steps = steps < 0 ? UINT64_MAX : (uint64_t)steps,
     .items = items};
-  int result = neap_sim_run(bind->world, &how);
+  int result = neap_sim_run(bind->world, &options);
   neap_bind_leave(bind);
   lua_pushstring(L, results[result]);
   return 1;
 }
 
-/* core.sim_step(world, name): 1, 0 or a negative code. */
+/* core.sim_step(world, name) -> 1 | 0 | code
+ * Runs one turn, packet or timer of a paused member. Returns 0 if it has nothing to do. */
 static int member_step(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 2);
@@ -172,10 +165,10 @@ static int member_step(lua_State *L)
   return 1;
 }
 
-/* core.turns(world, name): how many turns this member has had; nil when there is none. */
+/* core.turns(world, name) -> count | nothing: returns the turns that an open member has run. */
 static int turns_of(lua_State *L)
 {
-  const struct neap_world *world = world_of(L);
+  const struct neap_world *world = neap_bind_check_world(L);
   const char *name = luaL_checkstring(L, 2);
   for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
     const struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
@@ -186,44 +179,50 @@ static int turns_of(lua_State *L)
   return 0;
 }
 
-/* ---- what is held ---- */
+/* ---- Held messages ---- */
 
-/* core.held(world): the messages, or nothing. */
+/* core.held(world) -> messages | nothing: returns the held batch; see neap_bind_push_batch(). */
 static int held(lua_State *L)
 {
-  const struct neap_batch *batch = neap_held(world_of(L));
+  const struct neap_batch *batch = neap_held(neap_bind_check_world(L));
   if (!batch) return 0;
   neap_bind_push_batch(L, batch);
   return 1;
 }
 
-/* core.held_modify(world, act, place, ...): true, or nil and why. */
+/* core.held_modify(world, action, index, ...) -> true | nil, error
+ * Modifies a held message and adds the change to the run's hash. The actions and their further
+ * arguments are "drop", "duplicate", "delay" (ns), "body" (string) and "edit" (header, field,
+ * value). */
 static int held_modify(lua_State *L)
 {
-  static const char *const acts[] = {"drop", "duplicate", "delay", "body", "edit", NULL};
-  struct neap_world *world = world_of(L);
-  int act = luaL_checkoption(L, 2, NULL, acts), code = 0;
-  uint32_t at = (uint32_t)luaL_checkinteger(L, 3);
-  char why[WHY] = "", what[WHY];
+  enum { DROP, DUPLICATE, DELAY, BODY, EDIT };
+  static const char *const actions[] = {"drop", "duplicate", "delay", "body", "edit", NULL};
+  struct neap_world *world = neap_bind_check_world(L);
+  int action = luaL_checkoption(L, 2, NULL, actions), code = 0;
+  uint32_t index = (uint32_t)luaL_checkinteger(L, 3);
+  char error[NEAP_BIND_ERROR_SIZE] = "", description[NEAP_BIND_ERROR_SIZE];
   size_t len = 0;
   const char *text = lua_isnoneornil(L, 4) ? "" : luaL_checklstring(L, 4, &len);
-  if (act == 0) code = neap_held_drop(world, at, why, sizeof why);
-  if (act == 1) code = neap_held_duplicate(world, at, why, sizeof why);
-  if (act == 2) code = neap_held_delay(world, at, (uint64_t)lua_tonumber(L, 4), why, sizeof why);
-  if (act == 3) code = neap_held_body(world, at, text, (uint32_t)len, why, sizeof why);
-  if (act == 4) {
+  if (action == DROP) code = neap_held_drop(world, index, error, sizeof error);
+  if (action == DUPLICATE) code = neap_held_duplicate(world, index, error, sizeof error);
+  if (action == DELAY)
+    code = neap_held_delay(world, index, (uint64_t)lua_tonumber(L, 4), error, sizeof error);
+  if (action == BODY) code = neap_held_body(world, index, text, (uint32_t)len, error, sizeof error);
+  if (action == EDIT) {
     struct neap_held_field field = {.header = text, .field = luaL_checkstring(L, 5)};
     if (lua_type(L, 6) == LUA_TNUMBER)
       field.number = lua_tonumber(L, 6);
     else
       field.text = luaL_checkstring(L, 6);
-    code = neap_held_edit(world, at, &field, why, sizeof why);
+    code = neap_held_edit(world, index, &field, error, sizeof error);
   }
-  if (code < 0) return refused(L, why);
-  int n = snprintf(what, sizeof what, "%s %u %s %s %s ", acts[act], at, act == 3 ? "" : text,
-    luaL_optstring(L, 5, ""), luaL_optstring(L, 6, ""));
-  neap_sim_held(world, what, (size_t)n < sizeof what ? (size_t)n : sizeof what - 1);
-  if (act == 3) neap_sim_held(world, text, len);
+  if (code < 0) return neap_bind_fail(L, error);
+  int n = snprintf(description, sizeof description, "%s %u %s %s %s ", actions[action], index,
+    action == BODY ? "" : text, luaL_optstring(L, 5, ""), luaL_optstring(L, 6, ""));
+  neap_sim_held(
+    world, description, (size_t)n < sizeof description ? (size_t)n : sizeof description - 1);
+  if (action == BODY) neap_sim_held(world, text, len);
   lua_pushboolean(L, 1);
   return 1;
 }
@@ -233,7 +232,7 @@ const luaL_Reg neap_bind_breakpoint_functions[] = {
   {"stop_clear", stop_clear},
   {"stop_hits", stop_hits},
   {"halted", halted},
-  {"sim_position", place},
+  {"sim_position", sim_position},
   {"run", run},
   {"sim_step", member_step},
   {"turns", turns_of},

@@ -1,8 +1,8 @@
-/* bind_shape: the declarations that FFI reads, made from the real ones.
+/* Generates the declarations for ffi.cdef from the compiler's struct layouts.
  *
- * A struct is written down here as the fields that Lua touches; where they are and how large the
- * whole is the compiler says, and what lies between becomes padding.  So a struct of the core can
- * change without anybody keeping a copy in step. */
+ * The table below lists only the fields that Lua uses, in declaration order. Offsets and sizes come
+ * from offsetof and sizeof, and the gaps are emitted as padding. The other fields of a struct can
+ * therefore change freely. spec/lua/base/cdef_spec.lua verifies the result. */
 
 #include "bind/bind.h"
 
@@ -15,9 +15,9 @@
 
 #include <string.h>
 
-struct shape {
-  const char *name;  /* of the struct, where a new one begins; else NULL */
-  const char *field; /* as declared */
+struct layout {
+  const char *name;  /* Name of the struct that begins here, or NULL for a field. */
+  const char *field; /* The field's declaration for FFI. */
   size_t at, size;
 };
 
@@ -28,7 +28,7 @@ struct shape {
 
 #define FLEXIBLE(type, member, text) {NULL, text, offsetof(struct type, member), 0},
 
-static const struct shape shapes[] = {
+static const struct layout layouts[] = {
   BEGIN(neap_slice)
   FIELD(neap_slice, at, "const char *at")
   FIELD(neap_slice, len, "uint32_t len")
@@ -364,7 +364,7 @@ static const struct shape shapes[] = {
 
 _Static_assert(NEAP_NAME_MAX == 64 && NEAP_EVENT_MAX_PAYLOAD == 208 && NEAP_LAYER_HEADERS == 6 &&
                  NEAP_BIND_TIMERS == 8 && NEAP_BIND_ATTRS == 32,
-  "the texts above have these numbers in them");
+  "update the array sizes in the FFI declarations above");
 
 #define X(result, name, arguments) #result " " #name " " #arguments ";\n"
 static const char bindings[] = NEAP_BINDINGS(X);
@@ -410,27 +410,26 @@ static void pad(luaL_Buffer *b, size_t from, size_t to)
   luaL_addstring(b, text);
 }
 
-/* core.cdef(): the text. */
 int neap_bind_cdef(lua_State *L)
 {
-  const size_t count = sizeof shapes / sizeof *shapes;
+  const size_t count = sizeof layouts / sizeof *layouts;
   luaL_Buffer b;
   luaL_buffinit(L, &b);
   for (size_t i = 0; i < count;) {
-    const struct shape *whole = &shapes[i++];
+    const struct layout *type = &layouts[i++];
     size_t at = 0;
     luaL_addstring(&b, "struct ");
-    luaL_addstring(&b, whole->name);
+    luaL_addstring(&b, type->name);
     luaL_addstring(&b, " {\n");
-    for (; i < count && !shapes[i].name; i++) {
-      NEAP_ASSERT(shapes[i].at >= at); /* the fields are in the order of the struct */
-      pad(&b, at, shapes[i].at);
+    for (; i < count && !layouts[i].name; i++) {
+      NEAP_ASSERT(layouts[i].at >= at); /* Fields must be listed in declaration order. */
+      pad(&b, at, layouts[i].at);
       luaL_addstring(&b, "  ");
-      luaL_addstring(&b, shapes[i].field);
+      luaL_addstring(&b, layouts[i].field);
       luaL_addstring(&b, ";\n");
-      at = shapes[i].at + shapes[i].size;
+      at = layouts[i].at + layouts[i].size;
     }
-    pad(&b, at, whole->size);
+    pad(&b, at, type->size);
     luaL_addstring(&b, "};\n");
   }
   for (size_t i = 0; i < sizeof constants / sizeof *constants; i++) {
@@ -443,22 +442,20 @@ int neap_bind_cdef(lua_State *L)
   return 1;
 }
 
-/* core.struct_layouts(): { struct, field as declared or "", offset, size, struct, ... }, to compare with
- * what FFI made of the text. */
 int neap_bind_struct_layouts(lua_State *L)
 {
   const char *name = "";
   int n = 0;
   lua_newtable(L);
-  for (size_t i = 0; i < sizeof shapes / sizeof *shapes; i++) {
-    if (shapes[i].name) name = shapes[i].name;
+  for (size_t i = 0; i < sizeof layouts / sizeof *layouts; i++) {
+    if (layouts[i].name) name = layouts[i].name;
     lua_pushstring(L, name);
     lua_rawseti(L, -2, ++n);
-    lua_pushstring(L, shapes[i].name ? "" : shapes[i].field);
+    lua_pushstring(L, layouts[i].name ? "" : layouts[i].field);
     lua_rawseti(L, -2, ++n);
-    lua_pushinteger(L, (lua_Integer)shapes[i].at);
+    lua_pushinteger(L, (lua_Integer)layouts[i].at);
     lua_rawseti(L, -2, ++n);
-    lua_pushinteger(L, (lua_Integer)shapes[i].size);
+    lua_pushinteger(L, (lua_Integer)layouts[i].size);
     lua_rawseti(L, -2, ++n);
   }
   return 1;

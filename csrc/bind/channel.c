@@ -1,6 +1,8 @@
-/* bind_channel: what Lua calls by FFI for channels, messages and attributes.
+/* FFI functions for channels, message delivery and attributes.
  *
- * Nothing here runs a turn or calls a layer, so compiled code may call it. */
+ * They never run a layer, so JIT-compiled code may call them. The two digest queries at the end do
+ * run layers, and are lua_CFunctions for that reason. A function without a comment only exports the
+ * function that it calls. */
 
 #include "bind/bind.h"
 
@@ -12,26 +14,29 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* ---- rows and messages ---- */
+/* ---- Delivery and sending ---- */
 
-struct neap_channel *neap_bind_next_delivery(struct neap_world *world, struct neap_delivery *row)
+/* Dequeues the next delivery of any channel. Returns that channel, or NULL if none is pending. */
+struct neap_channel *neap_bind_next_delivery(
+  struct neap_world *world, struct neap_delivery *delivery)
 {
   while (!neap_list_empty(&world->busy)) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
-    if (neap_channel_next(channel, row)) return channel;
+    if (neap_channel_next(channel, delivery)) return channel;
   }
   return NULL;
 }
 
+/* Creates an empty set of in-flight messages. It is freed with the channel at the latest. */
 struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
-  struct neap_in_flight *hand = calloc(1, sizeof *hand);
-  NEAP_ASSERT(hand);
-  hand->bind = channel->world->host;
-  hand->channel = channel;
-  hand->next = hand->bind->hands;
-  hand->bind->hands = hand;
-  return hand;
+  struct neap_in_flight *in_flight = calloc(1, sizeof *in_flight);
+  NEAP_ASSERT(in_flight);
+  in_flight->bind = channel->world->host;
+  in_flight->channel = channel;
+  in_flight->next = in_flight->bind->in_flight;
+  in_flight->bind->in_flight = in_flight;
+  return in_flight;
 }
 
 static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
@@ -39,24 +44,26 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
   return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
 }
 
-/* The next message of the sender in this slot, now in hand; NULL when none is allowed yet.  By
- * slot, because the inbox goes with a stack that closes while its callback waits. */
-struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *hand, int slot)
+/* Moves the next deliverable message of a sender to `in_flight` and returns it, or returns NULL.
+ * Lua identifies an inbox by the sender's peer slot rather than by a pointer, because the inbox is
+ * freed if the stack closes while a callback is suspended. */
+struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
-  struct neap_inbox *inbox = inbox_at(hand->channel, slot);
-  struct neap_msg *m = inbox ? neap_inbox_take(hand->channel, inbox) : NULL;
-  if (m) neap_batch_push(&hand->batch, m);
+  struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
+  struct neap_msg *m = inbox ? neap_inbox_take(in_flight->channel, inbox) : NULL;
+  if (m) neap_batch_push(&in_flight->batch, m);
   return m;
 }
 
-/* The next message of the sender in this slot, still in its inbox; NULL when none is allowed. */
+/* Returns the next deliverable message of a sender without removing it, or NULL. */
 const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
   return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
 }
 
-/* The first one there that begins so, wherever it stands: the caller's, to free. */
+/* Removes the first message whose payload starts with `bytes` from a sender's inbox, ahead of its
+ * turn. The caller frees it. Returns NULL if there is none. */
 struct neap_msg *neap_bind_inbox_take_matching(
   struct neap_channel *channel, int slot, const char *bytes, int len)
 {
@@ -64,7 +71,8 @@ struct neap_msg *neap_bind_inbox_take_matching(
   return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
 }
 
-/* Does the last message that waits begin with these bytes?  2: yes; 1: no; 0: nothing waits. */
+/* Returns 2 if the payload of the newest message in a sender's inbox starts with `bytes`, 1 if it
+ * does not, and 0 if the inbox is empty. */
 int neap_bind_inbox_last_matches(struct neap_channel *channel, int slot, const char *bytes, int len)
 {
   const struct neap_inbox *inbox = inbox_at(channel, slot);
@@ -73,19 +81,20 @@ int neap_bind_inbox_last_matches(struct neap_channel *channel, int slot, const c
   return m->len >= (uint32_t)len && !memcmp(m->body, bytes, (size_t)len) ? 2 : 1;
 }
 
-/* The callback returned: what was in hand is freed, and its receipts with it. */
-void neap_bind_in_flight_release(struct neap_in_flight *hand)
+/* Frees the in-flight messages after the callback returns, which completes their receipts. */
+void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
 {
-  neap_batch_free(&hand->batch);
+  neap_batch_free(&in_flight->batch);
 }
 
-void neap_bind_in_flight_free(struct neap_in_flight *hand)
+/* Frees `in_flight` and any messages that it still owns. */
+void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
 {
-  struct neap_in_flight **at = &hand->bind->hands;
-  while (*at != hand) at = &(*at)->next;
-  *at = hand->next;
-  neap_batch_free(&hand->batch);
-  free(hand);
+  struct neap_in_flight **link = &in_flight->bind->in_flight;
+  while (*link != in_flight) link = &(*link)->next;
+  *link = in_flight->next;
+  neap_batch_free(&in_flight->batch);
+  free(in_flight);
 }
 
 struct neap_inbox *neap_bind_next_inbox(struct neap_channel *channel, uint32_t *slot)
@@ -93,12 +102,12 @@ struct neap_inbox *neap_bind_next_inbox(struct neap_channel *channel, uint32_t *
   return neap_channel_next_inbox(channel, slot);
 }
 
-void neap_bind_free_event(struct neap_event *note)
+void neap_bind_free_event(struct neap_event *event)
 {
-  neap_channel_free_event(note);
+  neap_channel_free_event(event);
 }
 
-/* The journal's last row but so many; NULL: there is none. */
+/* Returns the journal entry that is `back` entries before the newest one, or NULL. */
 struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
 {
   struct neap_journal *journal = &channel->journal;
@@ -110,13 +119,13 @@ void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
   neap_journal_mark_undone(&channel->journal, set);
 }
 
-/* Keeps this note as the one of the current view; NULL: none any more. */
-void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *note)
+/* Takes ownership of the current view event, which may be NULL, and frees the previous one. */
+void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)
 {
   struct neap_bind_channel *c = channel->host;
-  struct neap_event *before = c->view;
-  c->view = note;
-  if (before) neap_channel_free_event(before);
+  struct neap_event *previous = c->view;
+  c->view = event;
+  if (previous) neap_channel_free_event(previous);
 }
 
 double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
@@ -127,19 +136,6 @@ double neap_bind_send(struct neap_channel *channel, const struct neap_send *send
 double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
   return (double)neap_channel_flush(channel, to, timeout);
-}
-
-/* Is there room for at least something in this class? */
-bool neap_bind_room(struct neap_channel *channel, struct neap_peer *peer)
-{
-  if (!channel->stack) return false;
-  struct neap_gate_position room = neap_gate_space(channel->stack, peer);
-  return room.bytes && room.messages;
-}
-
-void neap_bind_wake(struct neap_world *world)
-{
-  if (world->class->wake) world->class->wake(world);
 }
 
 void neap_bind_msg_free(struct neap_msg *m)
@@ -168,17 +164,7 @@ void neap_bind_batch_push(struct neap_batch *batch, struct neap_msg *m)
   neap_batch_push(batch, m);
 }
 
-struct neap_msg *neap_bind_take(struct neap_batch *batch)
-{
-  return neap_batch_pop(batch);
-}
-
-void neap_bind_batch_free(struct neap_batch *batch)
-{
-  neap_batch_free(batch);
-}
-
-/* ---- text ---- */
+/* ---- Formatting and references ---- */
 
 void neap_bind_view_text(struct neap_view *view, char *text, int size)
 {
@@ -188,11 +174,6 @@ void neap_bind_view_text(struct neap_view *view, char *text, int size)
 struct neap_peer *neap_bind_peer_ref(struct neap_peer *peer)
 {
   return neap_peer_ref(peer);
-}
-
-void neap_bind_peer_unref(struct neap_peer *peer)
-{
-  neap_peer_unref(peer);
 }
 
 void neap_bind_addr_text(const struct neap_addr *addr, char *text)
@@ -205,6 +186,7 @@ const char *neap_bind_code_text(int code)
   return neap_code_text(code);
 }
 
+/* Adds a reference to `m` and returns it. */
 struct neap_msg *neap_bind_msg_ref(struct neap_msg *m)
 {
   m->refs++;
@@ -216,27 +198,28 @@ const char *neap_bind_live_text(int live)
   return neap_live_text((unsigned)live);
 }
 
-/* The nearest of these words (separated by spaces), "" when none is near. */
+/* Writes to `text` the closest match for `wanted` among the space-separated `words`, or "". */
 void neap_bind_suggest(const char *wanted, const char *words, char *text, int size)
 {
-  struct neap_suggestion nearest = neap_suggestion_for(wanted);
+  struct neap_suggestion suggestion = neap_suggestion_for(wanted);
   char word[NEAP_WORD_MAX + 1], best[NEAP_WORD_MAX + 1] = "";
   while (*words) {
     size_t len = strcspn(words, " ");
     if (len && len < sizeof word) {
       memcpy(word, words, len);
       word[len] = 0;
-      nearest.word = NULL; /* It would point into `word`. */
-      neap_suggestion_consider(&nearest, word);
-      if (nearest.word) memcpy(best, word, len + 1);
+      suggestion.word = NULL; /* Reset, because the buffer it points to is reused. */
+      neap_suggestion_consider(&suggestion, word);
+      if (suggestion.word) memcpy(best, word, len + 1);
     }
     words += len + (words[len] == ' ');
   }
   snprintf(text, (size_t)size, "%s", best);
 }
 
-/* ---- layers and attributes ---- */
+/* ---- Layers and attributes ---- */
 
+/* Returns the layer at `position` (0 is the top), or NULL if out of range or closed. */
 struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position)
 {
   struct neap_stack *stack = channel->stack;
@@ -244,6 +227,7 @@ struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position
                                                                      : NULL;
 }
 
+/* Returns the layer with this name, or NULL if there is none or the channel is closed. */
 struct neap_layer *neap_bind_layer_of(struct neap_channel *channel, const char *name)
 {
   return channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
@@ -254,6 +238,7 @@ const struct neap_attr *neap_bind_attr_find(const struct neap_class *class, cons
   return neap_attr_find(class, name);
 }
 
+/* Fills in `reading` from a value of `attr`. */
 void neap_bind_attr_value(
   const struct neap_attr *attr, const struct neap_value *value, struct neap_reading *reading)
 {
@@ -270,6 +255,7 @@ void neap_bind_attr_value(
   neap_attr_text(attr, value, reading->text, sizeof reading->text);
 }
 
+/* Fills in `reading` from the current value of a layer's attribute. */
 void neap_bind_attr_read(
   const struct neap_layer *layer, const struct neap_attr *attr, struct neap_reading *reading)
 {
@@ -278,27 +264,27 @@ void neap_bind_attr_read(
 }
 
 void neap_bind_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *why, int size)
+  const struct neap_class *class, const char *layer, const char *name, char *error, int size)
 {
-  neap_attr_unknown(class, layer, name, why, (size_t)size);
+  neap_attr_unknown(class, layer, name, error, (size_t)size);
 }
 
 int neap_bind_attr_parse(
-  const struct neap_attr *attr, const char *text, struct neap_value *value, char *why, int size)
+  const struct neap_attr *attr, const char *text, struct neap_value *value, char *error, int size)
 {
-  return neap_attr_parse(attr, text, value, why, (size_t)size);
+  return neap_attr_parse(attr, text, value, error, (size_t)size);
 }
 
 int neap_bind_attr_number(
-  const struct neap_attr *attr, double number, struct neap_value *value, char *why, int size)
+  const struct neap_attr *attr, double number, struct neap_value *value, char *error, int size)
 {
-  return neap_attr_number(attr, number, value, why, (size_t)size);
+  return neap_attr_number(attr, number, value, error, (size_t)size);
 }
 
 int neap_bind_quantity_parse(
-  const char *text, const char *unit, uint64_t *number, char *why, int size)
+  const char *text, const char *unit, uint64_t *number, char *error, int size)
 {
-  return neap_quantity_parse(text, unit, number, why, (size_t)size);
+  return neap_quantity_parse(text, unit, number, error, (size_t)size);
 }
 
 void neap_bind_quantity_text(uint64_t number, const char *unit, char *text, int size)
@@ -306,36 +292,25 @@ void neap_bind_quantity_text(uint64_t number, const char *unit, char *text, int 
   neap_quantity_text(number, unit, text, (size_t)size);
 }
 
+/* Iterates over the built-in layer classes, from index 0 until it returns NULL. */
 const struct neap_class *neap_bind_class(int index)
 {
   return neap_classes[index];
 }
 
-/* The promise words, one after the other; NULL at the end. */
+/* Iterates over the names and descriptions of guarantees, from index 0 until it returns NULL. */
 const char *neap_bind_guarantee(int index, const char **doc)
 {
   if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
   return neap_guarantees[index].name;
 }
 
-/* bind_state: transfers of state, for Lua.
- *
- * Words go by FFI; what asks layers, which may be written in Lua, by functions. */
+/* ---- State transfer and view policy ---- */
 
-static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
+/* Sends a state transfer event that needs no digest; use core.state_digest for the others. */
+int neap_bind_send_state(struct neap_channel *channel, int kind, const struct neap_state_args *args)
 {
-  lua_Integer id = lua_tointeger(L, 3); /* No number: 0, which nobody has. */
-  for (struct neap_bind_channel *c = bind->channels; c; c = c->next)
-    if (c->channel->id == (uint32_t)id) return c->channel;
-  neap_bind_leave(bind);
-  luaL_error(L, "there is no channel %d in this world", (int)id);
-  return NULL;
-}
-
-/* A word that needs no digest; 0, or negative. */
-int neap_bind_send_state(struct neap_channel *channel, int word, const struct neap_state_args *what)
-{
-  return neap_channel_send_state(channel, (unsigned)word, what);
+  return neap_channel_send_state(channel, (unsigned)kind, args);
 }
 
 void neap_bind_drained(struct neap_channel *channel, uint64_t number, int code)
@@ -349,28 +324,31 @@ void neap_bind_set_policy(struct neap_channel *channel, bool on)
 }
 
 int neap_bind_order_view(
-  struct neap_channel *channel, uint64_t number, const uint16_t *places, int count)
+  struct neap_channel *channel, uint64_t number, const uint16_t *ranks, int count)
 {
-  return neap_channel_order_view(channel, number, places, (uint32_t)count);
+  return neap_channel_order_view(channel, number, ranks, (uint32_t)count);
 }
 
-/* core.state_digest(world, id, word, ticket): the state is read from now on, or was read now. */
+/* core.state_digest(world, channel_id, event_kind, request_id) -> code
+ * Reports that the application starts or has finished reading its state for a transfer. The event
+ * carries the current digest, which is queried from the layers. */
 static int state_digest(lua_State *L)
 {
-  unsigned word = (unsigned)luaL_checkinteger(L, 3);
-  struct neap_state_args what = {.request_id = (uint32_t)luaL_checkinteger(L, 4)};
+  unsigned kind = (unsigned)luaL_checkinteger(L, 3);
+  struct neap_state_args args = {.request_id = (uint32_t)luaL_checkinteger(L, 4)};
   struct neap_bind *bind = neap_bind_enter(L);
-  int code = neap_channel_send_state(channel_of(bind, L), word, &what);
+  int code = neap_channel_send_state(neap_bind_check_channel(bind), kind, &args);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
   return 1;
 }
 
-/* core.applied(world, id): { address, name, seqno, ... } of each member; nil: nobody knows. */
+/* core.applied(world, channel_id) -> { address, name, seqno, ... } | nothing
+ * Returns the highest applied multicast seqno of each member, if a layer provides a digest. */
 static int applied(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_digest *digest = neap_channel_get_digest(channel_of(bind, L), false);
+  struct neap_digest *digest = neap_channel_get_digest(neap_bind_check_channel(bind), false);
   int n = 0;
   neap_bind_leave(bind);
   if (!digest) return 0;

@@ -1,20 +1,10 @@
-/* bind_line: the line that is edited at a prompt, on libedit.
+/* Lua functions for line editing in the REPL, based on libedit.
  *
- * The terminal is the process's, and so is libedit's state; nothing of Lua is kept between calls.
- * Bytes are read here and taken apart in Lua (lua/neap/repl/editor.lua): completion, search and
- * pasted text are its business, the rest it gives back, key by key.
+ * The event loop must keep running while the user types, so libedit is fed one key at a time.
+ * lua/neap/repl/editor.lua reads input with core.line_bytes and splits it into keys. It handles
+ * completion, history search and pasted text itself, and passes the other keys to core.line_key.
  *
- *     line_start(prompt)   a line is being edited      line_stop()   the terminal is as it was
- *     line_end()           no more lines: libedit is put away, and ^C is what it was before
- *     line_bytes()         what was typed; false: its end; true: ^C, the line is given up
- *     line_key(bytes)      one key, for libedit; the line, when that key ended it
- *     line_text()          what stands there, and how many bytes of it are left of the cursor
- *     line_insert(text), line_clear()
- *     line_print_above(text)     prints above it
- *     line_history(text)   what the arrow keys bring back
- *
- * line_watch(world): from now on a step of the real world comes back when input is there;
- * line_watch(world, true): when there was a ^C.  line_input() says whether it was. */
+ * The state is static, because a process has only one terminal. */
 
 #include "bind/bind.h"
 #include "real/real.h"
@@ -37,7 +27,7 @@
 
 enum { CHUNK = 65536, PROMPT_MAX = 128, KEY_MAX = 64, HISTORY = 1000, FILES_MAX = 1000 };
 
-/* In a prompt, around what takes no room. */
+/* Encloses the parts of a prompt that have no width, such as colour codes. */
 static const char ESCAPE = '\1';
 
 static struct {
@@ -45,75 +35,76 @@ static struct {
   History *history;
   bool started;
   char prompt[PROMPT_MAX];
-  char key[KEY_MAX]; /* bytes of the key that libedit is given */
+  char key[KEY_MAX]; /* The byte sequence of the key that is being fed to libedit. */
   size_t key_at, key_len;
 } line;
 
-/* ---- ^C while a line is edited ---- */
+/* ---- Ctrl-C during editing ---- */
 
-/* It comes out of this pipe, so that whoever waits for input wakes.  Code that runs meanwhile (a
- * callback of a member) and does not let that happen is stopped. */
-static int breaks[2] = {-1, -1};
-static struct sigaction before_edit;
-static bool owned; /* ^C is ours, from the first line to the last, also between two of them */
-static lua_State *editing;  /* NULL: nobody edits */
-enum { PATIENCE = 200000 }; /* instructions of Lua */
+/* The SIGINT handler writes to this pipe to wake up poll(). If Lua does not drain the pipe soon,
+ * a callback is presumably stuck in a loop, and stuck_hook() interrupts it. */
+static int sigint_pipe[2] = {-1, -1};
+static struct sigaction saved_sigint;
+static bool handler_installed;     /* From the first core.line_start until core.line_end. */
+static lua_State *editing;         /* The Lua thread that edits a line, or NULL. */
+enum { STUCK_THRESHOLD = 200000 }; /* Lua instructions after SIGINT; a guess. */
 
-static bool break_waits(void)
+static bool sigint_pending(void)
 {
-  struct pollfd pipe = {.fd = breaks[0], .events = POLLIN};
+  struct pollfd pipe = {.fd = sigint_pipe[0], .events = POLLIN};
   return poll(&pipe, 1, 0) > 0;
 }
 
 static void stuck_hook(lua_State *L, lua_Debug *ar)
 {
-  if (!break_waits()) {
+  if (!sigint_pending()) {
     lua_sethook(L, NULL, 0, 0);
   } else if (L != editing && neap_bind_is_user_code(L, ar)) {
     luaL_error(L, "interrupted");
   } else {
-    lua_sethook(L, stuck_hook, LUA_MASKCOUNT, 1); /* Soon it is. */
+    /* Not in user code: retry at the next instruction. */
+    lua_sethook(L, stuck_hook, LUA_MASKCOUNT, 1);
   }
 }
 
-static void on_break(int number)
+static void on_sigint(int signum)
 {
-  (void)number;
+  (void)signum;
   int error = errno;
-  ssize_t put = write(breaks[1], "", 1);
-  (void)put; /* Full: there is one in it already. */
-  if (editing) lua_sethook(editing, stuck_hook, LUA_MASKCOUNT, PATIENCE);
+  ssize_t written = write(sigint_pipe[1], "", 1);
+  (void)written; /* If the pipe is full, a wake-up is already pending. */
+  if (editing) lua_sethook(editing, stuck_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
   errno = error;
 }
 
-static bool take_break(void)
+static bool consume_sigint(void)
 {
   char bytes[16];
   bool any = false;
-  while (breaks[0] >= 0 && read(breaks[0], bytes, sizeof bytes) > 0) any = true;
+  while (sigint_pipe[0] >= 0 && read(sigint_pipe[0], bytes, sizeof bytes) > 0) any = true;
   return any;
 }
 
-static bool has_breaks(void)
+static bool open_sigint_pipe(void)
 {
-  return breaks[0] >= 0 || pipe2(breaks, O_NONBLOCK | O_CLOEXEC) == 0;
+  return sigint_pipe[0] >= 0 || pipe2(sigint_pipe, O_NONBLOCK | O_CLOEXEC) == 0;
 }
 
-static void edit_begins(lua_State *L)
+static void begin_edit(lua_State *L)
 {
-  if (!has_breaks()) return;
-  struct sigaction on = {.sa_handler = on_break};
+  if (!open_sigint_pipe()) return;
+  struct sigaction on = {.sa_handler = on_sigint};
   sigemptyset(&on.sa_mask);
   editing = L;
-  if (!owned) sigaction(SIGINT, &on, &before_edit);
-  owned = true;
+  if (!handler_installed) sigaction(SIGINT, &on, &saved_sigint);
+  handler_installed = true;
 }
 
-static void edit_ends(lua_State *L)
+static void end_edit(lua_State *L)
 {
   editing = NULL;
   lua_sethook(L, NULL, 0, 0);
-  take_break();
+  consume_sigint();
 }
 
 /* ---- libedit ---- */
@@ -124,17 +115,17 @@ static char *prompt_of(EditLine *el)
   return line.prompt;
 }
 
-/* One byte of the key; beyond it what is typed, for keys that libedit takes two of. */
+/* Returns the next byte of the key. Falls back to stdin for commands that take a second key. */
 static int next_byte(unsigned char *byte)
 {
   if (line.key_at < line.key_len) {
     *byte = (unsigned char)line.key[line.key_at++];
     return 1;
   }
-  ssize_t got;
-  do got = read(STDIN_FILENO, byte, 1);
-  while (got < 0 && errno == EINTR);
-  return got == 1;
+  ssize_t nread;
+  do nread = read(STDIN_FILENO, byte, 1);
+  while (nread < 0 && errno == EINTR);
+  return nread == 1;
 }
 
 static int next_char(EditLine *el, wchar_t *c)
@@ -143,9 +134,9 @@ static int next_char(EditLine *el, wchar_t *c)
   unsigned char byte;
   (void)el;
   for (int n = 0; n < 8 && next_byte(&byte); n++) {
-    size_t got = mbrtowc(c, (char *)&byte, 1, &state);
-    if (got == (size_t)-2) continue;
-    if (got == (size_t)-1) *c = L'?';
+    size_t nread = mbrtowc(c, (char *)&byte, 1, &state);
+    if (nread == (size_t)-2) continue;
+    if (nread == (size_t)-1) *c = L'?';
     return 1;
   }
   return 0;
@@ -161,12 +152,12 @@ static const char *const keys[][2] = {
   {"\\e[1;5D", "ed-prev-word"},
 };
 
-static void begin(void)
+static void init_editor(void)
 {
   HistEvent event;
   if (line.el) return;
-  setlocale(LC_CTYPE, ""); /* Without it letters beyond ASCII vanish. */
-  /* What it and the library of terminals below it keep is theirs until the process ends. */
+  setlocale(LC_CTYPE, ""); /* In the C locale, libedit discards non-ASCII input. */
+  /* libedit and terminfo have global allocations that would leak if they were unloaded. */
   dlopen("libedit.so.2", RTLD_NOLOAD | RTLD_NODELETE | RTLD_LAZY);
   line.el = el_init("neap", stdin, stdout, stderr);
   line.history = history_init();
@@ -180,17 +171,17 @@ static void begin(void)
     el_set(line.el, EL_BIND, keys[k][0], keys[k][1], NULL);
 }
 
-/* Pasted text comes between marks, where the terminal knows them. */
-static void mark_pastes(bool on)
+/* Turns the terminal's bracketed paste mode on or off. */
+static void set_bracketed_paste(bool on)
 {
   const char *term = getenv("TERM");
   if (term && strcmp(term, "dumb") != 0) fputs(on ? "\033[?2004h" : "\033[?2004l", stdout);
   fflush(stdout);
 }
 
-/* What is no text in the terminal's encoding, as letters that are typed to be looked for may be, or
- * the half of one, would be no prompt to libedit but the end of the process. */
-static void prompt_is(const char *text)
+/* libedit crashes on a prompt that is invalid in the locale's encoding. A search prompt contains
+ * raw user input and can be invalid; its non-ASCII bytes are then replaced with '?'. */
+static void set_prompt(const char *text)
 {
   snprintf(line.prompt, sizeof line.prompt, "%s", text);
   if (mbstowcs(NULL, line.prompt, 0) != (size_t)-1) return;
@@ -198,13 +189,14 @@ static void prompt_is(const char *text)
     if (*c & 0x80) *c = '?';
 }
 
+/* core.line_start(prompt): starts editing a line, or changes the prompt of the current one. */
 static int line_start(lua_State *L)
 {
-  begin();
-  prompt_is(luaL_checkstring(L, 1));
+  init_editor();
+  set_prompt(luaL_checkstring(L, 1));
   if (line.started) return 0;
-  edit_begins(L); /* Before anybody sees a prompt. */
-  mark_pastes(true);
+  begin_edit(L); /* Handle SIGINT before the prompt is visible. */
+  set_bracketed_paste(true);
   el_resize(line.el);
   el_set(line.el, EL_UNBUFFERED, 1);
   line.started = true;
@@ -213,21 +205,23 @@ static int line_start(lua_State *L)
   return 0;
 }
 
+/* core.line_stop(): stops editing the current line and restores the terminal mode. */
 static int line_stop(lua_State *L)
 {
   if (!line.started) return 0;
   el_set(line.el, EL_UNBUFFERED, 0);
-  mark_pastes(false);
-  edit_ends(L);
+  set_bracketed_paste(false);
+  end_edit(L);
   line.started = false;
   return 0;
 }
 
+/* core.line_end(): frees the editor and its history, and restores the SIGINT handler. */
 static int line_end(lua_State *L)
 {
   line_stop(L);
-  if (owned) sigaction(SIGINT, &before_edit, NULL);
-  owned = false;
+  if (handler_installed) sigaction(SIGINT, &saved_sigint, NULL);
+  handler_installed = false;
   if (!line.el) return 0;
   el_end(line.el);
   history_end(line.history);
@@ -236,6 +230,7 @@ static int line_end(lua_State *L)
   return 0;
 }
 
+/* core.line_key(bytes) -> line | nothing: processes one key. Returns the line if it was Enter. */
 static int line_key(lua_State *L)
 {
   size_t len;
@@ -256,6 +251,7 @@ static int line_key(lua_State *L)
   return 1;
 }
 
+/* core.line_text() -> text, cursor: returns the current line and the cursor's byte offset. */
 static int line_text(lua_State *L)
 {
   if (!line.started) {
@@ -269,6 +265,7 @@ static int line_text(lua_State *L)
   return 2;
 }
 
+/* core.line_insert(text): inserts text at the cursor. */
 static int line_insert(lua_State *L)
 {
   if (line.started && el_insertstr(line.el, luaL_checkstring(L, 1)) == 0)
@@ -277,48 +274,49 @@ static int line_insert(lua_State *L)
   return 0;
 }
 
+/* core.line_history(text): adds an entry to the history. */
 static int line_history(lua_State *L)
 {
   HistEvent event;
-  begin();
+  init_editor();
   history(line.history, &event, H_ENTER, luaL_checkstring(L, 1));
   return 0;
 }
 
-/* ---- printing ---- */
+/* ---- Output ---- */
 
-static unsigned width(void)
+static unsigned terminal_width(void)
 {
   struct winsize size;
   return ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col ? size.ws_col : 80;
 }
 
-/* Where the cursor is after `len` bytes, from row 0 and this column on. */
+/* Advances a screen position by the `len` bytes of `text`, wrapping at the terminal width. */
 static void advance(const char *text, size_t len, unsigned *row, unsigned *column)
 {
   mbstate_t state = {0};
-  unsigned wide = width();
+  unsigned width = terminal_width();
   bool escaped = false;
   for (size_t at = 0; at < len;) {
     wchar_t c;
-    size_t got = mbrtowc(&c, text + at, len - at, &state);
-    if (got == 0 || got > len - at) got = 1, c = L'?', state = (mbstate_t){0};
-    at += got;
+    size_t nread = mbrtowc(&c, text + at, len - at, &state);
+    if (nread == 0 || nread > len - at) nread = 1, c = L'?', state = (mbstate_t){0};
+    at += nread;
     if (c == (wchar_t)ESCAPE) {
       escaped = !escaped;
     } else if (c == L'\n') {
       (*row)++;
       *column = 0;
     } else if (!escaped) {
-      int cells = c < L' ' ? 2 : wcwidth(c); /* ^A */
+      int cells = c < L' ' ? 2 : wcwidth(c); /* Control characters are shown as ^X. */
       *column += cells > 0 ? (unsigned)cells : 0;
-      if (*column >= wide) (*row)++, *column -= wide;
+      if (*column >= width) (*row)++, *column -= width;
     }
   }
 }
 
-/* The edited line goes from the screen. */
-static void wipe(void)
+/* Erases the prompt and the current line from the screen. */
+static void erase_line(void)
 {
   const LineInfo *info = el_line(line.el);
   unsigned row = 0, column = 0;
@@ -328,19 +326,21 @@ static void wipe(void)
   fputs("\r\033[J", stdout);
 }
 
+/* core.line_clear(): erases the current line from the screen and stops editing it. */
 static int line_clear(lua_State *L)
 {
   if (!line.started) return 0;
-  wipe();
+  erase_line();
   fflush(stdout);
   return line_stop(L);
 }
 
+/* core.line_print_above(text): prints text and redraws the current line below it. */
 static int line_print_above(lua_State *L)
 {
   size_t len;
   const char *text = luaL_checklstring(L, 1, &len);
-  if (line.started) wipe();
+  if (line.started) erase_line();
   fwrite(text, 1, len, stdout);
   fflush(stdout);
   if (line.started) el_set(line.el, EL_REFRESH);
@@ -348,22 +348,23 @@ static int line_print_above(lua_State *L)
   return 0;
 }
 
+/* core.line_width() -> columns: returns the width of the terminal, or 80 if it is unknown. */
 static int line_width(lua_State *L)
 {
-  lua_pushinteger(L, (lua_Integer)width());
+  lua_pushinteger(L, (lua_Integer)terminal_width());
   return 1;
 }
 
-/* ---- reading ---- */
+/* ---- Input ---- */
 
-/* Bytes that can be read from a descriptor now; false at its end. */
+/* Pushes the result of one read(): the bytes, "" on EINTR, or false on end of file or error. */
 static int read_bytes(lua_State *L, int fd)
 {
   char *bytes = malloc(CHUNK);
-  ssize_t got = bytes ? read(fd, bytes, CHUNK) : -1;
-  if (got > 0)
-    lua_pushlstring(L, bytes, (size_t)got);
-  else if (got == 0 || errno != EINTR)
+  ssize_t nread = bytes ? read(fd, bytes, CHUNK) : -1;
+  if (nread > 0)
+    lua_pushlstring(L, bytes, (size_t)nread);
+  else if (nread == 0 || errno != EINTR)
     lua_pushboolean(L, 0);
   else
     lua_pushliteral(L, "");
@@ -371,67 +372,75 @@ static int read_bytes(lua_State *L, int fd)
   return 1;
 }
 
+/* core.line_read(fd) -> string | false: reads from any descriptor; see read_bytes(). */
 static int line_read(lua_State *L)
 {
   return read_bytes(L, luaL_checkint(L, 1));
 }
 
-/* Waits for input or ^C; also, if given, for a descriptor, and comes back with nothing then. */
+/* core.line_bytes(other_fd?) -> string | boolean | nothing
+ * Blocks until stdin has input and returns it. Returns false at end of file, true on Ctrl-C, and
+ * nothing if `other_fd` becomes readable first. */
 static int line_bytes(lua_State *L)
 {
   int other = luaL_optint(L, 1, -1);
-  struct pollfd wanted[] = {
+  struct pollfd fds[] = {
     {.fd = STDIN_FILENO, .events = POLLIN},
-    {.fd = breaks[0], .events = POLLIN},
+    {.fd = sigint_pipe[0], .events = POLLIN},
     {.fd = other, .events = POLLIN},
   };
-  while (poll(wanted, 3, -1) < 0 && errno == EINTR) continue;
-  if (take_break()) {
+  while (poll(fds, 3, -1) < 0 && errno == EINTR) continue;
+  if (consume_sigint()) {
     lua_pushboolean(L, 1);
     return 1;
   }
-  if (!wanted[0].revents) return 0;
+  if (!fds[0].revents) return 0;
   return read_bytes(L, STDIN_FILENO);
 }
 
-/* Names in a folder, those of folders with a slash behind: for completion. */
+/* core.line_files(directory) -> names
+ * Lists up to FILES_MAX directory entries for completion. Subdirectories end in a slash. */
 static int line_files(lua_State *L)
 {
-  DIR *folder = opendir(luaL_checkstring(L, 1));
+  DIR *dir = opendir(luaL_checkstring(L, 1));
   struct dirent *entry;
   int n = 0;
   lua_newtable(L);
-  while (folder && n < FILES_MAX && (entry = readdir(folder))) {
+  while (dir && n < FILES_MAX && (entry = readdir(dir))) {
     if (!strcmp(entry->d_name, ".") || !strcmp(entry->d_name, "..")) continue;
     lua_pushfstring(L, "%s%s", entry->d_name, entry->d_type == DT_DIR ? "/" : "");
     lua_rawseti(L, -2, ++n);
   }
-  if (folder) closedir(folder);
+  if (dir) closedir(dir);
   return 1;
 }
 
+/* core.is_tty(fd) -> boolean: true if the descriptor is a terminal. */
 static int is_tty(lua_State *L)
 {
   lua_pushboolean(L, isatty(luaL_checkint(L, 1)));
   return 1;
 }
 
-static bool input_there;
+static bool was_readable;
 
 static void on_input(void *context, int fd)
 {
   (void)context;
   (void)fd;
-  input_there = true;
+  was_readable = true;
 }
 
+/* core.line_watch(world, interrupt?) -> watch | nothing
+ * Makes core.step return when stdin is readable or, if `interrupt` is true, on Ctrl-C. Returns
+ * nothing for a simulated world or if the descriptor cannot be watched. */
 static int line_watch(lua_State *L)
 {
   int fd = STDIN_FILENO;
-  if (lua_toboolean(L, 2)) fd = has_breaks() ? breaks[0] : -1;
+  if (lua_toboolean(L, 2)) fd = open_sigint_pipe() ? sigint_pipe[0] : -1;
   if (fd < 0) return 0;
   struct neap_bind *bind = neap_bind_enter(L);
-  bool real = !strcmp(bind->world->class->name, "real"); /* In a simulation nothing goes on. */
+  bool real = !strcmp(bind->world->class->name, "real");
   struct neap_watch *watch = real ? neap_real_watch(bind->world, fd, on_input, NULL) : NULL;
   neap_bind_leave(bind);
   if (!watch) return 0;
@@ -439,17 +448,18 @@ static int line_watch(lua_State *L)
   return 1;
 }
 
+/* core.line_unwatch(watch): stops and frees a watch. */
 static int line_unwatch(lua_State *L)
 {
   neap_real_unwatch(lua_touserdata(L, 1));
   return 0;
 }
 
-/* Whether input came since the last question. */
+/* core.line_input() -> boolean: true if any core.line_watch fired since the previous call. */
 static int line_input(lua_State *L)
 {
-  lua_pushboolean(L, input_there);
-  input_there = false;
+  lua_pushboolean(L, was_readable);
+  was_readable = false;
   return 1;
 }
 

@@ -1,4 +1,4 @@
-/* bind_table: values of fields on their way to Lua and back; payloads as tables. */
+/* FFI functions that decode and encode header fields, payload records and objects. See wire.h. */
 
 #include "bind/wire.h"
 
@@ -6,14 +6,12 @@
 #include "schema/protocols.h"
 #include "layers/builtin.h"
 
-/* From the table that the Makefile writes. */
+/* ---- Header fields ---- */
 
-/* ---- values ---- */
-
-/* What is shown as a number below zero when its top bit is set. */
-static bool is_signed(enum neap_field_type form)
+/* Returns true if values of this type are presented as signed, as Java does. */
+static bool is_signed(enum neap_field_type type)
 {
-  return form != NEAP_FIELD_u8 && form != NEAP_FIELD_u16 && form != NEAP_FIELD_u32;
+  return type != NEAP_FIELD_u8 && type != NEAP_FIELD_u16 && type != NEAP_FIELD_u32;
 }
 
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr)
@@ -35,19 +33,19 @@ bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr
   return value->at != NULL;
 }
 
-static const char *const form_names[] = {
-#define FORM(name, type) #name,
-  NEAP_FIELD_TYPES(FORM)
-#undef FORM
+static const char *const type_names[] = {
+#define X(name, type) #name,
+  NEAP_FIELD_TYPES(X)
+#undef X
 };
 
-static void show(struct neap_wire_value *value, enum neap_field_type form, const void *at)
+static void export_value(struct neap_wire_value *value, enum neap_field_type type, const void *at)
 {
-  value->form = form_names[form];
-  value->is_signed = is_signed(form);
+  value->type = type_names[type];
+  value->is_signed = is_signed(type);
   value->at = NULL;
   value->number = value->second = value->len = value->kind = 0;
-  switch (form) {
+  switch (type) {
   case NEAP_FIELD_i8:
     value->number = *(const int8_t *)at;
     break;
@@ -81,20 +79,21 @@ static void show(struct neap_wire_value *value, enum neap_field_type form, const
   case NEAP_FIELD_ip_opt:
     neap_wire_export_addr(value, at);
     break;
-  default: /* all others are slices */
+  default: /* All other types are stored as slices. */
     value->at = ((const struct neap_slice *)at)->at;
     value->len = (int32_t)((const struct neap_slice *)at)->len;
   }
 }
 
-static bool take(const struct neap_wire_value *value, enum neap_field_type form, void *at)
+/* Stores `value` in the field at `at`. Returns false if it is invalid for the type. */
+static bool import_value(const struct neap_wire_value *value, enum neap_field_type type, void *at)
 {
-  switch (form) {
+  switch (type) {
   case NEAP_FIELD_i8:
   case NEAP_FIELD_u8:
   case NEAP_FIELD_flag:
     *(uint8_t *)at = (uint8_t)value->number;
-    return form != NEAP_FIELD_flag || *(uint8_t *)at <= 1;
+    return type != NEAP_FIELD_flag || *(uint8_t *)at <= 1;
   case NEAP_FIELD_i16:
   case NEAP_FIELD_u16:
     *(uint16_t *)at = (uint16_t)value->number;
@@ -115,62 +114,64 @@ static bool take(const struct neap_wire_value *value, enum neap_field_type form,
   case NEAP_FIELD_ip:
   case NEAP_FIELD_ip_opt:
     return neap_wire_import_addr(value, at) &&
-           (form == NEAP_FIELD_addr || value->kind == NEAP_ADDR_IP ||
-             (form == NEAP_FIELD_ip_opt && value->kind == NEAP_ADDR_NONE));
+           (type == NEAP_FIELD_addr || value->kind == NEAP_ADDR_IP ||
+             (type == NEAP_FIELD_ip_opt && value->kind == NEAP_ADDR_NONE));
   default:
     *(struct neap_slice *)at = (struct neap_slice){value->at, (uint32_t)value->len};
     return true;
   }
 }
 
-static const struct neap_field *row(const struct neap_wire_hdr *head, int n)
+static const struct neap_field *field_at(const struct neap_wire_hdr *hdr, int n)
 {
   unsigned count;
-  const struct neap_field *fields = neap_header_fields(head->header, &count);
+  const struct neap_field *fields = neap_header_fields(hdr->header, &count);
   NEAP_ASSERT(n >= 0 && (unsigned)n < count);
   return &fields[n];
 }
 
-void neap_wire_field(const struct neap_wire_hdr *head, int n, struct neap_wire_value *value)
+/* Reads the definition and value of field `n` of a header. */
+void neap_wire_field(const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value)
 {
-  const struct neap_field *field = row(head, n);
-  show(value, field->type, (const uint8_t *)head->head + field->at);
+  const struct neap_field *field = field_at(hdr, n);
+  export_value(value, field->type, (const uint8_t *)hdr->data + field->at);
   value->name = field->name;
   value->doc = field->doc;
-  value->present = neap_field_present(field, head->head);
+  value->present = neap_field_present(field, hdr->data);
   value->when_mask = field->when_mask;
   value->when = -1;
   for (int e = 0; e < n && field->when_mask; e++)
-    if (row(head, e)->at == field->when_at) value->when = e;
+    if (field_at(hdr, e)->at == field->when_at) value->when = e;
 }
 
-/* Slices are copied: what Lua gave may be gone when the message is written. */
-int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *head, int n,
+/* Sets field `n` of a header. Bytes are copied, because Lua may collect the string before the
+ * message is written. Returns 1, or 0 if the value is invalid or too long. */
+int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n,
   const struct neap_wire_value *value)
 {
-  const struct neap_field *field = row(head, n);
-  struct neap_wire_value kept = *value;
+  const struct neap_field *field = field_at(hdr, n);
+  struct neap_wire_value copy = *value;
   if (value->at) {
     if (value->len < 0 || (uint32_t)value->len > NEAP_WIRE_ARENA - wire->arena_used) return 0;
-    kept.at = wire->arena + wire->arena_used;
+    copy.at = wire->arena + wire->arena_used;
     memcpy(wire->arena + wire->arena_used, value->at, (size_t)value->len);
     wire->arena_used += (uint32_t)value->len;
   }
-  return take(&kept, field->type, (uint8_t *)head->head + field->at);
+  return import_value(&copy, field->type, (uint8_t *)hdr->data + field->at);
 }
 
 void neap_wire_describe_header(
-  struct neap_wire_hdr *head, const struct neap_header *header, void *memory)
+  struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory)
 {
   unsigned fields;
   neap_header_fields(header, &fields);
-  *head = (struct neap_wire_hdr){header->name, header->doc, header, memory, header->protocol,
+  *hdr = (struct neap_wire_hdr){header->name, header->doc, header, memory, header->protocol,
     header->class, (int32_t)fields, header->size};
 }
 
-/* ---- tables: payloads that are lists of fields ---- */
+/* ---- Header definitions, and payload records, which are declared like headers ---- */
 
-#define TABLE(name, head) NEAP_HEADER_DEF(name, 0, 0, head, "")
+#define TABLE(name, hdr) NEAP_HEADER_DEF(name, 0, 0, hdr, "")
 static const struct neap_header tables[] = {
   TABLE("record", neap_ping_record),
   TABLE("view", neap_view_parts),
@@ -182,40 +183,42 @@ static const struct neap_header tables[] = {
   {0},
 };
 
-int neap_wire_known_header(int n, struct neap_wire_hdr *head)
+/* Describes header `n` of schema/protocols.h. Returns 1, or 0 if `n` is past the end. */
+int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *header = neap_known_headers;
   for (; header->name && n; n--) header++;
   if (!header->name) return 0;
-  neap_wire_describe_header(head, header, NULL);
+  neap_wire_describe_header(hdr, header, NULL);
   return 1;
 }
 
-/* The n-th header row of all built-in layers; 0 when there are no more. */
-int neap_wire_builtin_header(int n, struct neap_wire_hdr *head)
+/* Describes header `n` of those that built-in layers declare. Returns 1, or 0 past the end. */
+int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
 {
   for (const struct neap_class *const *class = neap_classes; *class; class ++)
-    for (const struct neap_header *row = (*class)->headers; row && row->name; row++)
+    for (const struct neap_header *header = (*class)->headers; header && header->name; header++)
       if (!n--) {
-        neap_wire_describe_header(head, row, NULL);
+        neap_wire_describe_header(hdr, header, NULL);
         return 1;
       }
   return 0;
 }
 
-/* "msg" for type 1 of a nakack header; NULL when there is no word. */
-const char *neap_wire_type_name(const struct neap_wire_hdr *head, int type)
+/* Returns the name of a message type, such as "msg" for nakack's type 1, or NULL. */
+const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
 {
-  return neap_header_type_name(head->header, type);
+  return neap_header_type_name(hdr->header, type);
 }
 
-/* The caller brings head->size bytes, zeroed, for the struct. */
-int neap_wire_table(const char *name, struct neap_wire_hdr *head)
+/* Describes a payload record by name. Returns 1, or 0 if it is unknown. Before using the record,
+ * the caller must point hdr->data at hdr->size zeroed bytes. */
+int neap_wire_table(const char *name, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *table = tables;
   while (table->name && strcmp(table->name, name)) table++;
   if (!table->name) return 0;
-  neap_wire_describe_header(head, table, NULL);
+  neap_wire_describe_header(hdr, table, NULL);
   return 1;
 }
 
@@ -224,67 +227,73 @@ static struct neap_reader reader_of(const struct neap_wire_cursor *cursor)
   return (struct neap_reader){cursor->at, cursor->end, (enum neap_fault)cursor->fault};
 }
 
-static void moved(struct neap_wire_cursor *cursor, const struct neap_reader *r)
+static void update_cursor(struct neap_wire_cursor *cursor, const struct neap_reader *r)
 {
   cursor->at = r->at;
   cursor->fault = (int32_t)r->fault;
 }
 
-void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_hdr *head)
+/* Decodes a payload record and advances the cursor. Errors are reported in cursor->fault. */
+void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_hdr *hdr)
 {
   struct neap_reader r = reader_of(cursor);
-  neap_header_read(&r, head->header, head->head);
-  moved(cursor, &r);
+  neap_header_read(&r, hdr->header, hdr->data);
+  update_cursor(cursor, &r);
 }
 
-void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *head)
+/* Appends a payload record to the output. */
+void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *hdr)
 {
-  neap_header_write(&wire->w, head->header, head->head);
+  neap_header_write(&wire->w, hdr->header, hdr->data);
 }
 
-/* ---- one form ---- */
+/* ---- Single values ---- */
 
-union form {
+union field_value {
   uint64_t number;
   struct neap_seq2 pair;
   struct neap_addr addr;
   struct neap_slice slice;
 };
 
+/* Returns the enum neap_field_type with this name, or -1. */
 int neap_wire_find_field_type(const char *name)
 {
-  for (int form = 0; form < NEAP_FIELD_TYPE_COUNT; form++)
-    if (!strcmp(form_names[form], name)) return form;
+  for (int type = 0; type < NEAP_FIELD_TYPE_COUNT; type++)
+    if (!strcmp(type_names[type], name)) return type;
   return -1;
 }
 
-void neap_wire_value_read(struct neap_wire_cursor *cursor, int form, struct neap_wire_value *value)
+/* Decodes one value and advances the cursor. Errors are reported in cursor->fault. */
+void neap_wire_value_read(struct neap_wire_cursor *cursor, int type, struct neap_wire_value *value)
 {
-  union form read = {0};
+  union field_value read = {0};
   struct neap_reader r = reader_of(cursor);
-  neap_field_read(&r, (enum neap_field_type)form, &read);
-  moved(cursor, &r);
-  show(value, (enum neap_field_type)form, &read);
+  neap_field_read(&r, (enum neap_field_type)type, &read);
+  update_cursor(cursor, &r);
+  export_value(value, (enum neap_field_type)type, &read);
 }
 
-int neap_wire_value_write(struct neap_wire *wire, int form, const struct neap_wire_value *value)
+/* Appends one value to the output. Returns 1, or 0 if it is invalid for the type. */
+int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wire_value *value)
 {
-  union form given = {0};
-  if (!take(value, (enum neap_field_type)form, &given)) return 0;
-  neap_field_write(&wire->w, (enum neap_field_type)form, &given);
+  union field_value imported = {0};
+  if (!import_value(value, (enum neap_field_type)type, &imported)) return 0;
+  neap_field_write(&wire->w, (enum neap_field_type)type, &imported);
   return 1;
 }
 
-/* ---- objects ---- */
+/* ---- Serialized JGroups objects ---- */
 
-/* The value's kind is the class id of type 50, second whether a string is ASCII. */
+/* Decodes an object (wire/object.h) and advances the cursor. value->kind receives the class id, if
+ * the type has one, and value->second is 1 for an ASCII string. */
 void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,
   struct neap_wire_value *value, double *real)
 {
   struct neap_object object;
   struct neap_reader r = reader_of(cursor);
   neap_object_read(&r, (enum neap_dialect)dialect, &object);
-  moved(cursor, &r);
+  update_cursor(cursor, &r);
   *type = object.type;
   *real = neap_object_real(&object);
   value->at = object.bytes.at;
@@ -294,6 +303,7 @@ void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t
   value->kind = object.class;
 }
 
+/* Appends an object to the output. `value` is interpreted as for neap_wire_object_read(). */
 void neap_wire_object_write(
   struct neap_wire *wire, int dialect, int type, const struct neap_wire_value *value)
 {

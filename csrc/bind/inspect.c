@@ -1,22 +1,12 @@
-/* bind_look: what Lua can look at without touching it.
+/* Lua functions for read-only inspection of a channel.
  *
- * No turn is run here and no stack is made ready, so a run is the same whether somebody looked or
- * not.  A member that is paused, or whose layer has failed, can be looked at, too. */
+ * They neither run nor schedule a turn, so they do not change a simulated run. They also work on a
+ * member that is paused or has a failed layer. */
 
 #include "bind/bind.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-static struct neap_channel *channel_of(struct neap_bind *bind, lua_State *L)
-{
-  lua_Integer id = lua_tointeger(L, 3); /* No number: 0, which nobody has. */
-  for (struct neap_bind_channel *c = bind->channels; c; c = c->next)
-    if (c->channel->id == (uint32_t)id) return c->channel;
-  neap_bind_leave(bind);
-  luaL_error(L, "there is no channel %d in this world", (int)id);
-  return NULL;
-}
 
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
 {
@@ -49,19 +39,19 @@ int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
   return 2;
 }
 
-/* core.inspect(world, id, layer, name, argument): like core.op, but never runs or schedules a turn.
- * The caller must name a read-only operation. */
+/* core.inspect(world, channel_id, layer, name, argument?) -> code, result
+ * Like core.op, but never runs or schedules a turn. The caller must name a read-only operation. */
 static int inspect(lua_State *L)
 {
-  const char *name = luaL_checkstring(L, 3), *wanted = luaL_checkstring(L, 4);
+  const char *name = luaL_checkstring(L, 3), *op_name = luaL_checkstring(L, 4);
   const char *argument = luaL_optstring(L, 5, "");
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_channel *channel = channel_of(bind, L);
+  struct neap_channel *channel = neap_bind_check_channel(bind);
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
   struct neap_result result = {0};
   int code = NEAP_CLOSED;
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, wanted)) code = op->run(layer, argument, &result);
+    if (!strcmp(op->name, op_name)) code = op->run(layer, argument, &result);
   neap_bind_leave(bind);
   return neap_bind_push_result(L, code, &result);
 }
@@ -72,55 +62,58 @@ static void set_number(lua_State *L, const char *name, uint64_t number)
   lua_setfield(L, -2, name);
 }
 
-static uint64_t ahead(uint64_t horizon, uint64_t at)
+static uint64_t remaining(uint64_t limit, uint64_t position)
 {
-  return horizon > at ? horizon - at : 0;
+  return limit > position ? limit - position : 0;
 }
 
-/* One owner of a class, as a table in the list on top. */
+/* Appends the send limit of one layer to the list on top of the stack. */
 static void push_owner(
-  lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned row)
+  lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned owner)
 {
-  const struct neap_gate_position *horizon = &class->owner_limit[row];
+  const struct neap_gate_position *limit = &class->owner_limit[owner];
   lua_newtable(L);
-  lua_pushstring(L, stack->gate_owners[row]->name);
+  lua_pushstring(L, stack->gate_owners[owner]->name);
   lua_setfield(L, -2, "layer");
-  set_number(L, "bytes", ahead(horizon->bytes, class->admitted.bytes));
-  set_number(L, "messages", ahead(horizon->messages, class->admitted.messages));
-  set_number(L, "max_space", class->max_space[row]);
+  set_number(L, "bytes", remaining(limit->bytes, class->admitted.bytes));
+  set_number(L, "messages", remaining(limit->messages, class->admitted.messages));
+  set_number(L, "max_space", class->max_space[owner]);
   lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
 }
 
-/* core.gate(world, id, address): who bounds the sends to this member (nil: the multicasts), a list
- * of { layer, bytes, messages, best } of room, and `wanted`: somebody was turned away and waits.
- * nil: nothing was ever sent or bounded there. */
+/* core.gate(world, channel_id, address?) -> limits | nothing
+ * Lists the layers that limit unicasts to `address`, or multicasts if it is nil. Each element is
+ * { layer, bytes, messages, max_space }: the space that the layer still allows, and the most bytes
+ * it has allowed. `limits.wanted` is true if a sender is blocked. Returns nothing if the gate has
+ * no state for the destination. */
 static int gate(lua_State *L)
 {
   const char *address = luaL_optstring(L, 3, NULL);
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_stack *stack = channel_of(bind, L)->stack;
+  struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
   const struct neap_peer *peer = NULL;
   struct neap_addr addr;
   neap_bind_leave(bind);
   if (stack && address && neap_addr_parse(address, &addr)) peer = neap_peer_find(stack, &addr);
   if (!stack || (address && !peer)) return 0;
-  uint32_t at = peer ? peer->slot + 1 : 0;
-  const struct neap_gate_class *class = at < stack->gates_capacity ? stack->gates[at] : NULL;
+  uint32_t position = peer ? peer->slot + 1 : 0;
+  const struct neap_gate_class *class =
+    position < stack->gates_capacity ? stack->gates[position] : NULL;
   if (!class) return 0;
   lua_newtable(L);
-  for (unsigned row = 0; row < NEAP_GATE_OWNERS; row++)
-    if (class->owned[row] && stack->gate_owners[row]) push_owner(L, stack, class, row);
+  for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
+    if (class->owned[owner] && stack->gate_owners[owner]) push_owner(L, stack, class, owner);
   lua_pushboolean(L, class->wanted);
   lua_setfield(L, -2, "wanted");
   return 1;
 }
 
-/* core.inboxes(world, id): who sent what waits for the application: a list of { address, name,
- * count, allowed, bytes }. */
+/* core.inboxes(world, channel_id) -> { { address, name, count, deliverable, bytes }, ... }
+ * Lists the senders whose messages are queued for the application. */
 static int inboxes(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  const struct neap_channel *channel = channel_of(bind, L);
+  const struct neap_channel *channel = neap_bind_check_channel(bind);
   char address[NEAP_ADDR_TEXT];
   int n = 0;
   neap_bind_leave(bind);

@@ -1,16 +1,11 @@
-/* bind_guard: calls what was typed so that it can be stopped, and takes no more than there is.
+/* Runs REPL input under a guard that handles Ctrl-C and limits time and memory.
  *
- *     guard_call(world, seconds, ours, f, ...)   as pcall, and behind its first result false, or
- *                                                why f was stopped: "interrupted", "timeout"
+ * On SIGINT or a timeout, a Lua count hook raises the error "interrupted" at every instruction
+ * until the guarded function returns, so an inner pcall cannot keep it running. To keep Neap's own
+ * state consistent, the hook raises only in user code that runs in a coroutine or a layer; the REPL
+ * evaluates its input in a coroutine. A running core.step also stops and raises the error.
  *
- * ^C stops it, and so does a number of seconds, if it is not 0: a hook raises "interrupted" at each
- * instruction until f has returned, so no pcall in between keeps it alive.  It raises in code that
- * is not from files below `ours`, in coroutines and in layers: what Neap is in the middle of goes
- * on, and what was typed runs in a coroutine.  A step of the world comes back and raises as well.
- *
- * A hook is not looked at by compiled code: whoever calls this turns the compiler off.
- *
- * Memory is bounded meanwhile: what would take more than ROOM is told "not enough memory". */
+ * JIT-compiled code does not run hooks, so the caller must turn the compiler off. */
 
 #include "bind/bind.h"
 #include "real/real.h"
@@ -19,31 +14,35 @@
 #include <stdio.h>
 #include <string.h>
 
-#define ROOM ((ptrdiff_t)256 << 20)     /* A prompt shows, it does not compute. */
-enum { PATIENCE = 1000, LOOK = 10000 }; /* instructions of Lua */
+/* Maximum growth of the Lua heap in a guarded call; a guess that suffices for interactive use. */
+#define MAX_HEAP_GROWTH ((ptrdiff_t)256 << 20)
 
-/* An error stops a layer's stack for good, so it gets as many as no honest turn needs (a guess). */
-enum { LAYER_PATIENCE = 500000 };
+/* Lua instructions between SIGINT and the first error, and between checks of the deadline. */
+enum { INTERRUPT_DELAY = 1000, DEADLINE_CHECK_INTERVAL = 10000 };
+
+/* An error in a layer stops its stack permanently, so layers may run this many more instructions
+ * to finish the turn. The value is a guess. */
+enum { LAYER_GRACE = 500000 };
 
 static struct guard {
-  lua_State *L; /* who called; NULL: nobody */
+  lua_State *L; /* The caller of core.guard_call, or NULL outside a guarded call. */
   struct neap_world *world;
   volatile sig_atomic_t stopped;
-  bool late; /* it was time, not ^C */
+  bool timed_out; /* Stopped by the deadline rather than by SIGINT. */
   uint64_t deadline;
-  uint32_t spared; /* instructions of layers since it was stopped */
-  lua_Alloc alloc; /* the machine's own */
-  void *memory;
-  ptrdiff_t taken;
+  uint32_t grace_used; /* Instructions that layers have run since the interrupt. */
+  lua_Alloc alloc;     /* The original allocator of the Lua state. */
+  void *alloc_data;
+  ptrdiff_t heap_growth;
 } guard;
 
-static char ours[512]; /* what names of Neap's own files begin with */
+static char source_prefix[512]; /* Prefix of the chunk names of Neap's own Lua files. */
 
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
-  size_t len = strlen(ours);
+  size_t len = strlen(source_prefix);
   if (!lua_getinfo(L, "S", ar)) return false;
-  return !len || strncmp(ar->source, ours, len) != 0 ||
+  return !len || strncmp(ar->source, source_prefix, len) != 0 ||
          strncmp(ar->source + len, "layers/", 7) == 0;
 }
 
@@ -54,20 +53,20 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     return;
   }
   lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
-  if (neap_bind_in_layer && guard.spared < LAYER_PATIENCE) {
-    guard.spared++;
+  if (neap_bind_in_layer && guard.grace_used < LAYER_GRACE) {
+    guard.grace_used++;
     return;
   }
   if ((L != guard.L || neap_bind_in_layer) && neap_bind_is_user_code(L, ar))
     luaL_error(L, "interrupted");
 }
 
-static void stop(lua_State *L, bool late)
+static void stop(lua_State *L, bool timed_out)
 {
   guard.stopped = 1;
-  guard.late = late;
+  guard.timed_out = timed_out;
   if (guard.world) guard.world->halt = true;
-  lua_sethook(L, stop_hook, LUA_MASKCOUNT, late ? 1 : PATIENCE);
+  lua_sethook(L, stop_hook, LUA_MASKCOUNT, timed_out ? 1 : INTERRUPT_DELAY);
 }
 
 static void time_hook(lua_State *L, lua_Debug *ar)
@@ -76,97 +75,102 @@ static void time_hook(lua_State *L, lua_Debug *ar)
   if (neap_real_clock() >= guard.deadline) stop(L, true);
 }
 
-static void on_interrupt(int number)
+static void on_interrupt(int signum)
 {
-  (void)number;
+  (void)signum;
   if (guard.L) stop(guard.L, false);
 }
 
-static void *bounded(void *memory, void *block, size_t before, size_t after)
+static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t after)
 {
-  (void)memory;
-  ptrdiff_t more = (ptrdiff_t)after - (ptrdiff_t)before;
-  if (more > 0 && guard.taken + more > ROOM) return NULL;
-  void *got = guard.alloc(guard.memory, block, before, after);
-  if (got || !after) guard.taken += more; /* Below 0: what was there before is freed. */
-  return got;
+  (void)alloc_data;
+  ptrdiff_t growth = (ptrdiff_t)after - (ptrdiff_t)before;
+  if (growth > 0 && guard.heap_growth + growth > MAX_HEAP_GROWTH) return NULL;
+  void *result = guard.alloc(guard.alloc_data, block, before, after);
+  if (result || !after)
+    guard.heap_growth += growth; /* Can become negative when older memory is freed. */
+  return result;
 }
 
-static void guard_begins(lua_State *L, struct neap_bind *bind, lua_Number seconds)
+static void begin_guard(lua_State *L, struct neap_bind *bind, lua_Number seconds)
 {
   struct guard outer = guard;
   guard = (struct guard){.L = L,
     .world = bind ? bind->world : NULL,
     .alloc = outer.alloc,
-    .memory = outer.memory,
-    .taken = outer.taken};
+    .alloc_data = outer.alloc_data,
+    .heap_growth = outer.heap_growth};
   if (!outer.L) {
-    guard.alloc = lua_getallocf(L, &guard.memory);
-    lua_setallocf(L, bounded, NULL);
+    guard.alloc = lua_getallocf(L, &guard.alloc_data);
+    lua_setallocf(L, limited_alloc, NULL);
   }
   if (seconds <= 0) return;
   guard.deadline = neap_real_clock() + (uint64_t)(seconds * 1e9);
-  lua_sethook(L, time_hook, LUA_MASKCOUNT, LOOK);
+  lua_sethook(L, time_hook, LUA_MASKCOUNT, DEADLINE_CHECK_INTERVAL);
 }
 
-static void guard_ends(lua_State *L, struct neap_bind *bind, const struct guard *outer)
+static void end_guard(lua_State *L, struct neap_bind *bind, const struct guard *outer)
 {
   lua_sethook(L, NULL, 0, 0);
   if (bind && bind->world) bind->world->halt = false;
-  if (!outer->L) lua_setallocf(L, guard.alloc, guard.memory);
+  if (!outer->L) lua_setallocf(L, guard.alloc, guard.alloc_data);
   guard = *outer;
 }
 
+/* core.guard_call(world?, seconds, source_prefix, f, ...) -> ok, cause, ...
+ * Calls f like pcall. `cause` is false, "interrupted" or "timeout", and is followed by the results
+ * of f or its error. `seconds` is the time limit, or 0 for none. `source_prefix` identifies Neap's
+ * own source files, which are not interrupted. */
 static int guard_call(lua_State *L)
 {
   struct sigaction interrupt = {.sa_handler = on_interrupt}, before;
   struct guard outer = guard;
   struct neap_bind *bind = lua_isnil(L, 1) ? NULL : luaL_checkudata(L, 1, "neap.world");
   lua_Number seconds = luaL_checknumber(L, 2);
-  snprintf(ours, sizeof ours, "%s", luaL_checkstring(L, 3));
+  snprintf(source_prefix, sizeof source_prefix, "%s", luaL_checkstring(L, 3));
   luaL_checktype(L, 4, LUA_TFUNCTION);
   sigemptyset(&interrupt.sa_mask);
-  guard_begins(L, bind, seconds);
+  begin_guard(L, bind, seconds);
   sigaction(SIGINT, &interrupt, &before);
   int code = lua_pcall(L, lua_gettop(L) - 4, LUA_MULTRET, 0);
   sigaction(SIGINT, &before, NULL);
-  bool stopped = guard.stopped, late = guard.late;
-  guard_ends(L, bind, &outer);
+  bool stopped = guard.stopped, timed_out = guard.timed_out;
+  end_guard(L, bind, &outer);
   lua_pushboolean(L, code == 0);
   lua_insert(L, 4);
   if (stopped)
-    lua_pushstring(L, late ? "timeout" : "interrupted");
+    lua_pushstring(L, timed_out ? "timeout" : "interrupted");
   else
     lua_pushboolean(L, 0);
   lua_insert(L, 5);
   return lua_gettop(L) - 3;
 }
 
-/* Whether it is being stopped right now. */
+/* core.guard_interrupted() -> boolean: true if the current guarded call is being aborted. */
 static int guard_interrupted(lua_State *L)
 {
   lua_pushboolean(L, guard.L && guard.stopped);
   return 1;
 }
 
-/* Is this inside of a guarded call? */
+/* core.guard_active() -> boolean: true during a guarded call. */
 static int guard_active(lua_State *L)
 {
   lua_pushboolean(L, guard.L != NULL);
   return 1;
 }
 
-/* After somebody else's hook: the guard's own is set again, if it has one now. */
+/* core.guard_restore_hook(): reinstalls the guard's hook after other code has replaced it. */
 static int guard_restore_hook(lua_State *L)
 {
   if (guard.L && guard.stopped)
     lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
   else if (guard.L && guard.deadline)
-    lua_sethook(L, time_hook, LUA_MASKCOUNT, LOOK);
+    lua_sethook(L, time_hook, LUA_MASKCOUNT, DEADLINE_CHECK_INTERVAL);
   return 0;
 }
 
-/* The coroutine that runs, also where Lua has no name for it. */
+/* core.current_thread() -> thread: like coroutine.running, but also returns the main thread. */
 static int current_thread(lua_State *L)
 {
   lua_pushthread(L);

@@ -1,19 +1,17 @@
-/* bind_layer: layers written in Lua, called once per batch.
+/* The adapter that runs layers written in Lua. Its Lua half is lua/neap/layer/init.lua.
  *
- * A class made at run time points to the functions below.  Each goes to one Lua function of the
- * instance by lua_pcall; the messages lie in `in`, what the layer passes on it puts (by FFI) into
- * `rising` and `falling`, which are passed when it has returned.  It never comes back into C that
- * could call Lua again.
+ * The class of every Lua layer points to the handlers in this file. A handler stores its arguments
+ * in struct neap_bind_layer and makes one lua_pcall, so C enters Lua once per batch. The Lua code
+ * queues its output through FFI, and the adapter passes it on when the call returns. A layer is
+ * never re-entered.
  *
- *     up(batch)  ->  in = batch  ->  lua_pcall(up)  ->  pass rising, pass falling
+ * Most layers pass messages on in arrival order. For speed, such a run of messages stays in the
+ * input batch, is only counted in `up_run` or `down_run`, and is later moved in one operation:
  *
- * What it passes on in the order in which it came is only counted (`up_run`), and moved in one go:
+ *     in: [1 2 3] 4 5 6      up_run is 3, the layer is processing 4, and `at` points to 5
  *
- *     in: [1 2 3] 4 5 6      three passed on, 4 in the layer's hand, 5 not looked at
- *
- * An error stops the stack where it stands: messages in hand stay there, the loop and the other
- * stacks go on.  The environment table of the world holds, at 1 the traceback, at 2 who is told of
- * a failure, under each class who makes an instance. */
+ * A Lua error marks the layer as failed and pauses its stack. The messages stay where they are, so
+ * that they can be inspected. Other stacks keep running. */
 
 #include "bind/bind.h"
 
@@ -23,29 +21,30 @@
 
 _Thread_local int neap_bind_in_layer;
 
-static struct neap_bind_layer *of(const struct neap_layer *layer)
+static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
 {
   return (struct neap_bind_layer *)(uintptr_t)layer;
 }
 
-/* What the layer has put aside goes on its way. */
+/* Passes the queued output to the neighbouring layers. */
 static void flush(struct neap_bind_layer *l)
 {
   neap_pass_up(&l->layer, &l->rising);
   neap_pass_down(&l->layer, &l->falling);
 }
 
-/* The error stands on top of the stack; afterwards it is gone. */
+/* Pops the Lua error on top of the Lua stack, reports it and pauses the protocol stack. */
 static void fail(struct neap_bind_layer *l, lua_State *L)
 {
   struct neap_stack *stack = l->layer.stack;
-  struct neap_event trouble = NEAP_EVENT(warning);
+  struct neap_event event = NEAP_EVENT(warning);
   const char *text = lua_tostring(L, -1);
   l->failed = true;
-  snprintf(l->why, sizeof l->why, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
-  snprintf(trouble.warning.text, sizeof trouble.warning.text, "%s: %.120s", l->layer.name,
-    text ? l->why : "error");
-  lua_rawgeti(L, l->bind->env, 2);
+  snprintf(
+    l->error, sizeof l->error, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
+  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.120s", l->layer.name,
+    text ? l->error : "error");
+  lua_rawgeti(L, l->bind->env, NEAP_ENV_LAYER_FAILED);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
   lua_insert(L, -2);
@@ -53,21 +52,21 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   if (lua_pcall(L, 3, 0, 0)) lua_pop(L, 1);
   if (stack->closing || stack->closed || !neap_channel_of(stack)) return;
   neap_stack_pause(stack);
-  neap_channel_handle_event(neap_channel_of(stack), &trouble);
+  neap_channel_handle_event(neap_channel_of(stack), &event);
 }
 
-/* Calls one of the instance's functions; its result is left on the stack if it returns true. */
-static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback errand)
+/* Calls a function of the instance. On success, pushes its result and returns true. */
+static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback callback)
 {
   struct neap_bind *bind = l->bind;
   lua_State *L = bind->L;
-  if (l->failed && errand != NEAP_CALLBACK_CLOSE) return false;
-  NEAP_ASSERT(
-    L && !l->running); /* Only what is a lua_CFunction runs turns; nothing calls through. */
+  if (l->failed && callback != NEAP_CALLBACK_CLOSE) return false;
+  /* Layers run only after neap_bind_enter(), and never recursively. */
+  NEAP_ASSERT(L && !l->running);
   lua_checkstack(L, 8);
-  lua_rawgeti(L, bind->env, 1);
+  lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
   lua_rawgeti(L, bind->env, function);
-  lua_pushinteger(L, errand);
+  lua_pushinteger(L, callback);
   l->running = true;
   neap_bind_in_layer++;
   int status = lua_pcall(L, 1, 1, -3);
@@ -79,37 +78,39 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback
   return false;
 }
 
-static void errand(struct neap_bind_layer *l, enum neap_lua_callback what)
+/* Runs a handler that has no result, and passes its output on. */
+static void dispatch(struct neap_bind_layer *l, enum neap_lua_callback callback)
 {
-  if (call(l, l->call, what)) lua_pop(l->bind->L, 1);
+  if (call(l, l->call, callback)) lua_pop(l->bind->L, 1);
   if (!l->failed) flush(l);
 }
 
-static void fire(struct neap_layer *layer, struct neap_timer *timer)
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct neap_bind_layer *l = of(layer);
+  struct neap_bind_layer *l = lua_layer(layer);
   l->number = (uint32_t)(timer - l->timers);
-  errand(l, NEAP_CALLBACK_TIMER);
+  dispatch(l, NEAP_CALLBACK_TIMER);
 }
 
-/* ---- the functions of a class ---- */
+/* ---- Handlers of struct neap_class ---- */
 
-/* The maker gets the instance and returns up, down (or nil) and the function for all the rest. */
-int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *trail)
+/* Calls the factory that is registered for the class. It receives the layer and returns three
+ * functions: `up` (or nil), `down` (or nil), and a dispatcher for all other handlers. */
+int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
 {
-  struct neap_bind_layer *l = of(layer);
+  struct neap_bind_layer *l = lua_layer(layer);
   struct neap_bind *bind = layer->stack->world->host;
   lua_State *L = bind->L;
   l->bind = bind;
   NEAP_ASSERT(L);
-  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_init(layer, &l->timers[i], fire);
+  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_init(layer, &l->timers[i], on_timer);
   lua_checkstack(L, 8);
-  lua_rawgeti(L, bind->env, 1);
+  lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
   lua_pushlightuserdata(L, (void *)(uintptr_t)layer->class);
   lua_rawget(L, bind->env);
   lua_pushlightuserdata(L, layer);
   if (lua_pcall(L, 1, 3, -3)) {
-    neap_error(trail, NEAP_CONFIG, "%.400s", lua_tostring(L, -1));
+    neap_error(err, NEAP_CONFIG, "%.400s", lua_tostring(L, -1));
     lua_pop(L, 2);
     l->failed = true;
     return NEAP_CONFIG;
@@ -121,7 +122,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *trail)
   if (call(l, l->call, NEAP_CALLBACK_OPEN)) lua_pop(L, 1);
   if (l->failed) {
     neap_bind_layer_close(layer);
-    return neap_error(trail, NEAP_CONFIG, "%s", l->why);
+    return neap_error(err, NEAP_CONFIG, "%s", l->error);
   }
   flush(l);
   return 0;
@@ -129,7 +130,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *trail)
 
 void neap_bind_layer_close(struct neap_layer *layer)
 {
-  struct neap_bind_layer *l = of(layer);
+  struct neap_bind_layer *l = lua_layer(layer);
   for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
   if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
   neap_batch_free(&l->in);
@@ -141,8 +142,9 @@ void neap_bind_layer_close(struct neap_layer *layer)
   luaL_unref(l->bind->L, l->bind->env, l->call);
 }
 
-/* What has the layer's own header has come to its end here; all else is lost here. */
-static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
+/* Frees messages that the layer did not pass on. Those with the layer's own header were addressed
+ * to it; the others are traced as drops. */
+static void discard(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
@@ -153,32 +155,33 @@ static void let_go(struct neap_bind_layer *l, struct neap_batch *batch)
   }
 }
 
-static void batch(struct neap_layer *layer, struct neap_batch *in, int function, unsigned what)
+static void process_batch(
+  struct neap_layer *layer, struct neap_batch *in, int function, unsigned callback)
 {
-  struct neap_bind_layer *l = of(layer);
-  neap_batch_append(&l->in, in); /* Empty, unless the layer failed: then they stay with it. */
+  struct neap_bind_layer *l = lua_layer(layer);
+  neap_batch_append(&l->in, in); /* l->in is empty unless the layer has failed. */
   l->at = l->in.first;
-  if (call(l, function, what)) lua_pop(l->bind->L, 1);
+  if (call(l, function, callback)) lua_pop(l->bind->L, 1);
   if (l->failed) return;
   neap_bind_move_runs(l);
-  let_go(l, &l->unwanted);
-  let_go(l, &l->in); /* What the layer did not look at, as a rule nothing. */
+  discard(l, &l->unwanted);
+  discard(l, &l->in); /* Messages that the handler did not iterate over. */
   flush(l);
 }
 
 void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch *in)
 {
-  batch(layer, in, of(layer)->up, NEAP_CALLBACK_UP);
+  process_batch(layer, in, lua_layer(layer)->up, NEAP_CALLBACK_UP);
 }
 
 void neap_bind_layer_down(struct neap_layer *layer, struct neap_batch *in)
 {
-  batch(layer, in, of(layer)->down, NEAP_CALLBACK_DOWN);
+  process_batch(layer, in, lua_layer(layer)->down, NEAP_CALLBACK_DOWN);
 }
 
 int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  struct neap_bind_layer *l = of(layer);
+  struct neap_bind_layer *l = lua_layer(layer);
   int verdict = NEAP_PASS;
   l->event = event;
   l->event_up = up;
@@ -193,25 +196,25 @@ int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bo
 
 void neap_bind_layer_end_turn(struct neap_layer *layer)
 {
-  errand(of(layer), NEAP_CALLBACK_END_TURN);
+  dispatch(lua_layer(layer), NEAP_CALLBACK_END_TURN);
 }
 
-static uint32_t row_of(const struct neap_layer *layer, const struct neap_attr *attr)
+static uint32_t attr_index(const struct neap_layer *layer, const struct neap_attr *attr)
 {
   return (uint32_t)(attr - layer->class->attrs);
 }
 
 int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *why, size_t size)
+  const struct neap_value *value, char *error, size_t size)
 {
-  struct neap_bind_layer *l = of(layer);
-  l->number = row_of(layer, attr);
+  struct neap_bind_layer *l = lua_layer(layer);
+  l->number = attr_index(layer, attr);
   l->value = value;
   int code = 0;
   if (call(l, l->call, NEAP_CALLBACK_VALIDATE)) {
     const char *text = lua_tostring(l->bind->L, -1);
     if (text) {
-      snprintf(why, size, "%s", text);
+      snprintf(error, size, "%s", text);
       code = NEAP_REFUSED;
     }
     lua_pop(l->bind->L, 1);
@@ -222,42 +225,41 @@ int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_a
 
 void neap_bind_layer_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  of(layer)->number = row_of(layer, attr);
-  errand(of(layer), NEAP_CALLBACK_CHANGED);
+  lua_layer(layer)->number = attr_index(layer, attr);
+  dispatch(lua_layer(layer), NEAP_CALLBACK_CHANGED);
 }
 
 void neap_bind_layer_check(const struct neap_layer *layer)
 {
-  struct neap_bind_layer *l = of(layer);
+  struct neap_bind_layer *l = lua_layer(layer);
   if (call(l, l->call, NEAP_CALLBACK_CHECK)) lua_pop(l->bind->L, 1);
 }
 
 void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  struct neap_bind_layer *l = of(layer);
-  (void)state; /* It only says that there is some in Lua. */
+  struct neap_bind_layer *l = lua_layer(layer);
+  (void)state; /* A placeholder; the real state is in Lua. */
   l->peer = peer;
-  if (layer->open) errand(l, NEAP_CALLBACK_PEER_GONE);
+  if (layer->open) dispatch(l, NEAP_CALLBACK_PEER_GONE);
   l->peer = NULL;
 }
 
-/* Operations of Lua layers are called in Lua; from C there is nobody who could. */
+/* Always fails: Lua calls the operations of a Lua layer directly, without going through C. */
 int neap_bind_layer_op(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   (void)argument;
   snprintf(result->error, sizeof result->error,
-    "%s is written in Lua: its operations are called there", layer->name);
+    "the operations of the Lua layer %s can only be called from Lua", layer->name);
   return NEAP_REFUSED;
 }
 
-/* Before an operation: its row's number. */
 void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
-  of(layer)->number = (uint32_t)(op - layer->class->ops);
-  errand(of(layer), NEAP_CALLBACK_PREPARE_OP);
+  lua_layer(layer)->number = (uint32_t)(op - layer->class->ops);
+  dispatch(lua_layer(layer), NEAP_CALLBACK_PREPARE_OP);
 }
 
-/* ---- what an instance calls by FFI ---- */
+/* ---- FFI functions for layer instances ---- */
 
 static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *to)
 {
@@ -274,7 +276,7 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
   neap_batch_move_first(in, last, count, bytes, to);
 }
 
-/* What was passed on and still stands in `in` goes behind what was passed on before. */
+/* Moves the counted run at the head of the input batch to the output queue. */
 void neap_bind_move_runs(struct neap_bind_layer *l)
 {
   if (l->up_run) move_run(&l->in, l->up_run, &l->rising);
@@ -282,21 +284,21 @@ void neap_bind_move_runs(struct neap_bind_layer *l)
   l->up_run = l->down_run = 0;
 }
 
-/* Takes the message that the layer has in its hand out of `in`: it is the layer's. */
+/* Removes the current message from the input batch. The Lua layer takes ownership of it. */
 void neap_bind_detach_current(struct neap_bind_layer *l)
 {
   neap_bind_move_runs(l);
   neap_batch_pop(&l->in);
 }
 
-/* After an operation, which runs outside of a turn: what it passed goes on its way. */
+/* Passes on the output of an operation, which runs outside a turn, and schedules a turn. */
 void neap_bind_flush(struct neap_bind_layer *l)
 {
   flush(l);
   neap_stack_ready(l->layer.stack);
 }
 
-/* Messages that were passed before go before it. */
+/* Sends an event, after the messages that the layer has passed so far. */
 void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
   neap_bind_move_runs(l);
@@ -304,14 +306,16 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
   (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
 
-/* The event that the layer is shown goes on now, before what it does next; it says "stop" then. */
+/* Forwards a copy of the current event ahead of the handler's further output. The handler must then
+ * stop the original. */
 void neap_bind_event_pass(struct neap_bind_layer *l)
 {
-  struct neap_event on = neap_event_copy(l->event);
+  struct neap_event copy = neap_event_copy(l->event);
   flush(l);
-  (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &on);
+  (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &copy);
 }
 
+/* Starts the layer's timer with index `number`, to fire after `delay` ns. */
 void neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t delay, bool background)
 {
   l->timers[number].background = background;
@@ -323,7 +327,7 @@ void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
   neap_timer_stop(&l->timers[number]);
 }
 
-/* The layer has state for this peer from now on, so it wants to hear when it is gone. */
+/* Records that the layer has Lua state for `peer`, so that its peer_gone handler is called. */
 void neap_bind_peer_track(struct neap_layer *layer, struct neap_peer *peer)
 {
   neap_peer_state(layer, peer);

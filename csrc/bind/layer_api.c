@@ -1,8 +1,8 @@
-/* bind_rights: what layers in Lua call that layers in C have by core/layer.h: texts in headers,
- * digests and lists in events, receipts, admission, the oracle.
+/* FFI functions that give Lua layers the services that C layers get from core/layer.h: messages,
+ * peers, events, receipts and the send gate.
  *
- * All of it by FFI, so nothing here runs a turn or raises.  A name or an address is looked up in
- * Lua; here is only who is known by it. */
+ * They never run a layer or raise a Lua error. A function without a comment only exports the
+ * function that it calls. */
 
 #include "bind/bind.h"
 
@@ -11,21 +11,21 @@
 
 #include <string.h>
 
-/* ---- messages ---- */
+/* ---- Messages ---- */
 
-/* Copies these bytes to where they live as long as the message: for texts in its headers. */
+/* Returns a copy of `bytes` that lives as long as the message, for use in its header fields. */
 const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
 {
   struct neap_slab *slab = neap_slab_new(m->stack->world, (uint32_t)len);
   memcpy(slab->at, bytes, (size_t)len);
   slab->used = (uint32_t)len;
-  slab->parent = m->slab; /* What the message had until now is held by this one. */
+  slab->parent = m->slab; /* The new slab takes over the reference to the old one. */
   m->slab = slab;
   return (const char *)slab->at;
 }
 
-/* A message that came from below goes there again, from this member to `to`: without what the
- * layers below have put on it. */
+/* Prepares a received message for sending: removes the headers of all lower layers, and addresses
+ * it from this member to `to`. */
 void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
 {
   const struct neap_registry *registry = &layer->stack->registry;
@@ -40,28 +40,28 @@ void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
   neap_msg_set_from(m, from);
 }
 
-/* FINISHED with this number and time comes to the layer when the message is done with. */
+/* Requests a msg_consumed event with this tag and seqno when the message has been consumed. */
 void neap_bind_done_attach(
-  struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t time)
+  struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
-  neap_done_attach(layer, m, number, time);
+  neap_done_attach(layer, m, tag, seqno);
 }
 
-/* A known header by its ids, or NULL; its fields go to `rows`. */
+/* Finds a built-in header by its wire ids and stores its field table. Returns NULL if unknown. */
 const struct neap_header *neap_bind_known_header(
-  int protocol, int class, const struct neap_field **rows, unsigned *count)
+  int protocol, int class, const struct neap_field **fields, unsigned *count)
 {
   for (const struct neap_header *h = neap_known_headers; h->name; h++) {
     if (h->protocol != protocol || h->class != class) continue;
-    *rows = neap_header_fields(h, count);
+    *fields = neap_header_fields(h, count);
     return h;
   }
   return NULL;
 }
 
-/* ---- members ---- */
+/* ---- Peers ---- */
 
-/* Who has this address, as text; NULL: nobody that is known. */
+/* Returns the peer (borrowed) with the address `text`, or NULL if it is malformed or unknown. */
 struct neap_peer *neap_bind_peer_find(struct neap_layer *layer, const char *text)
 {
   struct neap_addr addr;
@@ -73,13 +73,13 @@ bool neap_bind_addr_parse(const char *text, struct neap_addr *addr)
   return neap_addr_parse(text, addr);
 }
 
-/* Place in the view, from 0; -1 outside of it. */
+/* Returns the 0-based rank of `peer` in the layer's view, or -1 if it is not a member. */
 int neap_bind_rank(const struct neap_layer *layer, const struct neap_peer *peer)
 {
   return neap_rank(layer->view, peer);
 }
 
-/* ---- what events carry ---- */
+/* ---- Events and their fields ---- */
 
 const struct neap_event_def *neap_bind_event_describe(int kind)
 {
@@ -115,9 +115,9 @@ const char *neap_bind_event_register(
   return neap_event_register(&def, &error) < 0 ? error.text : NULL;
 }
 
-struct neap_digest *neap_bind_digest(int room)
+struct neap_digest *neap_bind_digest(int capacity)
 {
-  return neap_digest_new((uint32_t)room);
+  return neap_digest_new((uint32_t)capacity);
 }
 
 void neap_bind_digest_add(
@@ -127,9 +127,9 @@ void neap_bind_digest_add(
     digest, (struct neap_digest_entry){.peer = peer, .delivered = delivered, .received = received});
 }
 
-struct neap_member_list *neap_bind_member_list(int room)
+struct neap_member_list *neap_bind_member_list(int capacity)
 {
-  return neap_member_list_new((uint32_t)room);
+  return neap_member_list_new((uint32_t)capacity);
 }
 
 void neap_bind_member_list_add(struct neap_member_list *list, const struct neap_member_info *entry)
@@ -137,7 +137,7 @@ void neap_bind_member_list_add(struct neap_member_list *list, const struct neap_
   neap_member_list_add(list, *entry);
 }
 
-/* ---- receipts ---- */
+/* ---- Receipts and byte counters ---- */
 
 struct neap_receipts *neap_bind_receipts(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
@@ -145,29 +145,29 @@ struct neap_receipts *neap_bind_receipts(
   return neap_receipts_new(layer, peer, applied);
 }
 
-void neap_bind_receipts_close(struct neap_receipts *run)
+void neap_bind_receipts_close(struct neap_receipts *receipts)
 {
-  neap_receipts_close(run);
+  neap_receipts_close(receipts);
 }
 
-/* False: it has one already. */
-bool neap_bind_receipt_attach(struct neap_receipts *run, struct neap_msg *m, uint64_t seqno)
+/* Returns false, without attaching, if the message already has a receipt. */
+bool neap_bind_receipt_attach(struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
   if (m->receipts) return false;
-  neap_receipt_attach(run, m, seqno);
+  neap_receipt_attach(receipts, m, seqno);
   return true;
 }
 
-void neap_bind_receipt_done(struct neap_receipts *run, uint64_t seqno)
+void neap_bind_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
 {
-  neap_receipt_done(run, seqno);
+  neap_receipt_done(receipts, seqno);
 }
 
-/* False: something of it is out still. */
-bool neap_bind_receipts_reset(struct neap_receipts *run, uint64_t applied)
+/* Returns false, without resetting, if receipts are still outstanding. */
+bool neap_bind_receipts_reset(struct neap_receipts *receipts, uint64_t applied)
 {
-  if (run->completion.outstanding) return false;
-  neap_receipts_reset(run, applied);
+  if (receipts->completion.outstanding) return false;
+  neap_receipts_reset(receipts, applied);
   return true;
 }
 
@@ -176,20 +176,20 @@ struct neap_byte_counter *neap_bind_byte_counter(struct neap_layer *layer, struc
   return neap_byte_counter_new(layer, peer);
 }
 
-/* False: it is counted already. */
-bool neap_bind_byte_counter_attach(struct neap_byte_counter *tally, struct neap_msg *m)
+/* Returns false, without attaching, if the message already has a byte counter. */
+bool neap_bind_byte_counter_attach(struct neap_byte_counter *counter, struct neap_msg *m)
 {
   if (m->byte_counter) return false;
-  neap_byte_counter_attach(tally, m);
+  neap_byte_counter_attach(counter, m);
   return true;
 }
 
-void neap_bind_byte_counter_close(struct neap_byte_counter *tally)
+void neap_bind_byte_counter_close(struct neap_byte_counter *counter)
 {
-  neap_byte_counter_close(tally);
+  neap_byte_counter_close(counter);
 }
 
-/* ---- admission ---- */
+/* ---- Send gate ---- */
 
 void neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
@@ -197,23 +197,24 @@ void neap_bind_gate_set_limit(
   neap_gate_set_limit(layer, peer, bytes, messages);
 }
 
-/* Bytes, and by `messages` messages, that could be admitted now. */
+/* Returns how many more bytes the gate admits, and stores the same for messages in `*messages`. */
 uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
-  struct neap_gate_position room = neap_gate_space(layer->stack, peer);
-  *messages = room.messages;
-  return room.bytes;
+  struct neap_gate_position space = neap_gate_space(layer->stack, peer);
+  *messages = space.messages;
+  return space.bytes;
 }
 
-/* How much was admitted so far: what a horizon is counted from. */
+/* Returns the total bytes admitted so far, and stores the same for messages in `*messages`. */
 uint64_t neap_bind_gate_admitted(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
-  struct neap_gate_position at = neap_gate_admitted(layer, peer);
-  *messages = at.messages;
-  return at.bytes;
+  struct neap_gate_position admitted = neap_gate_admitted(layer, peer);
+  *messages = admitted.messages;
+  return admitted.bytes;
 }
 
+/* Charges a message that a layer originates to the gate. Returns false if there is no space. */
 bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
 {
   if (!neap_gate_admit(layer->stack, m->to, m->len)) return false;
@@ -222,12 +223,12 @@ bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
   return true;
 }
 
-void neap_bind_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t horizon)
+void neap_bind_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
 {
-  neap_gate_set_rsvp_limit(layer, horizon);
+  neap_gate_set_rsvp_limit(layer, limit);
 }
 
-/* ---- the rest ---- */
+/* ---- Other services ---- */
 
 uint64_t neap_bind_rx_space(const struct neap_layer *layer)
 {

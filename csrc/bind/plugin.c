@@ -1,8 +1,7 @@
-/* bind_plugin: loads C layers from outside the tree (api/plugin.h).
+/* The plug-in loader; see api/plugin.h.
  *
- * A plug-in is looked at before anything of it runs: is it a shared object, does it export
- * `neap_plugin`, was it built for this core, does its class make sense.  It stays loaded for the
- * life of the process, since stacks may have layers of it. */
+ * The loader checks the ABI version and validates the layer class before any handler runs. An
+ * accepted plug-in is never unloaded, because stacks may still contain instances of its layer. */
 
 #include "bind/bind.h"
 
@@ -25,57 +24,58 @@ static const struct neap_core core = {
 #undef VOID
 };
 
-/* A row that would be read or written where there is nothing; "" when there is none. */
-static void look_at_rows(const struct neap_class *class, struct neap_text *why)
+/* Writes a message to `error` for the first invalid attribute or operation, if any. */
+static void validate_attrs_and_ops(const struct neap_class *class, struct neap_text *error)
 {
-  for (const struct neap_attr *row = class->attrs; row && row->kind != NEAP_END; row++) {
-    const char *name = row->name ? row->name : "?";
-    size_t size = row->type == NEAP_BOOL ? sizeof(bool) : sizeof(uint64_t);
-    if (!row->name || !row->doc)
-      neap_text_add(why, "%s.%s needs a doc line", class->name, name);
-    else if (!row->unit)
-      neap_text_add(why, "%s.%s needs a unit, \"\" where it has none", class->name, name);
-    else if (row->at < sizeof(struct neap_layer) || row->at + size > class->size)
-      neap_text_add(why, "%s.%s lies outside of its struct", class->name, name);
-    if (why->len) return;
+  for (const struct neap_attr *def = class->attrs; def && def->kind != NEAP_END; def++) {
+    const char *name = def->name ? def->name : "?";
+    size_t size = def->type == NEAP_BOOL ? sizeof(bool) : sizeof(uint64_t);
+    if (!def->name || !def->doc)
+      neap_text_add(error, "%s.%s needs a doc line", class->name, name);
+    else if (!def->unit)
+      neap_text_add(error, "%s.%s needs a unit, \"\" where it has none", class->name, name);
+    else if (def->at < sizeof(struct neap_layer) || def->at + size > class->size)
+      neap_text_add(error, "%s.%s lies outside of its struct", class->name, name);
+    if (error->len) return;
   }
   for (const struct neap_op *op = class->ops; op && op->name; op++) {
     if (op->doc && op->run) continue;
-    neap_text_add(why, "%s:%s() needs a doc line and a function", class->name, op->name);
+    neap_text_add(error, "%s:%s() needs a doc line and a function", class->name, op->name);
     return;
   }
 }
 
-/* The first thing that is wrong with its class; "" when nothing is. */
-static void look(const struct neap_class *class, struct neap_text *why)
+/* Writes a message to `error` for the first problem with a class, if any. */
+static void validate_class(const struct neap_class *class, struct neap_text *error)
 {
   unsigned headers = 0;
   if (!class)
-    neap_text_add(why, "it has no class");
+    neap_text_add(error, "it has no class");
   else if (!class->name || !*class->name || strlen(class->name) >= NEAP_NAME_MAX)
-    neap_text_add(why, "its class has no name");
+    neap_text_add(error, "its class has no name");
   else if (!class->doc)
-    neap_text_add(why, "%s does not say in doc what it promises", class->name);
+    neap_text_add(error, "%s does not say in doc what it promises", class->name);
   else if (class->size < sizeof(struct neap_layer))
     neap_text_add(
-      why, "%s is smaller than a struct neap_layer: is that its first member?", class->name);
-  if (!why->len) look_at_rows(class, why);
-  if (why->len) return;
-  for (const struct neap_header *row = class->headers; row && row->name; row++, headers++) {
-    if (row->protocol >= NEAP_USER_HEADERS && row->class >= NEAP_USER_HEADERS) continue;
-    neap_text_add(why, "%s: the header id %u (class %u) is below %u, where ids of users begin",
-      class->name, row->protocol, row->class, NEAP_USER_HEADERS);
+      error, "%s is smaller than a struct neap_layer: is that its first member?", class->name);
+  if (!error->len) validate_attrs_and_ops(class, error);
+  if (error->len) return;
+  for (const struct neap_header *def = class->headers; def && def->name; def++, headers++) {
+    if (def->protocol >= NEAP_USER_HEADERS && def->class >= NEAP_USER_HEADERS) continue;
+    neap_text_add(error, "%s: the header id %u (class %u) is below %u, where ids of users begin",
+      class->name, def->protocol, def->class, NEAP_USER_HEADERS);
     return;
   }
   if (headers > NEAP_LAYER_HEADERS)
-    neap_text_add(
-      why, "%s has %u headers, at most %u are possible", class->name, headers, NEAP_LAYER_HEADERS);
+    neap_text_add(error, "%s has %u headers, at most %u are possible", class->name, headers,
+      NEAP_LAYER_HEADERS);
 }
 
-/* The class in the shared object at `path`, or NULL and why not.  Twice is fine. */
-const struct neap_class *neap_bind_plugin(const char *path, char *why, int size)
+/* Loads the plug-in at `path` and returns its layer class, or NULL with a message in `error`.
+ * Loading the same file again returns the same class. */
+const struct neap_class *neap_bind_plugin(const char *path, char *error, int size)
 {
-  struct neap_text text = neap_text_of(why, (size_t)size);
+  struct neap_text text = neap_text_of(error, (size_t)size);
   void *object = dlopen(path, RTLD_NOW | RTLD_LOCAL);
   if (!object) {
     neap_text_add(&text, "%s", dlerror());
@@ -93,7 +93,7 @@ const struct neap_class *neap_bind_plugin(const char *path, char *why, int size)
   else if (!plugin->core)
     neap_text_add(&text, "it has no place for the core's functions");
   else
-    look(plugin->class, &text);
+    validate_class(plugin->class, &text);
   if (text.len) {
     dlclose(object);
     return NULL;

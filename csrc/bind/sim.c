@@ -1,4 +1,7 @@
-/* bind_sim: what only a simulated world can do.  Nothing here runs a turn; all of it may raise. */
+/* Lua functions for the simulated network, fault injection and the packet log.
+ *
+ * Most wrap one function of sim/sim.h, which has the details. `world` must be a simulated world.
+ * `from` and `to` are member names. */
 
 #include "bind/bind.h"
 
@@ -8,50 +11,38 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { ROWS_MAX = 32, WHY = 400 };
+/* core.sim_view ignores any further members. */
+enum { MAX_INJECTED_MEMBERS = 32 };
 
-static struct neap_world *world_of(lua_State *L)
-{
-  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) luaL_error(L, "this world is closed");
-  return bind->world;
-}
-
-/* nil and why, for what is no success. */
-static int refused(lua_State *L, const char *why)
-{
-  lua_pushnil(L);
-  lua_pushstring(L, why);
-  return 2;
-}
-
-/* core.sim_set(world, name, value, from, to) */
+/* core.sim_set(world, name, value, from?, to?) -> true | nil, error
+ * Changes a network setting, such as "loss", for one link or for all. */
 static int sim_set(lua_State *L)
 {
-  char why[WHY] = "";
+  char error[NEAP_BIND_ERROR_SIZE] = "";
   struct neap_sim_setting setting = {
     .from = luaL_optstring(L, 4, NULL),
     .to = luaL_optstring(L, 5, NULL),
     .name = luaL_checkstring(L, 2),
   };
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   if (lua_type(L, 3) == LUA_TNUMBER)
     setting.number = lua_tonumber(L, 3);
   else
     setting.text = luaL_checkstring(L, 3);
-  if (neap_sim_set(world, &setting, why, sizeof why) < 0) return refused(L, why);
+  if (neap_sim_set(world, &setting, error, sizeof error) < 0) return neap_bind_fail(L, error);
   lua_pushboolean(L, 1);
   return 1;
 }
 
-/* core.sim_get(world, name, from, to): of that link, or of all, as text; or nil. */
+/* core.sim_get(world, name, from?, to?) -> string | nothing
+ * Returns a network setting of one link, or the value for all links. Nothing if it is unknown. */
 static int sim_get(lua_State *L)
 {
   struct neap_value value;
   const char *name = luaL_checkstring(L, 2);
   const char *from = luaL_optstring(L, 3, NULL), *to = luaL_optstring(L, 4, NULL);
-  char text[WHY];
-  if (!neap_sim_get(world_of(L), to ? from : NULL, to, name, &value)) return 0;
+  char text[NEAP_BIND_ERROR_SIZE];
+  if (!neap_sim_get(neap_bind_check_world(L), to ? from : NULL, to, name, &value)) return 0;
   for (const struct neap_attr *attr = neap_sim_attrs; attr->kind; attr++) {
     if (strcmp(attr->name, name) != 0) continue;
     lua_pushstring(L, neap_attr_text(attr, &value, text, sizeof text));
@@ -60,7 +51,7 @@ static int sim_get(lua_State *L)
   return 0;
 }
 
-/* core.sim_setting_names(): what sim_set knows, separated by spaces. */
+/* core.sim_setting_names() -> string: returns the network settings, separated by spaces. */
 static int sim_setting_names(lua_State *L)
 {
   luaL_Buffer b;
@@ -73,49 +64,55 @@ static int sim_setting_names(lua_State *L)
   return 1;
 }
 
-/* core.sim_rule(world, act, { name, value, name, value, ... }): the id, or nil and why. */
+/* core.sim_rule(world, action, { name, value, ... }) -> id | nil, error
+ * Adds a fault rule. `action` is NEAP_RULE_DROP, _DELAY or _DUPLICATE. See debug/match.h. */
 static int sim_rule(lua_State *L)
 {
-  struct neap_rule_term rows[ROWS_MAX];
-  char why[WHY] = "";
-  struct neap_world *world = world_of(L);
-  lua_Integer act = luaL_checkinteger(L, 2);
+  struct neap_rule_term entries[NEAP_RULE_TERMS_MAX];
+  char error[NEAP_BIND_ERROR_SIZE] = "";
+  struct neap_world *world = neap_bind_check_world(L);
+  lua_Integer action = luaL_checkinteger(L, 2);
   uint32_t count = (uint32_t)lua_objlen(L, 3) / 2;
-  if (count > ROWS_MAX) return refused(L, "a rule has at most 32 rows");
-  luaL_checkstack(L, 2 * ROWS_MAX, "too many rows");
+  if (count > NEAP_RULE_TERMS_MAX) return neap_bind_fail(L, "a rule has at most 32 rows");
+  luaL_checkstack(L, 2 * NEAP_RULE_TERMS_MAX, "cannot read the terms of the rule");
   for (uint32_t i = 0; i < count; i++) {
-    rows[i] = (struct neap_rule_term){0};
+    entries[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, 3, (int)(2 * i + 1));
-    lua_rawgeti(L, 3, (int)(2 * i + 2)); /* Both stay on the stack: C keeps pointers to them. */
-    rows[i].name = lua_tostring(L, -2);
+    lua_rawgeti(L, 3, (int)(2 * i + 2)); /* Both stay on the stack to keep the strings alive. */
+    entries[i].name = lua_tostring(L, -2);
     if (lua_type(L, -1) == LUA_TNUMBER)
-      rows[i].number = lua_tonumber(L, -1);
+      entries[i].number = lua_tonumber(L, -1);
     else
-      rows[i].text = lua_tolstring(L, -1, &rows[i].len);
+      entries[i].text = lua_tolstring(L, -1, &entries[i].len);
   }
-  struct neap_rule_rows given = {(enum neap_rule_act)act, rows, count};
-  uint32_t id = neap_sim_rule(world, &given, why, sizeof why);
-  if (!id) return refused(L, why);
+  struct neap_rule_rows rule = {(enum neap_rule_act)action, entries, count};
+  uint32_t id = neap_sim_rule(world, &rule, error, sizeof error);
+  if (!id) return neap_bind_fail(L, error);
   lua_pushinteger(L, (lua_Integer)id);
   return 1;
 }
 
+/* core.sim_hits(world, id) -> count: returns the hits of a rule, or -1 if it never existed. */
 static int sim_hits(lua_State *L)
 {
-  lua_pushnumber(L, (lua_Number)neap_sim_rule_hits(world_of(L), (uint32_t)luaL_checkinteger(L, 2)));
+  lua_pushnumber(
+    L, (lua_Number)neap_sim_rule_hits(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2)));
   return 1;
 }
 
+/* core.sim_clear(world, id) -> boolean: removes a rule; false if there is none with this id. */
 static int sim_clear(lua_State *L)
 {
-  lua_pushboolean(L, neap_sim_rule_clear(world_of(L), (uint32_t)luaL_checkinteger(L, 2)));
+  lua_pushboolean(
+    L, neap_sim_rule_clear(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2)));
   return 1;
 }
 
-/* core.sim_partition(world, { name, group, name, group, ... }) */
+/* core.sim_partition(world, { member, group, member, group, ... })
+ * Drops all packets between members with different group numbers. */
 static int sim_partition(lua_State *L)
 {
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   uint32_t count = (uint32_t)lua_objlen(L, 2) / 2;
   const char **names = calloc(count + 1, sizeof *names);
   uint32_t *groups = calloc(count + 1, sizeof *groups);
@@ -123,7 +120,7 @@ static int sim_partition(lua_State *L)
   for (uint32_t i = 0; i < count; i++) {
     lua_rawgeti(L, 2, (int)(2 * i + 1));
     lua_rawgeti(L, 2, (int)(2 * i + 2));
-    names[i] = lua_tostring(L, -2); /* The table keeps it. */
+    names[i] = lua_tostring(L, -2); /* The table keeps the string alive. */
     groups[i] = (uint32_t)lua_tointeger(L, -1);
     lua_pop(L, 2);
   }
@@ -133,48 +130,54 @@ static int sim_partition(lua_State *L)
   return 0;
 }
 
+/* core.sim_cut(world, from, to): drops all packets in one direction of a link. */
 static int sim_cut(lua_State *L)
 {
-  neap_sim_cut(world_of(L), luaL_checkstring(L, 2), luaL_checkstring(L, 3));
+  neap_sim_cut(neap_bind_check_world(L), luaL_checkstring(L, 2), luaL_checkstring(L, 3));
   return 0;
 }
 
-/* core.sim_inject(world, from, to or nil, bytes): the place it comes from. */
+/* core.sim_inject(world, from, to?, bytes) -> address | nil, error
+ * Sends a raw packet to one host or to all others, and returns its physical source address. */
 static int sim_inject(lua_State *L)
 {
   size_t len;
   char text[NEAP_ADDR_TEXT];
   const char *bytes = luaL_checklstring(L, 4, &len);
-  if (len > NEAP_SLAB_BYTES) return refused(L, "a packet has at most 65536 bytes");
-  const struct neap_addr *place = neap_sim_inject(world_of(L), luaL_checkstring(L, 2),
+  if (len > NEAP_SLAB_BYTES) return neap_bind_fail(L, "a packet has at most 65536 bytes");
+  const struct neap_addr *source = neap_sim_inject(neap_bind_check_world(L), luaL_checkstring(L, 2),
     luaL_optstring(L, 3, NULL), (const uint8_t *)bytes, (uint32_t)len);
-  lua_pushstring(L, neap_addr_text(place, text));
+  lua_pushstring(L, neap_addr_text(source, text));
   return 1;
 }
 
+/* core.sim_heal(world): removes all partitions and cuts. */
 static int sim_heal(lua_State *L)
 {
-  neap_sim_heal(world_of(L));
+  neap_sim_heal(neap_bind_check_world(L));
   return 0;
 }
 
-static int member(lua_State *L, int (*act)(struct neap_world *, const char *))
+static int apply_to_member(lua_State *L, int (*action)(struct neap_world *, const char *))
 {
-  lua_pushinteger(L, act(world_of(L), luaL_checkstring(L, 2)));
+  lua_pushinteger(L, action(neap_bind_check_world(L), luaL_checkstring(L, 2)));
   return 1;
 }
 
+/* core.sim_pause(world, member) -> code: suspends a member, like SIGSTOP. */
 static int sim_pause(lua_State *L)
 {
-  return member(L, neap_sim_pause);
+  return apply_to_member(L, neap_sim_pause);
 }
 
+/* core.sim_resume(world, member) -> code: resumes a paused member. */
 static int sim_resume(lua_State *L)
 {
-  return member(L, neap_sim_resume);
+  return apply_to_member(L, neap_sim_resume);
 }
 
-/* A kill closes a stack, and so calls its Lua layers. */
+/* core.sim_kill(world, member) -> code
+ * Crashes a member. Enters the world, because closing a stack calls its Lua layers. */
 static int sim_kill(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 2);
@@ -185,87 +188,93 @@ static int sim_kill(lua_State *L)
   return 1;
 }
 
-/* core.sim_member_state(world, name): "paused", "killed", or nil: it runs, or was never there. */
+/* core.sim_member_state(world, member) -> "paused" | "killed" | nothing
+ * Returns nothing if the member is running or unknown. */
 static int sim_member_state(lua_State *L)
 {
-  const struct neap_world *world = world_of(L);
+  const struct neap_world *world = neap_bind_check_world(L);
   const char *name = luaL_checkstring(L, 2);
   if (!neap_sim_paused(world, name) && !neap_sim_killed(world, name)) return 0;
   lua_pushstring(L, neap_sim_paused(world, name) ? "paused" : "killed");
   return 1;
 }
 
-/* core.sim_is_cut(world, from, to) */
+/* core.sim_is_cut(world, from, to) -> boolean: true if a cut or partition blocks the link. */
 static int sim_is_cut(lua_State *L)
 {
-  const struct neap_world *world = world_of(L);
+  const struct neap_world *world = neap_bind_check_world(L);
   lua_pushboolean(L, neap_sim_is_cut(world, luaL_checkstring(L, 2), luaL_checkstring(L, 3)));
   return 1;
 }
 
-/* core.sim_view(world, name, { members }): a code and why. */
+/* core.sim_view(world, member, names) -> code, error: forces a view on one member. */
 static int sim_view(lua_State *L)
 {
-  char why[WHY] = "";
-  const char *name = luaL_checkstring(L, 2), *members[ROWS_MAX];
+  char error[NEAP_BIND_ERROR_SIZE] = "";
+  const char *name = luaL_checkstring(L, 2), *members[MAX_INJECTED_MEMBERS];
   struct neap_bind *bind = neap_bind_enter(L);
   uint32_t count = (uint32_t)lua_objlen(L, 4);
-  if (count > ROWS_MAX) count = ROWS_MAX;
+  if (count > MAX_INJECTED_MEMBERS) count = MAX_INJECTED_MEMBERS;
   for (uint32_t i = 0; i < count; i++) {
     lua_rawgeti(L, 4, (int)(i + 1));
     members[i] = lua_tostring(L, -1);
     lua_pop(L, 1);
   }
-  int code = neap_sim_inject_view(bind->world, name, members, count, why, sizeof why);
+  int code = neap_sim_inject_view(bind->world, name, members, count, error, sizeof error);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
-  lua_pushstring(L, why);
+  lua_pushstring(L, error);
   return 2;
 }
 
+/* core.sim_hash(world) -> string: returns the hash of the run so far, as 16 hex digits. */
 static int sim_hash(lua_State *L)
 {
   char text[17];
-  lua_pushstring(L, neap_sim_hash(world_of(L), text));
+  lua_pushstring(L, neap_sim_hash(neap_bind_check_world(L), text));
   return 1;
 }
 
+/* core.sim_pending(world) -> string: describes the work that keeps the world from being idle. */
 static int sim_pending(lua_State *L)
 {
   char text[4096];
-  neap_sim_pending(world_of(L), text, sizeof text);
+  neap_sim_pending(neap_bind_check_world(L), text, sizeof text);
   lua_pushstring(L, text);
   return 1;
 }
 
-/* core.sim_violations(world): what checkers found wrong, lines of text. */
+/* core.sim_violations(world) -> string: returns the checkers' violations, one per line. */
 static int sim_violations(lua_State *L)
 {
-  lua_pushstring(L, neap_oracle_text(world_of(L)));
+  lua_pushstring(L, neap_oracle_text(neap_bind_check_world(L)));
   return 1;
 }
 
-/* core.sim_register_headers(world, headers): rows of a Lua layer, before it runs. */
+/* core.sim_register_headers(world, headers)
+ * Makes the headers of a Lua layer known to rules and the packet log. `headers` is a cdata array of
+ * struct neap_header that must outlive the world. */
 static int sim_register_headers(lua_State *L)
 {
-  neap_sim_know(world_of(L), lua_topointer(L, 2)); /* a cdata array */
+  neap_sim_know(neap_bind_check_world(L), lua_topointer(L, 2));
   return 0;
 }
 
-/* core.sim_counts(world): what became of the packets. */
+/* core.sim_counts(world) -> { sent, arrived, duplicated, reordered, delayed, lost }
+ * Returns the packet counters. `lost` maps each cause of loss to a count. */
 static int sim_counts(lua_State *L)
 {
-  const struct neap_sim_counts *counts = neap_sim_counts(world_of(L));
+  const struct neap_sim_counts *counts = neap_sim_counts(neap_bind_check_world(L));
   const struct {
     const char *name;
     uint64_t value;
-  } rows[] = {{"sent", counts->sent}, {"arrived", counts->arrived},
+  } entries[] = {{"sent", counts->sent}, {"arrived", counts->arrived},
     {"duplicated", counts->duplicated}, {"reordered", counts->reordered},
     {"delayed", counts->delayed}};
   lua_newtable(L);
-  for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-    lua_pushnumber(L, (lua_Number)rows[i].value);
-    lua_setfield(L, -2, rows[i].name);
+  for (size_t i = 0; i < sizeof entries / sizeof *entries; i++) {
+    lua_pushnumber(L, (lua_Number)entries[i].value);
+    lua_setfield(L, -2, entries[i].name);
   }
   lua_newtable(L);
   for (unsigned i = 1; i < NEAP_LOSTS; i++) {
@@ -276,11 +285,19 @@ static int sim_counts(lua_State *L)
   return 1;
 }
 
-/* core.sim_log(world, row): one packet as a table; row 1 is the oldest. */
+/* core.sim_log(world, index) -> packet | nothing
+ * Returns an entry of the packet log, where index 1 is the oldest:
+ *   sent, arrives          times; `arrives` is nil if the packet was lost
+ *   lost                   the cause of the loss, or nil
+ *   from, to               member names
+ *   bytes, text            the encoded packet and a description of it
+ *   background, multicast  booleans
+ *   duplicate              true for a copy made by the network
+ *   modified               true if a rule split messages off the original packet */
 static int sim_log(lua_State *L)
 {
   struct neap_sim_packet packet;
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   char text[4096];
   if (!neap_sim_log(world, (uint32_t)luaL_checkinteger(L, 2) - 1, &packet)) return 0;
   lua_newtable(L);
@@ -312,10 +329,11 @@ static int sim_log(lua_State *L)
   return 1;
 }
 
-/* core.sim_summarize(world, bytes): see neap_sim_summarize and neap_bind_push_result. */
+/* core.sim_summarize(world, bytes) -> code, result
+ * Describes each message of a packet; see neap_sim_summarize() and neap_bind_push_result(). */
 static int sim_summarize(lua_State *L)
 {
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   struct neap_result result = {0};
   size_t len;
   const char *bytes = luaL_checklstring(L, 2, &len);
@@ -323,15 +341,17 @@ static int sim_summarize(lua_State *L)
   return neap_bind_push_result(L, 0, &result);
 }
 
+/* core.sim_log_count(world) -> count: returns the number of packets in the log. */
 static int sim_log_count(lua_State *L)
 {
-  lua_pushinteger(L, (lua_Integer)neap_sim_log_count(world_of(L)));
+  lua_pushinteger(L, (lua_Integer)neap_sim_log_count(neap_bind_check_world(L)));
   return 1;
 }
 
+/* core.sim_log_start(world, capacity): clears and resizes the packet log; 0 disables it. */
 static int sim_log_start(lua_State *L)
 {
-  neap_sim_log_start(world_of(L), (uint32_t)luaL_checkinteger(L, 2));
+  neap_sim_log_start(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2));
   return 0;
 }
 

@@ -1,4 +1,4 @@
-/* bind_trace: what moves as Lua tables, filters from Lua tables, and taps. */
+/* Lua functions for taps and the trace ring buffer (debug/trace.h), and their conversions. */
 
 #include "bind/trace.h"
 
@@ -10,23 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { WHY = 400 };
-
-static struct neap_world *world_of(lua_State *L)
-{
-  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) luaL_error(L, "this world is closed");
-  return bind->world;
-}
-
-static int refused(lua_State *L, const char *why)
-{
-  lua_pushnil(L);
-  lua_pushstring(L, why);
-  return 2;
-}
-
-/* ---- rows and messages as tables ---- */
+/* ---- Trace entries and messages as Lua tables ---- */
 
 void neap_bind_put_text(lua_State *L, const char *name, const char *text)
 {
@@ -35,7 +19,7 @@ void neap_bind_put_text(lua_State *L, const char *name, const char *text)
   lua_setfield(L, -2, name);
 }
 
-/* Beyond 2^53 as text. */
+/* Pushes an integer, as a decimal string if it is too large for a double to hold exactly. */
 static void push_number(lua_State *L, int64_t number)
 {
   char text[24];
@@ -54,32 +38,32 @@ void neap_bind_put_number(lua_State *L, const char *name, uint64_t number)
   lua_setfield(L, -2, name);
 }
 
-void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *row)
+void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *entry)
 {
   char text[320];
-  const char *word = row->header ? neap_header_type_name(row->header, row->type) : NULL;
+  const char *type_name = entry->header ? neap_header_type_name(entry->header, entry->type) : NULL;
   lua_newtable(L);
-  lua_pushnumber(L, (lua_Number)row->time);
+  lua_pushnumber(L, (lua_Number)entry->time);
   lua_setfield(L, -2, "time");
-  neap_bind_put_number(L, "turn", row->turn);
-  neap_bind_put_text(L, "member", row->member);
-  neap_bind_put_text(L, "layer", row->layer);
-  neap_bind_put_text(L, "move", neap_trace_kind_name(row->kind));
-  neap_bind_put_text(L, "from", row->from);
-  neap_bind_put_text(L, "to", row->to);
-  neap_bind_put_text(L, "what", neap_trace_label(row, text, sizeof text));
-  if (row->header) neap_bind_put_text(L, "header", row->header->name);
-  if (word) neap_bind_put_text(L, "type", word);
-  neap_bind_put_number(L, "seqno", row->first);
-  neap_bind_put_number(L, "last", row->last);
-  neap_bind_put_number(L, "count", row->count);
-  neap_bind_put_number(L, "bytes", row->bytes);
-  neap_bind_put_text(L, "coordinator", row->creator);
-  if (*row->creator) {
-    push_number(L, (int64_t)row->view);
+  neap_bind_put_number(L, "turn", entry->turn);
+  neap_bind_put_text(L, "member", entry->member);
+  neap_bind_put_text(L, "layer", entry->layer);
+  neap_bind_put_text(L, "move", neap_trace_kind_name(entry->kind));
+  neap_bind_put_text(L, "from", entry->from);
+  neap_bind_put_text(L, "to", entry->to);
+  neap_bind_put_text(L, "what", neap_trace_label(entry, text, sizeof text));
+  if (entry->header) neap_bind_put_text(L, "header", entry->header->name);
+  if (type_name) neap_bind_put_text(L, "type", type_name);
+  neap_bind_put_number(L, "seqno", entry->first);
+  neap_bind_put_number(L, "last", entry->last);
+  neap_bind_put_number(L, "count", entry->count);
+  neap_bind_put_number(L, "bytes", entry->bytes);
+  neap_bind_put_text(L, "coordinator", entry->creator);
+  if (*entry->creator) {
+    push_number(L, (int64_t)entry->view);
     lua_setfield(L, -2, "view");
   }
-  neap_bind_put_text(L, "text", neap_trace_line(row, text, sizeof text));
+  neap_bind_put_text(L, "text", neap_trace_line(entry, text, sizeof text));
 }
 
 static void push_peer(lua_State *L, const struct neap_peer *peer)
@@ -98,15 +82,15 @@ static void push_address(lua_State *L, struct neap_stack *stack, const struct ne
     lua_pushstring(L, neap_addr_text(addr, text));
 }
 
-/* What of a field can be shown at once; views and digests are for who has the packet. */
+/* Pushes a header field. Returns false and pushes nothing for compound types such as views. */
 static bool push_field(
-  lua_State *L, struct neap_stack *stack, const struct neap_field *field, const void *head)
+  lua_State *L, struct neap_stack *stack, const struct neap_field *field, const void *hdr)
 {
-  const void *at = (const char *)head + field->at;
+  const void *at = (const char *)hdr + field->at;
   if (field->type == NEAP_FIELD_flag) {
     lua_pushboolean(L, *(const bool *)at);
   } else if (neap_field_is_number(field->type)) {
-    push_number(L, neap_field_number(field, head));
+    push_number(L, neap_field_number(field, hdr));
   } else if (field->type >= NEAP_FIELD_addr && field->type <= NEAP_FIELD_ip_opt) {
     push_address(L, stack, at);
   } else if (field->type >= NEAP_FIELD_str && field->type <= NEAP_FIELD_bytes) {
@@ -121,45 +105,45 @@ static bool push_field(
 static void push_header(lua_State *L, const struct neap_msg *m, const struct neap_slot *slot)
 {
   const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
-  const void *head = neap_slot_at(slot, m);
-  bool whole = true;
+  const void *hdr = neap_slot_at(slot, m);
+  bool complete = true;
   lua_newtable(L);
   neap_bind_put_text(L, "name", header->name);
   neap_bind_put_number(L, "protocol", header->protocol);
-  lua_newtable(L); /* fields, and their names in order */
-  lua_newtable(L);
+  lua_newtable(L); /* `fields` maps names to values. */
+  lua_newtable(L); /* `order` lists the names in wire order. */
   for (unsigned f = 0; f < slot->field_count; f++) {
     const struct neap_field *field = &slot->fields[f];
-    if (!neap_field_present(field, head)) continue;
+    if (!neap_field_present(field, hdr)) continue;
     lua_pushstring(L, field->name);
     lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
-    if (push_field(L, m->stack, field, head))
+    if (push_field(L, m->stack, field, hdr))
       lua_setfield(L, -3, field->name);
     else
-      whole = false;
+      complete = false;
   }
   lua_setfield(L, -3, "order");
   lua_setfield(L, -2, "fields");
   if (slot->type) {
-    int64_t type = neap_field_number(&slot->fields[slot->type - 1u], head);
-    const char *word = neap_header_type_name(header, type);
-    if (word) neap_bind_put_text(L, "type_name", word);
+    int64_t type = neap_field_number(&slot->fields[slot->type - 1u], hdr);
+    const char *type_name = neap_header_type_name(header, type);
+    if (type_name) neap_bind_put_text(L, "type_name", type_name);
   }
-  lua_pushboolean(L, whole);
+  lua_pushboolean(L, complete);
   lua_setfield(L, -2, "complete");
 }
 
-/* As it would travel, for who wants to decode it all. */
+/* Pushes the message encoded as a packet, from which Lua can decode the compound fields. */
 static void push_packet(lua_State *L, const struct neap_msg *m)
 {
   size_t size = neap_packet_size(&m->stack->registry, m) + NEAP_PACKET_SINGLE_OVERHEAD;
-  uint8_t *room = malloc(size);
-  NEAP_ASSERT(room);
-  struct neap_writer w = {.at = room, .end = room + size};
+  uint8_t *buffer = malloc(size);
+  NEAP_ASSERT(buffer);
+  struct neap_writer w = {.at = buffer, .end = buffer + size};
   neap_packet_write_single(
     &w, NEAP_VERSION, &m->stack->registry, m, m->to ? &m->to->addr : NULL, &m->from->addr);
-  lua_pushlstring(L, (const char *)room, (size_t)(w.at - room));
-  free(room);
+  lua_pushlstring(L, (const char *)buffer, (size_t)(w.at - buffer));
+  free(buffer);
 }
 
 static void push_message(lua_State *L, const struct neap_msg *m)
@@ -196,36 +180,38 @@ void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch)
 {
   int n = 0;
   lua_newtable(L);
-  luaL_checkstack(L, 16, "too deep");
+  luaL_checkstack(L, 16, "cannot convert the messages of a batch");
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     push_message(L, m);
     lua_rawseti(L, -2, ++n);
   }
 }
 
-/* ---- filters ---- */
+/* ---- Filters ---- */
 
-/* Rows of the table at `index`: { name, value, name, value, ... }.  The texts stay in the table. */
-static uint32_t rows_of(lua_State *L, int index, struct neap_rule_term rows[NEAP_RULE_TERMS_MAX])
+/* Reads { name, value, ... } at `index` into terms that borrow its strings. Returns the count. */
+static uint32_t read_terms(
+  lua_State *L, int index, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX])
 {
   uint32_t count = (uint32_t)lua_objlen(L, index) / 2;
   if (count > NEAP_RULE_TERMS_MAX)
     luaL_error(L, "a filter has at most %d rows", NEAP_RULE_TERMS_MAX);
   for (uint32_t i = 0; i < count; i++) {
-    rows[i] = (struct neap_rule_term){0};
+    terms[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, index, (int)(2 * i + 1));
     lua_rawgeti(L, index, (int)(2 * i + 2));
-    rows[i].name = lua_tostring(L, -2);
+    terms[i].name = lua_tostring(L, -2);
     if (lua_type(L, -1) == LUA_TNUMBER)
-      rows[i].number = lua_tonumber(L, -1);
+      terms[i].number = lua_tonumber(L, -1);
     else
-      rows[i].text = lua_tolstring(L, -1, &rows[i].len);
+      terms[i].text = lua_tolstring(L, -1, &terms[i].len);
     lua_pop(L, 2);
   }
   return count;
 }
 
-/* Who knows the headers: all that are known anywhere, or those of the first stack here. */
+/* Returns the headers that a filter may name: all known headers in a simulation, otherwise those of
+ * the first open stack. Returns NULL if there is no such stack. */
 static const struct neap_registry *registry_of(struct neap_world *world)
 {
   if (!strcmp(world->class->name, "sim")) return neap_sim_registry(world);
@@ -234,40 +220,41 @@ static const struct neap_registry *registry_of(struct neap_world *world)
 }
 
 bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct neap_filter *filter,
-  char *why, size_t size)
+  char *error, size_t size)
 {
-  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
+  struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   const struct neap_registry *registry = registry_of(world);
-  uint32_t count = rows_of(L, index, rows), packets = (uint32_t)1 << NEAP_TRACE_SENT;
+  uint32_t count = read_terms(L, index, terms), packets = (uint32_t)1 << NEAP_TRACE_SENT;
   if (!registry) {
-    snprintf(why, size, "nobody is here yet");
+    snprintf(error, size, "nobody is here yet");
     return false;
   }
-  if (neap_filter_init(filter, registry, rows, count, why, size) < 0) return false;
+  if (neap_filter_init(filter, registry, terms, count, error, size) < 0) return false;
   packets |= (uint32_t)1 << NEAP_TRACE_ARRIVED | (uint32_t)1 << NEAP_TRACE_LOST;
   bool simulated = !strcmp(world->class->name, "sim");
   if (simulated || !filter->has_rule || !(filter->kinds & packets)) return true;
   neap_filter_free(filter);
-  snprintf(why, size, "packets are read in simulations only: say nothing of messages");
+  snprintf(error, size, "packets are read in simulations only: say nothing of messages");
   return false;
 }
 
-/* ---- taps ---- */
+/* ---- Taps ---- */
 
-/* core.tap_open(world, rows, most, nanoseconds, { beginnings that it hides }): its id, or nil and
- * why. */
+/* core.tap_open(world, terms, max_entries, duration, hidden_prefixes?) -> id | nil, error
+ * Opens a tap. `terms` is a filter as for neap_bind_filter(). A negative duration means no limit.
+ * `hidden_prefixes` is a list of strings for neap_tap_hide(). */
 static int tap_open(lua_State *L)
 {
   struct neap_filter filter;
-  char why[WHY] = "";
-  struct neap_world *world = world_of(L);
-  lua_Number time = luaL_checknumber(L, 4);
-  if (!neap_bind_filter(L, world, 2, &filter, why, sizeof why)) return refused(L, why);
-  uint32_t id = neap_tap_open(
-    world, &filter, (uint32_t)luaL_checknumber(L, 3), time < 0 ? UINT64_MAX : (uint64_t)time);
+  char error[NEAP_BIND_ERROR_SIZE] = "";
+  struct neap_world *world = neap_bind_check_world(L);
+  lua_Number duration = luaL_checknumber(L, 4);
+  if (!neap_bind_filter(L, world, 2, &filter, error, sizeof error)) return neap_bind_fail(L, error);
+  uint32_t id = neap_tap_open(world, &filter, (uint32_t)luaL_checknumber(L, 3),
+    duration < 0 ? UINT64_MAX : (uint64_t)duration);
   if (!id) {
     neap_filter_free(&filter);
-    return refused(L, "there are too many traces: end some");
+    return neap_bind_fail(L, "there are too many traces: end some");
   }
   for (int h = 1; lua_istable(L, 5) && h <= (int)lua_objlen(L, 5); h++) {
     size_t len;
@@ -281,11 +268,12 @@ static int tap_open(lua_State *L)
   return 1;
 }
 
-/* core.tap_take(world, id): the rows since it was asked last, whether it has ended, how many were
- * suppressed so far; nothing when there is none. */
+/* core.tap_take(world, id) -> entries, expired, suppressed | nothing
+ * Removes and returns the queued entries of a tap. `suppressed` is the total number of matches that
+ * exceeded its limits. Returns nothing if the id is unknown. */
 static int tap_take(lua_State *L)
 {
-  struct neap_world *world = world_of(L);
+  struct neap_world *world = neap_bind_check_world(L);
   struct neap_tap *tap = neap_tap_of(world, (uint32_t)luaL_checkinteger(L, 2));
   world->tap_pending = false;
   if (!tap) return 0;
@@ -300,44 +288,47 @@ static int tap_take(lua_State *L)
   return 3;
 }
 
+/* core.tap_close(world, id): closes a tap. Ignores an unknown id. */
 static int tap_close(lua_State *L)
 {
-  neap_tap_close(world_of(L), (uint32_t)luaL_checkinteger(L, 2));
+  neap_tap_close(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2));
   return 0;
 }
 
-/* ---- the ring ---- */
+/* ---- Ring buffer ---- */
 
-/* core.trace_ring(world, rows): remembers so many moves from now on. */
+/* core.trace_ring(world, capacity): starts an empty ring of detailed entries; 0 stops tracing. */
 static int trace_ring(lua_State *L)
 {
-  neap_trace_start(world_of(L), (uint32_t)luaL_checknumber(L, 2), true);
+  neap_trace_start(neap_bind_check_world(L), (uint32_t)luaL_checknumber(L, 2), true);
   return 0;
 }
 
-static bool sought(const struct neap_trace_entry *row, const char *from, const char *header,
-  uint64_t first, uint64_t last)
+static bool entry_matches(const struct neap_trace_entry *entry, const char *from,
+  const char *header, uint64_t first, uint64_t last)
 {
-  bool told = row->kind == NEAP_TRACE_UP || row->kind == NEAP_TRACE_DROPPED;
-  return told && row->header && !strcmp(row->header->name, header) &&
-         !strncmp(row->from, from, sizeof row->member - 1) && row->first <= last &&
-         row->last >= first;
+  bool is_relevant = entry->kind == NEAP_TRACE_UP || entry->kind == NEAP_TRACE_DROPPED;
+  return is_relevant && entry->header && !strcmp(entry->header->name, header) &&
+         !strncmp(entry->from, from, sizeof entry->member - 1) && entry->first <= last &&
+         entry->last >= first;
 }
 
-/* core.trace_find(world, from, header, first, last): rows of the ring in which messages of this
- * sender with seqnos from first to last rise or are dropped, oldest first. */
+/* core.trace_find(world, from, header, first, last) -> entries
+ * Searches the ring for messages from member `from` that were passed up or dropped and whose seqno
+ * in `header` is in the range first..last. Returns the entries oldest first. */
 static int trace_find(lua_State *L)
 {
-  const struct neap_trace *trace = world_of(L)->trace;
+  const struct neap_trace *trace = neap_bind_check_world(L)->trace;
   const char *from = luaL_checkstring(L, 2), *header = luaL_checkstring(L, 3);
   uint64_t first = (uint64_t)luaL_checknumber(L, 4), last = (uint64_t)luaL_checknumber(L, 5);
-  uint64_t there = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
+  uint64_t available = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
   int n = 0;
   lua_newtable(L);
-  for (uint64_t i = there ? trace->written - there : 0; there && i < trace->written; i++) {
-    const struct neap_trace_entry *row = &trace->entries[i & (trace->size - 1)];
-    if (!sought(row, from, header, first, last)) continue;
-    neap_bind_push_trace_entry(L, row);
+  for (uint64_t i = available ? trace->written - available : 0; available && i < trace->written;
+       i++) {
+    const struct neap_trace_entry *entry = &trace->entries[i & (trace->size - 1)];
+    if (!entry_matches(entry, from, header, first, last)) continue;
+    neap_bind_push_trace_entry(L, entry);
     lua_rawseti(L, -2, ++n);
   }
   return 1;

@@ -1,4 +1,4 @@
-/* bind_trace: moves, messages and filters on their way between C and Lua. */
+/* Conversion of trace entries, messages and filters between C and Lua. */
 
 #ifndef NEAP_BIND_TRACE_H
 #define NEAP_BIND_TRACE_H
@@ -6,16 +6,23 @@
 #include "bind/bind.h"
 #include "debug/trace.h"
 
-/* Pushes a table; see lua/neap/debug/trace.lua and lua/neap/debug/breakpoint.lua for what is in it. */
-void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *row);
+/* Pushes a trace entry as a table with the fields time, turn, member, layer, move, from, to, what,
+ * header, type, seqno, last, count, bytes, coordinator, view and text, as far as they apply. */
+void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *entry);
+
+/* Pushes a list with a copy of each message: { from, to, body, oob, internal, seqno, bytes,
+ * headers }. `bytes` is the encoded packet. Each header is { name, protocol, fields, order,
+ * type_name, complete }; if `complete` is false, some fields must be decoded from `bytes`. */
 void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch);
 
-/* Sets a field of the table on top, unless it is empty or 0. */
+/* These set a field of the table on top of the stack, unless the value is "" or 0. */
 void neap_bind_put_text(lua_State *L, const char *name, const char *text);
 void neap_bind_put_number(lua_State *L, const char *name, uint64_t number);
 
-/* Makes a filter of { name, value, name, value, ... } at `index`; false, and `why`. */
+/* Builds a filter from the list { name, value, name, value, ... } at stack position `index`. The
+ * caller owns the filter. Returns false with a message in `error` if a term is invalid, and raises
+ * an error if there are too many terms. */
 bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct neap_filter *filter,
-  char *why, size_t size);
+  char *error, size_t size);
 
 #endif

@@ -1,13 +1,5 @@
-/* bind_local: sockets of prompts that are attached to a running member.
- *
- *     unix_socket_dir()           where they are; nil and why
- *     unix_listen(path), unix_accept(fd), unix_connect(path)   a descriptor; nil and why
- *     unix_send(fd, bytes)    true, or nothing: it has ended
- *     unix_wait(fd, ms)       whether it can be read by then
- *     unix_close(fd, path)    and its place, if given
- *
- * unix_watch(world, fd): a step of this world comes back when fd can be read; unix_was_readable() says
- * whether one could since the last question, unix_unwatch ends it. */
+/* Lua functions for the Unix domain sockets through which `neap attach` reaches the REPL server of
+ * a running process. See real/unix_socket.h. Use core.line_read to read from a socket. */
 
 #include "bind/bind.h"
 #include "real/unix_socket.h"
@@ -19,9 +11,10 @@
 #include <string.h>
 #include <unistd.h>
 
-static bool input_there;
+static bool was_readable;
 
-static int result(lua_State *L, int fd)
+/* Pushes a descriptor, or nil and a message if `fd` is a negated errno value. */
+static int push_fd(lua_State *L, int fd)
 {
   if (fd >= 0) {
     lua_pushinteger(L, fd);
@@ -32,34 +25,39 @@ static int result(lua_State *L, int fd)
   return 2;
 }
 
+/* core.unix_socket_dir() -> path | nil, error: returns the directory for this user's sockets. */
 static int unix_socket_dir(lua_State *L)
 {
   char path[PATH_MAX];
-  const char *why = "";
-  if (neap_local_folder(path, sizeof path, &why) == 0) {
+  const char *error = "";
+  if (neap_local_folder(path, sizeof path, &error) == 0) {
     lua_pushstring(L, path);
     return 1;
   }
   lua_pushnil(L);
-  lua_pushfstring(L, "%s: %s", path, why);
+  lua_pushfstring(L, "%s: %s", path, error);
   return 2;
 }
 
+/* core.unix_listen(path) -> fd | nil, error: creates a listening socket. */
 static int unix_listen(lua_State *L)
 {
-  return result(L, neap_local_listen(luaL_checkstring(L, 1)));
+  return push_fd(L, neap_local_listen(luaL_checkstring(L, 1)));
 }
 
+/* core.unix_accept(listener_fd) -> fd | nil, error: accepts a pending connection. */
 static int unix_accept(lua_State *L)
 {
-  return result(L, neap_local_accept(luaL_checkint(L, 1)));
+  return push_fd(L, neap_local_accept(luaL_checkint(L, 1)));
 }
 
+/* core.unix_connect(path) -> fd | nil, error: connects to a listening socket. */
 static int unix_connect(lua_State *L)
 {
-  return result(L, neap_local_connect(luaL_checkstring(L, 1)));
+  return push_fd(L, neap_local_connect(luaL_checkstring(L, 1)));
 }
 
+/* core.unix_send(fd, bytes) -> true | nothing: sends all bytes; returns nothing on failure. */
 static int unix_send(lua_State *L)
 {
   size_t len;
@@ -69,16 +67,18 @@ static int unix_send(lua_State *L)
   return 1;
 }
 
+/* core.unix_wait(fd, timeout_ms) -> boolean: blocks until `fd` is readable; false on timeout. */
 static int unix_wait(lua_State *L)
 {
-  struct pollfd wanted = {.fd = luaL_checkint(L, 1), .events = POLLIN};
+  struct pollfd request = {.fd = luaL_checkint(L, 1), .events = POLLIN};
   int ready;
-  do ready = poll(&wanted, 1, luaL_checkint(L, 2));
+  do ready = poll(&request, 1, luaL_checkint(L, 2));
   while (ready < 0 && errno == EINTR);
   lua_pushboolean(L, ready > 0);
   return 1;
 }
 
+/* core.unix_close(fd, path?): closes a socket, and removes its file if `path` is given. */
 static int unix_close(lua_State *L)
 {
   close(luaL_checkint(L, 1));
@@ -90,9 +90,11 @@ static void on_input(void *context, int fd)
 {
   (void)context;
   (void)fd;
-  input_there = true;
+  was_readable = true;
 }
 
+/* core.unix_watch(world, fd) -> watch | nothing
+ * Makes core.step on a real world return when `fd` is readable. Returns nothing on failure. */
 static int unix_watch(lua_State *L)
 {
   int fd = luaL_checkint(L, 2);
@@ -104,16 +106,18 @@ static int unix_watch(lua_State *L)
   return 1;
 }
 
+/* core.unix_unwatch(watch): stops and frees a watch. */
 static int unix_unwatch(lua_State *L)
 {
   neap_real_unwatch(lua_touserdata(L, 1));
   return 0;
 }
 
+/* core.unix_was_readable() -> boolean: true if any socket watch fired since the previous call. */
 static int unix_was_readable(lua_State *L)
 {
-  lua_pushboolean(L, input_there);
-  input_there = false;
+  lua_pushboolean(L, was_readable);
+  was_readable = false;
   return 1;
 }
 

@@ -1,3 +1,5 @@
+/* FFI functions that decode and encode whole packets and messages. See wire.h. */
+
 #include "bind/wire.h"
 
 #include "sim/sim.h"
@@ -8,7 +10,7 @@
 #define TEXT(...) TEXT_OF(__VA_ARGS__)
 const char neap_wire_declarations[] = TEXT(NEAP_WIRE);
 
-static struct neap_wire *ready(struct neap_wire *wire)
+static struct neap_wire *allocate_buffers(struct neap_wire *wire)
 {
   wire->ordered = wire->registry;
   wire->msg = calloc(1, wire->registry.size);
@@ -19,76 +21,82 @@ static struct neap_wire *ready(struct neap_wire *wire)
   return wire;
 }
 
+/* Creates a codec for all built-in headers. Free it with neap_wire_free(). */
 struct neap_wire *neap_wire_new(void)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
-  char why[128];
+  char error[128];
   NEAP_ASSERT(wire);
   neap_registry_init(&wire->registry);
-  NEAP_ASSERT(!neap_registry_add(&wire->registry, neap_known_headers, 0, NULL, why, sizeof why));
-  return ready(wire);
+  NEAP_ASSERT(
+    !neap_registry_add(&wire->registry, neap_known_headers, 0, NULL, error, sizeof error));
+  return allocate_buffers(wire);
 }
 
-/* The known rows of this owner, copied behind each other; how many. */
-static unsigned rows_of(const char *owner, size_t len, struct neap_header *rows)
+/* Copies the built-in header definitions of layer `owner` to `headers`. Returns their number. */
+static unsigned copy_headers(const char *owner, size_t len, struct neap_header *headers)
 {
   unsigned count = 0;
-  for (const struct neap_header *row = neap_known_headers; row->name; row++)
-    if (strlen(row->name) == len && !memcmp(row->name, owner, len)) rows[count++] = *row;
+  for (const struct neap_header *header = neap_known_headers; header->name; header++)
+    if (strlen(header->name) == len && !memcmp(header->name, owner, len))
+      headers[count++] = *header;
   return count;
 }
 
-/* With the registry of a stack: names of layers, top first, between blanks.  NULL, and why, when
- * their headers clash. */
-struct neap_wire *neap_wire_stack(const char *owners, char *why, int size)
+/* Creates a codec for the headers of a stack. `owners` lists the layer names from top to bottom,
+ * separated by spaces. Returns NULL with a message in `error` if header ids conflict. */
+struct neap_wire *neap_wire_stack(const char *owners, char *error, int size)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
   NEAP_ASSERT(wire);
   neap_registry_init(&wire->registry);
-  wire->rows = calloc(4 * NEAP_SLOTS_MAX, sizeof *wire->rows);
-  NEAP_ASSERT(wire->rows);
+  wire->headers = calloc(4 * NEAP_SLOTS_MAX, sizeof *wire->headers);
+  NEAP_ASSERT(wire->headers);
   unsigned used = 0, position = 0;
   for (const char *at = owners; *at; position++) {
     size_t len = strcspn(at, " ");
-    struct neap_header *rows = wire->rows + used;
-    used += rows_of(at, len, rows) + 1;
+    struct neap_header *headers = wire->headers + used;
+    used += copy_headers(at, len, headers) + 1;
     NEAP_ASSERT(used < 4 * NEAP_SLOTS_MAX);
-    if (neap_registry_add(&wire->registry, rows, position, NULL, why, (size_t)size) < 0) {
-      free(wire->rows);
+    if (neap_registry_add(&wire->registry, headers, position, NULL, error, (size_t)size) < 0) {
+      free(wire->headers);
       free(wire);
       return NULL;
     }
     at += len + strspn(at + len, " ");
   }
-  return ready(wire);
+  return allocate_buffers(wire);
 }
 
-/* With every header that anybody in a simulated world may send, those of Lua layers too: valid as
- * long as that world. */
+/* Creates a codec for all headers of a simulated world, including those of Lua layers. It must not
+ * be used after the world is freed. */
 struct neap_wire *neap_wire_world(const struct neap_world *world)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
   NEAP_ASSERT(wire);
   wire->registry = *neap_sim_registry(world);
-  return ready(wire);
+  return allocate_buffers(wire);
 }
 
+/* Frees a codec. */
 void neap_wire_free(struct neap_wire *wire)
 {
-  free(wire->rows);
+  free(wire->headers);
   free(wire->msg);
   free(wire->out);
   free(wire->arena);
   free(wire);
 }
 
+/* Returns the description of an enum neap_fault. */
 const char *neap_wire_fault(int fault)
 {
   return neap_fault_text((enum neap_fault)fault);
 }
 
-/* ---- in ---- */
+/* ---- Decoding ---- */
 
+/* Starts decoding a packet, whose bytes are borrowed. Returns 0 or an enum neap_fault. */
 int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version)
 {
   neap_packet_open(
@@ -96,21 +104,23 @@ int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int versi
   return (int)wire->packet.r.fault;
 }
 
+/* Starts decoding a message of the given enum neap_msg_type that has no packet header. */
 void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   neap_packet_open_bare(
     &wire->packet, &wire->registry, (const uint8_t *)bytes, (size_t)len, (enum neap_msg_type)type);
 }
 
-/* 1: a message; 0: the end; negative: a fault. */
+/* Decodes the next message. Returns 1, or 0 at the end, or a negated enum neap_fault. */
 int neap_wire_next(struct neap_wire *wire)
 {
   if (neap_packet_next(&wire->packet, wire->msg, &wire->arrival)) return 1;
   return -(int)wire->packet.r.fault;
 }
 
-/* Reads all of a packet (or, with a type, of a message alone) from memory of exactly its size, and
- * writes each message into as much as neap_packet_size says.  The fault. */
+/* For tests: decodes a packet, or a bare message if `type` >= 0, and re-encodes each message. All
+ * buffers have exactly the required size, so sanitizers detect any overrun. Returns 0 or an enum
+ * neap_fault. */
 int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   char *exact = malloc((size_t)len);
@@ -133,9 +143,9 @@ int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, i
   return (int)wire->packet.r.fault;
 }
 
-/* Reads a list as a transport does, and writes it the same way: how many messages went the short
- * way in (wire/fastpath.h), and out.  What was written is in neap_wire_out, without the list's
- * head. */
+/* For tests: decodes and re-encodes a message list through the fast path (wire/fastpath.h), as the
+ * transport does. Returns the number of messages that the fast path decoded, and stores the number
+ * it encoded in `*written`. neap_wire_out() returns the output, without the list header. */
 int neap_wire_fastpath_roundtrip(
   struct neap_wire *wire, const char *bytes, int len, int32_t *written)
 {
@@ -169,6 +179,7 @@ int neap_wire_fastpath_roundtrip(
   return read;
 }
 
+/* Describes the current message and its packet. The pointers refer to the packet's bytes. */
 void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
 {
   const struct neap_packet *p = &wire->packet;
@@ -197,17 +208,18 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
   neap_wire_export_addr(&message->list_src, &p->src);
 }
 
-void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *head)
+/* Describes header `n` of the current message, in wire order. */
+void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
   neap_wire_describe_header(
-    head, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
+    hdr, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
 }
 
-/* ---- out ---- */
+/* ---- Encoding ---- */
 
-/* Forgets what was written so far, and starts with an empty message. */
+/* Clears the output buffer and the current message. */
 void neap_wire_begin(struct neap_wire *wire)
 {
   wire->w = (struct neap_writer){wire->out, wire->out + NEAP_WIRE_OUT, false};
@@ -216,7 +228,7 @@ void neap_wire_begin(struct neap_wire *wire)
   neap_wire_fill(wire, NEAP_TYPE_EMPTY, 0, 0, NULL, 0);
 }
 
-/* The next message: its headers follow by neap_wire_put. */
+/* Starts a new message without headers. `body` is borrowed until the message is written. */
 void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len)
 {
@@ -231,20 +243,20 @@ void neap_wire_fill(
   wire->arrival.order_count = 0;
 }
 
-/* Marks a header present, its fields zero; headers are written in the order of these calls.  0 for
- * ids that nobody knows, or of a header that is there already. */
-int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *head)
+/* Adds a zeroed header to the current message and describes it in `hdr`. Headers are written in the
+ * order in which they are added. Returns 1, or 0 if the header is unknown or already present. */
+int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *hdr)
 {
-  unsigned number, form;
-  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t) class, &number, &form))
+  unsigned number, variant;
+  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t) class, &number, &variant))
     return 0;
   const struct neap_slot *slot = &wire->registry.slots[number];
   if (wire->msg->present >> number & 1) return 0;
   wire->msg->present |= (uint64_t)1 << number;
-  *neap_slot_variant(slot, wire->msg) = (uint8_t)form;
+  *neap_slot_variant(slot, wire->msg) = (uint8_t)variant;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
-  neap_wire_describe_header(head, slot->variants[form], neap_slot_at(slot, wire->msg));
+  neap_wire_describe_header(hdr, slot->variants[variant], neap_slot_at(slot, wire->msg));
   return 1;
 }
 
@@ -254,6 +266,7 @@ static const struct neap_addr *addr_of(const struct neap_wire_value *value, stru
   return value && value->kind != NEAP_ADDR_NONE ? addr : NULL;
 }
 
+/* Writes the packet header of a message list. Add messages with neap_wire_message_out(). */
 void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_value *dest,
   const struct neap_wire_value *src, const char *cluster, int cluster_len)
 {
@@ -262,6 +275,7 @@ void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_
     addr_of(src, &from), cluster, (size_t)cluster_len);
 }
 
+/* Appends the current message to the list. `src` is NULL to use the source of the list. */
 void neap_wire_message_out(struct neap_wire *wire, const struct neap_wire_value *src)
 {
   struct neap_addr from;
@@ -277,6 +291,7 @@ static const struct neap_registry *in_order(struct neap_wire *wire)
   return &wire->ordered;
 }
 
+/* Writes the current message as a single-message packet. */
 void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wire_value *dest,
   const struct neap_wire_value *src)
 {
@@ -285,6 +300,7 @@ void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wir
     addr_of(dest, &to), addr_of(src, &from));
 }
 
+/* Writes the current message without a packet header. */
 void neap_wire_bare(
   struct neap_wire *wire, const struct neap_wire_value *dest, const struct neap_wire_value *src)
 {
@@ -293,13 +309,13 @@ void neap_wire_bare(
     &wire->w, in_order(wire), wire->msg, addr_of(dest, &to), addr_of(src, &from));
 }
 
-/* As a transport writes it into a list: headers in the order of the stack. */
+/* Writes the current message as the transport does in a list, with headers in stack order. */
 void neap_wire_stack_out(struct neap_wire *wire)
 {
   neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
 }
 
-/* What was written; a fault when it was too much. */
+/* Points `out` at the output so far. Sets NEAP_FAULT_LENGTH if the buffer overflowed. */
 void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
 {
   if (wire->count_at) neap_packet_end_list(wire->count_at, wire->count);
@@ -308,6 +324,7 @@ void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
   out->fault = wire->w.full ? NEAP_FAULT_LENGTH : NEAP_FAULT_NONE;
 }
 
+/* Returns neap_packet_size() of the current message. */
 int neap_wire_size(struct neap_wire *wire)
 {
   return (int)neap_packet_size(&wire->registry, wire->msg);

@@ -1,9 +1,13 @@
-/* bind_wire: packets, headers and payloads for the eyes of Lua (neap.dissect, neap.decode, specs).
+/* FFI access to the packet codec, for lua/neap/wire, `neap decode` and the codec tests.
  *
- * A `neap_wire` has a registry of every known header, one message and a place to write to.  Lua
- * opens a packet, steps through its messages and reads headers field by field, by the same rows
- * that decode and encode them; or fills a message and has it written.  Everything here is plain
- * calls and plain structs, declared once in NEAP_WIRE: as C below, as text for ffi.cdef. */
+ * A struct neap_wire holds a header registry, one current message and an output buffer. It uses the
+ * same codec and field tables as a running stack.
+ *
+ *     decoding:  _open, then for each message _next and _read, and for each header _header, _field
+ *     encoding:  _begin, _fill, for each header _put and _set, then _single or _bare, and _out
+ *
+ * NEAP_WIRE is expanded twice: as C declarations, and as a string for ffi.cdef. The functions are
+ * documented at their definitions in wire.c and fields.c. Indexes start at 0. */
 
 #ifndef NEAP_BIND_WIRE_H
 #define NEAP_BIND_WIRE_H
@@ -17,19 +21,19 @@
   struct neap_wire;                                                                                \
   struct neap_header;                                                                              \
   struct neap_world;                                                                               \
-  struct neap_wire_value { /* one field: its row, and what is in it */                             \
-    const char *name, *doc, *form;                                                                 \
-    const uint8_t *at; /* slices, and addresses of rare kinds; NULL: none */                       \
+  struct neap_wire_value { /* The definition and value of one field. */                            \
+    const char *name, *doc, *type;                                                                 \
+    const uint8_t *at; /* Bytes of a slice or of an opaque address, or NULL. */                    \
     int64_t number, second;                                                                        \
     int32_t len, kind, present, is_signed;                                                         \
-    int32_t when; /* the earlier field that says if it is there; -1: always */                     \
-    uint32_t when_mask; /* see schema/header.h */                                                    \
-    char text[64]; /* an address */                                                                \
+    int32_t when; /* Index of the field that controls this one's presence, or -1. */               \
+    uint32_t when_mask; /* See schema/header.h. */                                                 \
+    char text[64]; /* An address in text type. */                                                  \
   };                                                                                               \
-  struct neap_wire_hdr { /* a message's or a table's struct, and the rows it is read by */        \
+  struct neap_wire_hdr { /* A header or payload record: its definition and decoded struct. */      \
     const char *name, *doc;                                                                        \
     const struct neap_header *header;                                                              \
-    void *head;                                                                                    \
+    void *data;                                                                                    \
     int32_t protocol, class_, fields, size;                                                        \
   };                                                                                               \
   struct neap_wire_message {                                                                       \
@@ -42,7 +46,7 @@
   struct neap_wire_cursor { const uint8_t *at, *end; int32_t fault; };                             \
                                                                                                    \
   struct neap_wire *neap_wire_new(void);                                                           \
-  struct neap_wire *neap_wire_stack(const char *owners, char *why, int size);                      \
+  struct neap_wire *neap_wire_stack(const char *owners, char *error, int size);                    \
   struct neap_wire *neap_wire_world(const struct neap_world *world);                               \
   void neap_wire_free(struct neap_wire *wire);                                                     \
   const char *neap_wire_fault(int fault);                                                          \
@@ -50,19 +54,19 @@
   int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version);             \
   void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type);          \
   int neap_wire_next(struct neap_wire *wire);                                                      \
-  int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type);                 \
-  int neap_wire_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len, int32_t *written);       \
+  int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type);        \
+  int neap_wire_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len, int32_t *written);\
   void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message);                  \
-  void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *head);               \
+  void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr);                 \
   void neap_wire_field(                                                                            \
-    const struct neap_wire_hdr *head, int n, struct neap_wire_value *value);                      \
+    const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value);                        \
                                                                                                    \
   void neap_wire_begin(struct neap_wire *wire);                                                    \
   void neap_wire_fill(struct neap_wire *wire, int type, int flags, int marks, const char *body,    \
     int len);                                                                                      \
   int neap_wire_put(                                                                               \
-    struct neap_wire *wire, int protocol, int class_, struct neap_wire_hdr *head);                \
-  int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *head, int n,              \
+    struct neap_wire *wire, int protocol, int class_, struct neap_wire_hdr *hdr);                  \
+  int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n,                \
     const struct neap_wire_value *value);                                                          \
   void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_value *dest,     \
     const struct neap_wire_value *src, const char *cluster, int cluster_len);                      \
@@ -75,18 +79,18 @@
   void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out);                        \
   int neap_wire_size(struct neap_wire *wire);                                                      \
                                                                                                    \
-  int neap_wire_known_header(int n, struct neap_wire_hdr *head);                                         \
-  int neap_wire_builtin_header(int n, struct neap_wire_hdr *head);                                       \
-  const char *neap_wire_type_name(const struct neap_wire_hdr *head, int type);                         \
-  int neap_wire_table(const char *name, struct neap_wire_hdr *head);                              \
+  int neap_wire_known_header(int n, struct neap_wire_hdr *hdr);                                    \
+  int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr);                                  \
+  const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type);                      \
+  int neap_wire_table(const char *name, struct neap_wire_hdr *hdr);                                \
   void neap_wire_table_read(                                                                       \
-    struct neap_wire_cursor *cursor, const struct neap_wire_hdr *head);                           \
-  void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *head);           \
-  int neap_wire_find_field_type(const char *name);                                                            \
-  void neap_wire_value_read(                                                                        \
-    struct neap_wire_cursor *cursor, int form, struct neap_wire_value *value);                     \
-  int neap_wire_value_write(                                                                        \
-    struct neap_wire *wire, int form, const struct neap_wire_value *value);                        \
+    struct neap_wire_cursor *cursor, const struct neap_wire_hdr *hdr);                             \
+  void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *hdr);             \
+  int neap_wire_find_field_type(const char *name);                                                 \
+  void neap_wire_value_read(                                                                       \
+    struct neap_wire_cursor *cursor, int type, struct neap_wire_value *value);                     \
+  int neap_wire_value_write(                                                                       \
+    struct neap_wire *wire, int type, const struct neap_wire_value *value);                        \
   void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,          \
     struct neap_wire_value *value, double *real);                                                  \
   void neap_wire_object_write(struct neap_wire *wire, int dialect, int type,                       \
@@ -103,25 +107,29 @@ extern const char neap_wire_declarations[];
 enum { NEAP_WIRE_OUT = 1 << 20, NEAP_WIRE_ARENA = 1 << 17 };
 
 struct neap_wire {
-  struct neap_header *rows; /* of a registry for a stack; NULL: every known header */
+  struct neap_header *headers; /* Owned header definitions of neap_wire_stack(), or NULL. */
   struct neap_registry registry;
-  struct neap_registry ordered; /* the same slots, in the order in which headers were put */
+  /* A copy of `registry` in the order of the neap_wire_put() calls. */
+  struct neap_registry ordered;
   struct neap_packet packet;
   struct neap_decode_info arrival;
   struct neap_msg *msg;
   uint8_t *out;
   struct neap_writer w;
-  uint8_t *count_at; /* of the open list */
+  uint8_t *count_at; /* Location of the message count of the list being written, or NULL. */
   uint32_t count;
   uint32_t arena_used;
-  uint8_t *arena; /* slices that Lua gave */
+  uint8_t *arena; /* Holds copies of the byte strings passed to neap_wire_set(). */
 };
 
-/* ---- between the two files ---- */
+/* ---- Shared by wire.c and fields.c ---- */
 
+/* Stores an address in `value`. The bytes of an opaque address are borrowed. */
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
+/* The inverse of neap_wire_export_addr(). Returns false if the address is invalid. */
 bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);
+/* Fills in `hdr` from a header definition and its decoded struct, which may be NULL. */
 void neap_wire_describe_header(
-  struct neap_wire_hdr *head, const struct neap_header *header, void *memory);
+  struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory);
 
 #endif

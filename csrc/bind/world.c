@@ -1,7 +1,7 @@
-/* bind_world: worlds as Lua values, and what may run turns.
+/* Lua functions that create and run worlds, and that open, configure and close channels.
  *
- * core.step(world) comes back when something waits for the application; nothing here ever calls it.
- * A world that is collected closes what is open in it, without a goodbye. */
+ * A world owns its channels, which Lua identifies by an integer id. When a world is closed or
+ * garbage collected, its channels are closed without leaving their groups. */
 
 #include "bind/bind.h"
 
@@ -19,30 +19,21 @@
 #include <unistd.h>
 #include <math.h>
 
-/* ---- channels, by the number that Lua knows them by ---- */
+/* ---- Channels ---- */
 
-static struct neap_bind_channel *channel_at(struct neap_bind *bind, lua_State *L, int index)
+/* Frees the in-flight messages of a channel, or of all channels if it is NULL. */
+static void free_in_flight(struct neap_bind *bind, struct neap_channel *channel)
 {
-  lua_Integer id = lua_tointeger(L, index); /* No number: 0, which nobody has. */
-  for (struct neap_bind_channel *c = bind->channels; c; c = c->next)
-    if (c->channel->id == (uint32_t)id) return c;
-  neap_bind_leave(bind);
-  luaL_error(L, "there is no channel %d in this world", (int)id);
-  return NULL;
-}
-
-static void hands_free(struct neap_bind *bind, struct neap_channel *channel)
-{
-  struct neap_in_flight **at = &bind->hands;
+  struct neap_in_flight **at = &bind->in_flight;
   while (*at) {
-    struct neap_in_flight *hand = *at;
-    if (channel && hand->channel != channel) {
-      at = &hand->next;
+    struct neap_in_flight *in_flight = *at;
+    if (channel && in_flight->channel != channel) {
+      at = &in_flight->next;
       continue;
     }
-    neap_batch_free(&hand->batch);
-    *at = hand->next;
-    free(hand);
+    neap_batch_free(&in_flight->batch);
+    *at = in_flight->next;
+    free(in_flight);
   }
 }
 
@@ -51,27 +42,24 @@ static void channel_free(struct neap_bind *bind, struct neap_bind_channel *c)
   struct neap_bind_channel **at = &bind->channels;
   while (*at != c) at = &(*at)->next;
   *at = c->next;
-  hands_free(bind, c->channel);
+  free_in_flight(bind, c->channel);
   if (c->view) neap_channel_free_event(c->view);
   neap_channel_free(c->channel);
   free(c);
 }
 
-/* core.open(world, spec, cluster, name): the channel and its number, or nil and the trail. */
+/* core.open(world, spec, cluster, name) -> pointer, channel_id | nil, error
+ * Opens a channel. `spec` is a cdata struct neap_stack_spec. `pointer` is the struct neap_channel,
+ * which is valid until core.free. */
 static int channel_open(lua_State *L)
 {
-  /* a cdata struct of exactly this kind */
   const struct neap_stack_spec *spec = lua_topointer(L, 2);
   const char *cluster = luaL_checkstring(L, 3), *name = luaL_checkstring(L, 4);
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_error trail = {""};
-  struct neap_channel *channel = neap_channel_open(bind->world, spec, cluster, name, &trail);
+  struct neap_error err = {""};
+  struct neap_channel *channel = neap_channel_open(bind->world, spec, cluster, name, &err);
   neap_bind_leave(bind);
-  if (!channel) {
-    lua_pushnil(L);
-    lua_pushstring(L, trail.text);
-    return 2;
-  }
+  if (!channel) return neap_bind_fail(L, err.text);
   struct neap_bind_channel *c = calloc(1, sizeof *c);
   NEAP_ASSERT(c);
   c->channel = channel;
@@ -84,116 +72,113 @@ static int channel_open(lua_State *L)
   return 2;
 }
 
+/* core.leave(world, channel_id): starts leaving the group gracefully. */
 static int channel_leave(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_leave(channel_at(bind, L, 3)->channel);
+  neap_channel_leave(neap_bind_check_channel(bind));
   neap_bind_leave(bind);
   return 0;
 }
 
+/* core.close(world, channel_id): closes a channel without notifying the group. */
 static int channel_close(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_close(channel_at(bind, L, 3)->channel);
+  neap_channel_close(neap_bind_check_channel(bind));
   neap_bind_leave(bind);
   return 0;
 }
 
-/* core.free(world, id): after it is closed and its last row was taken. */
-static int channel_done(lua_State *L)
+/* core.free(world, channel_id): frees a closed channel after its last delivery. */
+static int channel_release(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  channel_free(bind, channel_at(bind, L, 3));
+  channel_free(bind, neap_bind_check_channel(bind)->host);
   neap_bind_leave(bind);
   return 0;
 }
 
-/* core.set(world, id, set, all): 0, or for the whole group a ticket; or a negative code and why. */
+/* core.set(world, channel_id, set, all) -> code | request_id, error
+ * Applies the parameter changes in `set`, a cdata struct neap_set. If `all` is true, starts a
+ * group-wide change and returns a positive request id. `error` explains a negative code. */
 static int stack_set(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_channel *channel = channel_at(bind, L, 3)->channel;
-  const struct neap_set *set = lua_topointer(L, 4); /* a cdata struct of exactly this kind */
-  char why[NEAP_RESULT_ERROR_SIZE] = "";
+  struct neap_channel *channel = neap_bind_check_channel(bind);
+  const struct neap_set *set = lua_topointer(L, 4);
+  char error[NEAP_RESULT_ERROR_SIZE] = "";
   int64_t code = NEAP_CLOSED;
   if (channel->stack && lua_toboolean(L, 5))
-    code = neap_channel_set_group(channel, set, why, sizeof why);
+    code = neap_channel_set_group(channel, set, error, sizeof error);
   else if (channel->stack)
-    code = neap_stack_set(channel->stack, set, why, sizeof why);
+    code = neap_stack_set(channel->stack, set, error, sizeof error);
   neap_bind_leave(bind);
   lua_pushinteger(L, (lua_Integer)code);
-  lua_pushstring(L, why);
+  lua_pushstring(L, error);
   return 2;
 }
 
-/* core.op(world, id, layer, name, argument): runs an operation. See neap_bind_push_result. */
+/* core.op(world, channel_id, layer, name, argument?) -> code, result
+ * Runs an operation of a layer and schedules a turn. See neap_bind_push_result(). */
 static int stack_op(lua_State *L)
 {
-  const char *name = luaL_checkstring(L, 3), *wanted = luaL_checkstring(L, 4);
+  const char *name = luaL_checkstring(L, 3), *op_name = luaL_checkstring(L, 4);
   const char *argument = luaL_optstring(L, 5, "");
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_channel *channel = channel_at(bind, L, 3)->channel;
+  struct neap_channel *channel = neap_bind_check_channel(bind);
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
   struct neap_result result = {0};
   int code = NEAP_CLOSED;
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, wanted)) code = neap_op_run(layer, op, argument, &result);
+    if (!strcmp(op->name, op_name)) code = neap_op_run(layer, op, argument, &result);
   if (channel->stack) neap_stack_ready(channel->stack);
   neap_bind_leave(bind);
   return neap_bind_push_result(L, code, &result);
 }
 
-/* Runs every layer's check now. */
-static int stack_checks(lua_State *L)
-{
-  struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_channel *channel = channel_at(bind, L, 3)->channel;
-  if (channel->stack) neap_stack_check_invariants(channel->stack);
-  neap_bind_leave(bind);
-  return 0;
-}
-
-/* core.set_layer_factory(world, class, maker): who makes the instances of this class in this world. */
-static int class_maker(lua_State *L)
+/* core.set_layer_factory(world, class, factory)
+ * Registers the function that creates the instances of a Lua layer; see neap_bind_layer_open().
+ * `class` is a cdata struct neap_class. */
+static int set_layer_factory(lua_State *L)
 {
   luaL_checkudata(L, 1, "neap.world");
   lua_getfenv(L, 1);
-  lua_pushlightuserdata(L, (void *)(uintptr_t)lua_topointer(L, 2)); /* a cdata struct neap_class */
+  lua_pushlightuserdata(L, (void *)(uintptr_t)lua_topointer(L, 2));
   lua_pushvalue(L, 3);
   lua_rawset(L, -3);
   return 0;
 }
 
-/* ---- descriptions ---- */
+/* ---- Stack specifications ---- */
 
-/* Adds a text to the list on top. */
-static void problem(void *context, const char *text)
+/* Appends `text` to the list on top of the Lua stack. */
+static void append_string(void *context, const char *text)
 {
   lua_State *L = context;
   lua_pushstring(L, text);
   lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
 }
 
-/* core.check(spec): a list of problems. */
+/* core.check(spec) -> errors: validates a cdata struct neap_stack_spec and lists its errors. */
 static int spec_check(lua_State *L)
 {
   lua_newtable(L);
-  neap_stack_check(lua_topointer(L, 1), neap_classes, problem, L);
+  neap_stack_check(lua_topointer(L, 1), neap_classes, append_string, L);
   return 1;
 }
 
-/* core.guarantees(spec): the words that hold above it, in their order. */
-static int spec_promises(lua_State *L)
+/* core.guarantees(spec) -> names: lists the guarantees that a stack gives the application. */
+static int spec_guarantees(lua_State *L)
 {
   const struct neap_stack_spec *spec = lua_topointer(L, 1);
   lua_newtable(L);
-  for (const struct neap_guarantee *w = neap_guarantees; w->name; w++)
-    if (neap_stack_spec_provides(spec, w->name)) problem(L, w->name);
+  for (const struct neap_guarantee *guarantee = neap_guarantees; guarantee->name; guarantee++)
+    if (neap_stack_spec_provides(spec, guarantee->name)) append_string(L, guarantee->name);
   return 1;
 }
 
-/* ---- worlds ---- */
+/* ---- Worlds ---- */
 
 static struct neap_bind *world_push(lua_State *L)
 {
@@ -206,7 +191,7 @@ static struct neap_bind *world_push(lua_State *L)
   return bind;
 }
 
-/* core.sim(seed, log): a world in virtual time and its environment table. */
+/* core.sim(seed, log_capacity?) -> world, environment: creates a simulated world. */
 static int world_sim(lua_State *L)
 {
   struct neap_sim_options options = {
@@ -219,29 +204,31 @@ static int world_sim(lua_State *L)
   return 2;
 }
 
-/* core.real(seed): the real world; no seed: one from the system.  Raises what is refused. */
+/* core.real(seed?) -> world, environment
+ * Creates a world with real time and sockets. The seed is random by default. Raises on failure. */
 static int world_real(lua_State *L)
 {
-  struct neap_error trail = {""};
+  struct neap_error err = {""};
   uint64_t seed = (uint64_t)luaL_optnumber(L, 1, 0);
   if (!seed && getrandom(&seed, sizeof seed, 0) != (ssize_t)sizeof seed)
-    return luaL_error(L, "the system gives no random numbers");
+    return luaL_error(L, "cannot seed the random generator: getrandom: %s", strerror(errno));
   struct neap_bind *bind = world_push(L);
-  bind->world = neap_real_new(seed, &trail);
-  if (!bind->world) return luaL_error(L, "no world: %s", trail.text);
+  bind->world = neap_real_new(seed, &err);
+  if (!bind->world) return luaL_error(L, "cannot create the event loop: %s", err.text);
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
   lua_getfenv(L, -1);
   return 2;
 }
 
-/* For the names of members that are given none. */
+/* core.pid() -> integer: returns the process id. */
 static int pid(lua_State *L)
 {
   lua_pushinteger(L, getpid());
   return 1;
 }
 
+/* core.host() -> string: returns the host name, or "member" if it is unavailable or too long. */
 static int host(lua_State *L)
 {
   char name[32] = "";
@@ -250,7 +237,10 @@ static int host(lua_State *L)
   return 1;
 }
 
-/* core.step(world, until, settle): "work", "time" or "idle".  No `until`: as long as it takes. */
+/* core.step(world, until?, settle?) -> "work" | "time" | "idle" | "stop"
+ * Runs the world until the application has work ("work"), the clock reaches `until` ("time"),
+ * nothing is left to do ("idle") or a simulation halts ("stop"). With `settle`, a simulation is
+ * idle when only background activity remains. Raises "interrupted" if a guarded call is aborted. */
 static int world_step(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop"};
@@ -265,14 +255,14 @@ static int world_step(lua_State *L)
   return 1;
 }
 
-/* core.close(world): everything in it ends; twice is fine.  Also what the collector calls. */
+/* core.finish(world): frees a world and its channels. Idempotent; also used as __gc. */
 static int world_close(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
   if (!bind->world) return 0;
   lua_settop(L, 1);
   neap_bind_enter(L);
-  hands_free(bind, NULL);
+  free_in_flight(bind, NULL);
   while (bind->channels) channel_free(bind, bind->channels);
   neap_world_free(bind->world);
   bind->world = NULL;
@@ -280,24 +270,21 @@ static int world_close(lua_State *L)
   return 0;
 }
 
-/* core.capture(world, path, bytes, seconds, arrivals): true, or nil and why. */
+/* core.capture(world, path, bytes, seconds, arrivals) -> true | nil, error
+ * Starts a packet capture. The arguments are those of struct neap_capture_options. */
 static int world_capture(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
   struct neap_capture_options options = {luaL_checkstring(L, 2), (uint64_t)luaL_checknumber(L, 3),
     (uint64_t)luaL_checknumber(L, 4), lua_toboolean(L, 5)};
   int error = bind->world ? neap_capture_start(bind->world, &options) : EINVAL;
-  if (!error) {
-    lua_pushboolean(L, 1);
-    return 1;
-  }
-  lua_pushnil(L);
-  lua_pushstring(L, strerror(error));
-  return 2;
+  if (error) return neap_bind_fail(L, strerror(error));
+  lua_pushboolean(L, 1);
+  return 1;
 }
 
-/* core.capture_stop(world): frames, bytes, dropped, and why if the file is not whole; nothing when
- * there was none. */
+/* core.capture_stop(world) -> frames, bytes, dropped, error? | nothing
+ * Stops the running capture, if there is one. `error` is set if the file is incomplete. */
 static int world_capture_stop(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
@@ -314,13 +301,12 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"open", channel_open},
   {"leave", channel_leave},
   {"close", channel_close},
-  {"free", channel_done},
+  {"free", channel_release},
   {"set", stack_set},
   {"op", stack_op},
-  {"checks", stack_checks},
   {"check", spec_check},
-  {"guarantees", spec_promises},
-  {"set_layer_factory", class_maker},
+  {"guarantees", spec_guarantees},
+  {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},
   {"pid", pid},
@@ -342,9 +328,9 @@ int neap_bind_register_world_type(lua_State *L)
   return 0;
 }
 
-/* bind_loop: the real world's loop, for programs that have one of their own. */
+/* ---- Running a real world inside an external event loop ---- */
 
-/* loop_fd(world): can be read when a step has something to do. */
+/* core.loop_fd(world) -> fd: returns a descriptor that is readable when core.step has work. */
 static int loop_fd(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -354,7 +340,7 @@ static int loop_fd(lua_State *L)
   return 1;
 }
 
-/* loop_next(world): when a step has something to do in any case, on the world's clock. */
+/* core.loop_next(world) -> time: returns when core.step is due even without I/O, or math.huge. */
 static int loop_next(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);

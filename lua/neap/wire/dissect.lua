@@ -278,10 +278,10 @@ end
 local function read_declaration(hdr)
   local fields, value, type_names = {}, value_t(), nil
   local memory = ffi.new("uint64_t[?]", math.floor(hdr.size / 8) + 1)
-  hdr.head = memory
+  hdr.data = memory
   for n = 1, hdr.fields do
     lib.neap_wire_field(hdr, n - 1, value)
-    fields[n] = add_condition({ name = ffi.string(value.name), type = ffi.string(value.form),
+    fields[n] = add_condition({ name = ffi.string(value.name), type = ffi.string(value.type),
       doc = ffi.string(value.doc) }, value, fields)
   end
   for type = 0, HEADER_TYPE_MAX do

@@ -157,7 +157,7 @@ function Field.fields(header)
     if value.present ~= 0 then
       local name = ffi.string(value.name)
       order[#order + 1] = name
-      fields[name] = to_lua(ffi.string(value.form), value)
+      fields[name] = to_lua(ffi.string(value.type), value)
     end
   end
   return fields, order
@@ -169,7 +169,7 @@ local function new_struct(name)
   local header = header_t()
   if lib.neap_wire_table(name, header) == 0 then return nil end
   local memory = ffi.new("uint64_t[?]", math.floor(header.size / 8) + 1)
-  header.head = memory
+  header.data = memory
   return header, memory
 end
 
@@ -255,7 +255,7 @@ function Field.fill(wire, header, fields)
   for n = 0, header.fields - 1 do
     lib.neap_wire_field(header, n, value)
     local input = fields[ffi.string(value.name)]
-    if input ~= nil then values[n] = to_c(value_t(), ffi.string(value.form), input, anchors) end
+    if input ~= nil then values[n] = to_c(value_t(), ffi.string(value.type), input, anchors) end
   end
   if wire == scratch then lib.neap_wire_begin(wire) end
   for n = 0, header.fields - 1 do
@@ -268,7 +268,7 @@ function Field.fill(wire, header, fields)
   end
   for n = 0, header.fields - 1 do
     lib.neap_wire_field(header, n, value)
-    local name = ffi.string(value.form)
+    local name = ffi.string(value.type)
     if value.present ~= 0 and builders[name] and not nullable[name] and value.at == nil then
       error(("cannot encode field '%s': a value is required"):format(ffi.string(value.name)), 3)
     end
