@@ -1,66 +1,70 @@
-/* fd_all: whoever is silent for too long is suspected.
+/* Failure detection by multicast heartbeats.
  *
- * Each member sends an empty multicast every `interval`, unless it sent any other one
- * since the last tick; any message of a member is a sign of life.  Each tick looks who
- * was silent for `timeout`:
+ * Once per interval, each member multicasts a heartbeat, unless it has sent another multicast since
+ * the previous tick. Any message from a member counts as a heartbeat. The same tick suspects the
+ * members that have been silent for `timeout`, so a crash is detected between timeout and
+ * timeout + interval after the last message. (A retransmission by a third member, see
+ * nakack.xmit_from_random_member, counts for the original sender and can add a few seconds.)
  *
- *     tick      tick      tick      tick      tick
- *      |---8s----|---------|---------|---------|
- *      bob .  .       x (dies)                 40 s since the last sign: suspected at this tick
+ * Every member raises its own suspect events, and the membership layer decides which member acts on
+ * them. A message from a suspect withdraws the suspicion (JGRP-1922).
  *
- * so a death is noticed between timeout and timeout + interval later.  All members
- * raise the suspicion; who acts on it is the business of membership.  A suspect that is
- * heard is taken back.  One that the coordinator still hears stays in the view: after three
- * timeouts of silence that is trouble, said once.  A copy that another member sends in its name
- * (nakack.xmit_from_random_member) looks like its own, which may add some seconds.
+ * Source: FD_ALL3 in JGroups. Neap adds these rules:
  *
- * Who misses most of the view is more likely cut off than bereaved, and a view that it made
- * of its first suspicions would lead those that it still reaches away from the rest.  So it
- * suspects the silent together, half a timeout late at most; and while it hears somebody, a
- * timeout later still: if the others live, their view without it has come first by then.
+ *   - The timeout is extended while most members are silent; see effective_timeout().
+ *   - A tick that is late by a whole interval means that this process was paused and could not
+ *     receive. The timeouts of all unsuspected members restart.
+ *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
+ *     the membership layer can notify the sender of its exclusion.
  *
- * A member that was stopped (its tick comes late by a whole interval) has heard nobody
- * and nobody is to blame: all of them have a full timeout from now.  A multicast of
- * somebody outside the view is reported as a sign of life too, once per interval: it
- * may not know that it was excluded.
- *
- * Invariant: the timer is armed exactly while there is somebody else in the view. */
+ * Invariant: the timer is running if and only if the view has more than one member. */
 
+#include "base/minmax.h"
 #include "schema/protocols.h"
 #include "core/layer.h"
 
 #include <stdio.h>
 
-enum { HISTORY = 20 };
+enum {
+  HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
+  HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
+  /* A live member multicasts at least every second tick, which is then within half a timeout. */
+  MIN_TICKS_PER_TIMEOUT = 4,
+  /* Longer than the 2.5 timeouts that the coordinator may need to suspect the same member. */
+  WARN_AFTER_TIMEOUTS = 3,
+};
 
 static const struct neap_header fd_all_headers[] = {
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_hdr, "a sign of life"),
+  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, HEARTBEAT_HEADER_CLASS, neap_heartbeat_hdr, "heartbeat"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
 
-struct life {
-  struct neap_peer *peer;
-  uint64_t heard; /* when, last */
-  bool suspected, told;
+struct fd_peer {
+  struct neap_peer *peer; /* Borrowed. */
+  uint64_t last_heard;    /* Time of the peer's last message, or when its timeout was restarted. */
+  bool suspected;
+  bool warned; /* A warning about the current suspicion has been raised. */
 };
 
-struct event_line {
-  uint64_t at;
-  char who[NEAP_NAME_MAX];
-  bool suspected; /* else taken back */
+struct history_entry {
+  uint64_t time;
+  char member[NEAP_NAME_MAX];
+  bool suspected; /* False if the entry records the withdrawal of a suspicion. */
 };
 
 struct fd_all {
   struct neap_layer layer;
-  uint64_t timeout, interval; /* params */
-  uint64_t suspects;          /* gauge */
-  uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed, suspected, unsuspected,
-    local_pauses, non_members_seen; /* counters */
-  uint64_t due;                     /* when the tick should come */
-  bool talked;                      /* a multicast was sent since the last tick */
-  uint64_t lines;
-  struct event_line history[HISTORY];
+
+  /* Parameters and metrics, described in fd_all_attrs. */
+  uint64_t timeout, interval;
+  uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
+  uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
+
+  uint64_t tick_due;   /* When the next tick should fire; used to detect a local pause. */
+  bool sent_multicast; /* An upper layer has sent a multicast since the last tick. */
+  uint64_t history_count;
+  struct history_entry history[HISTORY_SIZE]; /* Ring indexed by history_count. */
   struct neap_timer tick;
 };
 
@@ -95,60 +99,62 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_END},
 };
 
-/* The interval in force. */
-static uint64_t pace(const struct fd_all *f)
+static uint64_t effective_interval(const struct fd_all *f)
 {
-  return f->interval < f->timeout / 4 ? f->interval : f->timeout / 4;
+  return neap_min(f->interval, f->timeout / MIN_TICKS_PER_TIMEOUT);
 }
 
-static void note(struct fd_all *f, const struct neap_peer *peer, bool suspected)
+static void add_history(struct fd_all *f, const struct neap_peer *peer, bool suspected)
 {
-  char who[NEAP_ADDR_TEXT];
-  struct event_line *line = &f->history[f->lines++ % HISTORY];
-  line->at = neap_now(&f->layer);
-  line->suspected = suspected;
-  snprintf(line->who, sizeof line->who, "%s", neap_peer_text(peer, who));
+  char name[NEAP_ADDR_TEXT];
+  struct history_entry *entry = &f->history[f->history_count++ % HISTORY_SIZE];
+  entry->time = neap_now(&f->layer);
+  entry->suspected = suspected;
+  snprintf(entry->member, sizeof entry->member, "%s", neap_peer_text(peer, name));
 }
 
-static void raise(struct fd_all *f, struct life *l)
+static void raise_suspect_event(struct fd_all *f, struct fd_peer *p)
 {
-  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(l->peer));
-  uint64_t silent = neap_now(&f->layer) - l->heard;
+  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(p->peer));
+  uint64_t silent = neap_now(&f->layer) - p->last_heard;
   char time[32];
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "silent for %s",
     neap_quantity_text(silent - silent % NEAP_MS(1), "ns", time, sizeof time));
   neap_event_up(&f->layer, &event);
 }
 
-static void suspect(struct fd_all *f, struct life *l)
+static void suspect(struct fd_all *f, struct fd_peer *p)
 {
-  l->suspected = true;
-  l->told = false;
+  p->suspected = true;
+  p->warned = false;
   f->suspects++;
   f->suspected++;
-  note(f, l->peer, true);
-  raise(f, l);
+  add_history(f, p->peer, true);
+  raise_suspect_event(f, p);
 }
 
-static void tell_lasting(struct fd_all *f, struct life *l)
+/* Warns once about a suspect that is not being removed. The coordinator evidently still receives
+ * its messages, which suggests that only the link to this member has failed. */
+static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
 {
-  if (l->told || neap_now(&f->layer) - l->heard < 3 * f->timeout) return;
-  l->told = true;
-  neap_warn(&f->layer, l->peer,
-    "%.32s is not heard here and stays in the view: the way from it may be cut", l->peer->name);
+  if (p->warned || neap_now(&f->layer) - p->last_heard < WARN_AFTER_TIMEOUTS * f->timeout) return;
+  p->warned = true;
+  neap_warn(&f->layer, p->peer,
+    "no traffic from %.32s, which is still in the view; the link from it may be down",
+    p->peer->name);
 }
 
-static void take_back(struct fd_all *f, struct life *l)
+static void withdraw_suspicion(struct fd_all *f, struct fd_peer *p)
 {
-  l->suspected = false;
+  p->suspected = false;
   f->suspects--;
   f->unsuspected++;
-  note(f, l->peer, false);
+  add_history(f, p->peer, false);
 }
 
-static void heartbeat(struct fd_all *f)
+static void send_heartbeat(struct fd_all *f)
 {
-  if (f->talked) {
+  if (f->sent_multicast) {
     f->heartbeats_suppressed++;
   } else {
     struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
@@ -156,197 +162,70 @@ static void heartbeat(struct fd_all *f)
     f->heartbeats_sent++;
     neap_pass_down_msg(&f->layer, m);
   }
-  f->talked = false;
+  f->sent_multicast = false;
 }
 
-static void next_tick(struct fd_all *f)
+static void schedule_tick(struct fd_all *f)
 {
-  f->due = neap_now(&f->layer) + pace(f);
-  neap_timer_start(&f->layer, &f->tick, pace(f));
+  f->tick_due = neap_now(&f->layer) + effective_interval(f);
+  neap_timer_start(&f->layer, &f->tick, effective_interval(f));
 }
 
-/* The silence that makes a suspect now.  Who lives is heard every other tick at least, which is
- * within half a timeout. */
-static uint64_t patience(const struct fd_all *f)
+/* Returns how long a member must currently have been silent to be suspected.
+ *
+ * If more than half of the view has been silent for half a timeout, this member is probably the one
+ * that is cut off. Acting on its first suspicions would create a view that splits the members it
+ * can still reach from the rest. So it waits up to half a timeout longer, in order to suspect all
+ * silent members together. If it still receives from any member, it waits a further full timeout,
+ * which gives the majority time to exclude it first. */
+static uint64_t effective_timeout(const struct fd_all *f)
 {
   const struct neap_view *view = f->layer.view;
-  const struct life *l;
+  const struct fd_peer *p;
   uint64_t now = neap_now(&f->layer), shortest = UINT64_MAX;
   uint32_t silent = 0;
-  neap_each_peer (&f->layer, l) {
-    if (!l->peer || !neap_in_view(view, l->peer) || now - l->heard < f->timeout / 2) continue;
+  neap_each_peer (&f->layer, p) {
+    if (!p->peer || !neap_in_view(view, p->peer) || now - p->last_heard < f->timeout / 2) continue;
     silent++;
-    if (now - l->heard < shortest) shortest = now - l->heard;
+    if (now - p->last_heard < shortest) shortest = now - p->last_heard;
   }
   if (2 * silent <= view->count) return f->timeout;
-  uint64_t limit = silent + 1 < view->count ? 2 * f->timeout : f->timeout;
+  bool has_contact = silent + 1 < view->count;
+  uint64_t limit = has_contact ? 2 * f->timeout : f->timeout;
   return shortest < limit ? limit + f->timeout / 2 : limit;
 }
 
 static void tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  struct life *l;
-  uint64_t now = neap_now(layer), limit = patience(f);
-  bool paused = now - f->due >= pace(f);
+  struct fd_peer *p;
+  uint64_t now = neap_now(layer), limit = effective_timeout(f);
+  bool paused = now - f->tick_due >= effective_interval(f);
   (void)timer;
   f->local_pauses += paused;
-  heartbeat(f);
-  neap_each_peer (layer, l) {
-    if (l->suspected) tell_lasting(f, l);
-    if (!l->peer || !neap_in_view(layer->view, l->peer) || l->suspected) continue;
-    if (paused) l->heard = now;
-    if (now - l->heard >= limit) suspect(f, l);
+  send_heartbeat(f);
+  neap_each_peer (layer, p) {
+    if (p->suspected) warn_if_not_removed(f, p);
+    if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
+    if (paused) p->last_heard = now;
+    if (now - p->last_heard >= limit) suspect(f, p);
   }
-  next_tick(f);
+  schedule_tick(f);
 }
 
-/* ---- life ---- */
-
-static int fd_all_open(struct neap_layer *layer, struct neap_error *trail)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  (void)trail;
-  neap_timer_init_background(layer, &f->tick, tick);
-  return 0;
-}
-
-static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  /* A batch has one sender, and goes to everybody or none of it does. */
-  f->talked |= !batch->first->to && batch->first->from->self;
-  neap_pass_down(layer, batch);
-}
-
-/* A sign of life. */
-static void heard(struct fd_all *f, struct neap_msg *m)
-{
-  struct neap_peer *peer = m->from;
-  uint64_t now = neap_now(&f->layer);
-  if (peer->self) return;
-  bool member = neap_in_view(f->layer.view, peer);
-  if (!member && (m->to || !f->layer.view)) return;
-  struct life *l = neap_peer_state(&f->layer, peer);
-  l->peer = peer;
-  if (member) {
-    bool suspected = l->suspected;
-    l->heard = now;
-    if (!suspected) return;
-    take_back(f, l);
-  } else {
-    if (l->heard && now - l->heard < pace(f)) return;
-    l->heard = now;
-    f->non_members_seen++;
-  }
-  struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
-  snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "it was heard");
-  neap_event_up(&f->layer, &event);
-}
-
-static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  struct neap_batch out = {0};
-  heard(f, batch->first);                 /* A batch has one sender. */
-  if (!neap_batch_has(batch, layer, 0)) { /* Nearly always: nothing to sort out. */
-    neap_pass_up(layer, batch);
-    return;
-  }
-  struct neap_msg *m;
-  while ((m = neap_batch_pop(batch))) {
-    if (!neap_heartbeat_hdr_get(m, layer)) {
-      neap_batch_push(&out, m);
-      continue;
-    }
-    f->heartbeats_received++;
-    neap_msg_free(m);
-  }
-  neap_pass_up(layer, &out);
-}
-
-static void new_view(struct fd_all *f, const struct neap_view *view)
-{
-  struct life *l;
-  neap_each_peer (&f->layer, l) {
-    if (!l->suspected || neap_in_view(view, l->peer)) continue;
-    l->suspected = false;
-    f->suspects--;
-  }
-  for (uint32_t i = 0; i < view->joined_count; i++) {
-    if (view->joined[i]->self) continue;
-    l = neap_peer_state(&f->layer, view->joined[i]);
-    l->peer = view->joined[i];
-    l->heard = neap_now(&f->layer);
-  }
-  if (view->count < 2)
-    neap_timer_stop(&f->tick);
-  else if (!f->tick.armed)
-    next_tick(f);
-}
-
-static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_event *event, bool up)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_VIEW) new_view(f, event->view.view);
-  if (event->kind == NEAP_EVENT_UNSUSPECT) {
-    struct life *l = neap_peer_state_find(layer, event->unsuspect.peer);
-    if (!l || !l->peer) return NEAP_PASS;
-    l->heard = neap_now(layer);
-    if (l->suspected) take_back(f, l);
-  }
-  return NEAP_PASS;
-}
-
-static void fd_all_changed(struct neap_layer *layer, const struct neap_attr *attr)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  (void)attr;
-  if (f->tick.armed) next_tick(f);
-}
-
-static void fd_all_close(struct neap_layer *layer)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  neap_timer_stop(&f->tick);
-}
-
-static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  const struct life *l = state;
-  (void)peer;
-  f->suspects -= l->suspected;
-}
-
-static void fd_all_check(const struct neap_layer *layer)
-{
-  const struct fd_all *f = (const struct fd_all *)layer;
-  const struct life *l;
-  uint64_t suspects = 0;
-  neap_each_peer (layer, l) {
-    suspects += l->suspected;
-    NEAP_ASSERT(l->heard <= neap_now(layer));
-    NEAP_ASSERT(!l->suspected || neap_in_view(layer->view, l->peer));
-  }
-  NEAP_ASSERT(suspects == f->suspects);
-  NEAP_ASSERT(f->tick.armed == (layer->view && layer->view->count > 1));
-}
-
-/* ---- operations ---- */
+/* ---- Operations ---- */
 
 static int op_last_heard(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  struct life *l;
+  struct fd_peer *p;
   (void)argument;
   neap_result_list(result, NULL);
-  neap_each_peer (layer, l) {
-    if (!neap_in_view(layer->view, l->peer)) continue;
+  neap_each_peer (layer, p) {
+    if (!neap_in_view(layer->view, p->peer)) continue;
     neap_result_record(result, NULL);
-    neap_result_peer(result, "member", l->peer);
-    neap_result_duration(result, "age", neap_now(layer) - l->heard);
-    neap_result_bool(result, "suspected", l->suspected);
+    neap_result_peer(result, "member", p->peer);
+    neap_result_duration(result, "age", neap_now(layer) - p->last_heard);
+    neap_result_bool(result, "suspected", p->suspected);
     neap_result_end(result);
   }
   return 0;
@@ -357,12 +236,13 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
   const struct fd_all *f = (const struct fd_all *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint64_t i = f->lines > HISTORY ? f->lines - HISTORY : 0; i < f->lines; i++) {
-    const struct event_line *line = &f->history[i % HISTORY];
+  for (uint64_t i = f->history_count - neap_min(f->history_count, HISTORY_SIZE);
+       i < f->history_count; i++) {
+    const struct history_entry *entry = &f->history[i % HISTORY_SIZE];
     neap_result_record(result, NULL);
-    neap_result_string(result, "member", line->who);
-    neap_result_duration(result, "time", line->at);
-    neap_result_string(result, "action", line->suspected ? "suspected" : "unsuspected");
+    neap_result_string(result, "member", entry->member);
+    neap_result_duration(result, "time", entry->time);
+    neap_result_string(result, "action", entry->suspected ? "suspected" : "unsuspected");
     neap_result_end(result);
   }
   return 0;
@@ -378,14 +258,147 @@ static const struct neap_op fd_all_ops[] = {
   {0},
 };
 
+/* ---- Handlers ---- */
+
+static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  (void)err;
+  neap_timer_init_background(layer, &f->tick, tick);
+  return 0;
+}
+
+static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  /* A batch has one sender and never mixes multicasts with unicasts, so one test is enough. */
+  f->sent_multicast |= !batch->first->to && batch->first->from->self;
+  neap_pass_down(layer, batch);
+}
+
+/* Records that the sender of `m` is alive. Raises unsuspect for a suspect or a non-member. */
+static void on_traffic(struct fd_all *f, struct neap_msg *m)
+{
+  struct neap_peer *peer = m->from;
+  uint64_t now = neap_now(&f->layer);
+  if (peer->self) return;
+  bool member = neap_in_view(f->layer.view, peer);
+  if (!member && (m->to || !f->layer.view)) return;
+  struct fd_peer *p = neap_peer_state(&f->layer, peer);
+  p->peer = peer;
+  if (member) {
+    bool suspected = p->suspected;
+    p->last_heard = now;
+    if (!suspected) return;
+    withdraw_suspicion(f, p);
+  } else {
+    if (p->last_heard && now - p->last_heard < effective_interval(f)) return;
+    p->last_heard = now;
+    f->non_members_seen++;
+  }
+  struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
+  snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "traffic received");
+  neap_event_up(&f->layer, &event);
+}
+
+static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  struct neap_batch out = {0};
+  on_traffic(f, batch->first);            /* All messages of a batch have the same sender. */
+  if (!neap_batch_has(batch, layer, 0)) { /* Fast path: no heartbeats to remove. */
+    neap_pass_up(layer, batch);
+    return;
+  }
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) {
+    if (!neap_heartbeat_hdr_get(m, layer)) {
+      neap_batch_push(&out, m);
+      continue;
+    }
+    f->heartbeats_received++;
+    neap_msg_free(m);
+  }
+  neap_pass_up(layer, &out);
+}
+
+static void on_view(struct fd_all *f, const struct neap_view *view)
+{
+  struct fd_peer *p;
+  neap_each_peer (&f->layer, p) {
+    if (!p->suspected || neap_in_view(view, p->peer)) continue;
+    p->suspected = false;
+    f->suspects--;
+  }
+  for (uint32_t i = 0; i < view->joined_count; i++) {
+    if (view->joined[i]->self) continue;
+    p = neap_peer_state(&f->layer, view->joined[i]);
+    p->peer = view->joined[i];
+    p->last_heard = neap_now(&f->layer);
+  }
+  if (view->count < 2)
+    neap_timer_stop(&f->tick);
+  else if (!f->tick.armed)
+    schedule_tick(f);
+}
+
+static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_VIEW) on_view(f, event->view.view);
+  if (event->kind == NEAP_EVENT_UNSUSPECT) {
+    struct fd_peer *p = neap_peer_state_find(layer, event->unsuspect.peer);
+    if (!p || !p->peer) return NEAP_PASS;
+    p->last_heard = neap_now(layer);
+    if (p->suspected) withdraw_suspicion(f, p);
+  }
+  return NEAP_PASS;
+}
+
+static void fd_all_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  (void)attr;
+  if (f->tick.armed) schedule_tick(f);
+}
+
+static void fd_all_close(struct neap_layer *layer)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  neap_timer_stop(&f->tick);
+}
+
+static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  const struct fd_peer *p = state;
+  (void)peer;
+  f->suspects -= p->suspected;
+}
+
+static void fd_all_check(const struct neap_layer *layer)
+{
+  const struct fd_all *f = (const struct fd_all *)layer;
+  const struct fd_peer *p;
+  uint64_t suspects = 0;
+  neap_each_peer (layer, p) {
+    suspects += p->suspected;
+    NEAP_ASSERT(p->last_heard <= neap_now(layer));
+    NEAP_ASSERT(!p->suspected || neap_in_view(layer->view, p->peer));
+  }
+  NEAP_ASSERT(suspects == f->suspects);
+  NEAP_ASSERT(f->tick.armed == (layer->view && layer->view->count > 1));
+}
+
 const struct neap_class neap_fd_all = {
   .name = "fd_all",
-  .doc = "Suspects members that are silent for too long.",
+  .doc = "Failure detection: multicasts heartbeats and suspects members that stop sending.",
   .requires = "multicast",
   .requires_above = "view",
   .provides = "suspicion",
   .size = sizeof(struct fd_all),
-  .peer_size = sizeof(struct life),
+  .peer_size = sizeof(struct fd_peer),
   .peer_gone = fd_all_peer_gone,
   .headers = fd_all_headers,
   .attrs = fd_all_attrs,

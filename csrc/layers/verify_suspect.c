@@ -1,55 +1,65 @@
-/* verify_suspect: whoever is suspected is asked before anybody believes it.
+/* Verifies suspicions before they reach the membership layer.
  *
- *   suspicion from below     "are you dead?" to bob
- *     bob answers            he is not: taken back, up and down
- *     `timeout` and silence  the suspicion goes up
- *     no socket at its place on this host: it goes up at once
+ * A suspect event from a failure detector below is held back, and the suspect is sent num_msgs
+ * unreliable ARE_YOU_DEAD requests. There are three outcomes:
  *
- * Suspects are judged in windows of one `timeout`: who came within a window is judged
- * at the end of the next, all together, so that members that died at the same time
- * leave in one view.  A judgement takes between one and two timeouts.  Questions and
- * answers are not reliable: `num_msgs` are sent.  A window that ends late by half of
- * itself says that this member was stopped, and asks again.  When a suspect is heard, it may
- * be this member's own network that is back: the others on trial are asked once more.
+ *   the suspect responds                 an unsuspect event goes up and down the stack
+ *   no response within the timeout       the suspect event goes up
+ *   its port on this host is closed      the suspect event goes up immediately
  *
- * Invariant: somebody is on trial exactly when the window's timer is armed. */
+ * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
+ * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
+ * members that crash together tend to be removed in one view change (JGRP-2556).
+ *
+ * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the port probe, and repeats the requests when the
+ * silence may have a local cause: after this process was paused, or when another suspect responds.
+ *
+ * Invariant: the timer is running if and only if a verification is pending. */
 
 #include "schema/protocols.h"
 #include "core/layer.h"
 
 #include <stdio.h>
 
+/* The JGroups class id (magic number) of the header. */
+enum { VERIFY_HEADER_CLASS = 94 };
+
+/* Values of the header's type field. */
+enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
+
 static const struct neap_header verify_suspect_headers[] = {
-  NEAP_HEADER_DEF(
-    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_hdr, "a question to a suspect, its answer"),
+  NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
+    "liveness request to a suspected member, or its response"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
-enum { ARE_YOU_DEAD = 1, NOT_DEAD = 2 };
-
-struct trial {
-  struct neap_peer *peer;
-  uint64_t since; /* when it was asked first */
-  bool on, repeated;
-  char why[NEAP_EVENT_TEXT];
+/* Per-peer state. */
+struct verification {
+  struct neap_peer *peer;       /* Borrowed; held with neap_peer_hold() while pending. */
+  uint64_t started_at;          /* When the suspect's time to respond began. */
+  bool pending;                 /* The suspicion has been neither confirmed nor withdrawn. */
+  bool repeated;                /* The requests were resent because another suspect responded. */
+  char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
 
 struct verify_suspect {
   struct neap_layer layer;
-  uint64_t timeout, num_msgs;     /* params */
-  uint64_t pending_verifications; /* gauge: on trial now */
-  uint64_t requests_sent, responses_sent, confirmed, unsuspected, local_pauses,
-    confirmed_port_closed; /* counters */
-  uint64_t end;            /* when the window is over */
-  struct neap_timer window;
+
+  /* Parameters and metrics, described in verify_suspect_attrs. */
+  uint64_t timeout, num_msgs;
+  uint64_t pending_verifications, requests_sent, responses_sent;
+  uint64_t confirmed, confirmed_port_closed, unsuspected, local_pauses;
+
+  uint64_t timer_due; /* When the timer should fire; used to detect a local pause. */
+  struct neap_timer timer;
 };
 
 #define AT(member) offsetof(struct verify_suspect, member)
 static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
-    .doc = "Time that a suspected member has to respond before the suspicion is confirmed. A "
-           "change does not affect the running timer."},
+    .doc = "Minimum time that a suspected member has to respond. Suspects share one timer, so "
+           "confirmation can take twice as long. A change does not restart the timer."},
   {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 1, 1, 10, .live = NEAP_NOW,
     .doc = "Number of ARE_YOU_DEAD requests sent to each suspect. Increase it on lossy networks."},
   {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",
@@ -69,7 +79,7 @@ static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_END},
 };
 
-static void send(struct verify_suspect *v, struct neap_peer *to, int16_t type)
+static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t type)
 {
   struct neap_msg *m = neap_msg_new_internal(&v->layer, to, 0);
   *neap_verify_hdr_put(m, &v->layer) =
@@ -77,96 +87,99 @@ static void send(struct verify_suspect *v, struct neap_peer *to, int16_t type)
   neap_pass_down_msg(&v->layer, m);
 }
 
-static void question(struct verify_suspect *v, const struct trial *t)
+static void send_requests(struct verify_suspect *v, const struct verification *entry)
 {
-  for (uint64_t i = 0; i < v->num_msgs; i++) send(v, t->peer, ARE_YOU_DEAD);
+  for (uint64_t i = 0; i < v->num_msgs; i++) send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent += v->num_msgs;
 }
 
-static void ask(struct verify_suspect *v, struct trial *t)
+static void start_verification(struct verify_suspect *v, struct verification *entry)
 {
-  t->since = neap_now(&v->layer);
-  question(v, t);
+  entry->started_at = neap_now(&v->layer);
+  send_requests(v, entry);
 }
 
-static void window_start(struct verify_suspect *v)
+static void start_timer(struct verify_suspect *v)
 {
-  v->end = neap_now(&v->layer) + v->timeout;
-  neap_timer_start(&v->layer, &v->window, v->timeout);
+  v->timer_due = neap_now(&v->layer) + v->timeout;
+  neap_timer_start(&v->layer, &v->timer, v->timeout);
 }
 
-/* No longer on trial, for whatever reason. */
-static bool dismiss(struct verify_suspect *v, struct trial *t)
+/* Ends a verification, whatever its outcome. Returns false if `entry` is NULL or not pending. */
+static bool end_verification(struct verify_suspect *v, struct verification *entry)
 {
-  if (!t || !t->on) return false;
-  t->on = false;
+  if (!entry || !entry->pending) return false;
+  entry->pending = false;
   v->pending_verifications--;
-  neap_peer_release(&v->layer, t->peer);
-  if (!v->pending_verifications) neap_timer_stop(&v->window);
+  neap_peer_release(&v->layer, entry->peer);
+  if (!v->pending_verifications) neap_timer_stop(&v->timer);
   return true;
 }
 
-/* It lives; false if nobody doubted that. */
-static bool clear(struct verify_suspect *v, const struct neap_peer *peer)
+/* Withdraws the suspicion of a member that is alive. Returns false if none was pending. */
+static bool clear_suspicion(struct verify_suspect *v, const struct neap_peer *peer)
 {
-  struct trial *t;
-  if (!dismiss(v, neap_peer_state_find(&v->layer, peer))) return false;
+  struct verification *entry;
+  if (!end_verification(v, neap_peer_state_find(&v->layer, peer))) return false;
   v->unsuspected++;
-  neap_each_peer (&v->layer, t) {
-    if (!t->on || t->repeated) continue;
-    t->repeated = true;
-    question(v, t);
+  /* The local network may just have recovered, in which case the other requests were lost too. */
+  neap_each_peer (&v->layer, entry) {
+    if (!entry->pending || entry->repeated) continue;
+    entry->repeated = true;
+    send_requests(v, entry);
   }
   return true;
 }
 
-/* It is dead: `more` says how that is known. */
-static void believe(struct verify_suspect *v, struct trial *t, const char *more)
+/* Passes the suspicion up the stack, with `suffix` appended to the failure detector's reason. */
+static void confirm_suspicion(
+  struct verify_suspect *v, struct verification *entry, const char *suffix)
 {
-  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(t->peer));
-  snprintf(event.suspect.reason, sizeof event.suspect.reason, "%.100s%s", t->why, more);
+  struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(entry->peer));
+  snprintf(event.suspect.reason, sizeof event.suspect.reason, "%.100s%s", entry->reason, suffix);
   v->confirmed++;
-  dismiss(v, t);
+  end_verification(v, entry);
   neap_event_up(&v->layer, &event);
 }
 
-static void judge(struct neap_layer *layer, struct neap_timer *timer)
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  struct trial *t;
-  bool late = neap_now(layer) - v->end > v->timeout / 2;
+  struct verification *entry;
+  /* A late timer means that this process was paused, and responses may still be unread. */
+  bool paused = neap_now(layer) - v->timer_due > v->timeout / 2;
   (void)timer;
-  v->local_pauses += late;
+  v->local_pauses += paused;
   uint64_t now = neap_now(layer);
-  neap_each_peer (layer, t) {
-    if (!t->on) continue;
-    if (late) {
-      ask(v, t);
+  neap_each_peer (layer, entry) {
+    if (!entry->pending) continue;
+    if (paused) {
+      start_verification(v, entry);
       continue;
     }
-    if (now - t->since < v->timeout) continue; /* came within this window */
-    believe(v, t, "");
+    if (now - entry->started_at < v->timeout) continue; /* Decided when the timer next fires. */
+    confirm_suspicion(v, entry, "");
   }
-  if (v->pending_verifications) window_start(v);
+  if (v->pending_verifications) start_timer(v);
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int verify_suspect_open(struct neap_layer *layer, struct neap_error *trail)
+static int verify_suspect_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  (void)trail;
-  neap_timer_init(layer, &v->window, judge);
+  (void)err;
+  neap_timer_init(layer, &v->timer, on_timer);
   return 0;
 }
 
-static void unsuspect(struct verify_suspect *v, struct neap_peer *peer)
+static void on_response(struct verify_suspect *v, struct neap_peer *peer)
 {
-  if (!clear(v, peer)) return;
+  if (!clear_suspicion(v, peer)) return;
   struct neap_event up = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
   struct neap_event down = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
-  snprintf(up.unsuspect.reason, sizeof up.unsuspect.reason, "it answered");
-  snprintf(down.unsuspect.reason, sizeof down.unsuspect.reason, "it answered");
+  snprintf(up.unsuspect.reason, sizeof up.unsuspect.reason, "responded to verification");
+  snprintf(down.unsuspect.reason, sizeof down.unsuspect.reason, "responded to verification");
   neap_event_up(&v->layer, &up);
   neap_event_down(&v->layer, &down);
 }
@@ -176,51 +189,51 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!neap_batch_has(batch, layer, 0)) { /* Nothing of ours: it passes whole. */
+  if (!neap_batch_has(batch, layer, 0)) {
     neap_pass_up(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    const struct neap_verify_hdr *head = neap_verify_hdr_get(m, layer);
-    if (!head) {
-      neap_batch_push(&out, m); /* not ours: it passes */
+    const struct neap_verify_hdr *hdr = neap_verify_hdr_get(m, layer);
+    if (!hdr) {
+      neap_batch_push(&out, m);
       continue;
     }
-    if (head->type == ARE_YOU_DEAD) {
+    if (hdr->type == ARE_YOU_DEAD) {
       v->responses_sent++;
-      send(v, m->from, NOT_DEAD);
-    } else if (head->type == NOT_DEAD) {
-      unsuspect(v, m->from);
+      send_message(v, m->from, I_AM_NOT_DEAD);
+    } else if (hdr->type == I_AM_NOT_DEAD) {
+      on_response(v, m->from);
     }
     neap_msg_free(m);
   }
   neap_pass_up(layer, &out);
 }
 
-static void suspect(struct verify_suspect *v, struct neap_suspect_event *event)
+static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *event)
 {
   struct neap_peer *peer = event->peer;
   if (peer->self || !neap_in_view(v->layer.view, peer)) return;
-  struct trial *t = neap_peer_state(&v->layer, peer);
-  if (t->on) return;
-  t->on = true;
-  t->repeated = false;
-  t->peer = peer;
+  struct verification *entry = neap_peer_state(&v->layer, peer);
+  if (entry->pending) return;
+  entry->pending = true;
+  entry->repeated = false;
+  entry->peer = peer;
   neap_peer_hold(&v->layer, peer);
-  snprintf(t->why, sizeof t->why, "%s", event->reason);
+  snprintf(entry->reason, sizeof entry->reason, "%s", event->reason);
   v->pending_verifications++;
-  ask(v, t);
-  if (!v->window.armed) window_start(v);
+  start_verification(v, entry);
+  if (!v->timer.armed) start_timer(v);
   neap_query_down(&v->layer, &NEAP_EVENT(probe_port, .peer = neap_peer_ref(peer)));
 }
 
-/* Where its socket was is none any more: it cannot answer. */
-static void told_vacant(struct verify_suspect *v, const struct neap_event *event)
+/* Confirms a suspicion immediately if the transport found the suspect's local port closed. */
+static void on_port_probed(struct verify_suspect *v, const struct neap_event *event)
 {
-  struct trial *t = neap_peer_state_find(&v->layer, event->probe_port.peer);
-  if (!t || !t->on || !event->probe_port.is_closed || event->unhandled) return;
+  struct verification *entry = neap_peer_state_find(&v->layer, event->probe_port.peer);
+  if (!entry || !entry->pending || !event->probe_port.is_closed || event->unhandled) return;
   v->confirmed_port_closed++;
-  believe(v, t, ", and nobody listens at its port any more");
+  confirm_suspicion(v, entry, ", and its port is closed");
 }
 
 static enum neap_verdict verify_suspect_event(
@@ -228,18 +241,19 @@ static enum neap_verdict verify_suspect_event(
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   if (event->kind == NEAP_EVENT_PROBE_PORT && event->answered) {
-    told_vacant(v, event);
+    on_port_probed(v, event);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
-    suspect(v, &event->suspect);
+    on_suspect(v, &event->suspect);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_UNSUSPECT) clear(v, event->unsuspect.peer);
+  if (event->kind == NEAP_EVENT_UNSUSPECT) clear_suspicion(v, event->unsuspect.peer);
   if (event->kind == NEAP_EVENT_VIEW && !up) {
-    struct trial *t;
-    neap_each_peer (layer, t)
-      if (t->on && !neap_in_view(event->view.view, t->peer)) dismiss(v, t);
+    struct verification *entry;
+    neap_each_peer (layer, entry)
+      if (entry->pending && !neap_in_view(event->view.view, entry->peer))
+        end_verification(v, entry);
   }
   return NEAP_PASS;
 }
@@ -247,31 +261,31 @@ static enum neap_verdict verify_suspect_event(
 static void verify_suspect_close(struct neap_layer *layer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  neap_timer_stop(&v->window);
+  neap_timer_stop(&v->timer);
 }
 
 static void verify_suspect_check(const struct neap_layer *layer)
 {
   const struct verify_suspect *v = (const struct verify_suspect *)layer;
-  const struct trial *t;
-  uint64_t trials = 0;
-  neap_each_peer (layer, t) {
-    if (!t->on) continue;
-    trials++;
-    NEAP_ASSERT(neap_in_view(layer->view, t->peer) && t->since <= neap_now(layer));
+  const struct verification *entry;
+  uint64_t pending = 0;
+  neap_each_peer (layer, entry) {
+    if (!entry->pending) continue;
+    pending++;
+    NEAP_ASSERT(neap_in_view(layer->view, entry->peer) && entry->started_at <= neap_now(layer));
   }
-  NEAP_ASSERT(trials == v->pending_verifications);
-  NEAP_ASSERT(v->window.armed == (trials > 0));
+  NEAP_ASSERT(pending == v->pending_verifications);
+  NEAP_ASSERT(v->timer.armed == (pending > 0));
 }
 
 const struct neap_class neap_verify_suspect = {
   .name = "verify_suspect",
-  .doc = "Asks a suspect before anybody believes that it is dead.",
+  .doc = "Probes a suspected member and passes the suspicion on only if it does not respond.",
   .requires = "suspicion unicast",
   .requires_above = "view",
   .provides = "suspicion",
   .size = sizeof(struct verify_suspect),
-  .peer_size = sizeof(struct trial),
+  .peer_size = sizeof(struct verification),
   .headers = verify_suspect_headers,
   .attrs = verify_suspect_attrs,
   .open = verify_suspect_open,

@@ -1,17 +1,17 @@
--- Silence is noticed in time, and nothing else is taken for it.
+-- Heartbeat failure detection: crashed members are suspected in time, and live members are not.
 
 local membership = require "support.membership"
 local neap = require "neap"
 
 local function fd(group, name) return group.channels[name].stack.fd_all end
 
--- Ticks so far: at each a heartbeat is sent, or spared because of other traffic.
+-- Returns the number of timer ticks so far. Each tick either sends or suppresses a heartbeat.
 local function ticks(group, name)
   return fd(group, name).heartbeats_sent + fd(group, name).heartbeats_suppressed
 end
 
 describe("fd_all", function()
-  it("suspects between timeout and timeout + interval after the last sign", function()
+  it("suspects a member between timeout and timeout + interval after its last message", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob" }:run(seed * 97 .. "ms")
@@ -19,13 +19,13 @@ describe("fd_all", function()
       local since = group.sim:now()
       repeat group:run "1ms" until fd(group, "ann").suspected == 1
       local time = group.sim:now() - since
-      -- The last sign came up to an interval before the death.
+      -- The last heartbeat was sent up to one interval before the crash.
       assert.is_true(time >= 3e9 and time <= 5e9, ("%d ms"):format(time / 1e6))
       group:close()
     end)
   end)
 
-  it("sends a heartbeat per interval, none while there is traffic, none alone", function()
+  it("sends one heartbeat per interval, except when multicasting or alone", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann" }:run "10s"
     assert.equal(0, fd(group, "ann").heartbeats_sent)
@@ -51,7 +51,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("takes any message for a sign of life", function()
+  it("counts any message as a heartbeat", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:drop { layer = "fd_all" }
@@ -66,7 +66,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("takes back a suspicion when the suspect is heard: nobody is put out (JGRP-1922)", function()
+  it("withdraws a suspicion when the suspect sends again (JGRP-1922)", function()
     local group = membership.group {
       latency = "1ms", with = { verify_suspect = { timeout = "5s" } },
     }
@@ -81,7 +81,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("forgives everybody when it was stopped itself", function()
+  it("restarts all timeouts after the local process was paused", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
@@ -99,11 +99,11 @@ describe("fd_all", function()
     end)
   end)
 
-  it("suspects nobody who is in no view", function()
+  it("does not suspect non-members", function()
     local group = membership.group { latency = "1ms" }
     group:join("ann", { message = function() neap.sleep "1h" end }):run "3s"
     group:join("bob"):wait({ "ann", "bob" }, 1e9)
-    group.channels.bob:send "x" -- What ann's callback holds keeps bob known.
+    group.channels.bob:send "x" -- ann's blocked callback keeps bob's peer record alive.
     group:run("10ms").sim:pause "bob"
     group:wait({ "ann" }, 10e9)
     group.sim:resume "bob"
@@ -113,7 +113,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("changes its pace at once, and never beats slower than four times a timeout", function()
+  it("applies a new interval immediately and caps it at a quarter of the timeout", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     local before = ticks(group, "ann")
@@ -128,7 +128,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("is the business of background: a quiet group settles", function()
+  it("uses a background timer, so an idle simulation settles", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     group.sim:settle()
@@ -138,7 +138,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("says how long ago everybody was heard, and whom it suspected", function()
+  it("reports the age of each member's last message and the suspicion history", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     local bob = fd(group, "ann"):last_heard()[1]
@@ -149,7 +149,7 @@ describe("fd_all", function()
     group:close()
   end)
 
-  it("suspects most of the view together, and a timeout later while it hears somebody", function()
+  it("suspects a silent majority together, one timeout later if a member is reachable", function()
     for dead, limit in pairs { [3] = 8e9, [4] = 4e9 } do
       membership.each_seed(20, function(seed)
         local names = { "ann", "bob", "cho", "dee", "eve" }
@@ -159,7 +159,7 @@ describe("fd_all", function()
           assert(group.channels[names[n]]:send "last")
           group:run("2ms"):kill(names[n]):run "300ms"
         end
-        local since = group.sim:now() - 301e6 -- When the last of them was heard.
+        local since = group.sim:now() - 301e6 -- Arrival time of the last victim's message.
         repeat group:run "50ms" until fd(group, "eve").suspected > 0
         local time = group.sim:now() - since
         assert.equal(dead, fd(group, "eve").suspected)

@@ -1,11 +1,11 @@
--- Who is found, how soon, and what becomes of answers that come late, twice or from elsewhere.
+-- Discovery: the timing of rounds, lost and late responses, and address lookups.
 
 local membership = require "support.membership"
 
 local function ping(group, name) return group.channels[name].stack.ping end
 
 describe("ping", function()
-  it("ends a search early, once a coordinator has answered", function()
+  it("ends a round early once a coordinator has responded", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann" }
     local since = group.sim:now()
@@ -17,9 +17,9 @@ describe("ping", function()
     group:close()
   end)
 
-  it("waits for others twice as long as the first took, for at most linger", function()
-    for _, row in ipairs { { 1, 4 }, { 3, 12 }, { 20, 20 } } do
-      local latency, linger = unpack(row)
+  it("lingers for twice the coordinator's response time, up to linger", function()
+    for _, case in ipairs { { 1, 4 }, { 3, 12 }, { 20, 20 } } do
+      local latency, linger = unpack(case)
       local group = membership.group { latency = latency .. "ms" }
       group:form { "ann" }
       local since = group.sim:now()
@@ -30,24 +30,24 @@ describe("ping", function()
     end
   end)
 
-  it("answers nobody who searches while it asks itself, but after its last question", function()
-    for _, row in ipairs { { 1, 90 }, { 8, 90 } } do
-      local runs, most = unpack(row)
+  it("answers other joiners only after sending its own last request", function()
+    for _, case in ipairs { { 1, 90 }, { 8, 90 } } do
+      local runs, expected = unpack(case)
       local group = membership.group { latency = "1ms", with = {
         ping = { num_discovery_runs = runs },
       } }
-      local names, answers = {}, 0
+      local names, responses = {}, 0
       for n = 1, 10 do names[n] = ("m%02d"):format(n) end
       for _, name in ipairs(names) do group:join(name) end
       group:run "990ms"
-      for _, name in ipairs(names) do answers = answers + ping(group, name).responses_sent end
-      assert.equal(most, answers)
+      for _, name in ipairs(names) do responses = responses + ping(group, name).responses_sent end
+      assert.equal(expected, responses)
       group:wait(names, 3e9)
       group:close()
     end
   end)
 
-  it("takes its whole time when told not to end early", function()
+  it("uses the full timeout when break_on_coord_rsp is false", function()
     local group = membership.group {
       latency = "1ms", with = { ping = { break_on_coord_rsp = false } },
     }
@@ -59,7 +59,7 @@ describe("ping", function()
     group:close()
   end)
 
-  it("asks num_discovery_runs times while nobody answers", function()
+  it("sends num_discovery_runs requests if there is no response", function()
     for _, runs in ipairs { 1, 3, 8 } do
       local group = membership.group { with = { ping = { num_discovery_runs = runs } } }
       group:join("ann"):run "1001ms"
@@ -69,37 +69,37 @@ describe("ping", function()
     end
   end)
 
-  it("finds others that search even if every answer gets lost", function()
+  it("discovers other joiners from their requests when all responses are lost", function()
     local group = membership.group { latency = "1ms" }
     group.sim:drop { layer = "ping", type = 2 }
     group:join("ann"):join("bob"):run "1050ms"
-    -- One of them begins; the other saw its request, knows that it is smaller, and waits.
-    local begun = 0
+    -- The member with the lower address founds the group; the other saw its request and waits.
+    local founders = 0
     for _, name in ipairs { "ann", "bob" } do
-      if group:view(name) ~= "no view" then begun = begun + 1 end
+      if group:view(name) ~= "no view" then founders = founders + 1 end
     end
-    assert.equal(1, begun)
+    assert.equal(1, founders)
     group:close()
   end)
 
-  it("remembers whom it found until the search is over, however long that is", function()
+  it("retains discovered non-members until the end of a long round", function()
     membership.each_seed(8, function(seed)
       local group = membership.group {
         latency = "1ms", seed = seed,
         with = { gms = { join_timeout = "100s" }, ping = { num_discovery_runs = 1 } },
       }
-      -- Strangers are forgotten when something moves and they have not for half a minute.
+      -- cho's traffic triggers the expiry of non-members that have been silent for 30 s.
       group:join("ann"):join("bob"):run("50s"):join("cho"):run "50010ms"
-      local begun = 0
+      local founders = 0
       for _, name in ipairs { "ann", "bob" } do
-        if group:view(name) ~= "no view" then begun = begun + 1 end
+        if group:view(name) ~= "no view" then founders = founders + 1 end
       end
-      assert.is_true(begun <= 1, "both began alone")
+      assert.is_true(founders <= 1, "both members founded a group")
       group:close()
     end)
   end)
 
-  it("tells a name as soon as it is known", function()
+  it("reports a member's name as soon as the lookup is answered", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:drop { layer = "ping", type = 1, from = "cho", to = "bob", times = 1 }
@@ -112,7 +112,7 @@ describe("ping", function()
     group:close()
   end)
 
-  it("is not answered by somebody who leaves", function()
+  it("does not respond while the member is leaving", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "ann"
@@ -123,7 +123,7 @@ describe("ping", function()
     group:close()
   end)
 
-  it("leaves other groups on the same address alone", function()
+  it("ignores other clusters on the same multicast address", function()
     local group = membership.group { latency = "1ms" }
     local other = assert(group.sim:join("other", { stack = membership.stack, name = "eve" }))
     group:form { "ann", "bob" }
@@ -132,7 +132,7 @@ describe("ping", function()
     group:close()
   end)
 
-  it("begins again when it was stopped while it searched", function()
+  it("extends a round during which the process was paused", function()
     local group = membership.group { latency = "1ms" }
     group:join("ann"):run "1100ms"
     group:join("bob"):run "500us"
@@ -144,24 +144,24 @@ describe("ping", function()
     group:close()
   end)
 
-  it("counts answers that come after the search, and learns from them", function()
+  it("counts late responses and caches their contents", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:delay { layer = "ping", type = 2, from = "bob", by = "90ms" }
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     group:run "100ms"
     assert.is_true(ping(group, "cho").late_responses > 0)
-    assert.equal(0, group:gms("cho").name_timeouts) -- the view waited for bob's name
+    assert.equal(0, group:gms("cho").name_timeouts) -- bob's name was known in time.
     assert.matches("^10.0.0.2:", ping(group, "cho"):list_members():get("bob").physical_address)
     group:close()
   end)
 
-  it("gets nobody astray by the word of a coordinator that is none any more", function()
+  it("lets a join recover from a stale response by a former coordinator", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      -- Ann answers and leaves: her word comes when she is gone, behind those of bob and cho, who
-      -- lead nobody yet, or before them.
+      -- ann's response arrives after she has left. Depending on the seed, it comes before or after
+      -- those of bob and cho, which were sent while neither was coordinator.
       local rule = group.sim:delay { layer = "ping", type = 2, from = "ann", to = "dee",
         by = 100 + seed .. "ms", times = 1 }
       for _, name in ipairs(seed % 2 == 0 and { "bob", "cho" } or {}) do
@@ -171,38 +171,38 @@ describe("ping", function()
       assert.equal(1, group.sim:hits(rule))
       group:leave "ann"
       group:wait({ "bob", "cho", "dee" }, 4e9)
-      assert.equal(1, group:gms("dee").join_retries) -- It did ask ann.
-      assert.equal("bob|4 {bob cho dee}", group:view "dee") -- And was never alone.
+      assert.equal(1, group:gms("dee").join_retries) -- The first JOIN_REQ went to ann.
+      assert.equal("bob|4 {bob cho dee}", group:view "dee") -- dee never founded its own group.
       group:close()
     end)
   end)
 
-  it("finds the place of a member that is to be sent to", function()
+  it("looks up the physical address of a unicast destination", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
-    -- cho never hears of bob's place before it has a message for him.
+    -- Keep cho from learning bob's physical address during the join.
     local rule = group.sim:drop { layer = "ping", from = "bob", to = "cho" }
-    local got
-    group.channels.bob:on("message", function(msg) got = msg.body end)
+    local received
+    group.channels.bob:on("message", function(msg) received = msg.body end)
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     group.sim:clear(rule)
     local before = ping(group, "ann").responses_sent
     local bob = group.channels.bob.address
     group.sim:spawn(function() group.channels.cho:send("hello", { to = bob }) end)
     group:run "1s"
-    assert.equal("hello", got)
-    assert.equal(before, ping(group, "ann").responses_sent) -- only bob is wanted
+    assert.equal("hello", received)
+    assert.equal(before, ping(group, "ann").responses_sent) -- Only bob answers the lookup.
     group:close()
   end)
 
-  it("finds everybody in half of a second at any loss below 20 %", function()
+  it("finds the coordinator within a second at 20% packet loss", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", loss = 0.2 }
       group:form { "ann" }
       for _, name in ipairs { "bob", "cho", "dee" } do group:join(name) end
       group:run "1s"
       for _, name in ipairs { "bob", "cho", "dee" } do
-        assert.is_true(ping(group, name).ended_early >= 1, name .. " found nobody")
+        assert.is_true(ping(group, name).ended_early >= 1, name .. " found no coordinator")
       end
       group:close()
     end)

@@ -1,29 +1,29 @@
--- A suspect is asked before anybody believes it, and judged in time, together with others.
+-- Verification of suspicions: live suspects are cleared, and crashed ones are confirmed in batches.
 
 local membership = require "support.membership"
 local neap = require "neap"
 
 local function verify(group, name) return group.channels[name].stack.verify_suspect end
 
--- The time from the suspicion at ann to the view without them.
-local function judged(group, stay)
+-- Returns the nanoseconds from the first suspicion at ann until the survivors share a view.
+local function time_to_exclude(group, survivors)
   local since
   repeat
     group:run "1ms"
     if verify(group, "ann").pending_verifications > 0 then since = since or group.sim:now() end
-  until group:agrees(stay)
+  until group:agrees(survivors)
   return group.sim:now() - since
 end
 
 describe("verify_suspect", function()
-  it("judges between one and two timeouts (JGRP-1429)", function()
+  it("confirms a suspicion after one to two timeouts (JGRP-1429)", function()
     for _, timeout in ipairs { "500ms", "1s", "3s" } do
       local group = membership.group {
         latency = "1ms", with = { verify_suspect = { timeout = timeout } },
       }
       local ns = timeout == "500ms" and 5e8 or timeout == "1s" and 1e9 or 3e9
       group:form { "ann", "bob", "cho" }:kill "bob"
-      local time = judged(group, { "ann", "cho" })
+      local time = time_to_exclude(group, { "ann", "cho" })
       assert.is_true(time >= ns and time <= 2 * ns + 1e7, ("%d ms"):format(time / 1e6))
       assert.equal(1, verify(group, "ann").confirmed)
       group:close()
@@ -33,7 +33,7 @@ describe("verify_suspect", function()
   it("clears a suspect that answers", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    -- Everything of bob's is lost on the way to ann but his answers.
+    -- Drop all traffic from bob to ann except verification responses.
     for _, layer in ipairs { "fd_all", "nakack", "stable", "ping" } do
       group.sim:drop { layer = layer, from = "bob", to = "ann" }
     end
@@ -45,11 +45,11 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("judges in one view those who died in one window (JGRP-2556)", function()
-    for _, pause in ipairs { "0ms", "300ms" } do
+  it("removes members that crash together in one view (JGRP-2556)", function()
+    for _, interval in ipairs { "0ms", "300ms" } do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob", "cho", "dee", "eve" }
-      for _, name in ipairs { "bob", "cho", "dee" } do group:kill(name):run(pause) end
+      for _, name in ipairs { "bob", "cho", "dee" } do group:kill(name):run(interval) end
       group:wait({ "ann", "eve" }, 10e9)
       assert.equal(6, group:gms("ann").views)
       assert.equal(3, group:gms("ann").exclusions)
@@ -57,7 +57,7 @@ describe("verify_suspect", function()
     end
   end)
 
-  it("judges in another view who died later", function()
+  it("removes a member that crashes later in a separate view", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
     group:kill("bob"):run("3s"):kill "cho"
@@ -66,7 +66,7 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("lets go of a suspect that is out of the view by the judgement of another", function()
+  it("stops verifying a suspect that is removed from the view", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     verify(group, "bob").timeout = "1min"
@@ -79,21 +79,21 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("asks again when it was stopped while somebody was on trial", function()
+  it("does not confirm a suspect that responded during a local pause", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "bob"
     repeat group:run "1ms" until verify(group, "ann").pending_verifications == 1
     group.sim:pause "ann"
     group.sim:resume "bob"
-    group:run "20s" -- bob's answer lies in ann's buffer, her time limit is long over
+    group:run "20s" -- The timeout expires while bob's response waits in ann's receive buffer.
     group.sim:resume "ann"
     group:run("5s"):agree { "ann", "bob" }
     assert.equal(0, verify(group, "ann").confirmed)
     group:close()
   end)
 
-  it("asks again after a stop, for the answers may be still to come", function()
+  it("restarts verification after a local pause", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "bob"
@@ -108,28 +108,29 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("gives each its time, and judges together who came in one window", function()
+  it("gives each suspect a full timeout and batches those of one timer period", function()
     local group = membership.group { latency = "1ms", with = { fd_all = { interval = "100ms" } } }
     group:form { "ann", "bob", "cho", "dee", "eve", "fay" }
-    -- bob opens a window; cho and dee come within it and are judged at the end of the next.
+    -- bob starts the timer. cho and dee are suspected in its first period and confirmed
+    -- at the end of the second.
     group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
-    local asked, since = verify(group, "ann").requests_sent, nil
+    local sent, since = verify(group, "ann").requests_sent, nil
     repeat
       group:run "1ms"
-      if verify(group, "ann").requests_sent == asked + 2 then since = since or group.sim:now() end
+      if verify(group, "ann").requests_sent == sent + 2 then since = since or group.sim:now() end
     until group:gms("ann").exclusions == 3
     assert.is_true(group.sim:now() - since >= 1e9)
     assert.equal(8, group:gms("ann").views)
     group:close()
   end)
 
-  it("opens one trial for several suspicions of one, and none for itself", function()
+  it("ignores repeated suspicions and suspicions of the local member", function()
     local accuser = neap.layer "accuser" {
-      doc = "Raises a suspicion when told to.",
+      doc = "Raises suspect events on demand.",
       provides = "suspicion",
       ops = {
-        accuse = { doc = "This one.", run = function(self, who)
-          self:event_up("suspect", { peer = who })
+        accuse = { doc = "Suspects the named member.", run = function(self, member)
+          self:event_up("suspect", { peer = member })
         end },
       },
     }
@@ -147,7 +148,7 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("sends num_msgs questions", function()
+  it("sends num_msgs requests to a suspect", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     verify(group, "ann").num_msgs = 3
@@ -157,7 +158,7 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("lets nobody be put out by loss alone", function()
+  it("prevents false exclusions at 20% packet loss", function()
     membership.each_seed(20, function(seed)
       local group = membership.group {
         seed = seed, latency = "1ms", loss = 0.2, with = { verify_suspect = { num_msgs = 3 } },
@@ -171,14 +172,14 @@ describe("verify_suspect", function()
     end)
   end)
 
-  it("asks the others once more when one is heard: its own network may be back", function()
+  it("repeats its requests to the other suspects when one suspect is cleared", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      local deaf = group.sim:drop { to = "bob" }
+      local rule = group.sim:drop { to = "bob" }
       repeat group:run "10ms" until verify(group, "bob").pending_verifications == 2
       group:run "900ms"
-      group.sim:clear(deaf)
+      group.sim:clear(rule)
       group.sim:drop { from = "ann", to = "bob", layer = "fd_all", times = 1 }
       assert(group.channels.cho:send "hello")
       group:run "3s"

@@ -115,7 +115,7 @@ describe("processes over real sockets #real", function()
       group:agree(5, { "ann", "bob" })
       group:signal("ann", "KILL")
       group:agree(5, { "bob" })
-      assert.matches("ann suspected: .*nobody listens at its port any more", group:text "bob")
+      assert.matches("ann suspected: .*its port is closed", group:text "bob")
     end)
   end)
 

@@ -15,7 +15,7 @@ describe("a lasting cut of one way", function()
     g.sim:run "5min"
     assert.equal(2, #said)
     assert.matches("^cho .*no room for a minute to send to all", said[1])
-    assert.matches("^bob .*cho is not heard here", said[2])
+    assert.matches("^bob .*no traffic from cho", said[2])
     g.sim:heal()
     g:quiesce()
     assert.equal(group.sequence(40), g:got "bob")

@@ -1,520 +1,273 @@
-/* coord: how views are made.
+/* Creating views. The acting coordinator runs one view change at a time, and each change handles
+ * all pending joins, leaves and suspicions:
  *
- * What waits (joiners, leavers, suspects) is worked off in one view change, by the
- * first member that is not on its way out itself.  One change at a time:
+ *   1. Wait for the next turn, so that requests that arrive together share one view.
+ *   2. If the application has a membership policy, ask it for the member order.
+ *   3. If there are joiners, place a hold and fetch the local digest.
+ *   4. Notify the departing members, install and multicast the view, and send JOIN_RSP to joiners.
+ *   5. Wait for the acks, for at most view_ack_collection_timeout. With view_ack = "rsvp", also
+ *      wait for a synchronous send, which reveals a lost view message as a gap (JGRP-1389).
  *
- *   kick    next turn: everything that came in this one counts
- *   order   only with a membership policy: what it says (policy.c)
- *   gather  only for joiners: HOLD, then the digest of what everybody has applied
- *   commit  LEAVE_RSP to leavers; view installed here, then multicast; JOIN_RSP to joiners
- *   acks    of all members, or `view_ack_collection_timeout`; then the next change, and the view
- *           once more to those that are missing.  With view_ack = rsvp also the end of a
- *           synchronous send behind the view, which shows a lost one to whoever lacks it
+ * Holds. A joiner needs every multicast above its join digest, but a sender that has not installed
+ * the new view does not know that and could purge them. The coordinator prevents this by holding
+ * its own acks and stability votes at the digest until every member has acked that view or a later
+ * one. If this takes longer than hold_timeout, the joiners are excluded and must rejoin.
  *
- * The hold of a join digest ends when every member has that view or a later one.  If
- * that takes longer than `hold_timeout` the digest is void: its joiners are excluded
- * and have to come again.  A joiner whose answer got lost is given the same digest again,
- * since others count on it from that view on; by another coordinator it cannot be, and it
- * has to come again, too. */
+ * Member order. By default the remaining members keep their order and joiners are appended, so the
+ * oldest member is the coordinator. A membership policy receives that order in an order_view event
+ * and can change it. The default applies if the policy fails or exceeds policy_timeout. If the
+ * membership changes in the meantime, the policy is consulted again while time remains. */
 
 #include <stdio.h>
 
+#include "base/minmax.h"
 #include "layers/gms/gms.h"
 
-/* A view of NEAP_MEMBERS_MAX members with digest, epochs and names: below 60 kB. */
-enum { SCRATCH = NEAP_SLAB_BYTES, NAMES_MAX = 16384 };
+/* With the names limited to MAX_NAME_BYTES in total, a join response for NEAP_MEMBERS_MAX members
+ * is smaller than 60 kB and fits in the encoding buffer. */
+enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 
-/* The view of a hold whose view is not made yet. */
-#define PENDING UINT64_MAX
+/* Value of gms_hold.view until the view has been created. */
+#define VIEW_PENDING UINT64_MAX
 
-/* Until the digest lacks nobody. */
-#define DIGEST_RETRY NEAP_MS(100)
+/* Delay before retrying a join when the digest omits a member. The value is a guess. */
+#define DIGEST_RETRY_DELAY NEAP_MS(100)
 
-/* ---- holds ---- */
+/* ---- Holds ---- */
 
+/* Places the newest hold at `digest`, or at the current position if `digest` is NULL. */
 static void send_hold(struct gms *g, struct neap_digest *digest)
 {
   neap_event_down(
-    &g->layer, &NEAP_EVENT(hold, .hold_id = g->ticket, .digest = neap_digest_ref(digest)));
+    &g->layer, &NEAP_EVENT(hold, .hold_id = g->last_hold_id, .digest = neap_digest_ref(digest)));
 }
 
-static struct gms_hold *hold_find(struct gms *g, uint64_t ticket)
+/* Returns the hold with this id, or NULL. An id of 0 finds a free slot. */
+static struct gms_hold *find_hold(struct gms *g, uint64_t id)
 {
-  for (unsigned i = 0; i < GMS_HOLDS; i++)
-    if (g->holds[i].ticket == ticket) return &g->holds[i];
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
+    if (g->holds[i].id == id) return &g->holds[i];
   return NULL;
 }
 
-static void hold_end(struct gms *g, struct gms_hold *hold)
+static void release_hold(struct gms *g, struct gms_hold *hold)
 {
-  neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = hold->ticket));
+  neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = hold->id));
   if (hold->digest) neap_digest_unref(hold->digest);
   *hold = (struct gms_hold){0};
-  g->holds_out--;
+  g->active_holds--;
 }
 
-void gms_holds_drop(struct gms *g)
+void gms_free_holds(struct gms *g)
 {
-  for (unsigned i = 0; i < GMS_HOLDS; i++) {
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
     if (g->holds[i].digest) neap_digest_unref(g->holds[i].digest);
     g->holds[i].digest = NULL;
   }
 }
 
-/* Its join digest does not hold, or is not known any more: it has to come again. */
-static void void_digest(struct gms *g, struct gms_peer *p)
+/* Marks a joiner for exclusion because the messages above its join digest may be purged. */
+static void cancel_join(struct gms *g, struct gms_peer *p)
 {
-  p->voided = true;
+  p->join_cancelled = true;
   g->hold_timeouts++;
-  gms_decide(g, p->peer, "join_cancelled", "the hold on its digest expired");
+  gms_log_decision(g, p->peer, "join_cancelled", "its join digest is no longer held");
 }
 
-static void limit_update(struct gms *g)
+static void update_hold_timer(struct gms *g)
 {
   uint64_t first = UINT64_MAX, now = neap_now(&g->layer);
-  for (unsigned i = 0; i < GMS_HOLDS; i++)
-    if (g->holds[i].ticket && g->holds[i].until < first) first = g->holds[i].until;
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
+    if (g->holds[i].id && g->holds[i].deadline < first) first = g->holds[i].deadline;
   if (first == UINT64_MAX)
-    neap_timer_stop(&g->limit);
+    neap_timer_stop(&g->hold_timer);
   else
-    neap_timer_start(&g->layer, &g->limit, first > now ? first - now : 0);
+    neap_timer_start(&g->layer, &g->hold_timer, first > now ? first - now : 0);
 }
 
-void gms_holds_limit(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
-  for (unsigned i = 0; i < GMS_HOLDS; i++) {
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
     struct gms_hold *hold = &g->holds[i];
     struct gms_peer *p;
-    if (!hold->ticket || hold->until > neap_now(layer)) continue;
+    if (!hold->id || hold->deadline > neap_now(layer)) continue;
     neap_each_peer (layer, p) {
-      if (p->came != hold->view || !neap_in_view(gms_view(g), p->peer)) continue;
-      void_digest(g, p);
+      if (p->joined_in != hold->view || !neap_in_view(gms_view(g), p->peer)) continue;
+      cancel_join(g, p);
     }
-    hold_end(g, hold);
+    release_hold(g, hold);
   }
-  limit_update(g);
-  gms_kick(g);
+  update_hold_timer(g);
+  gms_schedule_view_change(g);
 }
 
-/* ---- acks ---- */
+/* ---- View acks ---- */
 
-/* Has everybody who was in this view of mine, and still is here, said to have it or a later one? */
-static bool all_have(struct gms *g, uint64_t number)
+/* True if every other member has acked view `number` or a later one, or joined after it. */
+static bool all_acked(struct gms *g, uint64_t number)
 {
   const struct neap_view *view = gms_view(g);
   for (uint32_t i = 0; i < view->count; i++) {
-    const struct gms_peer *p = gms_peer_of(g, view->members[i]);
-    if (!view->members[i]->self && p->acked < number && p->came <= number) return false;
+    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
+    if (!view->members[i]->self && p->acked < number && p->joined_in <= number) return false;
   }
   return true;
 }
 
-void gms_acks_check(struct gms *g)
+void gms_check_acks(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
-  uint64_t staying = UINT64_MAX;
-  for (unsigned i = 0; i < GMS_HOLDS; i++)
-    if (g->holds[i].ticket && g->holds[i].view != PENDING && all_have(g, g->holds[i].view))
-      hold_end(g, &g->holds[i]);
-  limit_update(g);
-  if (!g->collecting || g->sync) return;
+  uint64_t min_acked = UINT64_MAX;
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
+    if (g->holds[i].id && g->holds[i].view != VIEW_PENDING && all_acked(g, g->holds[i].view))
+      release_hold(g, &g->holds[i]);
+  update_hold_timer(g);
+  if (!g->awaiting_acks || g->sync_id) return;
   for (uint32_t i = 0; i < view->count; i++) {
-    const struct gms_peer *p = gms_peer_of(g, view->members[i]);
-    if (!view->members[i]->self && p->acked < staying && !gms_going(p)) staying = p->acked;
+    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
+    if (!view->members[i]->self && p->acked < min_acked && !gms_is_departing(p))
+      min_acked = p->acked;
   }
-  if (staying < view->number) return;
-  g->collecting = false;
+  if (min_acked < view->number) return;
+  g->awaiting_acks = false;
   g->views_acked++;
-  g->install_time = neap_now(&g->layer) - g->sent;
-  neap_timer_stop(&g->ack);
-  gms_kick(g);
+  g->install_time = neap_now(&g->layer) - g->view_sent_at;
+  neap_timer_stop(&g->ack_timer);
+  gms_schedule_view_change(g);
 }
 
-/* Asks whoever sends synchronously whether all have what was sent so far, the view too. */
-static void sync(struct gms *g)
+/* Asks the rsvp layer to confirm that all members have our multicasts, including the view. */
+static void start_sync(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(sync, .sync_id = gms_view(g)->number,
     .timeout = g->ack_timeout, .view = neap_view_ref(gms_view(g)));
-  g->sync = event.sync.sync_id;
+  g->sync_id = event.sync.sync_id;
   neap_event_up(&g->layer, &event);
 }
 
-/* That has ended, well or not.  Who has answered has got the view; whether it could use it (a delta
- * against one that it does not have it cannot) only its ack says. */
-void gms_synced(struct gms *g, const struct neap_synced_event *event)
+/* The outcome of the sync is ignored. It shows only that a member received the view, which may be
+ * a delta that the member cannot apply, so the view acks are required in any case. */
+void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
 {
-  if (!g->sync || event->sync_id != g->sync) return; /* There was another view since. */
-  g->sync = 0;
-  gms_acks_check(g);
+  if (!g->sync_id || event->sync_id != g->sync_id) return; /* Belongs to an earlier view. */
+  g->sync_id = 0;
+  gms_check_acks(g);
 }
 
-void gms_acks_timeout(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   const struct neap_view *view = gms_view(g);
   (void)timer;
   for (uint32_t i = 0; i < view->count; i++) {
-    const struct gms_peer *p = gms_peer_of(g, view->members[i]);
+    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (p->peer->self || p->acked >= view->number) continue;
     g->acks_missing++;
-    /* A lost multicast that nothing follows may stay unnoticed: this one is repeated until it is
-     * there. */
-    if (!gms_going(p)) gms_send_view(g, p->peer);
+    /* The loss of a multicast can go unnoticed if no other multicast follows it, whereas a unicast
+     * is retransmitted until it is acked. */
+    if (!gms_is_departing(p)) gms_send_view(g, p->peer);
   }
-  g->collecting = false;
-  g->sync = 0;
-  gms_kick(g);
-  gms_leave_ask(g);
+  g->awaiting_acks = false;
+  g->sync_id = 0;
+  gms_schedule_view_change(g);
+  gms_continue_leave(g);
 }
 
-void gms_view_ack(struct gms *g, struct neap_msg *m)
+void gms_on_view_ack(struct gms *g, struct neap_msg *m)
 {
-  const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, &g->layer);
+  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
   if (!gms_view(g) || !neap_in_view(gms_view(g), m->from)) return;
-  struct gms_peer *p = gms_peer_of(g, m->from);
-  /* JGroups members do not say which view they mean: the one that they were told last. */
-  uint64_t number = own && own->type == NEAP_GMS_INSTALLED ? own->number : gms_view(g)->number;
+  struct gms_peer *p = gms_peer_state(g, m->from);
+  /* A JGroups ack has no view number; assume that it refers to the current view. */
+  uint64_t number = ext && ext->type == NEAP_GMS_INSTALLED ? ext->number : gms_view(g)->number;
   g->acks_received++;
-  if (number > gms_view(g)->number) { /* Of another maker, and overtook it. */
-    p->ahead = number;
+  if (number > gms_view(g)->number) { /* The ack overtook a view from another coordinator. */
+    p->early_ack = number;
     return;
   }
   if (number > p->acked) p->acked = number;
-  gms_acks_check(g);
-  gms_leave_ask(g);
+  gms_check_acks(g);
+  gms_continue_leave(g);
 }
 
-/* ---- requests ---- */
+/* ---- Join requests ---- */
 
-void gms_joiner_forget(struct gms *g, struct gms_peer *p)
+static void remove_joiner(struct gms *g, struct gms_peer *p)
 {
   if (!p->joining) return;
-  neap_link_remove(&p->asks);
+  neap_link_remove(&p->join_link);
   p->joining = false;
   g->pending_joins--;
   neap_peer_release(&g->layer, p->peer);
 }
 
-void gms_joiners_forget(struct gms *g)
+void gms_clear_joiners(struct gms *g)
 {
   while (!neap_list_empty(&g->joiners))
-    gms_joiner_forget(g, NEAP_CONTAINER_OF(g->joiners.next, struct gms_peer, asks));
+    remove_joiner(g, NEAP_CONTAINER_OF(g->joiners.next, struct gms_peer, join_link));
 }
 
-static void refuse(struct gms *g, struct neap_peer *to, const char *why)
+static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
 {
   uint8_t bytes[256];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_join_refused(&w, why);
-  struct neap_msg *m = gms_message(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);
+  neap_write_join_refused(&w, reason);
+  struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
-void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
+void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
-  if (!neap_addr_equal(&head->member, &m->from->addr)) {
+  if (!neap_addr_equal(&hdr->member, &m->from->addr)) {
     g->malformed++;
     return;
   }
-  if (g->state != GMS_MEMBER || !gms_is_acting(g)) return; /* It finds the right one by itself. */
+  /* A joiner that contacted the wrong member times out and repeats discovery. */
+  if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g)) return;
   g->join_requests++;
-  struct gms_peer *p = gms_peer_of(g, m->from);
+  struct gms_peer *p = gms_peer_state(g, m->from);
   if (neap_in_view(gms_view(g), m->from)) {
-    p->answer = true;
-  } else if (m->from->generation && !p->joining && gms_tell_former(g, m->from)) {
-    return; /* It was taken in and never knew; who comes again has another address. */
-  } else if (gms_view(g)->count + g->pending_joins >= g->members_max) {
-    gms_decide(g, m->from, "refused", "the group is full");
-    refuse(g, m->from, "the group is full");
+    p->needs_join_rsp = true;
+  } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
+    return; /* The joiner was admitted and excluded unawares. It must retry under a new address. */
+  } else if (gms_view(g)->count + g->pending_joins >= g->max_members) {
+    gms_log_decision(g, m->from, "refused", "the group is full");
+    reject_join(g, m->from, "the group is full");
     return;
   } else if (!p->joining) {
     p->joining = true;
-    p->voided = false;
+    p->join_cancelled = false;
     p->acked = 0;
-    neap_link_insert_before(&g->joiners, &p->asks);
+    neap_link_insert_before(&g->joiners, &p->join_link);
     g->pending_joins++;
     neap_peer_hold(&g->layer, m->from);
   }
-  gms_kick(g);
+  gms_schedule_view_change(g);
 }
 
-void gms_kick(struct gms *g)
+void gms_schedule_view_change(struct gms *g)
 {
-  if (g->state == GMS_MEMBER && gms_is_acting(g)) neap_timer_reduce(&g->layer, &g->kick, 0);
+  if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
+    neap_timer_reduce(&g->layer, &g->change_timer, 0);
 }
 
-/* ---- the change ---- */
+/* ---- Member order ---- */
 
-static bool somebody_goes(struct gms *g)
-{
-  for (uint32_t i = 0; i < gms_view(g)->count; i++)
-    if (gms_peer_going(g, gms_view(g)->members[i])) return true;
-  return false;
-}
-
-static void commit(struct gms *g, struct neap_digest *digest);
-static void answer_again(struct gms *g);
-
-/* Makes the change that waits, if it is mine to make and none runs. */
-void gms_change(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct gms *g = (struct gms *)layer;
-  (void)timer;
-  if (g->state != GMS_MEMBER || g->gathering || g->collecting || !gms_is_acting(g)) return;
-  if (g->proposed && !g->placed) return; /* The policy will answer. */
-  answer_again(g);
-  struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : hold_find(g, 0);
-  if (!hold && !somebody_goes(g) && !g->renumber) return;
-  if (gms_policy_ask(g, hold != NULL)) return;
-  if (!hold) { /* Nobody comes, or too many holds are out: those who want to come wait. */
-    commit(g, NULL);
-    return;
-  }
-  *hold = (struct gms_hold){.ticket = ++g->ticket, .view = PENDING, .until = UINT64_MAX};
-  g->holds_out++;
-  g->gathering = true;
-  send_hold(g, NULL); /* Nothing moves between this and the digest. */
-  neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->ticket));
-}
-
-static bool lacks_nobody(const struct gms *g, const struct neap_digest *digest)
-{
-  for (uint32_t i = 0; digest && i < gms_view(g)->count; i++) {
-    const struct neap_peer *member = gms_view(g)->members[i];
-    if (!gms_peer_going(g, member) && !neap_digest_find(digest, member)) return false;
-  }
-  return digest != NULL;
-}
-
-/* The answer to what gms_change asked. */
-void gms_digest(struct gms *g, struct neap_digest *digest)
-{
-  if (!g->gathering) return;
-  g->gathering = false;
-  if (g->state != GMS_MEMBER || !gms_is_acting(g) || !lacks_nobody(g, digest)) {
-    hold_end(g, hold_find(g, g->ticket));
-    if (g->state == GMS_MEMBER && gms_is_acting(g))
-      neap_timer_reduce(&g->layer, &g->kick, DIGEST_RETRY);
-    gms_leave_ask(g);
-    return;
-  }
-  send_hold(g, digest);
-  commit(g, digest);
-}
-
-/* ---- what is sent ---- */
-
-/* A digest of exactly this view's members, in order. */
-static struct neap_digest *digest_of(const struct neap_view *view, const struct neap_digest *digest)
-{
-  struct neap_digest *ordered = neap_digest_new(view->count);
-  for (uint32_t i = 0; i < view->count; i++) {
-    const struct neap_digest_entry *row = neap_digest_find(digest, view->members[i]);
-    neap_digest_add(ordered, row ? *row : (struct neap_digest_entry){.peer = view->members[i]});
-  }
-  return ordered;
-}
-
-/* (epoch, mode) of each stream, as consumed here. */
-static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
-{
-  for (uint32_t i = 0; i < digest->count; i++) {
-    neap_write_u32(w, digest->entries[i].epoch);
-    neap_write_u8(w, digest->entries[i].mode);
-  }
-}
-
-/* So that a joiner need not ask everybody, and knows the dead as well. */
-static void write_names(struct neap_writer *w, const struct neap_digest *digest)
-{
-  uint32_t room = NAMES_MAX;
-  for (uint32_t i = 0; i < digest->count; i++) {
-    const char *name = digest->entries[i].peer->name;
-    uint32_t len = (uint32_t)strlen(name);
-    if (len > room) len = 0;
-    room -= len;
-    neap_write_u8(w, (uint8_t)len);
-    neap_write_bytes(w, name, len);
-  }
-}
-
-static void send_join_rsp(
-  struct gms *g, struct neap_peer *to, unsigned flags, const struct neap_digest *digest)
-{
-  uint8_t bytes[SCRATCH];
-  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_join(&w, gms_view(g), digest);
-  uint32_t len = (uint32_t)(w.at - bytes);
-  if (to->generation) write_epochs(&w, digest);
-  uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
-  if (to->generation) write_names(&w, digest);
-  NEAP_ASSERT(!w.full);
-  uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
-  struct neap_msg *m = gms_message(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
-  m->len = len;
-  if (to->generation) /* Its bytes stand behind the body, in the same slab. */
-    *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
-      .type = NEAP_GMS_EPOCHS,
-      .epochs = {m->body + len, epochs_len},
-      .names = {m->body + len + epochs_len, names_len},
-    };
-  gms_send(g, m);
-}
-
-/* Writes the list of an address list that a delta carries. */
-static struct neap_slice peers_slice(
-  struct neap_writer *w, struct neap_peer *const *peers, uint32_t count)
-{
-  uint8_t *at = w->at;
-  neap_write_peers(w, peers, count);
-  return (struct neap_slice){at, (uint32_t)(w->at - at)};
-}
-
-/* To everybody; as what changed against `before`, or whole when that is NULL. */
-static void multicast_view(struct gms *g, const struct neap_view *before)
-{
-  uint8_t bytes[SCRATCH], lists[SCRATCH];
-  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  const struct neap_view *view = gms_view(g);
-  if (before) {
-    struct neap_writer l = {lists, lists + sizeof lists, false};
-    uint8_t *ids = l.at;
-    neap_write_view_id(&l, &view->creator, view->number);
-    neap_write_view_id(&l, &before->creator, before->number);
-    peers_slice(&l, view->left, view->left_count);
-    peers_slice(&l, view->joined, view->joined_count);
-    struct neap_view_digest payload = {.bits = NEAP_VD_VIEW | NEAP_VD_DELTA | NEAP_VD_MEMBERS,
-      .delta_view = {ids, (uint32_t)(l.at - ids)}};
-    neap_view_digest_write(&w, &payload);
-    g->delta_views_sent++;
-  } else {
-    neap_write_view_digest(&w, view, NULL);
-  }
-  NEAP_ASSERT(!w.full);
-  struct neap_msg *m = gms_message(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
-  m->marks |= NEAP_NO_LOOPBACK;
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
-  g->views_sent++;
-  gms_send(g, m);
-}
-
-static void answer_joiners(struct gms *g, const struct neap_digest *digest)
-{
-  const struct neap_view *view = gms_view(g);
-  struct neap_digest *ordered = digest_of(view, digest);
-  for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
-    if (!p || !p->joining) continue;
-    send_join_rsp(g, p->peer, 0, ordered);
-    p->came = view->number;
-    g->joins++;
-    gms_decide(g, p->peer, "admitted", "join requested");
-    gms_joiner_forget(g, p);
-  }
-  neap_digest_unref(ordered);
-}
-
-/* Members who ask to join: their answer got lost.  Others have counted on them since that view, so
- * they must begin where its digest said, and where nobody knows that any more begin anew. */
-static void answer_again(struct gms *g)
-{
-  const struct neap_view *view = gms_view(g);
-  for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
-    if (!p || !p->answer) continue;
-    p->answer = false;
-    if (p->acked) continue; /* It has come in meanwhile. */
-    struct neap_digest *digest = NULL;
-    for (unsigned k = 0; k < GMS_HOLDS; k++)
-      if (g->holds[k].digest && g->holds[k].view == p->came) digest = g->holds[k].digest;
-    if (!digest) {
-      void_digest(g, p);
-      continue;
-    }
-    struct neap_digest *ordered = digest_of(view, digest);
-    send_join_rsp(g, p->peer, NEAP_OOB, ordered);
-    neap_digest_unref(ordered);
-  }
-}
-
-static void take_over(struct gms *g, struct neap_peer *from)
-{
-  const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
-  g->takeovers++;
-  gms_decide(g, from, "replaced_as_coordinator", p ? gms_why_going(p) : "it goes");
-}
-
-/* Makes the new view of what is known now. */
-static void commit(struct gms *g, struct neap_digest *digest)
-{
-  struct neap_peer *members[NEAP_MEMBERS_MAX];
-  uint32_t count = gms_next_members(g, digest != NULL, members);
-  struct neap_view *before = gms_view(g);
-  struct gms_hold *hold = digest ? hold_find(g, g->ticket) : NULL;
-  bool same = count == before->count && !g->renumber;
-  for (uint32_t i = 0; same && i < count; i++) same = members[i] == before->members[i];
-  if (same) { /* Who wanted to come has gone meanwhile. */
-    gms_policy_drop(g);
-    if (hold) hold_end(g, hold);
-    return;
-  }
-  uint64_t number = (g->seen > before->number ? g->seen : before->number) + 1;
-  bool mine = neap_addr_equal(&before->creator, &gms_self(g)->addr);
-  bool delta = g->delta_views && g->full_sent && mine;
-  if (before->members[0] != gms_self(g)) take_over(g, before->members[0]);
-  gms_answer_leavers(g, number);
-  g->renumber = false;
-  neap_view_ref(before);
-  gms_install(
-    g, neap_view_new(g->layer.stack, &gms_self(g)->addr, number, members, count, before), NULL);
-  multicast_view(g, delta && gms_is_delta(before, gms_view(g)) ? before : NULL);
-  neap_view_unref(before);
-  g->full_sent = true;
-  if (digest) answer_joiners(g, digest);
-  if (!gms_is_acting(g)) gms_joiners_forget(g); /* A policy put another first: they ask there. */
-  if (hold) {
-    hold->view = number;
-    hold->until = neap_now(&g->layer) + g->hold_timeout;
-    hold->digest = neap_digest_ref(digest);
-  }
-  g->collecting = true;
-  g->sync = 0;
-  g->sent = neap_now(&g->layer);
-  neap_timer_start(&g->layer, &g->ack, g->ack_timeout);
-  if (g->view_ack == GMS_ACK_RSVP && count > 1) sync(g);
-  gms_acks_check(g); /* Alone, nobody else has to say anything. */
-}
-
-/* policy: in which order members stand in the next view.
- *
- * Those who stay, then those who come, in the order in which they asked: so the coordinator is the
- * oldest.  The application may have a policy of its own.  Then each change waits for its word, for
- * at most `policy_timeout`, before anything is promised to anybody:
- *
- *     kick -> ORDER (the view as it would be) -> ORDERED (places) -> gather -> commit
- *                \-- wrong, too late, or with an error: as it would be
- *
- * Whoever comes or goes meanwhile makes it be asked again while there is time; after that the
- * newest stand last.  A policy may put somebody else first, who then makes the next view; while
- * members of JGroups are there it may not, since they acknowledge a view to whoever made it only,
- * and holds of the maker before would never end.
- *
- * Invariant: what is proposed and not answered has a time limit. */
-
-static uint32_t plain(struct gms *g, bool with_joiners, struct neap_peer **members)
+/* Fills `members`, which must hold NEAP_MEMBERS_MAX entries, with the members that stay and
+ * optionally the joiners. Returns their number. */
+static uint32_t default_members(struct gms *g, bool with_joiners, struct neap_peer **members)
 {
   const struct neap_view *view = gms_view(g);
   uint32_t count = 0;
   for (uint32_t i = 0; i < view->count; i++)
-    if (!gms_peer_going(g, view->members[i])) members[count++] = view->members[i];
+    if (!gms_peer_is_departing(g, view->members[i])) members[count++] = view->members[i];
   if (!with_joiners) return count;
   for (struct neap_link *l = g->joiners.next; l != &g->joiners; l = l->next)
     if (count < NEAP_MEMBERS_MAX)
-      members[count++] = NEAP_CONTAINER_OF(l, struct gms_peer, asks)->peer;
+      members[count++] = NEAP_CONTAINER_OF(l, struct gms_peer, join_link)->peer;
   return count;
 }
 
@@ -525,102 +278,346 @@ static bool all_neap(struct neap_peer *const *members, uint32_t count)
   return true;
 }
 
-/* Whoever has no place stands last. */
-static uint32_t place_of(const struct gms *g, const struct neap_peer *peer)
+/* Returns the sort key of a member. Members that the policy has not ranked go last. */
+static uint32_t policy_rank_of(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-  return p && p->place ? p->place : UINT32_MAX;
+  return p && p->policy_rank ? p->policy_rank : UINT32_MAX;
 }
 
-uint32_t gms_next_members(struct gms *g, bool with_joiners, struct neap_peer **members)
+/* Like default_members(), but applies the membership policy's order with a stable sort. */
+static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer **members)
 {
-  uint32_t count = plain(g, with_joiners, members);
-  if (!g->placed) return count;
+  uint32_t count = default_members(g, with_joiners, members);
+  if (!g->policy.decided) return count;
+  /* JGroups members ack a view only to its sender, so this member's holds might never be released
+   * after a handover. The coordinator therefore stays first unless all members run Neap. */
   uint32_t first = all_neap(members, count) ? 0 : 1;
   for (uint32_t i = first + 1; i < count; i++) {
     struct neap_peer *peer = members[i];
     uint32_t at = i;
-    for (; at > first && place_of(g, members[at - 1]) > place_of(g, peer); at--)
+    for (; at > first && policy_rank_of(g, members[at - 1]) > policy_rank_of(g, peer); at--)
       members[at] = members[at - 1];
     members[at] = peer;
   }
   return count;
 }
 
-/* ---- asking ---- */
-
-void gms_policy_drop(struct gms *g)
+void gms_cancel_proposal(struct gms *g)
 {
-  neap_timer_stop(&g->policy_limit);
-  neap_view_unref(g->proposed);
-  g->proposed = NULL;
-  g->placed = false;
-  g->policy_until = 0;
+  neap_timer_stop(&g->policy.timer);
+  neap_view_unref(g->policy.proposal);
+  g->policy.proposal = NULL;
+  g->policy.decided = false;
+  g->policy.deadline = 0;
 }
 
-static bool still(const struct gms *g, struct neap_peer *const *members, uint32_t count)
+static bool matches_proposal(const struct gms *g, struct neap_peer *const *members, uint32_t count)
 {
-  if (g->proposed->count != count) return false;
+  if (g->policy.proposal->count != count) return false;
   for (uint32_t i = 0; i < count; i++)
-    if (g->proposed->members[i] != members[i]) return false;
+    if (g->policy.proposal->members[i] != members[i]) return false;
   return true;
 }
 
-bool gms_policy_ask(struct gms *g, bool with_joiners)
+/* Submits the next view to the membership policy if necessary. Returns true if the view change
+ * must wait for the answer. */
+static bool consult_policy(struct gms *g, bool with_joiners)
 {
   struct neap_peer *members[NEAP_MEMBERS_MAX];
   struct gms_peer *p;
   uint64_t now = neap_now(&g->layer);
-  if (!g->policy) return false;
-  uint32_t count = plain(g, with_joiners, members);
-  if (g->placed && (now >= g->policy_until || still(g, members, count))) return false;
+  if (!g->policy.enabled) return false;
+  uint32_t count = default_members(g, with_joiners, members);
+  if (g->policy.decided && (now >= g->policy.deadline || matches_proposal(g, members, count)))
+    return false;
   if (count < 2) return false;
-  if (!g->policy_until) g->policy_until = now + g->policy_timeout;
-  neap_each_peer (&g->layer, p) p->place = 0;
-  neap_view_unref(g->proposed);
-  g->proposed =
-    neap_view_new(g->layer.stack, &gms_self(g)->addr, g->seen + 1, members, count, gms_view(g));
-  g->placed = false;
-  neap_event_up(&g->layer,
-    &NEAP_EVENT(order_view, .proposal_id = ++g->asks, .view = neap_view_ref(g->proposed)));
-  neap_timer_start(&g->layer, &g->policy_limit, g->policy_until - now);
+  if (!g->policy.deadline) g->policy.deadline = now + g->policy_timeout;
+  neap_each_peer (&g->layer, p) p->policy_rank = 0;
+  neap_view_unref(g->policy.proposal);
+  g->policy.proposal = neap_view_new(
+    g->layer.stack, &gms_self(g)->addr, g->max_view_number + 1, members, count, gms_view(g));
+  g->policy.decided = false;
+  neap_event_up(&g->layer, &NEAP_EVENT(order_view, .proposal_id = ++g->policy.proposal_id,
+                             .view = neap_view_ref(g->policy.proposal)));
+  neap_timer_start(&g->layer, &g->policy.timer, g->policy.deadline - now);
   return true;
 }
 
-/* The change goes on, with the places that are known now. */
-static void go_on(struct gms *g)
+/* Resumes the view change after the policy has answered or timed out. */
+static void resume_view_change(struct gms *g)
 {
-  g->placed = true;
-  neap_timer_stop(&g->policy_limit);
-  gms_change(&g->layer, &g->kick);
+  g->policy.decided = true;
+  neap_timer_stop(&g->policy.timer);
+  gms_on_change_timer(&g->layer, &g->change_timer);
 }
 
-void gms_policy_ordered(struct gms *g, const struct neap_view_ordered_event *event)
+void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event)
 {
-  const struct neap_view *view = g->proposed;
+  const struct neap_view *view = g->policy.proposal;
   const struct neap_msg *m = event->ranks;
-  uint16_t place;
-  if (!view || g->placed || event->proposal_id != g->asks) return; /* Not asked any more. */
-  bool good = m && m->len == view->count * sizeof place;
-  for (uint32_t i = 0; good && i < view->count; i++) {
-    memcpy(&place, m->body + i * sizeof place, sizeof place);
-    gms_peer_of(g, view->members[place])->place = i + 1; /* The channel has looked at it. */
+  uint16_t index;
+  /* Ignore an answer that is late or refers to a superseded proposal. */
+  if (!view || g->policy.decided || event->proposal_id != g->policy.proposal_id) return;
+  bool is_valid = m && m->len == view->count * sizeof index;
+  for (uint32_t i = 0; is_valid && i < view->count; i++) {
+    memcpy(&index, m->body + i * sizeof index, sizeof index);
+    /* The channel has validated the indexes. */
+    gms_peer_state(g, view->members[index])->policy_rank = i + 1;
   }
-  if (good)
+  if (is_valid)
     g->policy_successes++;
   else
     g->policy_failures++;
-  go_on(g);
+  resume_view_change(g);
 }
 
-void gms_policy_step(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   struct neap_event event = NEAP_EVENT(warning);
   (void)timer;
   snprintf(event.warning.text, sizeof event.warning.text,
-    "the membership policy has not answered within gms.policy_timeout; the order stays");
+    "membership policy did not respond within gms.policy_timeout; using the default order");
   g->policy_failures++;
   neap_event_up(layer, &event);
-  go_on(g);
+  resume_view_change(g);
+}
+
+/* ---- Sending views and join responses ---- */
+
+/* Returns a new digest with one entry per member, in view order. Missing entries are zero. */
+static struct neap_digest *digest_for_view(
+  const struct neap_view *view, const struct neap_digest *digest)
+{
+  struct neap_digest *ordered = neap_digest_new(view->count);
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_digest_entry *entry = neap_digest_find(digest, view->members[i]);
+    neap_digest_add(ordered, entry ? *entry : (struct neap_digest_entry){.peer = view->members[i]});
+  }
+  return ordered;
+}
+
+/* Writes each stream's epoch and retransmission mode, which a JGroups digest does not carry. */
+static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
+{
+  for (uint32_t i = 0; i < digest->count; i++) {
+    neap_write_u32(w, digest->entries[i].epoch);
+    neap_write_u8(w, digest->entries[i].mode);
+  }
+}
+
+/* Writes the member names, each prefixed by its length. This saves the joiner from looking them up,
+ * which would fail for a crashed member. Names that exceed MAX_NAME_BYTES are written as empty. */
+static void write_names(struct neap_writer *w, const struct neap_digest *digest)
+{
+  uint32_t remaining = MAX_NAME_BYTES;
+  for (uint32_t i = 0; i < digest->count; i++) {
+    const char *name = digest->entries[i].peer->name;
+    uint32_t len = (uint32_t)strlen(name);
+    if (len > remaining) len = 0;
+    remaining -= len;
+    neap_write_u8(w, (uint8_t)len);
+    neap_write_bytes(w, name, len);
+  }
+}
+
+static void send_join_rsp(
+  struct gms *g, struct neap_peer *to, unsigned flags, const struct neap_digest *digest)
+{
+  uint8_t bytes[BUFFER_SIZE];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_join(&w, gms_view(g), digest);
+  uint32_t len = (uint32_t)(w.at - bytes);
+  if (to->generation) write_epochs(&w, digest);
+  uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
+  if (to->generation) write_names(&w, digest);
+  NEAP_ASSERT(!w.full);
+  uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
+  struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  m->len = len;
+  /* The extension's data follows the payload in the same slab, so it lives as long as m. */
+  if (to->generation)
+    *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
+      .type = NEAP_GMS_EPOCHS,
+      .epochs = {m->body + len, epochs_len},
+      .names = {m->body + len + epochs_len, names_len},
+    };
+  gms_send(g, m);
+}
+
+/* Multicasts the current view as a delta against `previous`, or in full if that is NULL. */
+static void multicast_view(struct gms *g, const struct neap_view *previous)
+{
+  uint8_t bytes[BUFFER_SIZE], lists[BUFFER_SIZE];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  const struct neap_view *view = gms_view(g);
+  if (previous) {
+    struct neap_writer l = {lists, lists + sizeof lists, false};
+    uint8_t *ids = l.at;
+    neap_write_view_id(&l, &view->creator, view->number);
+    neap_write_view_id(&l, &previous->creator, previous->number);
+    neap_write_peers(&l, view->left, view->left_count);
+    neap_write_peers(&l, view->joined, view->joined_count);
+    struct neap_view_digest payload = {.bits = NEAP_VD_VIEW | NEAP_VD_DELTA | NEAP_VD_MEMBERS,
+      .delta_view = {ids, (uint32_t)(l.at - ids)}};
+    neap_view_digest_write(&w, &payload);
+    g->delta_views_sent++;
+  } else {
+    neap_write_view_digest(&w, view, NULL);
+  }
+  NEAP_ASSERT(!w.full);
+  struct neap_msg *m = gms_msg_new(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
+  m->marks |= NEAP_NO_LOOPBACK;
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  g->views_sent++;
+  gms_send(g, m);
+}
+
+static void answer_joiners(struct gms *g, const struct neap_digest *digest)
+{
+  const struct neap_view *view = gms_view(g);
+  struct neap_digest *ordered = digest_for_view(view, digest);
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
+    if (!p || !p->joining) continue;
+    send_join_rsp(g, p->peer, 0, ordered);
+    p->joined_in = view->number;
+    g->joins++;
+    gms_log_decision(g, p->peer, "admitted", "join requested");
+    remove_joiner(g, p);
+  }
+  neap_digest_unref(ordered);
+}
+
+/* Answers members that repeated JOIN_REQ because their response was lost. Senders expect such a
+ * member to receive everything since the view that admitted it, so it must get the original digest.
+ * If that is no longer held, for example after a change of coordinator, the member must rejoin. */
+static void resend_join_rsps(struct gms *g)
+{
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
+    if (!p || !p->needs_join_rsp) continue;
+    p->needs_join_rsp = false;
+    if (p->acked) continue; /* Its view ack shows that the first response did arrive. */
+    struct neap_digest *digest = NULL;
+    for (unsigned k = 0; k < GMS_MAX_HOLDS; k++)
+      if (g->holds[k].digest && g->holds[k].view == p->joined_in) digest = g->holds[k].digest;
+    if (!digest) {
+      cancel_join(g, p);
+      continue;
+    }
+    struct neap_digest *ordered = digest_for_view(view, digest);
+    send_join_rsp(g, p->peer, NEAP_OOB, ordered);
+    neap_digest_unref(ordered);
+  }
+}
+
+/* ---- View changes ---- */
+
+static void log_takeover(struct gms *g, struct neap_peer *from)
+{
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
+  g->takeovers++;
+  gms_log_decision(
+    g, from, "replaced_as_coordinator", p ? gms_departure_reason(p) : "removed from the view");
+}
+
+/* Creates, installs and sends the next view. Admits joiners only if `digest` is not NULL. */
+static void commit_view(struct gms *g, struct neap_digest *digest)
+{
+  struct neap_peer *members[NEAP_MEMBERS_MAX];
+  uint32_t count = next_members(g, digest != NULL, members);
+  struct neap_view *previous = gms_view(g);
+  struct gms_hold *hold = digest ? find_hold(g, g->last_hold_id) : NULL;
+  bool unchanged = count == previous->count && !g->must_renumber;
+  for (uint32_t i = 0; unchanged && i < count; i++) unchanged = members[i] == previous->members[i];
+  if (unchanged) { /* The reason for the change has disappeared since it was started. */
+    gms_cancel_proposal(g);
+    if (hold) release_hold(g, hold);
+    return;
+  }
+  uint64_t number = neap_max(g->max_view_number, previous->number) + 1;
+  bool created_previous = neap_addr_equal(&previous->creator, &gms_self(g)->addr);
+  bool delta = g->use_delta_views && g->can_send_delta && created_previous;
+  if (previous->members[0] != gms_self(g)) log_takeover(g, previous->members[0]);
+  gms_notify_departing(g, number);
+  g->must_renumber = false;
+  neap_view_ref(previous);
+  gms_install_view(
+    g, neap_view_new(g->layer.stack, &gms_self(g)->addr, number, members, count, previous), NULL);
+  multicast_view(g, delta && gms_is_delta(previous, gms_view(g)) ? previous : NULL);
+  neap_view_unref(previous);
+  g->can_send_delta = true;
+  if (digest) answer_joiners(g, digest);
+  /* If the policy chose another coordinator, any remaining joiners must apply there. */
+  if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
+  if (hold) {
+    hold->view = number;
+    hold->deadline = neap_now(&g->layer) + g->hold_timeout;
+    hold->digest = neap_digest_ref(digest);
+  }
+  g->awaiting_acks = true;
+  g->sync_id = 0;
+  g->view_sent_at = neap_now(&g->layer);
+  neap_timer_start(&g->layer, &g->ack_timer, g->ack_timeout);
+  if (g->view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
+  gms_check_acks(g); /* Completes the change immediately if this member is alone. */
+}
+
+static bool any_departing(struct gms *g)
+{
+  for (uint32_t i = 0; i < gms_view(g)->count; i++)
+    if (gms_peer_is_departing(g, gms_view(g)->members[i])) return true;
+  return false;
+}
+
+void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  (void)timer;
+  if (g->state != GMS_MEMBER || g->awaiting_digest || g->awaiting_acks ||
+      !gms_is_acting_coordinator(g))
+    return;
+  if (g->policy.proposal && !g->policy.decided) return; /* Waiting for the membership policy. */
+  resend_join_rsps(g);
+  struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : find_hold(g, 0);
+  if (!hold && !any_departing(g) && !g->must_renumber) return;
+  if (consult_policy(g, hold != NULL)) return;
+  if (!hold) { /* There are no joiners, or they must wait until a hold slot is free. */
+    commit_view(g, NULL);
+    return;
+  }
+  *hold = (struct gms_hold){.id = ++g->last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
+  g->active_holds++;
+  g->awaiting_digest = true;
+  send_hold(g, NULL); /* Hold first, so that nothing above the digest can be purged meanwhile. */
+  neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->last_hold_id));
+}
+
+/* True if `digest` is not NULL and has an entry for every member that stays in the view. */
+static bool is_complete_digest(const struct gms *g, const struct neap_digest *digest)
+{
+  for (uint32_t i = 0; digest && i < gms_view(g)->count; i++) {
+    const struct neap_peer *member = gms_view(g)->members[i];
+    if (!gms_peer_is_departing(g, member) && !neap_digest_find(digest, member)) return false;
+  }
+  return digest != NULL;
+}
+
+void gms_on_digest(struct gms *g, struct neap_digest *digest)
+{
+  if (!g->awaiting_digest) return;
+  g->awaiting_digest = false;
+  if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g) || !is_complete_digest(g, digest)) {
+    release_hold(g, find_hold(g, g->last_hold_id));
+    if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
+      neap_timer_reduce(&g->layer, &g->change_timer, DIGEST_RETRY_DELAY);
+    gms_continue_leave(g);
+    return;
+  }
+  send_hold(g, digest);
+  commit_view(g, digest);
 }

@@ -1,36 +1,47 @@
-/* gms: who is in the group.
+/* Group membership: maintains the view, the ordered list of the group's members.
  *
- * Members agree on a series of views: each a number and a list, the first of the list
- * (the coordinator) makes the next one.  A view travels as a reliable multicast of the
- * coordinator, goes down the stack and then up, and is acknowledged.
+ * A view is identified by its creator and a number. Its first member, the coordinator, creates the
+ * next view and sends it as a reliable multicast. Each member installs the view, passes it down and
+ * then up the stack, and acks it. A joiner receives the view in its join response, together with a
+ * digest that gives the seqno at which it starts to receive each member's multicasts.
  *
  *   joiner          coordinator              member
  *     | JOIN_REQ ---->|                        |
- *     |               | digest, hold           |
+ *     |               | (holds the digest)     |
  *     |               | VIEW ----------------->|
- *     |<-- JOIN_RSP --|                        |      view and digest
- *     | VIEW_ACK ---->|<------------ VIEW_ACK -|      all have it: the hold ends
+ *     |<-- JOIN_RSP --|                        |
+ *     | VIEW_ACK ---->|<------------ VIEW_ACK -|
+ *     |               | (releases the hold)    |
  *
- * Suspects leave by the next view.  When the first members of a view are suspected or
- * leave, the next one acts: takeover goes by rank.  View numbers only grow, so of two
- * views the larger wins; there is no agreement beyond that, and members can be in
- * different views for a moment.  The parts that deviate from the JGroups rules say so:
- * joins hold until acknowledged (coord.c), conflicting coordinators are told (view.c),
- * the excluded come again (view.c), a lone coordinator goes where others are (join.c).
+ * A member is "departing" if the next view should remove it, usually because it is suspected or has
+ * asked to leave. The "acting coordinator" is the first member that is not departing, so a failed
+ * coordinator is replaced by the next member in rank. Each member determines this from its own
+ * information. There is no consensus, and members can briefly have different views; view.c
+ * describes how such conflicts are resolved.
  *
- * Invariant: the view lists this member; the one that rose last is that view, unless it
- * waits for names; whoever waits for somebody has a timer. */
+ * Source: pbcast.GMS in JGroups 5, whose messages this layer uses. The differences are:
+ *
+ *   - Multicasts above a join digest are retained until all members have acked the view.
+ *   - A coordinator whose view conflicts with a member's is sent that member's view.
+ *   - An excluded member that is still alive is notified, and rejoins under a new address.
+ *   - There is no merge protocol. A member that is alone rejoins a group that it discovers, but
+ *     separate groups of two or more members remain separate.
+ *
+ * Invariants:
+ *
+ *   - The installed view includes this member, and its number only increases.
+ *   - The last view passed up is the installed view, unless that is waiting for member names.
+ *   - A timer is running whenever a join, leave, view change or hold waits for another member. */
 
-#include <stdarg.h>
 #include <stdio.h>
 
-#include "base/text.h"
+#include "base/minmax.h"
 #include "layers/gms/gms.h"
 
 static const struct neap_header gms_headers[] = {
-  NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "membership"),
+  NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "join, leave and view messages"),
   NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
-    "epochs of a digest, numbered acks, a word to the excluded"),
+    "Neap additions: stream epochs and names for joiners, numbered view acks, exclusion notices"),
   {0},
 };
 
@@ -38,8 +49,8 @@ static const struct neap_header gms_headers[] = {
 static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "join_timeout", AT(join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Duration of discovery, and time to wait for the coordinator's join response. A "
-           "change does not affect a running timer."},
+    .doc = "Maximum duration of a discovery round, and time to wait for the coordinator's join "
+           "response. A change does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Failed join attempts after which this member forms a group of its own; 0 means no "
@@ -56,8 +67,8 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. Also "
-           "the time a member waits for a new view after suspecting the coordinator, before it "
-           "turns to the next member."},
+           "the time a member waits for a new view after the coordinator fails or leaves, before "
+           "it requests one from the successor."},
   {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "message rsvp",
     .doc = "How the coordinator confirms a view. message: it waits for view acks. rsvp: if the "
@@ -80,16 +91,18 @@ static const struct neap_attr gms_attrs[] = {
     NEAP_MS(10), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Maximum interval at which a member that is alone in its view repeats discovery. The "
            "interval starts at join_timeout and doubles."},
-  {NEAP_PARAM, "max_members", AT(members_max), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
+  {NEAP_PARAM, "max_members", AT(max_members), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
     .live = NEAP_NOW,
     .doc = "Maximum group size. The coordinator rejects join requests beyond it."},
-  {NEAP_PARAM, "use_delta_views", AT(delta_views), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Send only membership changes instead of full views. A coordinator's first view is "
-           "always sent in full."},
-  {NEAP_PARAM, "num_prev_mbrs", AT(former_max), "members", 50, 0, GMS_FORMERS, .live = NEAP_NOW,
-    .doc = "Number of former members to remember, so that they can be notified of their "
-           "exclusion if they keep sending. 0 disables these notices."},
-  {NEAP_PARAM, "num_prev_views", AT(history_max), "views", 10, 0, GMS_VIEWS, .live = NEAP_NOW,
+  {NEAP_PARAM, "use_delta_views", AT(use_delta_views), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
+    .doc = "Send only membership changes instead of full views. A coordinator's first view and "
+           "views that reorder members are always sent in full."},
+  {NEAP_PARAM, "num_prev_mbrs", AT(num_prev_mbrs), "members", 50, 0, GMS_MAX_FORMER_MEMBERS,
+    .live = NEAP_NOW,
+    .doc = "Number of former members to remember, so that their exclusion notice can be repeated "
+           "if they keep sending. With 0, the notice is sent only once."},
+  {NEAP_PARAM, "num_prev_views", AT(num_prev_views), "views", 10, 0, GMS_MAX_PAST_VIEWS,
+    .live = NEAP_NOW,
     .doc = "Number of recent views shown by the `history` operation; 0 shows none."},
   {NEAP_GAUGE, "view", AT(view_text), "", .type = NEAP_TEXT,
     .doc = "Id of the current view: its creator and number."},
@@ -100,16 +113,17 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_GAUGE, "members", AT(members), "members", .doc = "Members in the current view."},
   {NEAP_GAUGE, "pending_joins", AT(pending_joins), "members",
     .doc = "Join requests waiting for a view change."},
-  {NEAP_GAUGE, "holds", AT(holds_out), "digests",
+  {NEAP_GAUGE, "holds", AT(active_holds), "digests",
     .doc = "Join digests for which messages are retained until all members have installed the "
            "view."},
-  {NEAP_GAUGE, "installing", AT(collecting), "", .type = NEAP_BOOL,
+  {NEAP_GAUGE, "installing", AT(awaiting_acks), "", .type = NEAP_BOOL,
     .doc = "True while this coordinator is waiting for the members to ack its latest view."},
   {NEAP_GAUGE, "install_time", AT(install_time), "ns",
     .doc = "Time from sending a view to receiving its last ack, for the latest view that was "
            "acked in time."},
   {NEAP_COUNTER, "views_acked", AT(views_acked), "views",
-    .doc = "Views sent by this member that all members acked in time."},
+    .doc = "Views sent by this member that were acked in time by all members except suspects and "
+           "leavers."},
   {NEAP_COUNTER, "views", AT(views), "views", .doc = "Views installed at this member."},
   {NEAP_COUNTER, "joins", AT(joins), "members",
     .doc = "Members admitted while this member was coordinator."},
@@ -120,9 +134,9 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_COUNTER, "takeovers", AT(takeovers), "times",
     .doc = "Times this member took over from the previous coordinator."},
   {NEAP_COUNTER, "policy_successes", AT(policy_successes), "views",
-    .doc = "Views whose member order was chosen by the membership policy."},
+    .doc = "Proposed views for which the membership policy returned a valid member order."},
   {NEAP_COUNTER, "policy_failures", AT(policy_failures), "views",
-    .doc = "Views for which the membership policy failed or timed out."},
+    .doc = "Proposed views for which the membership policy failed or timed out."},
   {NEAP_COUNTER, "decisions_logged", AT(decisions_logged), "decisions",
     .doc = "Membership decisions recorded in the log that the `decisions` operation shows."},
   {NEAP_COUNTER, "join_requests", AT(join_requests), "messages",
@@ -139,7 +153,7 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_COUNTER, "acks_missing", AT(acks_missing), "members",
     .doc = "View acks that were still missing when the coordinator stopped waiting."},
   {NEAP_COUNTER, "stale", AT(stale), "views",
-    .doc = "Received views that were outdated by the current view."},
+    .doc = "Received views that differed from the current view without having a higher number."},
   {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
     .doc = "Views, responses and exclusion notices ignored because they originated outside the "
            "current view."},
@@ -147,52 +161,55 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Delta views based on a view that this member does not have; the full view was "
            "requested instead."},
   {NEAP_COUNTER, "conflicts", AT(conflicts), "views",
-    .doc = "Received views that revealed a competing coordinator."},
+    .doc = "Received views that revealed a competing coordinator, and leave requests that named "
+           "this member."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
-    .doc = "Joiners excluded because view acks were still missing after hold_timeout."},
+    .doc = "Joiners excluded because messages were no longer retained for them: hold_timeout "
+           "expired, or their join response was lost and the coordinator changed."},
   {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
     .doc = "Notices sent to former members to inform them of their exclusion."},
   {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",
     .doc = "New members reported by address because their name was not resolved within "
            "name_timeout."},
   {NEAP_COUNTER, "dropped_sender_left", AT(dropped_sender_left), "messages",
-    .doc = "Multicasts dropped because their sender left the view before they could be "
-           "delivered."},
+    .doc = "Multicasts dropped because their sender was not in the view, usually because it had "
+           "just been removed."},
   {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
-    .doc = "Unreliable messages dropped because the queue was full (1024 messages) while a view "
-           "was waiting for member names."},
+    .doc = "Unreliable messages dropped because 1024 messages were already queued, waiting for the "
+           "first view or for the names of new members."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
     .doc = "Membership messages ignored because they were replayed for a state transfer."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Invalid membership messages dropped."},
+    .doc = "Membership messages dropped because they were invalid or of an unsupported type, such "
+           "as merge requests."},
   {NEAP_END},
 };
 
-/* ---- what all parts use ---- */
+/* ---- Helpers ---- */
 
-struct gms_peer *gms_peer_of(struct gms *g, struct neap_peer *peer)
+struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer)
 {
   struct gms_peer *p = neap_peer_state(&g->layer, peer);
   if (!p->peer) {
     p->peer = peer;
-    neap_link_init(&p->asks);
+    neap_link_init(&p->join_link);
   }
   return p;
 }
 
-bool gms_peer_going(const struct gms *g, const struct neap_peer *peer)
+bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer)
 {
-  return gms_going(neap_peer_state_find(&g->layer, peer));
+  return gms_is_departing(neap_peer_state_find(&g->layer, peer));
 }
 
-struct neap_peer *gms_acting(const struct gms *g)
+struct neap_peer *gms_acting_coordinator(const struct gms *g)
 {
   for (uint32_t i = 0; i < gms_view(g)->count; i++)
-    if (!gms_peer_going(g, gms_view(g)->members[i])) return gms_view(g)->members[i];
+    if (!gms_peer_is_departing(g, gms_view(g)->members[i])) return gms_view(g)->members[i];
   return NULL;
 }
 
-struct neap_msg *gms_message(
+struct neap_msg *gms_msg_new(
   struct gms *g, struct neap_peer *to, unsigned flags, int type, const struct neap_addr *member)
 {
   struct neap_msg *m = neap_msg_new_internal(&g->layer, to, flags);
@@ -208,18 +225,18 @@ void gms_send(struct gms *g, struct neap_msg *m)
 
 void gms_stop(struct gms *g)
 {
-  struct neap_timer *timers[] = {
-    &g->step, &g->lone, &g->kick, &g->ack, &g->limit, &g->leave, &g->watch, &g->names};
+  struct neap_timer *timers[] = {&g->join.timer, &g->rediscovery.timer, &g->change_timer,
+    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
-  g->lone_search = g->gathering = g->collecting = false;
-  g->sync = 0;
-  gms_policy_drop(g);
+  g->rediscovery.running = g->awaiting_digest = g->awaiting_acks = false;
+  g->sync_id = 0;
+  gms_cancel_proposal(g);
 }
 
-void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
+void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
   struct neap_event event = NEAP_EVENT(decision, .peer = neap_peer_ref(peer));
-  struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_DECISIONS];
+  struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_MAX_DECISIONS];
   char name[NEAP_ADDR_TEXT];
   snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
   snprintf(decision->reason, sizeof decision->reason, "%s", reason);
@@ -228,34 +245,37 @@ void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const
   neap_event_up(&g->layer, &event);
 }
 
-/* ---- suspicion ---- */
+/* ---- Suspicion ---- */
 
-void gms_suspect(struct gms *g, struct neap_peer *peer, const char *why)
+/* Marks a member as departing. This can complete an ack collection that was waiting for it, and
+ * can change the acting coordinator. */
+static void suspect(struct gms *g, struct neap_peer *peer, const char *reason)
 {
   if (!gms_view(g) || peer->self || !neap_in_view(gms_view(g), peer)) return;
-  struct gms_peer *p = gms_peer_of(g, peer);
-  if (!p->suspected) gms_decide(g, peer, "suspected", why);
+  struct gms_peer *p = gms_peer_state(g, peer);
+  if (!p->suspected) gms_log_decision(g, peer, "suspected", reason);
   p->suspected = true;
-  gms_acks_check(g);
-  gms_kick(g);
-  gms_watch_update(g);
-  gms_leave_ask(g);
+  gms_check_acks(g);
+  gms_schedule_view_change(g);
+  gms_update_view_poll(g);
+  gms_continue_leave(g);
 }
 
-static void unsuspect(struct gms *g, struct neap_peer *peer, const char *why)
+static void unsuspect(struct gms *g, struct neap_peer *peer, const char *reason)
 {
   struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   if (!gms_view(g)) return;
   if (p && neap_in_view(gms_view(g), peer)) {
-    if (p->suspected) gms_decide(g, peer, "unsuspected", why);
+    if (p->suspected) gms_log_decision(g, peer, "unsuspected", reason);
     p->suspected = false;
-    gms_watch_update(g);
-  } else {
-    gms_unsuspected_stranger(g, peer);
+    gms_update_view_poll(g);
+  } else if (g->state == GMS_MEMBER && g->is_coordinator) {
+    /* A non-member that is still sending may not know that it was excluded. */
+    gms_notify_former_member(g, peer);
   }
 }
 
-/* ops: what can be asked of gms by hand: a suspicion, a view, what it was and what was decided. */
+/* ---- Operations ---- */
 
 static int op_suspect(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
@@ -265,7 +285,7 @@ static int op_suspect(struct neap_layer *layer, const char *argument, struct nea
     char name[NEAP_ADDR_TEXT];
     if (strcmp(neap_peer_text(peer, name), argument) != 0) continue;
     if (peer->self) break;
-    gms_suspect(g, peer, "requested by gms:suspect");
+    suspect(g, peer, "requested by gms:suspect");
     return 0;
   }
   snprintf(result->error, sizeof result->error,
@@ -279,34 +299,36 @@ static int op_inject_view(
 {
   struct gms *g = (struct gms *)layer;
   uint8_t bytes[NEAP_OP_MAX_ARGUMENT];
-  struct neap_writer w = {bytes + 2, bytes + sizeof bytes, false};
+  /* Encode the addresses as in a VIEW message. The leading count is written last. */
+  struct neap_writer w = {bytes + sizeof(uint16_t), bytes + sizeof bytes, false};
   struct neap_addr addr, first = {0};
   uint16_t count = 0;
   for (const char *at = argument + strspn(argument, " "); *at; at += strspn(at, " ")) {
-    char word[NEAP_ADDR_TEXT];
+    char token[NEAP_ADDR_TEXT];
     size_t len = strcspn(at, " ");
-    snprintf(word, sizeof word, "%.*s", (int)len, at);
+    snprintf(token, sizeof token, "%.*s", (int)len, at);
     at += len;
-    if (!neap_addr_parse(word, &addr)) {
+    if (!neap_addr_parse(token, &addr)) {
       snprintf(result->error, sizeof result->error,
-        "inject_view: '%s' is not a valid member address", word);
+        "inject_view: '%s' is not a valid member address", token);
       return NEAP_ADDRESS;
     }
     if (!count++) first = addr;
     neap_write_addr(&w, &addr);
   }
-  struct neap_writer head = {bytes, bytes + 2, false};
-  neap_write_u16(&head, count);
+  struct neap_writer prefix = {bytes, bytes + sizeof count, false};
+  neap_write_u16(&prefix, count);
   struct neap_slice list = {bytes, (uint32_t)(w.at - bytes)};
-  struct neap_view *view =
-    g->state == GMS_MEMBER && !w.full ? gms_view_of(g, &first, g->seen + 1, list) : NULL;
+  struct neap_view *view = g->state == GMS_MEMBER && !w.full
+                             ? gms_decode_view(g, &first, g->max_view_number + 1, list)
+                             : NULL;
   if (!view || !neap_in_view(view, gms_self(g))) {
     neap_view_unref(view);
     snprintf(result->error, sizeof result->error,
       "inject_view: this member must have joined, and the view must be valid and include it");
     return NEAP_REFUSED;
   }
-  gms_install(g, view, NULL);
+  gms_install_view(g, view, NULL);
   return 0;
 }
 
@@ -315,8 +337,8 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
   const struct gms *g = (const struct gms *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint64_t i = g->views > g->history_max ? g->views - g->history_max : 0; i < g->views; i++) {
-    const struct gms_past_view *view = &g->history[i % GMS_VIEWS];
+  for (uint64_t i = g->views - neap_min(g->views, g->num_prev_views); i < g->views; i++) {
+    const struct gms_past_view *view = &g->history[i % GMS_MAX_PAST_VIEWS];
     neap_result_record(result, NULL);
     neap_result_string(result, "view", view->id);
     neap_result_uint(result, "size", view->size);
@@ -331,9 +353,9 @@ static int op_decisions(struct neap_layer *layer, const char *argument, struct n
   const struct gms *g = (const struct gms *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint64_t i = g->decisions_logged > GMS_DECISIONS ? g->decisions_logged - GMS_DECISIONS : 0;
-       i < g->decisions_logged; i++) {
-    const struct gms_decision *decision = &g->decisions[i % GMS_DECISIONS];
+  uint64_t total = g->decisions_logged;
+  for (uint64_t i = total - neap_min(total, GMS_MAX_DECISIONS); i < total; i++) {
+    const struct gms_decision *decision = &g->decisions[i % GMS_MAX_DECISIONS];
     neap_result_record(result, NULL);
     neap_result_string(result, "member", decision->member);
     neap_result_string(result, "action", decision->action);
@@ -354,34 +376,36 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 {
   static const char *const states[] = {
     [GMS_IDLE] = "idle",
-    [GMS_SEARCH] = "discovering",
-    [GMS_PAUSE] = "backoff",
-    [GMS_ASKED] = "joining",
+    [GMS_DISCOVERING] = "discovering",
+    [GMS_BACKOFF] = "backoff",
+    [GMS_JOINING] = "joining",
     [GMS_MEMBER] = "member",
     [GMS_LEAVING] = "leaving",
-    [GMS_GONE] = "left",
+    [GMS_LEFT] = "left",
   };
   const struct gms *g = (const struct gms *)layer;
-  bool will_retry = g->state == GMS_PAUSE || g->state == GMS_ASKED;
+  bool will_retry = g->state == GMS_BACKOFF || g->state == GMS_JOINING;
   (void)argument;
   neap_result_record(result, NULL);
   neap_result_string(result, "state", states[g->state]);
-  if (g->state == GMS_ASKED) neap_result_peer(result, "coordinator", g->asked);
-  if (will_retry || g->state == GMS_SEARCH) neap_result_uint(result, "attempt", g->attempts);
-  if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->step));
+  if (g->state == GMS_JOINING) neap_result_peer(result, "coordinator", g->join.target);
+  if (will_retry || g->state == GMS_DISCOVERING)
+    neap_result_uint(result, "attempt", g->join.attempts);
+  if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->join.timer));
   if (g->state != GMS_MEMBER) return 0;
 
   neap_result_string(result, "view", g->view_text);
   neap_result_uint(result, "size", gms_view(g)->count);
-  neap_result_bool(result, "awaiting_names", g->naming);
-  neap_result_bool(result, "awaiting_digest", g->gathering);
-  neap_result_bool(result, "awaiting_view_acks", g->collecting);
-  neap_result_bool(result, "discovering", g->lone_search);
-  if (g->lone.armed) neap_result_duration(result, "retry_in", time_until(g, &g->lone));
+  neap_result_bool(result, "awaiting_names", g->deferred.view);
+  neap_result_bool(result, "awaiting_digest", g->awaiting_digest);
+  neap_result_bool(result, "awaiting_view_acks", g->awaiting_acks);
+  neap_result_bool(result, "discovering", g->rediscovery.running);
+  if (g->rediscovery.timer.armed)
+    neap_result_duration(result, "retry_in", time_until(g, &g->rediscovery.timer));
   return 0;
 }
 
-const struct neap_op gms_ops[] = {
+static const struct neap_op gms_ops[] = {
   {"suspect", "Suspects the named member, as if failure detection had reported it.", op_suspect},
   {"inject_view",
     "Installs a view at this member only, for tests. Takes space-separated member addresses.",
@@ -400,61 +424,61 @@ const struct neap_op gms_ops[] = {
   {0},
 };
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int gms_open(struct neap_layer *layer, struct neap_error *trail)
+static int gms_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct gms *g = (struct gms *)layer;
-  (void)trail;
+  (void)err;
   neap_link_init(&g->joiners);
-  gms_attend(g);
+  gms_update_bypass(g);
   g->view_text = g->view_buffer;
   g->coordinator_text = g->coordinator_buffer;
-  neap_timer_init(layer, &g->step, gms_join_step);
-  neap_timer_init_background(layer, &g->lone, gms_lone_step);
-  neap_timer_init(layer, &g->kick, gms_change);
-  neap_timer_init(layer, &g->ack, gms_acks_timeout);
-  neap_timer_init_background(layer, &g->limit, gms_holds_limit);
-  neap_timer_init(layer, &g->leave, gms_leave_step);
-  neap_timer_init_background(layer, &g->watch, gms_watch_step);
-  neap_timer_init(layer, &g->names, gms_names_step);
-  neap_timer_init(layer, &g->policy_limit, gms_policy_step);
+  neap_timer_init(layer, &g->join.timer, gms_on_join_timer);
+  neap_timer_init_background(layer, &g->rediscovery.timer, gms_on_rediscovery_timer);
+  neap_timer_init(layer, &g->change_timer, gms_on_change_timer);
+  neap_timer_init(layer, &g->ack_timer, gms_on_ack_timer);
+  neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);
+  neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
+  neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
+  neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
+  neap_timer_init(layer, &g->policy.timer, gms_on_policy_timer);
   return 0;
 }
 
-static void take(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
+static void dispatch(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
-  switch (head->type) {
+  switch (hdr->type) {
   case NEAP_GMS_JOIN_REQ:
   case NEAP_GMS_JOIN_STATE:
-    gms_join_req(g, m, head);
+    gms_on_join_req(g, m, hdr);
     break;
   case NEAP_GMS_JOIN_RSP:
-    gms_join_rsp(g, m);
+    gms_on_join_rsp(g, m);
     break;
   case NEAP_GMS_LEAVE_REQ:
-    gms_leave_req(g, m, head);
+    gms_on_leave_req(g, m, hdr);
     break;
   case NEAP_GMS_LEAVE_RSP:
-    gms_leave_rsp(g, m);
+    gms_on_leave_rsp(g, m);
     break;
   case NEAP_GMS_VIEW:
-    gms_view_msg(g, m);
+    gms_on_view(g, m);
     break;
   case NEAP_GMS_VIEW_ACK:
-    gms_view_ack(g, m);
+    gms_on_view_ack(g, m);
     break;
   case NEAP_GMS_GET_VIEW:
-    gms_get_view(g, m);
+    gms_on_get_view(g, m);
     break;
-  default: /* Merging, and what nobody knows. */
+  default: /* Merge messages, which are not supported, and unknown types. */
     g->malformed++;
   }
 }
 
-/* A multicast of somebody who left with the view that has just been installed, or of anybody while
- * there is no view: before the first, and after the last. */
-static bool outside(const struct gms *g, const struct neap_msg *m)
+/* True if `m` is a multicast whose sender is not in the view, or if there is no view yet. Lower
+ * layers may have passed it up just before the view that removed the sender was installed. */
+static bool is_non_member_multicast(const struct gms *g, const struct neap_msg *m)
 {
   return m && !m->to && !(gms_view(g) && neap_in_view(gms_view(g), m->from));
 }
@@ -465,85 +489,86 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   if (!neap_batch_has(batch, layer, 0) && !neap_batch_has(batch, layer, 1) &&
-      !outside(g, batch->first)) { /* Nothing of ours: it passes whole. */
-    gms_rise(g, batch);
+      !is_non_member_multicast(g, batch->first)) { /* Fast path: nothing to handle or drop. */
+    gms_deliver_messages(g, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    const struct neap_gms_hdr *head = neap_gms_hdr_get(m, layer);
-    const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, layer);
-    if (!head && !own && outside(g, m)) {
+    const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, layer);
+    const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, layer);
+    if (!hdr && !ext && is_non_member_multicast(g, m)) {
       g->dropped_sender_left++;
       neap_msg_free(m);
       continue;
     }
-    if (!head && !own) {
+    if (!hdr && !ext) {
       neap_batch_push(&out, m);
       continue;
     }
-    gms_rise(g, &out); /* A view goes up behind what came before it. */
+    gms_deliver_messages(
+      g, &out); /* Earlier messages must be delivered before a view that m may install. */
     if (m->marks & NEAP_REPLAYED)
-      g->replayed++; /* For a state: that is the application's business. */
-    else if (head)
-      take(g, m, head);
-    else if (own->type == NEAP_GMS_EXCLUDED)
-      gms_excluded(g, m, own);
+      g->replayed++; /* A state transfer replays messages for the application only. */
+    else if (hdr)
+      dispatch(g, m, hdr);
+    else if (ext->type == NEAP_GMS_EXCLUDED)
+      gms_on_excluded(g, m, ext);
     neap_msg_free(m);
   }
-  gms_rise(g, &out);
+  gms_deliver_messages(g, &out);
 }
 
-/* The application has an order of its own, or none any more: then nobody answers. */
-static void policy(struct gms *g, bool on)
+/* Enables or disables the membership policy. Disabling it resumes a waiting view change. */
+static void set_policy(struct gms *g, bool enabled)
 {
-  g->policy = on;
-  if (on || !g->proposed) return;
-  gms_policy_drop(g);
-  gms_kick(g);
+  g->policy.enabled = enabled;
+  if (enabled || !g->policy.proposal) return;
+  gms_cancel_proposal(g);
+  gms_schedule_view_change(g);
 }
 
 static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct gms *g = (struct gms *)layer;
   if (event->kind == NEAP_EVENT_GET_DIGEST && event->answered) {
-    gms_digest(g, event->unhandled ? NULL : event->get_digest.digest);
+    gms_on_digest(g, event->unhandled ? NULL : event->get_digest.digest);
     return NEAP_STOP;
   }
   if (!up) {
     if (event->kind == NEAP_EVENT_CONNECT) gms_connect(g);
     if (event->kind == NEAP_EVENT_DISCONNECT) gms_leave(g);
-    if (event->kind == NEAP_EVENT_FETCH_VIEW) gms_ask_view(g, event->fetch_view.peer);
-    if (event->kind == NEAP_EVENT_SET_POLICY) policy(g, event->set_policy.enabled);
-    if (event->kind == NEAP_EVENT_SYNCED) gms_synced(g, &event->synced);
-    if (event->kind == NEAP_EVENT_VIEW_ORDERED) gms_policy_ordered(g, &event->view_ordered);
-    bool ours = event->kind == NEAP_EVENT_SYNCED || event->kind == NEAP_EVENT_VIEW_ORDERED ||
-                event->kind == NEAP_EVENT_SET_POLICY;
-    return ours ? NEAP_STOP : NEAP_PASS;
+    if (event->kind == NEAP_EVENT_FETCH_VIEW) gms_request_view(g, event->fetch_view.peer);
+    if (event->kind == NEAP_EVENT_SET_POLICY) set_policy(g, event->set_policy.enabled);
+    if (event->kind == NEAP_EVENT_SYNCED) gms_on_synced(g, &event->synced);
+    if (event->kind == NEAP_EVENT_VIEW_ORDERED) gms_on_view_ordered(g, &event->view_ordered);
+    bool consumed = event->kind == NEAP_EVENT_SYNCED || event->kind == NEAP_EVENT_VIEW_ORDERED ||
+                    event->kind == NEAP_EVENT_SET_POLICY;
+    return consumed ? NEAP_STOP : NEAP_PASS;
   }
-  if (gms_keep_word(g, event)) return NEAP_STOP;
+  if (gms_defer_event(g, event)) return NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:
-    gms_found(g, event->members_found.members);
+    gms_on_members_found(g, event->members_found.members);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
-    gms_suspect(g, event->suspect.peer, event->suspect.reason);
+    suspect(g, event->suspect.peer, event->suspect.reason);
     return NEAP_PASS;
   case NEAP_EVENT_UNSUSPECT:
     unsuspect(g, event->unsuspect.peer, event->unsuspect.reason);
     return NEAP_PASS;
   case NEAP_EVENT_PEER_RESOLVED:
-    gms_named(g, event->peer_resolved.peer);
+    gms_on_peer_resolved(g, event->peer_resolved.peer);
     return NEAP_PASS;
   case NEAP_EVENT_CONNECTION_RESET:
-    gms_say_again(g, event->connection_reset.peer);
+    gms_on_connection_reset(g, event->connection_reset.peer);
     return NEAP_PASS;
   case NEAP_EVENT_CONNECTION_OPENED:
-    gms_names_begun(g, event->connection_opened.peer);
+    gms_on_connection_opened(g, event->connection_opened.peer);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_BEGIN:
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
   case NEAP_EVENT_REPLAY_END:
-    gms_names_flush(g); /* What waits is of before. */
+    gms_flush_deferred(g); /* Deferred messages must not be overtaken by the replay events. */
     return NEAP_PASS;
   default:
     return NEAP_PASS;
@@ -554,15 +579,15 @@ static void gms_close(struct neap_layer *layer)
 {
   struct gms *g = (struct gms *)layer;
   gms_stop(g);
-  gms_holds_drop(g);
-  neap_batch_free(&g->early);
-  gms_words_drop(g);
-  neap_view_unref(g->naming);
-  g->naming = NULL;
-  neap_peer_unref(g->asked);
-  neap_peer_unref(g->heir);
-  g->asked = g->heir = NULL;
-  g->state = GMS_GONE;
+  gms_free_holds(g);
+  neap_batch_free(&g->deferred.messages);
+  gms_free_deferred_events(g);
+  neap_view_unref(g->deferred.view);
+  g->deferred.view = NULL;
+  neap_peer_unref(g->join.target);
+  neap_peer_unref(g->leave.target);
+  g->join.target = g->leave.target = NULL;
+  g->state = GMS_LEFT;
 }
 
 static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
@@ -571,18 +596,18 @@ static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void
   struct gms_peer *p = state;
   (void)peer;
   if (!p->joining) return;
-  neap_link_remove(&p->asks);
+  neap_link_remove(&p->join_link);
   g->pending_joins--;
 }
 
-/* ---- check ---- */
+/* ---- Invariants ---- */
 
 static void check_member(const struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
   const struct gms_peer *p;
   uint64_t joiners = 0;
-  NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->seen);
+  NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->max_view_number);
   NEAP_ASSERT(view->count == g->members);
   NEAP_ASSERT(g->is_coordinator == (view->members[0] == gms_self(g)));
   neap_each_peer (&g->layer, p) {
@@ -593,38 +618,39 @@ static void check_member(const struct gms *g)
     NEAP_ASSERT(!p->suspected || !p->peer->self);
   }
   NEAP_ASSERT(joiners == g->pending_joins);
-  NEAP_ASSERT(!g->collecting || (g->ack.armed && view->number > 0));
-  NEAP_ASSERT(g->state != GMS_LEAVING || g->leave.armed);
+  NEAP_ASSERT(!g->awaiting_acks || (g->ack_timer.armed && view->number > 0));
+  NEAP_ASSERT(g->state != GMS_LEAVING || g->leave.timer.armed);
 }
 
 static void gms_check(const struct neap_layer *layer)
 {
   const struct gms *g = (const struct gms *)layer;
   uint64_t holds = 0, first = UINT64_MAX;
-  for (unsigned i = 0; i < GMS_HOLDS; i++) {
-    if (!g->holds[i].ticket) continue;
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
+    if (!g->holds[i].id) continue;
     holds++;
-    NEAP_ASSERT(g->holds[i].ticket <= g->ticket);
-    if (g->holds[i].until < first) first = g->holds[i].until;
+    NEAP_ASSERT(g->holds[i].id <= g->last_hold_id);
+    if (g->holds[i].deadline < first) first = g->holds[i].deadline;
   }
-  NEAP_ASSERT(holds == g->holds_out);
-  NEAP_ASSERT(!g->naming == !g->names.armed);
-  NEAP_ASSERT((g->proposed && !g->placed) == g->policy_limit.armed);
-  NEAP_ASSERT(!g->early.count || g->naming || !g->risen);
-  NEAP_ASSERT(g->layer.bypass_disabled == (g->naming || !g->risen));
-  NEAP_ASSERT(!g->naming || g->naming == gms_view(g));
+  NEAP_ASSERT(holds == g->active_holds);
+  NEAP_ASSERT(!g->deferred.view == !g->deferred.timer.armed);
+  NEAP_ASSERT((g->policy.proposal && !g->policy.decided) == g->policy.timer.armed);
+  NEAP_ASSERT(!g->deferred.messages.count || g->deferred.view || !g->has_delivered_view);
+  NEAP_ASSERT(g->layer.bypass_disabled == (g->deferred.view || !g->has_delivered_view));
+  NEAP_ASSERT(!g->deferred.view || g->deferred.view == gms_view(g));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
-    NEAP_ASSERT(first == UINT64_MAX || g->limit.armed); /* Holds never last for ever. */
-  } else if (g->state != GMS_GONE) {
-    NEAP_ASSERT(!gms_view(g) && !holds && !g->risen);
-    NEAP_ASSERT(g->step.armed == (g->state == GMS_PAUSE || g->state == GMS_ASKED));
+    NEAP_ASSERT(first == UINT64_MAX || g->hold_timer.armed); /* Every hold eventually expires. */
+  } else if (g->state != GMS_LEFT) {
+    NEAP_ASSERT(!gms_view(g) && !holds && !g->has_delivered_view);
+    NEAP_ASSERT(g->join.timer.armed == (g->state == GMS_BACKOFF || g->state == GMS_JOINING));
   }
 }
 
 const struct neap_class neap_gms = {
   .name = "gms",
-  .doc = "Members join, leave and crash; everybody who stays sees the same views.",
+  .doc =
+    "Group membership: handles joins, leaves and crashes, and distributes the resulting views.",
   .requires = "mcast_reliable ucast_reliable discovery suspicion digest",
   .requires_above = "rsvp(view_ack=rsvp)",
   .provides = "view",
@@ -637,7 +663,7 @@ const struct neap_class neap_gms = {
   .readonly = "decisions status history",
   .open = gms_open,
   .up = gms_up,
-  .bypass = NEAP_BYPASS_UP_UCAST, /* Multicasts may be of somebody outside. */
+  .bypass = NEAP_BYPASS_UP_UCAST, /* Multicasts must be checked for non-member senders. */
   .event = gms_event,
   .close = gms_close,
   .check = gms_check,

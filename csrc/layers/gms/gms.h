@@ -1,12 +1,14 @@
-/* gms, inside: what its parts share.
+/* Private interface of the group membership layer. gms.c describes the protocol and its terms.
  *
- *   join.c    how a member comes in: search, ask, first view; alone and looking for others
- *   coord.c   how views are made: requests, digest and hold, order of sends, acks
- *   leave.c   how a member goes, and how the leaving ones agree who tells whom
- *   view.c    how views come in: read, judged, installed; the excluded
- *   policy.c  the order of the members of a new view, which the application may choose
- *   ops.c     what can be asked by hand
- *   names.c   what rises waits until the members of a new view have names and places */
+ *   gms.c          attributes, operations, message and event dispatch, invariants
+ *   join.c         discovery, joining, and rediscovery by a member that is alone
+ *   coordinator.c  creating views: join requests, holds, view acks, the membership policy
+ *   leave.c        graceful leave
+ *   view.c         receiving and installing views; conflicts and exclusion
+ *   names.c        delaying the delivery of a view until its new members are resolved
+ *
+ * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
+ * durations are in nanoseconds. */
 
 #ifndef NEAP_LAYERS_GMS_H
 #define NEAP_LAYERS_GMS_H
@@ -19,53 +21,55 @@ NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_gms_ext_hdr, 1);
 
 enum {
-  GMS_HOLDS = 8,    /* join digests that wait for acks at the same time */
-  GMS_FORMERS = 64, /* most that num_prev_mbrs can ask for */
-  GMS_VIEWS = 32,   /* the same of num_prev_views */
-  GMS_EARLY = 1024, /* unreliable messages that wait for a view's names */
-  GMS_LINE = 192,
-  GMS_DECISIONS = 32, /* the last ones are shown */
+  GMS_MAX_HOLDS = 8,           /* Concurrent holds on join digests; further joiners must wait. */
+  GMS_MAX_FORMER_MEMBERS = 64, /* Upper limit of num_prev_mbrs. */
+  GMS_MAX_PAST_VIEWS = 32,     /* Upper limit of num_prev_views. */
+  GMS_MAX_DECISIONS = 32,      /* Entries retained in the decision log. */
+  GMS_TEXT_SIZE = 192,         /* Size of a text field in the view history and the decision log. */
 };
 
 enum gms_state {
-  GMS_IDLE,   /* before CONNECT */
-  GMS_SEARCH, /* discovery runs */
-  GMS_PAUSE,  /* somebody else has to begin, or nobody could be asked: again soon */
-  GMS_ASKED,  /* JOIN_REQ is out */
-  GMS_MEMBER,
-  GMS_LEAVING, /* LEAVE_REQ is out, or waits for a view change to end */
-  GMS_GONE,    /* left, failed, or on the way to a new life */
+  GMS_IDLE,        /* The connect event has not arrived yet. */
+  GMS_DISCOVERING, /* A discovery round is looking for the coordinator. */
+  GMS_BACKOFF,     /* Waiting to repeat discovery after a failed join attempt. */
+  GMS_JOINING,     /* JOIN_REQ was sent; waiting for JOIN_RSP. */
+  GMS_MEMBER,      /* A view that includes this member is installed. */
+  GMS_LEAVING,     /* LEAVE_REQ was sent, or will be once the current view change ends. */
+  GMS_LEFT,        /* Final: the member left, was rejected, or will rejoin with a new stack. */
 };
 
-/* How the end of a view change is known. */
+/* Values of the view_ack parameter. */
 enum gms_view_ack { GMS_ACK_MESSAGE, GMS_ACK_RSVP };
 
-/* One member, or one that asks to become one. */
+/* Per-peer state for a member or a joiner. */
 struct gms_peer {
-  struct neap_peer *peer;
-  struct neap_link asks; /* in gms->joiners, in the order in which they asked */
-  uint64_t acked;        /* number of the newest view it is known to have */
-  uint64_t ahead;        /* it has said so of a view that I do not have yet; or 0 */
-  uint64_t came;         /* number of the view that brought it; 0: nobody knows */
-  uint32_t place;        /* in the next view, as the policy says, from 1; 0: where it is */
-  bool joining;          /* in gms->joiners */
-  bool answer;           /* a member that asks to join: the answer got lost */
-  bool leaving;          /* said so, or is said to */
-  bool suspected;
-  bool located; /* discovery knows where it is */
-  bool apart;   /* went on in a view of others without us */
-  bool voided;  /* its join digest may be void: it has to come again */
+  struct neap_peer *peer;     /* Borrowed. */
+  struct neap_link join_link; /* Entry in gms.joiners. */
+  uint64_t acked;             /* Highest view number that the peer has acked. */
+  uint64_t early_ack;         /* Acked view number that is not installed here yet, or 0. */
+  uint64_t joined_in;         /* Number of the first view known to include the peer, or 0. */
+  uint32_t policy_rank;       /* 1-based position chosen by the membership policy; 0 if none. */
+  bool joining;               /* The peer's join request is queued in gms.joiners. */
+  bool needs_join_rsp;        /* The peer is in the view but has repeated its JOIN_REQ. */
+  bool resolved;              /* The discovery layer has reported peer_resolved for it. */
+
+  /* Reasons to remove the peer from the next view. */
+  bool leaving;        /* A LEAVE_REQ for it arrived, directly or forwarded. */
+  bool suspected;      /* Failure detection has reported it. */
+  bool diverged;       /* It belongs to a competing view that excludes this member. */
+  bool join_cancelled; /* Its join digest is no longer held, so it must rejoin. */
 };
 
-/* A join digest that was handed out: nobody purges above it yet (protocols 2). */
+/* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
+ * joiners can still request their retransmission. */
 struct gms_hold {
-  uint64_t ticket; /* number in HOLD and RELEASE; 0: free */
-  uint64_t view;   /* all its members must have this one, or a later one */
-  uint64_t until;
-  struct neap_digest *digest; /* counted: what was promised, once its view is made */
+  uint64_t id;                /* hold_id of the hold and release events; 0 if the slot is free. */
+  uint64_t view;              /* Number of the view that admitted the joiners. */
+  uint64_t deadline;          /* When hold_timeout expires. */
+  struct neap_digest *digest; /* Owned; NULL until the view has been created. */
 };
 
-/* Somebody who was in a view, and the view that it was not in any more. */
+/* A former member, and the id (creator and number) of the view that removed it. */
 struct gms_former {
   struct neap_addr addr, creator;
   uint64_t number;
@@ -73,99 +77,119 @@ struct gms_former {
 
 /* An entry of the `history` operation. */
 struct gms_past_view {
-  char id[GMS_LINE];
-  char names[GMS_LINE]; /* Space-separated; truncated in a large view. */
+  char id[GMS_TEXT_SIZE];
+  char names[GMS_TEXT_SIZE]; /* Space-separated; truncated in a large view. */
   uint32_t size;
 };
 
 /* An entry of the `decisions` operation. */
 struct gms_decision {
   const char *action; /* A string literal. Programs compare it, so it is part of the API. */
-  char member[NEAP_ADDR_TEXT], reason[GMS_LINE];
+  char member[NEAP_ADDR_TEXT], reason[GMS_TEXT_SIZE];
 };
 
 struct gms {
   struct neap_layer layer;
-  /* params */
+
+  /* Parameters, described in gms_attrs. */
   uint64_t join_timeout, max_join_attempts, retry_timeout, leave_timeout, ack_timeout;
-  uint64_t hold_timeout, name_timeout, max_rediscovery_interval, members_max, former_max,
-    history_max;
-  uint64_t view_ack, policy_timeout;
-  bool delta_views;
-  /* gauges */
-  char *view_text, *coordinator_text;
-  uint64_t members, holds_out, pending_joins, install_time;
+  uint64_t hold_timeout, name_timeout, policy_timeout, max_rediscovery_interval;
+  uint64_t max_members, num_prev_mbrs, num_prev_views, view_ack;
+  bool use_delta_views;
+
+  /* Gauges. The two strings point to the buffers that follow them. */
+  uint64_t members, active_holds, pending_joins, install_time;
   bool is_coordinator;
-  /* counters */
-  uint64_t views, joins, leaves, exclusions, join_requests, join_retries, views_sent,
-    delta_views_sent;
-  uint64_t acks_received, acks_missing, stale, dropped_non_member, delta_view_misses, conflicts,
-    hold_timeouts, exclusion_notices_sent;
-  uint64_t malformed, replayed, name_timeouts, dropped_sender_left, dropped_early, rediscoveries,
-    takeovers;
-  uint64_t views_acked, policy_successes, policy_failures, decisions_logged;
-
-  uint8_t state;  /* enum gms_state */
-  uint64_t seen;  /* highest view number ever met */
-  uint64_t first; /* number of our first view */
-
-  /* joining: join.c */
-  uint64_t attempts;
-  struct neap_peer *asked; /* counted: whom JOIN_REQ went to */
-  uint64_t lone_pause;     /* until the next search of a lone coordinator */
-  bool lone_search;        /* it runs */
-  struct neap_timer step, lone;
-
-  /* view changes: coord.c */
-  struct neap_link joiners;
-  bool gathering;  /* a digest was asked for */
-  bool collecting; /* the current view waits for acks, and for the end of `sync` */
-  uint64_t sync;   /* number of the view that all members are asked for; 0: none */
-  uint64_t sent;   /* when the current view was, if it is mine */
-  bool renumber;   /* somebody has this number under another view: make a new one */
-  bool full_sent;  /* the last view was made by me and everybody has it, or can ask */
-  uint64_t ticket; /* of the hold that is being made; last given */
-  struct gms_hold holds[GMS_HOLDS];
-  struct neap_timer kick, ack, limit;
-
-  /* the order of members: policy.c */
-  bool policy;                /* the application has one */
-  bool placed;                /* it has been asked for the change that is to be made now */
-  struct neap_view *proposed; /* counted: what it is being asked about; or NULL */
-  uint64_t asks, policy_until;
-  struct neap_timer policy_limit;
-
-  /* leaving: leave.c */
-  struct neap_peer *heir; /* counted: whom LEAVE_REQ went to */
-  uint64_t leave_until;
-  struct neap_timer leave;
-
-  /* views: view.c */
-  struct gms_former formers[GMS_FORMERS];
-  uint64_t former_count;
-  struct gms_past_view history[GMS_VIEWS];
-  struct gms_decision decisions[GMS_DECISIONS];
-  struct neap_addr before_creator; /* of the last view that I did not make */
-  uint64_t before_number;
-  uint64_t watch_pause;
-  struct neap_timer watch;
-
-  /* names: names.c */
-  struct neap_view *naming;             /* counted: waits for names before it rises */
-  struct neap_batch early;              /* what rises after it */
-  struct neap_event *words, *last_word; /* what is said of that */
-  unsigned names_left;                  /* times to ask before it rises without */
-  bool risen;                           /* the application has a view */
-  struct neap_timer names;
-
+  char *view_text, *coordinator_text;
   char view_buffer[NEAP_NAME_MAX + 24], coordinator_buffer[NEAP_ADDR_TEXT];
+
+  /* Counters. */
+  uint64_t views, views_sent, delta_views_sent, views_acked, acks_received, acks_missing;
+  uint64_t joins, join_requests, join_retries, rediscoveries, hold_timeouts, name_timeouts;
+  uint64_t leaves, exclusions, exclusion_notices_sent, takeovers, conflicts, delta_view_misses;
+  uint64_t stale, malformed, replayed, dropped_non_member, dropped_sender_left, dropped_early;
+  uint64_t policy_successes, policy_failures, decisions_logged;
+
+  uint8_t state;              /* enum gms_state */
+  uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
+  uint64_t first_view_number; /* Number of the first view that this member installed. */
+  struct gms_decision decisions[GMS_MAX_DECISIONS]; /* Ring indexed by decisions_logged. */
+
+  struct {
+    uint64_t attempts;        /* Attempts counted against max_join_attempts. */
+    struct neap_peer *target; /* Owned; destination of the last JOIN_REQ, or NULL. */
+    struct neap_timer timer;  /* Ends GMS_BACKOFF or GMS_JOINING. */
+  } join;
+
+  /* Periodic discovery while this member is alone in its view. */
+  struct {
+    uint64_t interval;
+    bool running; /* A discovery round is in progress. */
+    struct neap_timer timer;
+  } rediscovery;
+
+  /* View changes made by this member as coordinator. */
+  struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
+  bool awaiting_digest;     /* The get_digest query for a join is outstanding. */
+  bool awaiting_acks;       /* The current view has not been acked by all members yet. */
+  uint64_t sync_id;         /* View number of the outstanding sync event, or 0. */
+  uint64_t view_sent_at;    /* When this member last multicast a view. */
+  bool must_renumber;       /* A conflict requires a new view even if the members are the same. */
+  bool can_send_delta;      /* This member multicast the current view, so a delta can follow. */
+  uint64_t last_hold_id;
+  struct gms_hold holds[GMS_MAX_HOLDS];
+  struct neap_timer change_timer, ack_timer, hold_timer;
+
+  /* The application's membership policy, which orders the members of the next view. */
+  struct {
+    bool enabled;
+    bool decided;               /* The policy has answered the proposal or has timed out. */
+    struct neap_view *proposal; /* Owned; the view submitted to the policy, or NULL. */
+    uint64_t proposal_id;
+    uint64_t deadline; /* Shared by all proposals for one view change; 0 if there is none. */
+    struct neap_timer timer;
+  } policy;
+
+  struct {
+    struct neap_peer *target; /* Owned; the acting coordinator that got our LEAVE_REQ, or NULL. */
+    uint64_t deadline;
+    struct neap_timer timer;
+  } leave;
+
+  struct gms_former former_members[GMS_MAX_FORMER_MEMBERS]; /* Ring indexed by former_count. */
+  uint64_t former_count;
+  struct gms_past_view history[GMS_MAX_PAST_VIEWS]; /* Ring indexed by the `views` counter. */
+
+  /* Id of the last installed view that another member created. */
+  struct {
+    struct neap_addr creator;
+    uint64_t number;
+  } last_remote_view;
+
+  /* Polling for a new view while another member should be replacing the coordinator. */
+  struct {
+    uint64_t interval;
+    struct neap_timer timer;
+  } view_poll;
+
+  /* The view that is waiting for member names, and the traffic queued behind it. */
+  struct {
+    struct neap_view *view;                 /* Owned; NULL if no view is waiting. */
+    struct neap_batch messages;             /* Owned. */
+    struct neap_event *events, *last_event; /* Owned list of `stored` events. */
+    unsigned lookups_left;                  /* Attempts before delivering without the names. */
+    struct neap_timer timer;
+  } deferred;
+  bool has_delivered_view; /* At least one view has been passed up the stack. */
 };
 
+/* Returns the installed view (borrowed), or NULL before this member has joined. */
 static inline struct neap_view *gms_view(const struct gms *g)
 {
   return g->layer.view;
 }
 
+/* Returns the local member (borrowed). */
 static inline struct neap_peer *gms_self(const struct gms *g)
 {
   return neap_self(&g->layer);
@@ -173,132 +197,225 @@ static inline struct neap_peer *gms_self(const struct gms *g)
 
 /* ---- gms.c ---- */
 
-struct gms_peer *gms_peer_of(struct gms *g, struct neap_peer *peer);
+/* Returns this layer's state for `peer`, creating it if necessary. */
+struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer);
 
-/* On its way out of the view: it does not count when somebody has to act. */
-static inline bool gms_going(const struct gms_peer *p)
+/* True if the member is to be removed from the next view. `p` may be NULL. */
+static inline bool gms_is_departing(const struct gms_peer *p)
 {
-  return p && (p->leaving || p->suspected || p->apart || p->voided);
-}
-bool gms_peer_going(const struct gms *g, const struct neap_peer *peer);
-
-/* The first member that is not on its way out: who has to make the next view.  NULL: nobody. */
-struct neap_peer *gms_acting(const struct gms *g);
-static inline bool gms_is_acting(const struct gms *g)
-{
-  return gms_acting(g) == gms_self(g);
+  return p && (p->leaving || p->suspected || p->diverged || p->join_cancelled);
 }
 
-/* A message of type `type` about `member` (NULL: nobody). */
-struct neap_msg *gms_message(
+/* Like gms_is_departing(), but looks up the state of `peer`. */
+bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer);
+
+/* Returns the first member of the view that is not departing (borrowed), or NULL if all are.
+ * Requires an installed view. */
+struct neap_peer *gms_acting_coordinator(const struct gms *g);
+
+/* True if this member is responsible for creating the next view. */
+static inline bool gms_is_acting_coordinator(const struct gms *g)
+{
+  return gms_acting_coordinator(g) == gms_self(g);
+}
+
+/* Returns a new message, owned by the caller, with a GMS header of the given type. `to` is NULL for
+ * a multicast. `member` is the joiner or leaver named in the header, or NULL. */
+struct neap_msg *gms_msg_new(
   struct gms *g, struct neap_peer *to, unsigned flags, int type, const struct neap_addr *member);
+
+/* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m);
 
-void gms_suspect(struct gms *g, struct neap_peer *peer, const char *why);
-extern const struct neap_op gms_ops[]; /* ops.c */
-
-/* Stops every timer: it is over. */
+/* Stops all timers and abandons any view change or rediscovery in progress. */
 void gms_stop(struct gms *g);
 
-/* Tells that something was decided about `peer`, and why. */
-void gms_decide(struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
+/* Records a decision about `peer` and reports it to the application. `action` must be a string
+ * literal; `reason` is copied. */
+void gms_log_decision(
+  struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
 
 /* ---- join.c ---- */
 
+/* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g);
-void gms_found(struct gms *g, const struct neap_member_list *found);
-void gms_join_step(struct neap_layer *layer, struct neap_timer *timer);
-void gms_join_rsp(struct gms *g, struct neap_msg *m);
-void gms_lone_step(struct neap_layer *layer, struct neap_timer *timer);
-/* Starts or stops looking for others, as the view says. */
-void gms_lone_update(struct gms *g);
 
-/* ---- coord.c ---- */
+/* Handles the result of a discovery round that was started for a join or for rediscovery. */
+void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
 
-void gms_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head);
-void gms_view_ack(struct gms *g, struct neap_msg *m);
-/* Something waits for a view change: it is made in the next turn, if it is mine to make. */
-void gms_kick(struct gms *g);
-void gms_change(struct neap_layer *layer, struct neap_timer *timer);
-void gms_digest(struct gms *g, struct neap_digest *digest);
-void gms_acks_check(struct gms *g);
-void gms_synced(struct gms *g, const struct neap_synced_event *event);
-void gms_acks_timeout(struct neap_layer *layer, struct neap_timer *timer);
-void gms_holds_limit(struct neap_layer *layer, struct neap_timer *timer);
-void gms_holds_drop(struct gms *g);
-void gms_joiner_forget(struct gms *g, struct gms_peer *p);
-void gms_joiners_forget(struct gms *g);
+/* Handles JOIN_RSP: installs its view and digest, or reports that the join was rejected. */
+void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
 
-/* ---- policy.c ---- */
+/* Repeats discovery after a backoff, or abandons an unanswered JOIN_REQ. */
+void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* The members of the next view, in its order; at most NEAP_MEMBERS_MAX. */
-uint32_t gms_next_members(struct gms *g, bool with_joiners, struct neap_peer **members);
-/* Asks the application for that order, if it has to be asked; true: its answer comes later. */
-bool gms_policy_ask(struct gms *g, bool with_joiners);
-void gms_policy_ordered(struct gms *g, const struct neap_view_ordered_event *event);
-void gms_policy_step(struct neap_layer *layer, struct neap_timer *timer);
-/* What was asked does not matter any more. */
-void gms_policy_drop(struct gms *g);
+/* Starts periodic rediscovery if this member is alone in its view, and stops it otherwise. */
+void gms_update_rediscovery(struct gms *g);
+
+/* Starts one rediscovery round. */
+void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* ---- coordinator.c ---- */
+
+/* Handles JOIN_REQ: queues the sender for the next view change, or rejects it. */
+void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
+
+/* Discards all queued join requests. The joiners time out and repeat discovery. */
+void gms_clear_joiners(struct gms *g);
+
+/* If this member is the acting coordinator, schedules a view change for the next turn. */
+void gms_schedule_view_change(struct gms *g);
+
+/* Starts a view change if one is needed, none is in progress and this member is responsible. */
+void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Continues a view change with the result of get_digest, which is NULL if no layer answered. */
+void gms_on_digest(struct gms *g, struct neap_digest *digest);
+
+/* Handles VIEW_ACK: records which view the sender has installed. */
+void gms_on_view_ack(struct gms *g, struct neap_msg *m);
+
+/* Handles the end of the synchronous send that follows a view when view_ack is "rsvp". */
+void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
+
+/* Releases the holds whose views are fully acked, and completes the current view change if no ack
+ * is outstanding. Call it when an ack arrives or is no longer required. */
+void gms_check_acks(struct gms *g);
+
+/* Stops waiting for view acks and unicasts the view to remaining members that have not acked. */
+void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Releases expired holds and schedules the exclusion of the joiners that depended on them. */
+void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Frees the digests of all holds without sending release events. Used when the layer closes. */
+void gms_free_holds(struct gms *g);
+
+/* Continues a view change with the member order chosen by the membership policy. */
+void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event);
+
+/* Warns that the membership policy timed out and continues with the default member order. */
+void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Discards the view proposed to the membership policy, so that a late answer is ignored. */
+void gms_cancel_proposal(struct gms *g);
 
 /* ---- leave.c ---- */
 
+/* Starts a graceful leave. It completes immediately if this member has not joined yet. */
 void gms_leave(struct gms *g);
-void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head);
-void gms_leave_rsp(struct gms *g, struct neap_msg *m);
-/* Finds whom to ask, when that may have changed. */
-void gms_leave_ask(struct gms *g);
-void gms_leave_step(struct neap_layer *layer, struct neap_timer *timer);
-void gms_left(struct gms *g);
-/* Why it is on its way out. */
-const char *gms_why_going(const struct gms_peer *p);
-/* Tells those who are not in the next view, of that number. */
-void gms_answer_leavers(struct gms *g, uint64_t number);
+
+/* While this member is leaving, sends all known leave requests to the acting coordinator if that
+ * has changed. Completes the leave if no member is staying. Does nothing in other states. */
+void gms_continue_leave(struct gms *g);
+
+/* Enters GMS_LEFT and sends the disconnected event, unless the state is GMS_LEFT already. */
+void gms_finish_leave(struct gms *g);
+
+/* Handles LEAVE_REQ: marks the named member as leaving, then serves or forwards the request. */
+void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
+
+/* Handles LEAVE_RSP: completes this member's leave. */
+void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
+
+/* Fires after half of leave_timeout to try another member, and at the deadline to leave anyway. */
+void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Returns a static string for the decision log that explains why a member is departing. */
+const char *gms_departure_reason(const struct gms_peer *p);
+
+/* Sends LEAVE_RSP or an exclusion notice to each departing member. Call it before installing the
+ * view that removes them; `number` is the number of that view. */
+void gms_notify_departing(struct gms *g, uint64_t number);
 
 /* ---- view.c ---- */
 
-void gms_view_msg(struct gms *g, struct neap_msg *m);
-/* "Show me your view, unless it is this one." */
-void gms_ask_view(struct gms *g, struct neap_peer *to);
-void gms_get_view(struct gms *g, struct neap_msg *m);
-void gms_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *head);
-/* Takes over one reference.  `digest` (not counted for) may be NULL. */
-void gms_install(struct gms *g, struct neap_view *view, struct neap_digest *digest);
-/* The view and its coordinator, as texts, once names are known or have changed. */
-void gms_show(struct gms *g);
-void gms_send_view(struct gms *g, struct neap_peer *to);
-void gms_say_again(struct gms *g, struct neap_peer *to);
-void gms_send_ack(struct gms *g, struct neap_peer *to);
-/* Is `view` the one before without those who left, then those who joined? */
-bool gms_is_delta(const struct neap_view *before, const struct neap_view *view);
-/* Builds the view of these addresses; NULL: too many, or one twice. */
-struct neap_view *gms_view_of(
+/* Creates a view, owned by the caller, from an encoded address list. Returns NULL if the view id
+ * is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
+struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members);
-/* Tells one that it was excluded, by which view. */
-void gms_tell_excluded(
+
+/* True if `view` can be sent as a delta: it starts with the remaining members of `previous`, in
+ * the same order. */
+bool gms_is_delta(const struct neap_view *previous, const struct neap_view *view);
+
+/* Installs `view`, which must include this member and be newer than the current view. Takes
+ * ownership of one reference to it. `digest`, if not NULL, is first passed to the lower layers. */
+void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest *digest);
+
+/* Refreshes the `view` and `coordinator` gauges after the view or a member's name has changed. */
+void gms_update_view_gauges(struct gms *g);
+
+/* Handles VIEW: installs the view, ignores it or starts to resolve a conflict. */
+void gms_on_view(struct gms *g, struct neap_msg *m);
+
+/* Unicasts the current view in full. */
+void gms_send_view(struct gms *g, struct neap_peer *to);
+
+/* Sends VIEW_ACK for the current view, unless `to` is this member. */
+void gms_send_ack(struct gms *g, struct neap_peer *to);
+
+/* Sends GET_VIEW, which asks `to` for its view if that differs from the current view. */
+void gms_request_view(struct gms *g, struct neap_peer *to);
+
+/* Handles GET_VIEW: replies with the current view unless the sender already has it. */
+void gms_on_get_view(struct gms *g, struct neap_msg *m);
+
+/* Resends a view or view ack that may have been lost when the connection to `to` was reset. */
+void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
+
+/* Notifies `peer` that the view with the given id excluded it. Skips JGroups members. */
+void gms_send_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number);
-/* If it was a member, tells it so; false: it was not, as far as is remembered. */
-bool gms_tell_former(struct gms *g, struct neap_peer *peer);
-void gms_unsuspected_stranger(struct gms *g, struct neap_peer *peer);
+
+/* If `peer` is one of the last num_prev_mbrs former members, calls gms_send_excluded() for it and
+ * returns true. */
+bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
+
+/* Handles an exclusion notice: rejoins, or requests the sender's view if the notice is doubtful. */
+void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
+
+/* Stops the layer and asks the channel to rejoin under a new address, giving a printf-style reason.
+ * A member that is already leaving completes its leave instead. */
 void gms_rejoin(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* A suspicion must end in a view: asks for it if it does not. */
-void gms_watch_update(struct gms *g);
-void gms_watch_step(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Starts polling for a new view if the coordinator is departing and another member should replace
+ * it. Stops polling otherwise. */
+void gms_update_view_poll(struct gms *g);
+
+/* Requests the acting coordinator's view and doubles the polling interval. */
+void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- names.c ---- */
 
-void gms_names_start(struct gms *g, struct neap_view *view);
-/* Discovery knows where this one is. */
-void gms_named(struct gms *g, struct neap_peer *peer);
-void gms_names_step(struct neap_layer *layer, struct neap_timer *timer);
-/* What rises has to stop here as long as a view waits, or none has risen. */
-void gms_attend(struct gms *g);
-/* What waits for names rises without them. */
-void gms_names_flush(struct gms *g);
-void gms_names_begun(struct gms *g, const struct neap_peer *peer);
-/* Passes up what may rise, behind the view that waits. */
-void gms_rise(struct gms *g, struct neap_batch *batch);
-/* Takes over what is said of messages that wait. */
-bool gms_keep_word(struct gms *g, struct neap_event *event);
-void gms_words_drop(struct gms *g);
+/* Passes `view` up the stack once its new members are resolved, or after name_timeout. */
+void gms_deliver_view(struct gms *g, struct neap_view *view);
+
+/* Passes the messages up, or queues them until the next view is delivered. Takes ownership of the
+ * messages and leaves `batch` empty. */
+void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
+
+/* If `event` is a `stored` event and messages are being deferred, moves its contents into the queue
+ * and returns true. */
+bool gms_defer_event(struct gms *g, struct neap_event *event);
+
+/* If a view is waiting for names, delivers it now, followed by the queued events and messages. */
+void gms_flush_deferred(struct gms *g);
+
+/* Frees the queued events without delivering them. */
+void gms_free_deferred_events(struct gms *g);
+
+/* Prevents unicasts from bypassing this layer for as long as messages must be deferred. */
+void gms_update_bypass(struct gms *g);
+
+/* Marks `peer` as resolved and delivers the deferred view if no other member is unresolved. */
+void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
+
+/* Flushes the deferred view if unicasts from `peer` are queued behind it. They belong to the old
+ * connection, so upper layers must get them before the connection_opened event. */
+void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
+
+/* Looks up the unresolved members of the deferred view, or delivers it if no attempt is left. */
+void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 #endif

@@ -1,166 +1,178 @@
-/* join: how a member comes in.
+/* Joining a group. Each attempt starts with a discovery round, whose result decides the next step:
  *
- *   CONNECT -> search -> a coordinator: JOIN_REQ -> JOIN_RSP -> member
- *                     -> members, no coordinator: again, until they have one
- *                     -> only others that search: the smallest address begins, the others again
- *                     -> nobody: alone in a view of number 0
+ *   a coordinator              send JOIN_REQ and wait for JOIN_RSP; on timeout, try again
+ *   members, no coordinator    try again until the members have replaced their coordinator
+ *   only other joiners         the lowest address founds the group; the others try again
+ *   no response                found the group: install view 0, with only this member
  *
- * An unanswered JOIN_REQ leads to a new search; of several coordinators the one with
- * most members is asked, then the one with the smallest address, then the next.  After
- * `max_join_attempts` a member begins alone; so does one that heard nobody.  Beginning
- * alone is never the end: until merging exists a lone coordinator searches on, with
- * growing pauses, and comes again under a new address where it finds others, or one
- * alone with a smaller address. */
+ * If several coordinators respond, the joiner prefers the largest view and then the lowest address,
+ * but avoids the coordinator that did not answer its previous request. After max_join_attempts it
+ * founds its own group.
+ *
+ * A member that is alone in its view repeats discovery with exponential backoff. It rejoins under
+ * a new address if it finds a larger group, or another single member with a lower address. The
+ * address comparison ensures that only one of two single members moves. */
 
 #include "layers/gms/gms.h"
 
 #include <stdio.h>
 
-static void discover(struct gms *g, bool whole)
+#include "base/minmax.h"
+
+/* Encoded size of one stream's epoch (32 bits) and mode (8 bits) in a join response. */
+enum { EPOCH_ENTRY_SIZE = 5 };
+
+static void discover(struct gms *g, bool wait_for_all)
 {
   neap_event_down(
-    &g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout, .wait_for_all = whole));
+    &g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout, .wait_for_all = wait_for_all));
 }
 
-static void search(struct gms *g)
+static void start_attempt(struct gms *g)
 {
-  g->state = GMS_SEARCH;
-  neap_timer_stop(&g->step);
+  g->state = GMS_DISCOVERING;
+  neap_timer_stop(&g->join.timer);
   discover(g, false);
 }
 
 void gms_connect(struct gms *g)
 {
   if (g->state != GMS_IDLE) return;
-  g->attempts = 1;
-  search(g);
+  g->join.attempts = 1;
+  start_attempt(g);
 }
 
-/* ---- the first view ---- */
+/* ---- Join attempts ---- */
 
-static void begin_alone(struct gms *g, const char *why)
+static void found_group(struct gms *g, const char *reason)
 {
   struct neap_peer *self = gms_self(g);
   struct neap_digest *digest = neap_digest_new(1);
   neap_digest_add(digest, (struct neap_digest_entry){.peer = self});
   g->state = GMS_MEMBER;
-  neap_timer_stop(&g->step);
-  gms_decide(g, self, "founded", why);
-  gms_install(g, neap_view_new(g->layer.stack, &self->addr, 0, &self, 1, NULL), digest);
+  neap_timer_stop(&g->join.timer);
+  gms_log_decision(g, self, "founded", reason);
+  gms_install_view(g, neap_view_new(g->layer.stack, &self->addr, 0, &self, 1, NULL), digest);
   neap_digest_unref(digest);
 }
 
-/* One more attempt, unless there were enough. */
-static void again(struct gms *g, uint64_t pause)
+/* Schedules another attempt after `delay`, or founds a group if max_join_attempts is reached. */
+static void retry_join(struct gms *g, uint64_t delay)
 {
-  if (g->max_join_attempts && g->attempts >= g->max_join_attempts) {
-    begin_alone(g, "max_join_attempts came to nothing");
+  if (g->max_join_attempts && g->join.attempts >= g->max_join_attempts) {
+    found_group(g, "no group was joined within max_join_attempts");
     return;
   }
-  g->attempts++;
+  g->join.attempts++;
   g->join_retries++;
-  g->state = GMS_PAUSE;
-  neap_timer_start(&g->layer, &g->step, pause);
+  g->state = GMS_BACKOFF;
+  neap_timer_start(&g->layer, &g->join.timer, delay);
 }
 
-void gms_join_step(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
-  if (g->state == GMS_PAUSE)
-    search(g);
-  else if (g->state == GMS_ASKED)
-    again(g, 0);
+  if (g->state == GMS_BACKOFF)
+    start_attempt(g);
+  else if (g->state == GMS_JOINING)
+    retry_join(g, 0);
 }
 
-/* ---- choosing ---- */
+/* ---- Choosing a coordinator ---- */
 
-static bool better(const struct neap_member_info *a, const struct neap_member_info *b)
+/* True if coordinator `a` is preferable to `b`, which may be NULL. */
+static bool is_preferred(const struct neap_member_info *a, const struct neap_member_info *b)
 {
-  if (!b || a->view_size != b->view_size) return !b || a->view_size > b->view_size;
+  if (!b) return true;
+  if (a->view_size != b->view_size) return a->view_size > b->view_size;
   return neap_addr_compare(&a->peer->addr, &b->peer->addr) < 0;
 }
 
-/* The coordinator to go to; `not` is taken only when there is no other. */
-static const struct neap_member_info *best(
-  const struct neap_member_list *found, const struct neap_peer * not )
+/* Returns the best coordinator, or NULL if none responded. Uses `avoid` only as a last resort. */
+static const struct neap_member_info *choose_coordinator(
+  const struct neap_member_list *found, const struct neap_peer *avoid)
 {
-  const struct neap_member_info *best = NULL, *last = NULL;
+  const struct neap_member_info *best = NULL, *fallback = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
-    const struct neap_member_info *row = &found->entries[i];
-    if (!row->is_coordinator) continue;
-    if (row->peer == not )
-      last = row;
-    else if (better(row, best))
-      best = row;
+    const struct neap_member_info *entry = &found->entries[i];
+    if (!entry->is_coordinator) continue;
+    if (entry->peer == avoid)
+      fallback = entry;
+    else if (is_preferred(entry, best))
+      best = entry;
   }
-  return best ? best : last;
+  return best ? best : fallback;
 }
 
-static void ask(struct gms *g, struct neap_peer *coordinator)
+static void send_join_req(struct gms *g, struct neap_peer *coordinator)
 {
-  struct neap_msg *m = gms_message(g, coordinator, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr);
+  struct neap_msg *m = gms_msg_new(g, coordinator, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr);
+  /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
   m->marks |= NEAP_NULL_BODY;
   neap_peer_ref(coordinator);
-  if (g->asked) neap_peer_unref(g->asked);
-  g->asked = coordinator;
-  g->state = GMS_ASKED;
+  if (g->join.target) neap_peer_unref(g->join.target);
+  g->join.target = coordinator;
+  g->state = GMS_JOINING;
   gms_send(g, m);
-  neap_timer_start(&g->layer, &g->step, g->join_timeout);
+  neap_timer_start(&g->layer, &g->join.timer, g->join_timeout);
 }
 
-static void found_joining(struct gms *g, const struct neap_member_list *found)
+static void on_join_discovery(struct gms *g, const struct neap_member_list *found)
 {
-  const struct neap_member_info *coordinator = best(found, g->asked);
-  bool members = false, smallest = true;
+  const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
+  bool group_exists = false, is_lowest = true;
   if (coordinator) {
-    ask(g, coordinator->peer);
+    send_join_req(g, coordinator->peer);
     return;
   }
   for (uint32_t i = 0; i < found->count; i++) {
-    const struct neap_member_info *row = &found->entries[i];
-    if (row->has_joined)
-      members = true;
-    else if (neap_addr_compare(&row->peer->addr, &gms_self(g)->addr) < 0)
-      smallest = false;
+    const struct neap_member_info *entry = &found->entries[i];
+    if (entry->has_joined)
+      group_exists = true;
+    else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)
+      is_lowest = false;
   }
-  if (!members && smallest) {
-    begin_alone(g, found->count ? "first of those who begin" : "nobody was heard");
+  if (!group_exists && is_lowest) {
+    found_group(g, found->count ? "lowest address among the joiners" : "no members discovered");
     return;
   }
-  if (members) g->attempts--; /* They will have a coordinator once they see that theirs is gone. */
-  again(g, g->retry_timeout);
+  /* A group exists and will soon replace its coordinator, so this attempt does not count. */
+  if (group_exists) g->join.attempts--;
+  retry_join(g, g->retry_timeout);
 }
 
-/* ---- alone ---- */
+/* ---- Rediscovery ---- */
 
-void gms_lone_update(struct gms *g)
+void gms_update_rediscovery(struct gms *g)
 {
   if (g->state != GMS_MEMBER || gms_view(g)->count > 1) {
-    neap_timer_stop(&g->lone);
-    g->lone_search = false;
+    neap_timer_stop(&g->rediscovery.timer);
+    g->rediscovery.running = false;
     return;
   }
-  if (g->lone.armed || g->lone_search) return;
-  g->lone_pause = g->join_timeout;
-  neap_timer_start(&g->layer, &g->lone, g->lone_pause);
+  if (g->rediscovery.timer.armed || g->rediscovery.running) return;
+  g->rediscovery.interval = g->join_timeout;
+  neap_timer_start(&g->layer, &g->rediscovery.timer, g->rediscovery.interval);
 }
 
-void gms_lone_step(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
   g->rediscoveries++;
-  g->lone_search = true;
-  discover(g, true); /* Not ended by the first coordinator: all of them are to be compared. */
+  g->rediscovery.running = true;
+  discover(g, true); /* Wait for all coordinators to respond, so that the best can be chosen. */
 }
 
-/* How many members a coordinator has, if only by what else was found. */
-static uint32_t weight(const struct neap_member_list *found, const struct neap_member_info *row)
+/* Returns the size of a coordinator's view. JGroups members do not report it, so it is estimated:
+ * if only one coordinator responded, all other responding members are assumed to be in its view. */
+static uint32_t estimate_view_size(
+  const struct neap_member_list *found, const struct neap_member_info *entry)
 {
   uint32_t coordinators = 0, others = 0;
-  if (row->view_size) return row->view_size;
+  if (entry->view_size) return entry->view_size;
   for (uint32_t i = 0; i < found->count; i++) {
     coordinators += found->entries[i].is_coordinator;
     others += found->entries[i].has_joined && !found->entries[i].is_coordinator;
@@ -168,49 +180,54 @@ static uint32_t weight(const struct neap_member_list *found, const struct neap_m
   return coordinators == 1 && others ? others + 1 : 1;
 }
 
-static void found_alone(struct gms *g, const struct neap_member_list *found)
+static void on_rediscovery(struct gms *g, const struct neap_member_list *found)
 {
-  const struct neap_member_info *row = best(found, NULL);
+  const struct neap_member_info *entry = choose_coordinator(found, NULL);
   char name[NEAP_ADDR_TEXT];
-  g->lone_search = false;
-  if (row && !g->gathering && neap_list_empty(&g->joiners) &&
-      (weight(found, row) > 1 || neap_addr_compare(&row->peer->addr, &gms_self(g)->addr) < 0)) {
-    gms_rejoin(g, "alone, and found %s", neap_peer_text(row->peer, name));
+  g->rediscovery.running = false;
+  bool has_joiners = g->awaiting_digest || !neap_list_empty(&g->joiners);
+  if (entry && !has_joiners &&
+      (estimate_view_size(found, entry) > 1 ||
+        neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)) {
+    gms_rejoin(
+      g, "alone in the view, discovered coordinator %s", neap_peer_text(entry->peer, name));
     return;
   }
-  g->lone_pause = g->lone_pause * 2 < g->max_rediscovery_interval ? g->lone_pause * 2
-                                                                  : g->max_rediscovery_interval;
-  neap_timer_start(&g->layer, &g->lone, g->lone_pause);
+  g->rediscovery.interval = neap_min(g->rediscovery.interval * 2, g->max_rediscovery_interval);
+  neap_timer_start(&g->layer, &g->rediscovery.timer, g->rediscovery.interval);
 }
 
-void gms_found(struct gms *g, const struct neap_member_list *found)
+void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
 {
-  if (g->state == GMS_SEARCH)
-    found_joining(g, found);
-  else if (g->lone_search)
-    found_alone(g, found);
+  if (g->state == GMS_DISCOVERING)
+    on_join_discovery(g, found);
+  else if (g->rediscovery.running)
+    on_rediscovery(g, found);
 }
 
-/* ---- the answer ---- */
+/* ---- Join responses ---- */
 
-/* (epoch, mode) of each stream, as the giver consumed it; and what the members are called. */
-static void read_own(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
+/* Reads the Neap extension of a join response, if present: copies each stream's epoch and
+ * retransmission mode into `digest`, and sets the member names that are not known yet. */
+static void read_join_extension(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
 {
-  const struct neap_gms_ext_hdr *own = neap_gms_ext_hdr_get(m, &g->layer);
-  if (!own || own->type != NEAP_GMS_EPOCHS || own->epochs.len != digest->count * 5) return;
-  struct neap_reader r = neap_reader_of(own->epochs.at, own->epochs.len);
-  struct neap_reader names = neap_reader_of(own->names.at, own->names.len);
+  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+  if (!ext || ext->type != NEAP_GMS_EPOCHS) return;
+  if (ext->epochs.len != digest->count * EPOCH_ENTRY_SIZE) return;
+  struct neap_reader r = neap_reader_of(ext->epochs.at, ext->epochs.len);
+  struct neap_reader names = neap_reader_of(ext->names.at, ext->names.len);
   for (uint32_t i = 0; i < digest->count; i++) {
-    struct neap_digest_entry *row = &digest->entries[i];
-    row->epoch = neap_read_u32(&r);
-    row->mode = neap_read_u8(&r);
+    struct neap_digest_entry *entry = &digest->entries[i];
+    entry->epoch = neap_read_u32(&r);
+    entry->mode = neap_read_u8(&r);
     struct neap_slice name = neap_read_slice(&names, neap_read_u8(&names));
-    if (name.len && !row->peer->name[0])
-      neap_peer_set_name(row->peer, (const char *)name.at, name.len);
+    if (name.len && !entry->peer->name[0])
+      neap_peer_set_name(entry->peer, (const char *)name.at, name.len);
   }
 }
 
-static void accepted(
+/* Installs and acks the view of a join response. Takes ownership of `view`. */
+static void complete_join(
   struct gms *g, struct neap_msg *m, struct neap_view *view, const struct neap_join_rsp *rsp)
 {
   struct neap_reader r = neap_reader_of(rsp->pairs.at, rsp->pairs.len);
@@ -220,66 +237,67 @@ static void accepted(
     neap_view_unref(view);
     return;
   }
-  read_own(g, m, digest);
+  read_join_extension(g, m, digest);
   struct neap_peer *creator = neap_peer_find(g->layer.stack, &view->creator);
   if (!creator) creator = m->from;
   if (g->state != GMS_LEAVING) g->state = GMS_MEMBER;
-  neap_timer_stop(&g->step);
-  gms_install(g, view, digest);
+  neap_timer_stop(&g->join.timer);
+  gms_install_view(g, view, digest);
   neap_digest_unref(digest);
   gms_send_ack(g, creator);
 }
 
-/* Somebody counts on us who is not of our group: it must not. */
-static void decline(struct gms *g, struct neap_msg *m)
+/* Answers a late join response from another group with LEAVE_REQ. Its coordinator has added this
+ * member to its view and would otherwise keep waiting for acks from it. */
+static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->dropped_non_member++;
-  gms_send(g, gms_message(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
+  gms_send(g, gms_msg_new(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
 }
 
-static void refused(struct gms *g, struct neap_slice why)
+static void on_join_rejected(struct gms *g, struct neap_slice reason)
 {
   struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
   if (gms_view(g)) return;
-  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)why.len,
-    (const char *)why.at);
-  g->state = GMS_GONE;
-  neap_timer_stop(&g->step);
+  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
+    (const char *)reason.at);
+  g->state = GMS_LEFT;
+  neap_timer_stop(&g->join.timer);
   neap_event_up(&g->layer, &event);
 }
 
-void gms_join_rsp(struct gms *g, struct neap_msg *m)
+void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
 {
   struct neap_join_rsp rsp;
   struct neap_view_parts parts;
-  bool joining = g->state == GMS_SEARCH || g->state == GMS_PAUSE || g->state == GMS_ASKED;
+  bool joining = g->state == GMS_DISCOVERING || g->state == GMS_BACKOFF || g->state == GMS_JOINING;
   if (!joining && g->state != GMS_MEMBER) return;
   if (!neap_join_rsp_read((struct neap_slice){m->body, m->len}, &rsp)) {
     g->malformed++;
     return;
   }
   if (rsp.bits & NEAP_JOIN_FAILURE) {
-    refused(g, rsp.failure);
+    on_join_rejected(g, rsp.failure);
     return;
   }
   if (!rsp.view.at || !rsp.pairs.at || !neap_view_parts_read(rsp.view, &parts)) {
     g->malformed++;
     return;
   }
-  struct neap_view *view = gms_view_of(g, &parts.creator, parts.number, parts.members);
+  struct neap_view *view = gms_decode_view(g, &parts.creator, parts.number, parts.members);
   if (!view || !neap_in_view(view, gms_self(g))) {
     g->malformed++;
     neap_view_unref(view);
     return;
   }
   if (joining) {
-    accepted(g, m, view, &rsp);
+    complete_join(g, m, view, &rsp);
     return;
   }
   if (!neap_in_view(gms_view(g), m->from)) {
-    decline(g, m);
+    decline_join(g, m);
   } else if (view->number > gms_view(g)->number) {
-    accepted(g, m, view, &rsp);
+    complete_join(g, m, view, &rsp);
     return;
   }
   neap_view_unref(view);

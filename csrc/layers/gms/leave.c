@@ -1,173 +1,179 @@
-/* leave: how a member goes in good order.
+/* Leaving a group gracefully.
  *
- * It asks the first member that stays (the heir: the coordinator, or after a leaving
- * coordinator the next one) and waits for the answer, for a view without it, or for
- * `leave_timeout`.  Whoever leaves and is asked by others that leave passes their
- * requests on, so that however many leave at once, the first that stays hears of all of
- * them.  When nobody stays, all are done.
+ * A leaver sends LEAVE_REQ to the acting coordinator; a leaving coordinator therefore sends it to
+ * its successor. The leave completes on LEAVE_RSP, on a view that omits the leaver, or after
+ * leave_timeout.
  *
- *     ann*  bob*  cho  dee*         * leaving
- *      |     ^ |   ^    |
- *      +-----+ +---+    +-> ann -> bob -> cho     cho makes {cho} of it, in one view
+ * Any number of members can leave concurrently (JGRP-2293). Whenever a leaver's acting coordinator
+ * changes, the leaver sends it all the requests that it knows of, so requests travel towards the
+ * first member that stays. For example, if ann and bob leave the view {ann bob cho}:
  *
- * A coordinator first ends the view change that runs, for at most half of its time. */
+ *   ann -> bob   LEAVE_REQ(ann)
+ *   bob -> ann   LEAVE_REQ(bob)
+ *   both -> cho  LEAVE_REQ(ann), LEAVE_REQ(bob); cho installs {cho}
+ *
+ * A leaving coordinator first waits for its current view change to complete, for at most half of
+ * leave_timeout, so that its successor starts from the latest view. */
 
 #include "layers/gms/gms.h"
 
-static void send_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver)
+static void send_leave_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver)
 {
-  gms_send(g, gms_message(g, to, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &leaver->addr));
+  gms_send(g, gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &leaver->addr));
 }
 
-static void send_rsp(struct gms *g, struct neap_peer *to)
+static void send_leave_rsp(struct gms *g, struct neap_peer *to)
 {
-  gms_send(g, gms_message(g, to, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_RSP, NULL));
+  gms_send(g, gms_msg_new(g, to, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_RSP, NULL));
 }
 
-void gms_left(struct gms *g)
+void gms_finish_leave(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(disconnected);
-  if (g->state == GMS_GONE) return;
-  gms_names_flush(g);
-  g->state = GMS_GONE;
+  if (g->state == GMS_LEFT) return;
+  gms_flush_deferred(g);
+  g->state = GMS_LEFT;
   gms_stop(g);
   neap_event_up(&g->layer, &event);
 }
 
-/* Everybody leaves, so nobody is left to make a view of it. */
-static void dissolve(struct gms *g)
+/* No member is staying to create a view, so answers the other leavers and completes the leave. */
+static void dissolve_group(struct gms *g)
 {
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     struct neap_peer *peer = gms_view(g)->members[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (p && p->leaving && !peer->self) send_rsp(g, peer);
+    if (p && p->leaving && !peer->self) send_leave_rsp(g, peer);
   }
-  gms_left(g);
+  gms_finish_leave(g);
 }
 
-void gms_leave_ask(struct gms *g)
+void gms_continue_leave(struct gms *g)
 {
   if (g->state != GMS_LEAVING) return;
-  bool busy = g->gathering || g->collecting;
-  if (busy && neap_now(&g->layer) + g->leave_timeout / 2 < g->leave_until) return;
-  struct neap_peer *heir = gms_acting(g);
-  if (!heir) {
-    dissolve(g);
+  bool changing_view = g->awaiting_digest || g->awaiting_acks;
+  if (changing_view && neap_now(&g->layer) + g->leave_timeout / 2 < g->leave.deadline) return;
+  struct neap_peer *target = gms_acting_coordinator(g);
+  if (!target) {
+    dissolve_group(g);
     return;
   }
-  if (heir == g->heir) return;
-  neap_peer_ref(heir);
-  if (g->heir) neap_peer_unref(g->heir);
-  g->heir = heir;
+  if (target == g->leave.target) return;
+  neap_peer_ref(target);
+  if (g->leave.target) neap_peer_unref(g->leave.target);
+  g->leave.target = target;
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     const struct neap_peer *peer = gms_view(g)->members[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (p && p->leaving) send_req(g, heir, peer); /* this member itself is one of them */
+    if (p && p->leaving) send_leave_req(g, target, peer); /* Includes this member's own request. */
   }
 }
 
-/* The one behind the heir hears of it as well: it need not find out by silence. */
-static void ask_next(struct gms *g)
+/* Sends LEAVE_REQ to the acting coordinator's successor too. If the acting coordinator has crashed,
+ * the successor can then remove this member without waiting for failure detection. */
+static void notify_successor(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
-  int rank = neap_rank(view, g->heir);
+  int rank = neap_rank(view, g->leave.target);
   for (uint32_t i = (uint32_t)(rank + 1); i < view->count; i++) {
-    if (view->members[i]->self || gms_peer_going(g, view->members[i])) continue;
-    send_req(g, view->members[i], gms_self(g));
+    if (view->members[i]->self || gms_peer_is_departing(g, view->members[i])) continue;
+    send_leave_req(g, view->members[i], gms_self(g));
     return;
   }
 }
 
-void gms_leave_step(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   uint64_t now = neap_now(layer);
-  if (now >= g->leave_until) {
-    gms_left(g);
+  if (now >= g->leave.deadline) {
+    gms_finish_leave(g);
     return;
   }
-  struct neap_peer *before = g->heir;
-  gms_leave_ask(g);
+  struct neap_peer *previous = g->leave.target;
+  gms_continue_leave(g);
   if (g->state != GMS_LEAVING) return;
-  if (g->heir == before) ask_next(g); /* It may be dead, and nobody knows yet. */
-  neap_timer_start(layer, timer, g->leave_until - now);
+  if (g->leave.target == previous) notify_successor(g);
+  neap_timer_start(layer, timer, g->leave.deadline - now);
 }
 
 void gms_leave(struct gms *g)
 {
-  if (g->state == GMS_GONE || g->state == GMS_LEAVING) return;
+  if (g->state == GMS_LEFT || g->state == GMS_LEAVING) return;
   if (g->state != GMS_MEMBER) {
-    if (g->state == GMS_ASKED) send_req(g, g->asked, gms_self(g)); /* It may count us in by now. */
-    gms_left(g);
+    /* The coordinator may already have admitted this member. */
+    if (g->state == GMS_JOINING) send_leave_req(g, g->join.target, gms_self(g));
+    gms_finish_leave(g);
     return;
   }
   g->state = GMS_LEAVING;
-  gms_policy_drop(g);
-  gms_decide(g, gms_self(g), "leaving", "requested by the application");
-  gms_peer_of(g, gms_self(g))->leaving = true;
-  g->leave_until = neap_now(&g->layer) + g->leave_timeout;
-  neap_timer_start(&g->layer, &g->leave, g->leave_timeout / 2);
-  gms_lone_update(g);
-  gms_leave_ask(g);
+  gms_cancel_proposal(g);
+  gms_log_decision(g, gms_self(g), "leaving", "requested by the application");
+  gms_peer_state(g, gms_self(g))->leaving = true;
+  g->leave.deadline = neap_now(&g->layer) + g->leave_timeout;
+  neap_timer_start(&g->layer, &g->leave.timer, g->leave_timeout / 2);
+  gms_update_rediscovery(g);
+  gms_continue_leave(g);
 }
 
-void gms_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *head)
+void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   struct neap_view *view = gms_view(g);
-  struct neap_peer *leaver = neap_peer_find(g->layer.stack, &head->member);
-  if (!view || g->state == GMS_GONE) return;
-  if (!leaver || !neap_in_view(view, leaver)) { /* It is out already and did not hear of it. */
-    if (leaver == m->from) send_rsp(g, leaver);
+  struct neap_peer *leaver = neap_peer_find(g->layer.stack, &hdr->member);
+  if (!view || g->state == GMS_LEFT) return;
+  if (!leaver || !neap_in_view(view, leaver)) {
+    /* The leaver has already been removed but may have missed the response. */
+    if (leaver == m->from) send_leave_rsp(g, leaver);
     return;
   }
-  if (leaver->self) { /* Somebody thinks that we are in another group, and is told otherwise. */
+  if (leaver->self) { /* Only the local application can make this member leave. */
     g->conflicts++;
     return;
   }
-  struct gms_peer *p = gms_peer_of(g, leaver);
-  bool news = !p->leaving;
+  struct gms_peer *p = gms_peer_state(g, leaver);
+  bool is_new = !p->leaving;
   p->leaving = true;
-  struct neap_peer *acting = gms_acting(g); /* After a coordinator that leaves: its heir. */
-  gms_acks_check(g);                        /* Its ack is not waited for any more. */
-  if (g->state == GMS_LEAVING) {            /* With a new heir, it hears of all of them. */
-    gms_leave_ask(g);
-  } else if (gms_is_acting(g)) {
-    gms_kick(g);
-  } else if (news && acting && acting != m->from) {
-    send_req(g, acting, leaver);
+  struct neap_peer *acting = gms_acting_coordinator(g);
+  gms_check_acks(g); /* The leaver's view ack is no longer required. */
+  if (g->state == GMS_LEAVING) {
+    gms_continue_leave(g);
+  } else if (gms_is_acting_coordinator(g)) {
+    gms_schedule_view_change(g);
+  } else if (is_new && acting && acting != m->from) {
+    send_leave_req(g, acting, leaver);
   }
-  gms_watch_update(g);
+  gms_update_view_poll(g);
 }
 
-void gms_leave_rsp(struct gms *g, struct neap_msg *m)
+void gms_on_leave_rsp(struct gms *g, struct neap_msg *m)
 {
-  if (g->state == GMS_LEAVING && neap_in_view(gms_view(g), m->from)) gms_left(g);
+  if (g->state == GMS_LEAVING && neap_in_view(gms_view(g), m->from)) gms_finish_leave(g);
 }
 
-/* ---- whoever makes the view ---- */
+/* ---- Removing members as coordinator ---- */
 
-const char *gms_why_going(const struct gms_peer *p)
+const char *gms_departure_reason(const struct gms_peer *p)
 {
-  if (p->leaving) return "it leaves";
-  if (p->suspected) return "it is suspected";
-  return p->apart ? "it went on without us" : "it has to come again, its digest is void";
+  if (p->leaving) return "leave requested";
+  if (p->suspected) return "suspected of failure";
+  return p->diverged ? "member of a competing view" : "its join digest is no longer held";
 }
 
-void gms_answer_leavers(struct gms *g, uint64_t number)
+void gms_notify_departing(struct gms *g, uint64_t number)
 {
   const struct neap_view *view = gms_view(g);
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (!gms_going(p) || peer->self) continue;
+    if (!gms_is_departing(p) || peer->self) continue;
     if (p->leaving) {
       g->leaves++;
-      gms_decide(g, peer, "removed", "leave requested");
-      gms_send(g, gms_message(g, peer, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_RSP, NULL));
+      gms_log_decision(g, peer, "removed", "leave requested");
+      send_leave_rsp(g, peer);
     } else {
       g->exclusions++;
-      gms_decide(g, peer, "excluded", gms_why_going(p));
-      gms_tell_excluded(g, peer, &gms_self(g)->addr, number);
+      gms_log_decision(g, peer, "excluded", gms_departure_reason(p));
+      gms_send_excluded(g, peer, &gms_self(g)->addr, number);
     }
   }
 }

@@ -1,159 +1,160 @@
-/* names: a view reaches the application with the names and places of its members.
+/* Defers a view until the names and physical addresses of its new members are known.
  *
- * A joiner is told all names with the answer to its request, and others know it from
- * its search.  Who is new and whose name or place nobody here knows is asked for it,
- * for at most `name_timeout`; then the address stands for the name, and the place is
- * looked for when there is something to send.  What rises meanwhile waits
- * behind the view, so that views and messages keep their order, and what is said of
- * messages waits with them; before the first view everything waits.  What waits is
- * bounded by the windows of its senders; messages without a window are bounded by
- * number. */
+ * They usually are: a joiner receives the names with its join response, and the other members have
+ * seen its discovery request. Otherwise the discovery layer looks them up, for at most
+ * name_timeout. After that the member's address is shown instead of its name, and the transport
+ * looks up the physical address when it first needs it.
+ *
+ * While a view is deferred, and before the first view, incoming messages and their `stored` events
+ * are queued so that they do not overtake it. Queued reliable messages have not been acked, so the
+ * senders' windows limit their number. Unreliable messages are dropped when the queue is full. */
 
 #include "layers/gms/gms.h"
 
 #include <stdlib.h>
 
-/* A question can get lost. */
-enum { TRIES = 4 };
+enum {
+  MAX_LOOKUPS = 4,     /* Lookups are unreliable, so several are spread over name_timeout. */
+  MAX_DEFERRED = 1024, /* Queue length at which unreliable messages are dropped. */
+};
 
-static bool is_known(const struct gms *g, const struct neap_peer *peer)
+static bool is_resolved(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-  return peer->self || (peer->name[0] && p && p->located);
+  return peer->self || (peer->name[0] && p && p->resolved);
 }
 
-/* Nobody waits twice for a name: only that of a new member. */
-static bool all_known(const struct gms *g, const struct neap_view *view)
+/* Checks only new members, so that an unresolved member does not also delay later views. */
+static bool all_resolved(const struct gms *g, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->joined_count; i++)
-    if (!is_known(g, view->joined[i])) return false;
+    if (!is_resolved(g, view->joined[i])) return false;
   return true;
 }
 
-static bool waits(const struct gms *g)
+static bool is_deferring(const struct gms *g)
 {
-  return !g->risen || g->naming;
+  return !g->has_delivered_view || g->deferred.view;
 }
 
-/* The first word that waits. */
-static struct neap_event *take_word(struct gms *g)
+/* Removes and returns the oldest deferred event. The queue must not be empty. */
+static struct neap_event *pop_event(struct gms *g)
 {
-  struct neap_event *word = g->words;
-  g->words = word->next;
-  if (!g->words) g->last_word = NULL;
-  return word;
+  struct neap_event *queued = g->deferred.events;
+  g->deferred.events = queued->next;
+  if (!g->deferred.events) g->deferred.last_event = NULL;
+  return queued;
 }
 
-bool gms_keep_word(struct gms *g, struct neap_event *event)
+bool gms_defer_event(struct gms *g, struct neap_event *event)
 {
-  if (event->kind != NEAP_EVENT_STORED || !waits(g)) return false;
-  struct neap_event *word = malloc(sizeof *word);
-  NEAP_ASSERT(word);
-  *word = *event;
-  word->next = NULL;
-  *(g->last_word ? &g->last_word->next : &g->words) = word;
-  g->last_word = word;
-  *event = (struct neap_event){.kind = word->kind};
+  if (event->kind != NEAP_EVENT_STORED || !is_deferring(g)) return false;
+  struct neap_event *queued = malloc(sizeof *queued);
+  NEAP_ASSERT(queued);
+  *queued = *event;
+  queued->next = NULL;
+  *(g->deferred.last_event ? &g->deferred.last_event->next : &g->deferred.events) = queued;
+  g->deferred.last_event = queued;
+  *event = (struct neap_event){.kind = queued->kind}; /* The queued copy now owns the references. */
   return true;
 }
 
-void gms_words_drop(struct gms *g)
+void gms_free_deferred_events(struct gms *g)
 {
-  while (g->words) {
-    struct neap_event *word = take_word(g);
-    neap_event_release(word);
-    free(word);
+  while (g->deferred.events) {
+    struct neap_event *queued = pop_event(g);
+    neap_event_release(queued);
+    free(queued);
   }
 }
 
-void gms_attend(struct gms *g)
+void gms_update_bypass(struct gms *g)
 {
-  g->layer.bypass_disabled = g->naming || !g->risen;
+  g->layer.bypass_disabled = is_deferring(g);
 }
 
-static void words_up(struct gms *g)
+static void deliver_events(struct gms *g)
 {
-  while (g->words) {
-    struct neap_event *word = take_word(g);
-    neap_event_up(&g->layer, word);
-    free(word);
+  while (g->deferred.events) {
+    struct neap_event *queued = pop_event(g);
+    neap_event_up(&g->layer, queued);
+    free(queued);
   }
 }
 
-static void over(struct gms *g)
+/* Passes up the deferred view, then the events and messages that were queued behind it. */
+static void deliver_deferred(struct gms *g)
 {
-  struct neap_event event = NEAP_EVENT(view, .view = g->naming);
-  neap_timer_stop(&g->names);
-  for (uint32_t i = 0; i < g->naming->joined_count; i++)
-    g->name_timeouts += !g->naming->joined[i]->name[0];
-  g->naming = NULL;
-  g->risen = true;
-  gms_attend(g);
+  struct neap_event event = NEAP_EVENT(view, .view = g->deferred.view);
+  neap_timer_stop(&g->deferred.timer);
+  for (uint32_t i = 0; i < g->deferred.view->joined_count; i++)
+    g->name_timeouts += !g->deferred.view->joined[i]->name[0];
+  g->deferred.view = NULL;
+  g->has_delivered_view = true;
+  gms_update_bypass(g);
   neap_event_up(&g->layer, &event);
-  words_up(g);
-  neap_pass_up(&g->layer, &g->early);
+  deliver_events(g);
+  neap_pass_up(&g->layer, &g->deferred.messages);
 }
 
-/* Asks for those who are not known, or gives up. */
-void gms_names_step(struct neap_layer *layer, struct neap_timer *timer)
+void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  if (!g->names_left) {
-    over(g);
+  if (!g->deferred.lookups_left) {
+    deliver_deferred(g);
     return;
   }
-  g->names_left--;
-  for (uint32_t i = 0; i < g->naming->joined_count; i++) {
+  g->deferred.lookups_left--;
+  for (uint32_t i = 0; i < g->deferred.view->joined_count; i++) {
     struct neap_event event = NEAP_EVENT(resolve_peer);
-    if (is_known(g, g->naming->joined[i])) continue;
-    event.resolve_peer.peer = neap_peer_ref(g->naming->joined[i]);
+    if (is_resolved(g, g->deferred.view->joined[i])) continue;
+    event.resolve_peer.peer = neap_peer_ref(g->deferred.view->joined[i]);
     neap_event_down(layer, &event);
   }
-  neap_timer_start(layer, timer, g->name_timeout / TRIES);
+  neap_timer_start(layer, timer, g->name_timeout / MAX_LOOKUPS);
 }
 
-void gms_names_flush(struct gms *g)
+void gms_flush_deferred(struct gms *g)
 {
-  if (g->naming) over(g);
+  if (g->deferred.view) deliver_deferred(g);
 }
 
-/* What waits of a connection must rise before the word that the next one begins. */
-void gms_names_begun(struct gms *g, const struct neap_peer *peer)
+void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer)
 {
-  const struct neap_msg *m = g->early.first;
+  const struct neap_msg *m = g->deferred.messages.first;
   while (m && !(m->to && m->from == peer)) m = m->next;
-  if (m) gms_names_flush(g);
+  if (m) gms_flush_deferred(g);
 }
 
-void gms_names_start(struct gms *g, struct neap_view *view)
+void gms_deliver_view(struct gms *g, struct neap_view *view)
 {
-  gms_names_flush(g); /* Views do not queue: this one is newer. */
-  g->naming = neap_view_ref(view);
-  gms_attend(g);
-  g->names_left = g->name_timeout && !all_known(g, view) ? TRIES : 0;
-  gms_names_step(&g->layer, &g->names);
+  gms_flush_deferred(g); /* Only one view can be deferred at a time. */
+  g->deferred.view = neap_view_ref(view);
+  gms_update_bypass(g);
+  g->deferred.lookups_left = g->name_timeout && !all_resolved(g, view) ? MAX_LOOKUPS : 0;
+  gms_on_name_timer(&g->layer, &g->deferred.timer);
 }
 
-void gms_named(struct gms *g, struct neap_peer *peer)
+void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer)
 {
-  gms_peer_of(g, peer)->located = true;
-  if (gms_view(g)) gms_show(g);
-  if (g->naming && all_known(g, g->naming)) over(g);
+  gms_peer_state(g, peer)->resolved = true;
+  if (gms_view(g)) gms_update_view_gauges(g);
+  if (g->deferred.view && all_resolved(g, g->deferred.view)) deliver_deferred(g);
 }
 
-void gms_rise(struct gms *g, struct neap_batch *batch)
+void gms_deliver_messages(struct gms *g, struct neap_batch *batch)
 {
-  if (!waits(g)) {
+  if (!is_deferring(g)) {
     neap_pass_up(&g->layer, batch);
     return;
   }
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (!m->receipts && g->early.count >= GMS_EARLY) {
+    if (!m->receipts && g->deferred.messages.count >= MAX_DEFERRED) {
       g->dropped_early++;
       neap_msg_free(m);
     } else {
-      neap_batch_push(&g->early, m);
+      neap_batch_push(&g->deferred.messages, m);
     }
   }
 }

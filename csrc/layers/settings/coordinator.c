@@ -1,18 +1,16 @@
-/* settings' coordinator: one change after the other, for everybody or for nobody.
+/* The coordinator's side of group settings: a queue of requests, served one round at a time.
  *
- *      queue ----> CHECK to all ----> a vote of each ----> COMMIT to all ----> DONE of each
- *        |  all have         |                |                                    |
- *        |  told             |                +-- one refuses, or is late: ABORT  +-- late: said so
- *        +-- late            +-- the view changes: over, members know by themselves
+ *            all statuses            all agree           all DONE
+ *   queued ---------------> prepare ----------> commit ----------> success
+ *      |                       |                   |
+ *      | timeout               | refusal, timeout  | timeout
+ *      v                       v or view change    v
+ *   not changed             not changed         changed; the result lists the silent members
  *
- * Nothing begins before every member has told in this view what it knows, so an epoch is never used
- * twice and nobody is asked who has no such layer.  The next change waits until everybody has done
- * the one before.
- *
- * CHECK and COMMIT are multicasts, and the last one of a stream can be missed for long where
- * receivers find losses; who has not answered after a while gets its own copy.
- *
- * Who has no such layer never tells: when the view has stood for `timeout` that is known of it. */
+ * A round starts only when every member has sent its status in the current view. The coordinator
+ * then has the newest table, so the new epoch is higher than that of any member. A member without
+ * this layer never sends a status; once the view is older than `timeout`, requests are refused on
+ * its behalf. */
 
 #include "layers/settings/settings.h"
 
@@ -20,416 +18,430 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A multicast that was not answered for so long may not have arrived.  (A guess: longer than the
- * repair of a loss takes on most networks.) */
-#define REPEAT NEAP_MS(200)
+/* In NAK mode, the loss of a sender's last multicast can go unnoticed for a long time. CHECK and
+ * COMMIT are therefore resent once, by unicast, after this delay. The value is a guess that exceeds
+ * the normal retransmission time on most networks. */
+#define RESEND_DELAY NEAP_MS(200)
 
-static const char VIEW_CHANGED[] = "the view changed before all had agreed: nothing was changed";
-
-static struct peer *member(const struct settings *s, uint32_t rank)
+/* Returns the state of the member with this rank, creating it if necessary. */
+static struct peer *member_at(const struct settings *s, uint32_t rank)
 {
   return neap_peer_state((struct neap_layer *)(uintptr_t)&s->layer, s->layer.view->members[rank]);
 }
 
-/* ---- ends ---- */
+/* ---- Request queue ---- */
 
-static void result(
+static void send_result(
   struct settings *s, const struct request *r, int code, uint64_t epoch, const char *text)
 {
   struct neap_slice body = {(const uint8_t *)text, (uint32_t)strlen(text)};
-  struct neap_settings_ext_hdr head = {
-    .type = NEAP_SETTINGS_RESULT, .epoch = epoch, .request_id = r->ticket, .code = (int16_t)code};
-  if (r->asker->self)
-    settings_agreed(s, &(struct ended){r->ticket, code, epoch, body, !code});
-  else if (neap_in_view(s->layer.view, r->asker))
-    settings_send(s, settings_message(s, r->asker, &head, body));
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_RESULT,
+    .epoch = epoch,
+    .request_id = r->request_id,
+    .code = (int16_t)code};
+  if (r->requester->self)
+    settings_complete(s, &(struct outcome){r->request_id, code, epoch, body, !code});
+  else if (neap_in_view(s->layer.view, r->requester))
+    settings_send(s, r->requester, &hdr, body);
 }
 
-static void forget(struct settings *s, struct request *r)
+static void free_request(struct settings *s, struct request *r)
 {
   neap_link_remove(&r->link);
-  neap_peer_unref(r->asker);
+  neap_peer_unref(r->requester);
   free(r);
   s->queued--;
 }
 
-static void end(struct settings *s, struct request *r, int code, const char *text)
+static void fail_request(struct settings *s, struct request *r, int code, const char *text)
 {
   if (code == NEAP_TIMEOUT) s->timeouts++;
   if (code == NEAP_REFUSED) s->refused++;
   if (code == NEAP_RESET) s->aborted++;
-  result(s, r, code, 0, text);
-  forget(s, r);
+  send_result(s, r, code, 0, text);
+  free_request(s, r);
 }
 
-static struct request *first(const struct settings *s)
+static struct request *first_request(const struct settings *s)
 {
   return neap_list_empty(&s->queue) ? NULL : NEAP_CONTAINER_OF(s->queue.next, struct request, link);
 }
 
-/* ---- asked ---- */
-
-struct request *settings_request(struct settings *s, struct neap_peer *asker,
-  const struct neap_settings_ext_hdr *head, struct neap_slice text)
+static struct request *enqueue_request(struct settings *s, struct neap_peer *requester,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
   struct request *r = calloc(1, sizeof *r + text.len + 1);
   NEAP_ASSERT(r);
-  r->asker = neap_peer_ref(asker);
-  r->ticket = head->request_id;
-  r->undo = head->bits & NEAP_SETTINGS_UNDO;
-  r->timeout = head->time ? head->time : s->timeout;
-  r->due = neap_now(&s->layer) + r->timeout;
+  r->requester = neap_peer_ref(requester);
+  r->request_id = hdr->request_id;
+  r->undo = hdr->bits & NEAP_SETTINGS_UNDO;
+  r->timeout = hdr->time ? hdr->time : s->timeout;
+  r->deadline = neap_now(&s->layer) + r->timeout;
   if (text.len) memcpy(r->text, text.at, text.len);
   neap_link_insert_before(&s->queue, &r->link);
   s->queued++;
   return r;
 }
 
-void settings_ask(struct settings *s, struct request *r)
+void settings_on_request(struct settings *s, struct neap_peer *requester,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
+  struct request *r = enqueue_request(s, requester, hdr, text);
   s->requests_received++;
-  if (!s->leads)
-    end(s, r, NEAP_RESET, VIEW_CHANGED);
+  if (!s->is_coordinator)
+    fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
   else if (s->queued > s->max_queued)
-    end(s, r, NEAP_WOULD_BLOCK, "as many changes as may be wait at the coordinator");
-  else if (strlen(r->text) >= SETTINGS_TEXT || !settings_valid(r->text))
-    end(s, r, NEAP_REFUSED, "the request cannot be read");
-  settings_next(s);
+    fail_request(s, r, NEAP_WOULD_BLOCK, "as many changes as may be wait at the coordinator");
+  else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || !settings_is_valid(r->text))
+    fail_request(s, r, NEAP_REFUSED, "the request cannot be read");
+  settings_process_queue(s);
 }
 
-/* ---- a round ---- */
+/* ---- Rounds ---- */
 
-static void owed_by_all(struct settings *s)
+static void expect_responses(struct settings *s)
 {
   s->missing_responses = s->layer.view->count - 1;
   for (uint32_t i = 0; i < s->layer.view->count; i++)
-    member(s, i)->owes = !s->layer.view->members[i]->self;
+    member_at(s, i)->response_pending = !s->layer.view->members[i]->self;
 }
 
-/* The names of those for whom `flag` says so, one a line. */
-static void names(const struct settings *s, bool (*is)(const struct peer *), struct neap_text *text)
+/* Appends the names of the members that satisfy `matches` to `text`, one per line. */
+static void list_members(
+  const struct settings *s, bool (*matches)(const struct peer *), struct neap_text *text)
 {
   char name[NEAP_ADDR_TEXT];
   for (uint32_t i = 0; i < s->layer.view->count; i++)
-    if (is(member(s, i)))
+    if (matches(member_at(s, i)))
       neap_text_add(
         text, "%s%s", text->len ? "\n" : "", neap_peer_text(s->layer.view->members[i], name));
 }
 
-static bool owes(const struct peer *p)
+static bool is_response_missing(const struct peer *p)
 {
-  return p->owes;
+  return p->response_pending;
 }
 
-static bool untold(const struct peer *p)
+static bool is_status_missing(const struct peer *p)
 {
-  return !p->told;
+  return !p->has_status;
 }
 
 static void close_round(struct settings *s)
 {
-  s->open = s->committed = false;
-  s->repeat_at = 0;
+  s->round.active = s->round.committed = false;
+  s->round.resend_at = 0;
   s->missing_responses = 0;
-  for (uint32_t i = 0; i < s->layer.view->count; i++) member(s, i)->owes = false;
-  settings_unpromise(s);
+  for (uint32_t i = 0; i < s->layer.view->count; i++) member_at(s, i)->response_pending = false;
+  settings_clear_prepared(s);
 }
 
-/* Over before it was made. */
-static void give_up(struct settings *s, int code, const char *text)
+/* Ends a round in the prepare phase and fails its request. */
+static void abort_round(struct settings *s, int code, const char *text)
 {
-  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .round = s->round};
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ABORT, .round = s->round.number};
   close_round(s);
-  if (code != NEAP_RESET) settings_send_all(s, &head, (struct neap_slice){0});
-  end(s, first(s), code, text);
+  /* After a view change (NEAP_RESET), members discard the prepared change without an ABORT. */
+  if (code != NEAP_RESET) settings_send_all(s, &hdr, (struct neap_slice){0});
+  fail_request(s, first_request(s), code, text);
 }
 
-/* Made, and done by all but those in `late`. */
-static void conclude(struct settings *s, const char *late)
+/* Ends a committed round. `missing` lists the members that have not confirmed it, if any. */
+static void finish_round(struct settings *s, const char *missing)
 {
-  struct request *r = first(s);
+  struct request *r = first_request(s);
   close_round(s);
-  if (*late) s->timeouts++;
-  result(s, r, *late ? NEAP_TIMEOUT : 0, s->epoch, late);
-  forget(s, r);
+  if (*missing) s->timeouts++;
+  send_result(s, r, *missing ? NEAP_TIMEOUT : 0, s->epoch, missing);
+  free_request(s, r);
 }
 
-/* What the round that is open says now: CHECK or COMMIT. */
-static struct neap_settings_ext_hdr round_head(const struct settings *s)
+/* Returns the header for the current phase: CHECK or COMMIT. */
+static struct neap_settings_ext_hdr phase_hdr(const struct settings *s)
 {
-  struct neap_settings_ext_hdr head =
-    settings_head(s->committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_CHECK, &s->next);
-  head.round = s->round;
-  head.time = first(s)->timeout;
-  return head;
+  struct neap_settings_ext_hdr hdr = settings_table_hdr(
+    s->round.committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_CHECK, &s->round.table);
+  hdr.round = s->round.number;
+  hdr.time = first_request(s)->timeout;
+  return hdr;
 }
 
-static void say_to_all(struct settings *s)
+static void send_phase(struct settings *s)
 {
-  struct neap_settings_ext_hdr head = round_head(s);
-  s->repeat_at = neap_now(&s->layer) + REPEAT;
-  settings_send_all(s, &head, settings_body(&s->next));
+  struct neap_settings_ext_hdr hdr = phase_hdr(s);
+  s->round.resend_at = neap_now(&s->layer) + RESEND_DELAY;
+  settings_send_all(s, &hdr, settings_table_body(&s->round.table));
 }
 
-void settings_repeat(struct settings *s)
+void settings_resend_phase(struct settings *s)
 {
-  struct neap_settings_ext_hdr head = round_head(s);
-  s->repeat_at = 0;
+  struct neap_settings_ext_hdr hdr = phase_hdr(s);
+  s->round.resend_at = 0;
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
-    if (!member(s, i)->owes) continue;
+    if (!member_at(s, i)->response_pending) continue;
     s->xmits++;
-    settings_send(
-      s, settings_message(s, s->layer.view->members[i], &head, settings_body(&s->next)));
+    settings_send(s, s->layer.view->members[i], &hdr, settings_table_body(&s->round.table));
   }
 }
 
-static void commit(struct settings *s)
+static void commit_round(struct settings *s)
 {
-  s->committed = true;
+  s->round.committed = true;
   s->commits++;
-  s->round_due = neap_now(&s->layer) + first(s)->timeout;
-  owed_by_all(s);
-  say_to_all(s);
-  settings_adopt(s, &s->next);
+  s->round.deadline = neap_now(&s->layer) + first_request(s)->timeout;
+  expect_responses(s);
+  send_phase(s);
+  settings_adopt(s, &s->round.table);
 }
 
-/* Has everybody answered? */
-static void count(struct settings *s)
+/* Aborts, commits or finishes the round once all members have responded in the current phase. */
+static void advance_round(struct settings *s)
 {
   if (s->missing_responses) return;
-  if (s->refusal)
-    give_up(s, NEAP_REFUSED, s->why_text);
-  else if (!s->committed)
-    commit(s);
-  if (s->committed && !s->missing_responses) conclude(s, "");
+  if (s->round.refused)
+    abort_round(s, NEAP_REFUSED, s->round.reasons_text);
+  else if (!s->round.committed)
+    commit_round(s);
+  if (s->round.committed && !s->missing_responses) finish_round(s, "");
 }
 
-static void refuse(struct settings *s, const struct neap_peer *peer, struct neap_slice reason)
+static void record_refusal(
+  struct settings *s, const struct neap_peer *peer, struct neap_slice reason)
 {
   char name[NEAP_ADDR_TEXT];
-  s->refusal = true;
-  neap_text_add(&s->why, "%s%s: %.*s", s->why.len ? "\n" : "", neap_peer_text(peer, name),
-    (int)reason.len, (const char *)reason.at);
+  s->round.refused = true;
+  neap_text_add(&s->round.reasons, "%s%s: %.*s", s->round.reasons.len ? "\n" : "",
+    neap_peer_text(peer, name), (int)reason.len, (const char *)reason.at);
 }
 
-static void begin(struct settings *s, const struct request *r)
+static void start_round(struct settings *s, const struct request *r)
 {
-  char text[SETTINGS_REASON];
-  struct neap_text own = neap_text_of(text, sizeof text);
-  s->next.epoch = s->now.epoch + 1;
-  s->next.creator = neap_self(&s->layer)->addr;
-  s->next.asker = r->asker->addr;
-  s->next.ticket = r->ticket;
-  s->next.undo = r->undo;
-  s->open = true;
-  s->refusal = false;
-  s->why = neap_text_of(s->why_text, sizeof s->why_text);
-  s->round++;
-  s->round_due = r->due;
-  owed_by_all(s);
-  if (settings_check_table(s, &s->next, &own))
-    refuse(s, neap_self(&s->layer), (struct neap_slice){(const uint8_t *)text, (uint32_t)own.len});
-  say_to_all(s);
-  count(s);
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  s->round.table.epoch = s->current.epoch + 1;
+  s->round.table.creator = neap_self(&s->layer)->addr;
+  s->round.table.requester = r->requester->addr;
+  s->round.table.request_id = r->request_id;
+  s->round.table.undo = r->undo;
+  s->round.active = true;
+  s->round.refused = false;
+  s->round.reasons = neap_text_of(s->round.reasons_text, sizeof s->round.reasons_text);
+  s->round.number++;
+  s->round.deadline = r->deadline;
+  expect_responses(s);
+  if (settings_prepare(s, &s->round.table, &reason))
+    record_refusal(
+      s, neap_self(&s->layer), (struct neap_slice){(const uint8_t *)text, (uint32_t)reason.len});
+  send_phase(s);
+  advance_round(s);
 }
 
-/* Members that have never told though there was time: true if the change was refused for them. */
-static bool lacking(struct settings *s, struct request *r)
+/* Refuses the request and returns true if a member's first status is overdue. */
+static bool refuse_if_layer_missing(struct settings *s, struct request *r)
 {
-  char text[SETTINGS_REASON], name[NEAP_ADDR_TEXT];
-  struct neap_text why = neap_text_of(text, sizeof text);
-  if (neap_now(&s->layer) < s->view_at + s->timeout) return false;
+  char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  if (neap_now(&s->layer) < s->view_installed_at + s->timeout) return false;
   for (uint32_t i = 0; i < s->layer.view->count; i++)
-    if (!member(s, i)->here)
-      neap_text_add(&why, "%s%s: its stack has no layer %s", why.len ? "\n" : "",
+    if (!member_at(s, i)->has_layer)
+      neap_text_add(&reason, "%s%s: its stack has no layer %s", reason.len ? "\n" : "",
         neap_peer_text(s->layer.view->members[i], name), s->layer.name);
-  if (why.len) end(s, r, NEAP_REFUSED, text);
-  return why.len > 0;
+  if (reason.len) fail_request(s, r, NEAP_REFUSED, text);
+  return reason.len > 0;
 }
 
-void settings_next(struct settings *s)
+void settings_process_queue(struct settings *s)
 {
-  char name[NEAP_ADDR_TEXT], text[NEAP_ADDR_TEXT + 64];
+  char name[NEAP_ADDR_TEXT], text[SETTINGS_REASON_SIZE];
   struct request *r;
-  while (s->leads && !s->open && (r = first(s))) {
-    struct neap_peer *foreigner = settings_foreigner(s);
-    if (foreigner) {
-      snprintf(text, sizeof text, "%s: is not a Neap member and could not follow",
-        neap_peer_text(foreigner, name));
-      end(s, r, NEAP_REFUSED, text);
-    } else if (s->untold) {
-      if (!lacking(s, r)) return;
-    } else if (!settings_merge(&s->now, r->text, &s->next) || s->next.len > s->max_bytes ||
-               s->next.len > s->room) {
-      end(s, r, NEAP_TOO_BIG, "what the group would have set is longer than max_bytes");
+  while (s->is_coordinator && !s->round.active && (r = first_request(s))) {
+    struct neap_peer *jgroups_member = settings_find_jgroups_member(s);
+    if (jgroups_member) {
+      snprintf(text, sizeof text, SETTINGS_NOT_NEAP_FORMAT, neap_peer_text(jgroups_member, name));
+      fail_request(s, r, NEAP_REFUSED, text);
+    } else if (s->missing_statuses) {
+      if (!refuse_if_layer_missing(s, r)) return;
+    } else if (!settings_merge(&s->current, r->text, &s->round.table) ||
+               s->round.table.len > s->max_bytes || s->round.table.len > s->max_payload) {
+      fail_request(s, r, NEAP_TOO_BIG, "what the group would have set is longer than max_bytes");
     } else {
-      begin(s, r);
+      start_round(s, r);
     }
   }
 }
 
-void settings_withdrawn(struct settings *s, const struct neap_peer *asker, uint32_t ticket)
+void settings_on_withdrawal(
+  struct settings *s, const struct neap_peer *requester, uint32_t request_id)
 {
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
     struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    if (r->asker != asker || r->ticket != ticket) continue;
-    if (!s->open || r != first(s))
-      end(s, r, NEAP_TIMEOUT, "");
-    else if (!s->committed)
-      give_up(s, NEAP_TIMEOUT, "");
+    if (r->requester != requester || r->request_id != request_id) continue;
+    if (!s->round.active || r != first_request(s))
+      fail_request(s, r, NEAP_TIMEOUT, "");
+    else if (!s->round.committed)
+      abort_round(s, NEAP_TIMEOUT, "");
     break;
   }
-  settings_next(s);
+  settings_process_queue(s);
 }
 
-/* ---- what members say ---- */
+/* ---- Responses and statuses ---- */
 
-/* An answer in this round that is owed; then it is owed no more. */
-static bool owed(struct settings *s, struct neap_peer *from, uint64_t round, bool committed)
+/* Records a member's response. Returns false for a duplicate, or for another round or phase. */
+static bool accept_response(
+  struct settings *s, struct neap_peer *from, uint64_t round, bool committed)
 {
   struct peer *p = neap_peer_state(&s->layer, from);
-  if (!s->open || s->committed != committed || round != s->round || !p->owes) {
+  if (!s->round.active || s->round.committed != committed || round != s->round.number ||
+      !p->response_pending) {
     s->stale++;
     return false;
   }
-  p->owes = false;
+  p->response_pending = false;
   s->missing_responses--;
   return true;
 }
 
-void settings_vote(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, struct neap_slice reason)
+void settings_on_vote(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice reason)
 {
-  if (!owed(s, from, head->round, false)) return;
-  if (head->code < 0) refuse(s, from, reason);
-  count(s);
-  settings_next(s);
+  if (!accept_response(s, from, hdr->round, false)) return;
+  if (hdr->code < 0) record_refusal(s, from, reason);
+  advance_round(s);
+  settings_process_queue(s);
 }
 
-void settings_done(
-  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *head)
+void settings_on_done(
+  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr)
 {
-  if (!owed(s, from, head->round, true)) return;
-  count(s);
-  settings_next(s);
+  if (!accept_response(s, from, hdr->round, true)) return;
+  advance_round(s);
+  settings_process_queue(s);
 }
 
-static void tell(struct settings *s, struct neap_peer *to, bool all_told)
+static void send_table(struct settings *s, struct neap_peer *to, bool has_all_statuses)
 {
-  struct neap_settings_ext_hdr head = settings_head(NEAP_SETTINGS_TABLE, &s->now);
-  if (all_told) head.bits |= NEAP_SETTINGS_ALL_TOLD;
-  settings_send(s, settings_message(s, to, &head, settings_body(&s->now)));
+  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_TABLE, &s->current);
+  if (has_all_statuses) hdr.bits |= NEAP_SETTINGS_ALL_TOLD;
+  settings_send(s, to, &hdr, settings_table_body(&s->current));
 }
 
-static void tell_one(struct settings *s, uint32_t rank)
+static void send_table_to_rank(struct settings *s, uint32_t rank)
 {
-  if (!s->layer.view->members[rank]->self) tell(s, s->layer.view->members[rank], false);
+  if (!s->layer.view->members[rank]->self) send_table(s, s->layer.view->members[rank], false);
 }
 
-/* A COMMIT that is on its way has the table too, and is answered only by who lacked it. */
-void settings_tell_again(struct settings *s, struct neap_peer *to)
+/* Nothing is sent in the commit phase. A member answers COMMIT only if the table is new to it, so a
+ * TABLE message that overtook the COMMIT would suppress its DONE. */
+void settings_resend_table(struct settings *s, struct neap_peer *to)
 {
   const struct peer *p = neap_peer_state(&s->layer, to);
-  if (p->told && s->epoch && !s->committed) tell(s, to, false);
+  if (p->has_status && s->epoch && !s->round.committed) send_table(s, to, false);
 }
 
-static void all_told(struct settings *s)
+/* The current table is now the newest in the view, so orphaned requests can be resolved. */
+static void on_all_statuses(struct settings *s)
 {
-  settings_resolve(s);
+  settings_resolve_orphans(s);
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
-    struct peer *p = member(s, i);
-    if (p->waits && !s->layer.view->members[i]->self) tell(s, s->layer.view->members[i], true);
-    p->waits = false;
+    struct peer *p = member_at(s, i);
+    if (p->has_orphans && !s->layer.view->members[i]->self)
+      send_table(s, s->layer.view->members[i], true);
+    p->has_orphans = false;
   }
 }
 
-void settings_here(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, const struct table *table)
+void settings_on_status(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
   struct peer *p = neap_peer_state(&s->layer, from);
-  if (p->told) {
+  if (p->has_status) {
     s->stale++;
     return;
   }
-  p->here = p->told = true;
-  p->waits = head->bits & NEAP_SETTINGS_WAITS;
-  s->untold--;
+  p->has_layer = p->has_status = true;
+  p->has_orphans = hdr->bits & NEAP_SETTINGS_WAITS;
+  s->missing_statuses--;
   s->statuses_received++;
-  int order = settings_compare(table, &s->now);
+  int order = settings_compare(table, &s->current);
   if (order > 0) {
     settings_adopt(s, table);
     for (uint32_t i = 0; i < s->layer.view->count; i++)
-      if (member(s, i)->told && s->layer.view->members[i] != from) tell_one(s, i);
+      if (member_at(s, i)->has_status && s->layer.view->members[i] != from)
+        send_table_to_rank(s, i);
   } else if (order < 0) {
-    tell(s, from, false);
+    send_table(s, from, false);
   }
-  if (!s->untold) all_told(s);
-  settings_next(s);
+  if (!s->missing_statuses) on_all_statuses(s);
+  settings_process_queue(s);
 }
 
-/* ---- views and time ---- */
+/* ---- View changes and timeouts ---- */
 
-static void view_in_round(struct settings *s)
+/* Aborts an uncommitted round. A committed round only stops waiting for members that have left. */
+static void update_round_for_view(struct settings *s)
 {
-  if (!s->committed) {
-    give_up(s, NEAP_RESET, VIEW_CHANGED);
+  if (!s->round.committed) {
+    abort_round(s, NEAP_RESET, SETTINGS_VIEW_CHANGED);
     return;
   }
   s->missing_responses = 0;
-  for (uint32_t i = 0; i < s->layer.view->count; i++) s->missing_responses += member(s, i)->owes;
-  char text[SETTINGS_REASON];
-  struct neap_text late = neap_text_of(text, sizeof text);
-  names(s, owes, &late);
-  if (!s->missing_responses || !s->leads) conclude(s, text);
+  for (uint32_t i = 0; i < s->layer.view->count; i++)
+    s->missing_responses += member_at(s, i)->response_pending;
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text missing = neap_text_of(text, sizeof text);
+  list_members(s, is_response_missing, &missing);
+  if (!s->missing_responses || !s->is_coordinator) finish_round(s, text);
 }
 
-void settings_lead_view(struct settings *s)
+void settings_coordinator_on_view(struct settings *s)
 {
   const struct neap_view *view = s->layer.view;
-  s->leads = view->members[0]->self;
-  if (s->open) view_in_round(s);
+  s->is_coordinator = view->members[0]->self;
+  if (s->round.active) update_round_for_view(s);
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
     struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     next = at->next;
-    if (!s->leads)
-      end(s, r, NEAP_RESET, VIEW_CHANGED);
-    else if (!neap_in_view(view, r->asker) && !(s->open && r == first(s)))
-      forget(s, r);
+    if (!s->is_coordinator)
+      fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
+    else if (!neap_in_view(view, r->requester) && !(s->round.active && r == first_request(s)))
+      free_request(s, r);
   }
-  s->view_at = neap_now(&s->layer);
-  s->untold = s->leads ? view->count : 0;
-  for (uint32_t i = 0; i < view->count; i++) member(s, i)->told = member(s, i)->waits = false;
+  s->view_installed_at = neap_now(&s->layer);
+  s->missing_statuses = s->is_coordinator ? view->count : 0;
+  for (uint32_t i = 0; i < view->count; i++)
+    member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;
 }
 
-static void request_due(struct settings *s, struct request *r)
+static void expire_request(struct settings *s, struct request *r)
 {
-  char text[SETTINGS_REASON];
-  struct neap_text why = neap_text_of(text, sizeof text);
-  names(s, untold, &why);
-  end(s, r, NEAP_TIMEOUT, text);
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  list_members(s, is_status_missing, &reason);
+  fail_request(s, r, NEAP_TIMEOUT, text);
 }
 
-void settings_round_due(struct settings *s, uint64_t now)
+void settings_expire_queue(struct settings *s, uint64_t now)
 {
-  char text[SETTINGS_REASON];
-  struct neap_text late = neap_text_of(text, sizeof text);
-  if (s->open && s->round_due <= now) {
-    names(s, owes, &late);
-    if (s->committed)
-      conclude(s, text);
-    else if (s->refusal)
-      give_up(s, NEAP_REFUSED, s->why_text);
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text missing = neap_text_of(text, sizeof text);
+  if (s->round.active && s->round.deadline <= now) {
+    list_members(s, is_response_missing, &missing);
+    if (s->round.committed)
+      finish_round(s, text);
+    else if (s->round.refused)
+      abort_round(s, NEAP_REFUSED, s->round.reasons_text);
     else
-      give_up(s, NEAP_TIMEOUT, text);
+      abort_round(s, NEAP_TIMEOUT, text);
   }
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
     struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     next = at->next;
-    if (r->due <= now && !(s->open && r == first(s))) request_due(s, r);
+    if (r->deadline <= now && !(s->round.active && r == first_request(s))) expire_request(s, r);
   }
 }
 
-void settings_lead_close(struct settings *s)
+void settings_free_queue(struct settings *s)
 {
-  while (first(s)) forget(s, first(s));
+  while (first_request(s)) free_request(s, first_request(s));
 }

@@ -1,209 +1,211 @@
-/* settings' member: asks for changes, says whether it could follow, and follows.
+/* A member's side of group settings: requesting changes, voting, and reporting its status.
  *
- * Who asked is answered by the coordinator that was asked.  If that one is gone, the next one
- * knows, once all members have told, whether the change was made: the table says whose change its
- * last one was, and no other begins before.  So an asker is never told the wrong end, though
- * coordinators die. */
+ * A request normally ends with RESULT from the coordinator. If the coordinator changes first, the
+ * request is "orphaned". The new coordinator collects all statuses and sends the requester the
+ * newest table before it starts another round. That table names the request that produced it, so
+ * the requester can determine whether its change was the last one committed. */
 
 #include "layers/settings/settings.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-/* Who asked hears of the end from the coordinator, which takes two limits at most; this long after
- * them it gives up. */
-#define GRACE NEAP_S(1)
-
-static const char VIEW_CHANGED[] = "the view changed before all had agreed: nothing was changed";
+/* Added to a member's deadlines so that the coordinator's timeout, whose result is more precise,
+ * normally arrives first. The value is a guess. */
+#define GRACE_PERIOD NEAP_S(1)
 
 static struct neap_slice slice_of(const char *text)
 {
   return (struct neap_slice){(const uint8_t *)text, (uint32_t)strlen(text)};
 }
 
-/* ---- asking ---- */
+/* ---- Local requests ---- */
 
-static void say(
-  struct settings *s, const struct neap_settings_request_event *asked, int code, const char *text)
+static void report_failure(
+  struct settings *s, const struct neap_settings_request_event *request, int code, const char *text)
 {
   struct neap_event event =
-    NEAP_EVENT(settings_done, .request_id = asked->request_id, .code = code);
+    NEAP_EVENT(settings_done, .request_id = request->request_id, .code = code);
   if (*text)
     event.settings_done.detail = neap_msg_new_bytes(s->layer.stack, text, (uint32_t)strlen(text));
   neap_event_up(&s->layer, &event);
 }
 
-/* Is there a reason not even to ask?  It is said, then. */
-static bool refused_at_once(struct settings *s, const struct neap_settings_request_event *event)
+/* Fails a request that cannot even be sent to the coordinator. Returns true if it did so. */
+static bool reject_locally(struct settings *s, const struct neap_settings_request_event *event)
 {
-  char text[SETTINGS_REASON], name[NEAP_ADDR_TEXT];
-  struct neap_text why = neap_text_of(text, sizeof text);
-  struct neap_peer *foreigner = s->layer.view ? settings_foreigner(s) : NULL;
+  char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  struct neap_peer *jgroups_member = s->layer.view ? settings_find_jgroups_member(s) : NULL;
   int code = 0;
   if (!s->layer.view) {
     code = NEAP_NOT_JOINED;
-  } else if (foreigner) {
+  } else if (jgroups_member) {
     code = NEAP_REFUSED;
-    neap_text_add(
-      &why, "%s: is not a Neap member and could not follow", neap_peer_text(foreigner, name));
-  } else if (event->msg->len > s->room || event->msg->len >= SETTINGS_TEXT) {
+    neap_text_add(&reason, SETTINGS_NOT_NEAP_FORMAT, neap_peer_text(jgroups_member, name));
+  } else if (event->msg->len > s->max_payload || event->msg->len >= SETTINGS_TEXT_SIZE) {
     code = NEAP_TOO_BIG;
-    neap_text_add(&why, "the request does not fit into a packet");
-  } else if (s->pending == SETTINGS_MINE) {
+    neap_text_add(&reason, "the group change request does not fit in one packet");
+  } else if (s->pending == SETTINGS_MAX_PENDING) {
     code = NEAP_WOULD_BLOCK;
-    neap_text_add(&why, "%d changes of this member are under way", SETTINGS_MINE);
+    neap_text_add(&reason, "this member already has the maximum of %d group changes in progress",
+      SETTINGS_MAX_PENDING);
   }
-  if (code < 0) say(s, event, code, text);
+  if (code < 0) report_failure(s, event, code, text);
   return code < 0;
 }
 
-void settings_agree(struct settings *s, struct neap_settings_request_event *event)
+void settings_submit(struct settings *s, struct neap_settings_request_event *event)
 {
-  if (refused_at_once(s, event)) return;
+  if (reject_locally(s, event)) return;
   struct neap_peer *coordinator = s->layer.view->members[0];
   uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
-  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ASK,
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ASK,
     .request_id = event->request_id,
     .bits = event->is_undo ? NEAP_SETTINGS_UNDO : 0,
     .time = timeout};
-  unsigned free_at = 0;
-  while (s->mine[free_at].ticket) free_at++;
-  s->mine[free_at] = (struct mine){.ticket = event->request_id,
-    .asked = coordinator->addr,
-    .due = neap_now(&s->layer) + 2 * timeout + GRACE};
+  unsigned slot = 0;
+  while (s->requests[slot].request_id) slot++;
+  s->requests[slot] = (struct local_request){.request_id = event->request_id,
+    .coordinator = coordinator->addr,
+    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD}; /* One timeout for each phase. */
   s->pending++;
   if (coordinator->self) {
-    settings_ask(s, settings_request(s, coordinator, &head, text));
+    settings_on_request(s, coordinator, &hdr, text);
   } else {
-    settings_send(s, settings_message(s, coordinator, &head, text));
+    settings_send(s, coordinator, &hdr, text);
   }
 }
 
-void settings_agreed(struct settings *s, const struct ended *ended)
+void settings_complete(struct settings *s, const struct outcome *outcome)
 {
-  struct mine *mine = s->mine;
-  while (mine < s->mine + SETTINGS_MINE && mine->ticket != ended->ticket) mine++;
-  if (!ended->ticket || mine == s->mine + SETTINGS_MINE) {
+  struct local_request *request = s->requests;
+  while (request < s->requests + SETTINGS_MAX_PENDING && request->request_id != outcome->request_id)
+    request++;
+  if (!outcome->request_id || request == s->requests + SETTINGS_MAX_PENDING) {
     s->stale++;
     return;
   }
-  *mine = (struct mine){0};
+  *request = (struct local_request){0};
   s->pending--;
-  struct neap_event event = NEAP_EVENT(settings_done, .request_id = ended->ticket,
-    .code = ended->code, .all_applied = ended->all, .epoch = ended->epoch);
-  if (ended->text.len)
+  struct neap_event event = NEAP_EVENT(settings_done, .request_id = outcome->request_id,
+    .code = outcome->code, .all_applied = outcome->all_applied, .epoch = outcome->epoch);
+  if (outcome->text.len)
     event.settings_done.detail =
-      neap_msg_new_bytes(s->layer.stack, ended->text.at, ended->text.len);
+      neap_msg_new_bytes(s->layer.stack, outcome->text.at, outcome->text.len);
   neap_event_up(&s->layer, &event);
 }
 
-/* Is this change of mine the last that the group has made? */
-static bool is_made(const struct settings *s, uint32_t ticket)
+/* True if the current table resulted from this local request. */
+static bool is_committed(const struct settings *s, uint32_t request_id)
 {
-  return ticket == s->now.ticket && neap_addr_equal(&s->now.asker, &neap_self(&s->layer)->addr);
+  return request_id == s->current.request_id &&
+         neap_addr_equal(&s->current.requester, &neap_self(&s->layer)->addr);
 }
 
-void settings_resolve(struct settings *s)
+void settings_resolve_orphans(struct settings *s)
 {
-  for (unsigned i = 0; i < SETTINGS_MINE; i++) {
-    uint32_t ticket = s->mine[i].ticket;
-    if (!ticket || !s->mine[i].orphan) continue;
-    bool made = is_made(s, ticket);
-    settings_agreed(s, &(struct ended){.ticket = ticket,
-                         .code = made ? 0 : NEAP_RESET,
-                         .epoch = made ? s->epoch : 0,
-                         .text = slice_of(made ? "" : VIEW_CHANGED)});
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
+    uint32_t request_id = s->requests[i].request_id;
+    if (!request_id || !s->requests[i].orphaned) continue;
+    bool committed = is_committed(s, request_id);
+    settings_complete(s, &(struct outcome){.request_id = request_id,
+                           .code = committed ? 0 : NEAP_RESET,
+                           .epoch = committed ? s->epoch : 0,
+                           .text = slice_of(committed ? "" : SETTINGS_VIEW_CHANGED)});
   }
 }
 
-/* The coordinator says nothing.  If it finds the request in the end, it finds right behind it that
- * nobody wants that any more. */
-static void withdraw(struct settings *s, uint32_t ticket)
+/* Cancels a request that has timed out. Unicasts are ordered, so a stalled coordinator that later
+ * reads the request also finds this ABORT, normally before it has collected the votes. */
+static void withdraw_request(struct settings *s, uint32_t request_id)
 {
   const struct neap_view *view = s->layer.view;
-  struct neap_settings_ext_hdr head = {.type = NEAP_SETTINGS_ABORT, .request_id = ticket};
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ABORT, .request_id = request_id};
   if (view && !view->members[0]->self && view->members[0]->generation)
-    settings_send(s, settings_message(s, view->members[0], &head, (struct neap_slice){0}));
+    settings_send(s, view->members[0], &hdr, (struct neap_slice){0});
 }
 
-void settings_mine_due(struct settings *s, uint64_t now)
+void settings_expire_local_requests(struct settings *s, uint64_t now)
 {
   char name[NEAP_ADDR_TEXT];
-  for (unsigned i = 0; i < SETTINGS_MINE; i++) {
-    uint32_t ticket = s->mine[i].ticket;
-    if (!ticket || s->mine[i].due > now) continue;
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
+    uint32_t request_id = s->requests[i].request_id;
+    if (!request_id || s->requests[i].deadline > now) continue;
     s->timeouts++;
-    withdraw(s, ticket);
-    const char *who = s->layer.view ? neap_peer_text(s->layer.view->members[0], name) : "";
-    settings_agreed(s, &(struct ended){.ticket = ticket,
-                         .code = NEAP_TIMEOUT,
-                         .epoch = is_made(s, ticket) ? s->epoch : 0,
-                         .text = slice_of(who)});
+    withdraw_request(s, request_id);
+    const char *coordinator = s->layer.view ? neap_peer_text(s->layer.view->members[0], name) : "";
+    settings_complete(s, &(struct outcome){.request_id = request_id,
+                           .code = NEAP_TIMEOUT,
+                           .epoch = is_committed(s, request_id) ? s->epoch : 0,
+                           .text = slice_of(coordinator)});
   }
 }
 
-/* ---- following ---- */
+/* ---- Prepare phase ---- */
 
-void settings_unpromise(struct settings *s)
+void settings_clear_prepared(struct settings *s)
 {
-  s->promise_due = 0;
+  s->prepared.deadline = 0;
   s->layer.stack->prepared = NULL;
 }
 
-int settings_check_table(struct settings *s, const struct table *table, struct neap_text *why)
+int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason)
 {
-  char text[SETTINGS_REASON] = "";
-  settings_unpromise(s);
+  char text[SETTINGS_REASON_SIZE] = "";
+  settings_clear_prepared(s);
   s->validated++;
-  settings_plan(s, table->text, &s->promised);
-  if (s->promised.problems.len) {
-    neap_text_add(why, "%s", s->promised.problems_text);
+  settings_make_plan(s, table->text, &s->prepared.plan);
+  if (s->prepared.plan.problems.len) {
+    neap_text_add(reason, "%s", s->prepared.plan.problems_text);
     return NEAP_REFUSED;
   }
-  s->promise = (struct neap_set){.changes = s->promised.changes, .count = s->promised.count};
-  int code = neap_stack_validate_set(s->layer.stack, &s->promise, text, sizeof text);
-  neap_text_add(why, "%s", text);
-  if (!code) s->layer.stack->prepared = &s->promise;
+  s->prepared.set =
+    (struct neap_set){.changes = s->prepared.plan.changes, .count = s->prepared.plan.count};
+  int code = neap_stack_validate_set(s->layer.stack, &s->prepared.set, text, sizeof text);
+  neap_text_add(reason, "%s", text);
+  if (!code) s->layer.stack->prepared = &s->prepared.set;
   return code;
 }
 
-void settings_checked(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, const struct table *table)
+void settings_on_check(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
-  char text[SETTINGS_REASON];
-  struct neap_text why = neap_text_of(text, sizeof text);
-  int code = settings_check_table(s, table, &why);
-  if (!code) s->promise_due = neap_now(&s->layer) + head->time + GRACE;
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  int code = settings_prepare(s, table, &reason);
+  if (!code) s->prepared.deadline = neap_now(&s->layer) + hdr->time + GRACE_PERIOD;
   struct neap_settings_ext_hdr vote = {
-    .type = NEAP_SETTINGS_VOTE, .round = head->round, .code = (int16_t)code};
-  settings_send(s, settings_message(s, from, &vote, slice_of(code ? text : "")));
+    .type = NEAP_SETTINGS_VOTE, .round = hdr->round, .code = (int16_t)code};
+  settings_send(s, from, &vote, slice_of(code ? text : ""));
 }
 
-/* ---- views ---- */
+/* ---- View changes ---- */
 
-void settings_say_here(struct settings *s)
+void settings_send_status(struct settings *s)
 {
   struct neap_peer *coordinator = s->layer.view->members[0];
-  struct neap_settings_ext_hdr head = settings_head(NEAP_SETTINGS_HERE, &s->now);
-  for (unsigned i = 0; i < SETTINGS_MINE; i++)
-    if (s->mine[i].ticket && s->mine[i].orphan) head.bits |= NEAP_SETTINGS_WAITS;
+  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_HERE, &s->current);
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
+    if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_WAITS;
   if (coordinator->self)
-    settings_here(s, coordinator, &head, &s->now);
+    settings_on_status(s, coordinator, &hdr, &s->current);
   else if (coordinator->generation)
-    settings_send(s, settings_message(s, coordinator, &head, settings_body(&s->now)));
+    settings_send(s, coordinator, &hdr, settings_table_body(&s->current));
   else
-    settings_resolve(s); /* Nobody there could say more. */
+    settings_resolve_orphans(s); /* A JGroups coordinator will not send a newer table. */
 }
 
-void settings_member_view(struct settings *s)
+void settings_member_on_view(struct settings *s)
 {
   const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;
-  settings_unpromise(s);
-  s->over = 0;
-  for (unsigned i = 0; i < SETTINGS_MINE; i++) {
-    struct mine *mine = &s->mine[i];
-    if (mine->ticket) mine->orphan |= !neap_addr_equal(&mine->asked, coordinator);
+  settings_clear_prepared(s);
+  s->finished_round = 0;
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
+    struct local_request *request = &s->requests[i];
+    if (request->request_id)
+      request->orphaned |= !neap_addr_equal(&request->coordinator, coordinator);
   }
-  settings_say_here(s);
+  settings_send_status(s);
 }

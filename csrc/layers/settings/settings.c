@@ -1,38 +1,42 @@
-/* settings: what the whole group sets, all members set, or nobody does.
+/* Group-wide parameter changes, which take effect at all members or at none.
  *
- * A member asks the coordinator for a change; the coordinator asks all members of the view, each of
- * which checks it as a stack file would be and may refuse with its reason; when all have agreed it
- * is made, by one multicast with the whole table of what the group has set.  Each set of that kind
- * has an epoch.
+ * The group settings are a table of parameter values with a version number, the epoch. A member
+ * sends a change request to the coordinator, which runs a two-phase commit (a "round"). In the
+ * prepare phase, each member validates the new table against its own stack and votes. If all agree,
+ * the coordinator multicasts the whole table again, and each member applies it on receipt.
  *
- *     bob            ann (coordinator)           cho
+ *   requester      coordinator                 member
  *      |--- ASK ------>|                          |
- *      |<-- CHECK -----|------- CHECK ----------->|    each: could I?  what was promised so stays
- *      |--- VOTE ----->|<------ VOTE -------------|    possible until the end
- *      |<-- COMMIT ----|------- COMMIT ---------->|    each sets it, every stream switches at a
- *      |--- DONE ----->|<------ DONE -------------|    seqno of its own
+ *      |<-- CHECK -----|------- CHECK ----------->|    prepare phase
+ *      |--- VOTE ----->|<------ VOTE -------------|
+ *      |<-- COMMIT ----|------- COMMIT ---------->|    commit phase
+ *      |--- DONE ----->|<------ DONE -------------|
  *      |<-- RESULT ----|                          |
  *
- * In each view every member tells the coordinator what it knows (HERE), and the coordinator tells
- * (TABLE) whoever knows less: a joiner, or one that missed the last words of a coordinator that
- * died.  The highest (epoch, coordinator) counts.  So within one round trip after a view all have
- * the same settings.  (protocols 4, rule 14, but tables go by unicast to those who lack them: few
- * do, and a multicast may be missed for long where it is the last one.)  Both are said again when
- * their connection is reset.
+ * After every view change, each member sends the coordinator its status: a HERE message with its
+ * current table. The table with the highest (epoch, creator) wins, and the coordinator unicasts it
+ * in a TABLE message to the members that lack it. This updates joiners, and completes a commit that
+ * reached only some members before its coordinator crashed. Without packet loss, all members have
+ * the same settings one round trip after the view.
  *
- * A set of one member alone stays possible; it holds until the group's settings change next.
+ * A member can still override a group setting locally. The override lasts until the next group
+ * change.
  *
- * Invariant: a round is open only at a coordinator to whom all have told; who waits for an answer
- * has a clock that runs. */
+ * The protocol is specific to Neap. Changes are refused while the view has a JGroups member.
+ *
+ * Invariants: only the coordinator starts a round, and only when it has the status of every member
+ * of the current view. The timer is running whenever a request is pending or queued. */
 
 #include "layers/settings/settings.h"
 
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/minmax.h"
+
 static const struct neap_header settings_headers[] = {
-  NEAP_HEADER_DEF(
-    "settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr, "what the group sets"),
+  NEAP_HEADER_DEF("settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr,
+    "agreement on group-wide parameter values"),
   {0},
 };
 
@@ -42,12 +46,14 @@ static const struct neap_attr settings_attrs[] = {
     .doc = "Default time to wait for all members in each phase (prepare and commit) of a "
            "group-wide change. A member that has not announced this layer within this time after "
            "a view change is assumed to lack it."},
-  {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT - 1, .live = NEAP_NOW,
+  {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
+    .live = NEAP_NOW,
     .doc = "Maximum size of all group settings as text; they must also fit in one packet. The "
            "coordinator's value applies, from the next change on."},
-  {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_QUEUE, .live = NEAP_NOW,
-    .doc = "Maximum number of changes queued at the coordinator. Lowering it does not discard "
-           "any."},
+  {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
+    .live = NEAP_NOW,
+    .doc = "Maximum number of group changes at the coordinator, including the one in progress. "
+           "Lowering it does not discard any."},
 
   {NEAP_GAUGE, "epoch", AT(epoch), "changes",
     .doc = "Version of the group settings, incremented by each change. 0 means that nothing has "
@@ -83,25 +89,26 @@ static const struct neap_attr settings_attrs[] = {
     .doc = "Times that group settings could not be applied at this member. Each raises a "
            "warning."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Messages ignored because they belong to another view, round or epoch."},
+    .doc = "Messages ignored because they belong to another view, round or epoch, or came from "
+           "this member or a non-member."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
     .doc = "Invalid settings messages dropped."},
   {NEAP_END},
 };
 
-static int group(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_group(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct settings *s = (const struct settings *)layer;
   char name[NEAP_ADDR_TEXT];
-  struct neap_peer *creator = neap_peer_find(layer->stack, &s->now.creator);
+  struct neap_peer *creator = neap_peer_find(layer->stack, &s->current.creator);
   (void)argument;
   neap_result_record(result, NULL);
   neap_result_uint(result, "epoch", s->epoch);
   if (s->epoch)
     neap_result_string(result, "coordinator",
-      creator ? neap_peer_text(creator, name) : neap_addr_text(&s->now.creator, name));
+      creator ? neap_peer_text(creator, name) : neap_addr_text(&s->current.creator, name));
   neap_result_list(result, "settings");
-  settings_describe(s->now.text, result);
+  settings_describe(s->current.text, result);
   return 0;
 }
 
@@ -109,53 +116,48 @@ static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
     "the epoch) and settings (a list of name and value).",
-    group},
+    op_group},
   {0},
 };
 
-/* ---- messages ---- */
+/* ---- Sending ---- */
 
-struct neap_settings_ext_hdr settings_head(unsigned type, const struct table *table)
+struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct table *table)
 {
   return (struct neap_settings_ext_hdr){.type = (uint8_t)type,
     .epoch = table->epoch,
-    .request_id = table->ticket,
+    .request_id = table->request_id,
     .bits = table->undo ? NEAP_SETTINGS_UNDO : 0,
     .creator = table->creator,
-    .requester = table->asker};
+    .requester = table->requester};
 }
 
-struct neap_msg *settings_message(struct settings *s, struct neap_peer *to,
-  const struct neap_settings_ext_hdr *head, struct neap_slice body)
+void settings_send(struct settings *s, struct neap_peer *to,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice body)
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, 0);
-  struct neap_settings_ext_hdr own = *head;
-  own.view = s->layer.view->number;
-  *neap_settings_ext_hdr_put(m, &s->layer) = own;
-  if (body.len) neap_msg_set_body(m, body.at, body.len < s->room ? body.len : s->room);
-  return m;
-}
-
-void settings_send(struct settings *s, struct neap_msg *m)
-{
+  struct neap_settings_ext_hdr *copy = neap_settings_ext_hdr_put(m, &s->layer);
+  *copy = *hdr;
+  copy->view = s->layer.view->number;
+  if (body.len) neap_msg_set_body(m, body.at, (uint32_t)neap_min(body.len, s->max_payload));
   neap_pass_down_msg(&s->layer, m);
 }
 
 void settings_send_all(
-  struct settings *s, const struct neap_settings_ext_hdr *head, struct neap_slice body)
+  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body)
 {
   const struct neap_view *view = s->layer.view;
   if (view->count == 1) return;
-  if (!settings_foreigner(s)) {
-    settings_send(s, settings_message(s, NULL, head, body));
+  if (!settings_find_jgroups_member(s)) {
+    settings_send(s, NULL, hdr, body);
     return;
   }
   for (uint32_t i = 0; i < view->count; i++)
     if (view->members[i]->generation && !view->members[i]->self)
-      settings_send(s, settings_message(s, view->members[i], head, body));
+      settings_send(s, view->members[i], hdr, body);
 }
 
-struct neap_peer *settings_foreigner(const struct settings *s)
+struct neap_peer *settings_find_jgroups_member(const struct settings *s)
 {
   const struct neap_view *view = s->layer.view;
   for (uint32_t i = 0; i < view->count; i++)
@@ -163,7 +165,7 @@ struct neap_peer *settings_foreigner(const struct settings *s)
   return NULL;
 }
 
-/* ---- what arrives ---- */
+/* ---- Receiving ---- */
 
 static bool has_table(unsigned type)
 {
@@ -171,125 +173,127 @@ static bool has_table(unsigned type)
          type == NEAP_SETTINGS_COMMIT || type == NEAP_SETTINGS_TABLE;
 }
 
-/* Not of a kind that points into the packet. */
-static bool is_member(const struct neap_addr *addr)
+/* A table may store only UUIDs: other kinds of address can point into the received packet. */
+static bool is_uuid(const struct neap_addr *addr)
 {
   return addr->kind == NEAP_ADDR_UUID;
 }
 
+/* Copies the table out of a message. Returns false if it is malformed. */
 static bool read_table(
-  const struct neap_msg *m, const struct neap_settings_ext_hdr *head, struct table *table)
+  const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr, struct table *table)
 {
-  *table = (struct table){.epoch = head->epoch,
-    .creator = head->creator,
-    .asker = head->requester,
-    .ticket = head->request_id,
-    .undo = head->bits & NEAP_SETTINGS_UNDO,
+  *table = (struct table){.epoch = hdr->epoch,
+    .creator = hdr->creator,
+    .requester = hdr->requester,
+    .request_id = hdr->request_id,
+    .undo = hdr->bits & NEAP_SETTINGS_UNDO,
     .len = m->len};
-  if (m->len >= SETTINGS_TEXT || (m->len && memchr(m->body, 0, m->len))) return false;
+  if (m->len >= SETTINGS_TEXT_SIZE || (m->len && memchr(m->body, 0, m->len))) return false;
   if (m->len) memcpy(table->text, m->body, m->len);
-  bool set = table->epoch > 0;
-  return settings_valid(table->text) && is_member(&table->creator) == set &&
-         is_member(&table->asker) == set;
+  bool has_origin = table->epoch > 0;
+  return settings_is_valid(table->text) && is_uuid(&table->creator) == has_origin &&
+         is_uuid(&table->requester) == has_origin;
 }
 
-/* What only the coordinator of this view says. */
-static void take_led(struct settings *s, const struct neap_msg *m,
-  const struct neap_settings_ext_hdr *head, const struct table *table)
+/* Handles CHECK, COMMIT, ABORT or TABLE from the coordinator. `table` is unset for ABORT. */
+static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
+  const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
-  struct neap_settings_ext_hdr done = {.type = NEAP_SETTINGS_DONE, .round = head->round};
-  bool newer = has_table(head->type) && settings_compare(table, &s->now) > 0;
-  bool here = head->view == s->layer.view->number;
-  if (head->type == NEAP_SETTINGS_ABORT || head->type == NEAP_SETTINGS_COMMIT)
-    s->over = head->round > s->over ? head->round : s->over;
-  if (head->type == NEAP_SETTINGS_ABORT) {
-    settings_unpromise(s);
-  } else if (head->type == NEAP_SETTINGS_CHECK && newer && here && head->round > s->over) {
-    settings_checked(s, m->from, head, table);
-  } else if (head->type == NEAP_SETTINGS_COMMIT && newer) {
+  struct neap_settings_ext_hdr done = {.type = NEAP_SETTINGS_DONE, .round = hdr->round};
+  bool newer = has_table(hdr->type) && settings_compare(table, &s->current) > 0;
+  bool same_view = hdr->view == s->layer.view->number;
+  if (hdr->type == NEAP_SETTINGS_ABORT || hdr->type == NEAP_SETTINGS_COMMIT)
+    s->finished_round = neap_max(s->finished_round, hdr->round);
+  if (hdr->type == NEAP_SETTINGS_ABORT) {
+    settings_clear_prepared(s);
+  } else if (hdr->type == NEAP_SETTINGS_CHECK && newer && same_view &&
+             hdr->round > s->finished_round) {
+    settings_on_check(s, m->from, hdr, table);
+  } else if (hdr->type == NEAP_SETTINGS_COMMIT && newer) {
     settings_adopt(s, table);
-    settings_send(s, settings_message(s, m->from, &done, (struct neap_slice){0}));
-  } else if (head->type == NEAP_SETTINGS_TABLE) {
+    settings_send(s, m->from, &done, (struct neap_slice){0});
+  } else if (hdr->type == NEAP_SETTINGS_TABLE) {
     if (newer) settings_adopt(s, table);
-    if (here && head->bits & NEAP_SETTINGS_ALL_TOLD) settings_resolve(s);
+    if (same_view && hdr->bits & NEAP_SETTINGS_ALL_TOLD) settings_resolve_orphans(s);
   } else {
     s->stale++;
   }
 }
 
-static void take(struct settings *s, struct neap_msg *m)
+static void dispatch(struct settings *s, struct neap_msg *m)
 {
-  const struct neap_settings_ext_hdr *head = neap_settings_ext_hdr_get(m, &s->layer);
+  const struct neap_settings_ext_hdr *hdr = neap_settings_ext_hdr_get(m, &s->layer);
   const struct neap_view *view = s->layer.view;
   struct neap_slice body = {m->body, m->len};
   struct table table;
   int rank = neap_rank(view, m->from);
-  if (!head->type || head->type > NEAP_SETTINGS_RESULT ||
-      (has_table(head->type) && !read_table(m, head, &table)))
+  if (!hdr->type || hdr->type > NEAP_SETTINGS_RESULT ||
+      (has_table(hdr->type) && !read_table(m, hdr, &table)))
     s->malformed++;
   else if (rank < 0 || m->from->self)
     s->stale++;
-  else if (head->type == NEAP_SETTINGS_ASK) /* Answered whoever it is meant for. */
-    settings_ask(s, settings_request(s, m->from, head, body));
-  else if (head->type == NEAP_SETTINGS_ABORT && s->leads)
-    settings_withdrawn(s, m->from, head->request_id);
-  else if (head->type == NEAP_SETTINGS_RESULT)
-    settings_agreed(
-      s, &(struct ended){head->request_id, head->code, head->epoch, body, !head->code});
-  else if (head->type == NEAP_SETTINGS_VOTE)
-    settings_vote(s, m->from, head, body);
-  else if (head->type == NEAP_SETTINGS_DONE)
-    settings_done(s, m->from, head);
-  else if (head->type == NEAP_SETTINGS_HERE && s->leads && head->view == view->number)
-    settings_here(s, m->from, head, &table);
-  else if (head->type != NEAP_SETTINGS_HERE && rank == 0)
-    take_led(s, m, head, &table);
+  else if (hdr->type == NEAP_SETTINGS_ASK) /* A non-coordinator replies with an error. */
+    settings_on_request(s, m->from, hdr, body);
+  else if (hdr->type == NEAP_SETTINGS_ABORT && s->is_coordinator)
+    settings_on_withdrawal(s, m->from, hdr->request_id);
+  else if (hdr->type == NEAP_SETTINGS_RESULT)
+    settings_complete(
+      s, &(struct outcome){hdr->request_id, hdr->code, hdr->epoch, body, !hdr->code});
+  else if (hdr->type == NEAP_SETTINGS_VOTE)
+    settings_on_vote(s, m->from, hdr, body);
+  else if (hdr->type == NEAP_SETTINGS_DONE)
+    settings_on_done(s, m->from, hdr);
+  else if (hdr->type == NEAP_SETTINGS_HERE && s->is_coordinator && hdr->view == view->number)
+    settings_on_status(s, m->from, hdr, &table);
+  else if (hdr->type != NEAP_SETTINGS_HERE && rank == 0)
+    on_coordinator_message(s, m, hdr, &table);
   else
     s->stale++;
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-void settings_clock(struct settings *s)
+/* Sets the timer to the earliest deadline, or stops it if there is none. */
+static void update_timer(struct settings *s)
 {
   uint64_t due = UINT64_MAX, now = neap_now(&s->layer);
-  if (s->open) due = s->repeat_at ? s->repeat_at : s->round_due;
-  if (s->open && s->round_due < due) due = s->round_due;
-  if (s->promise_due && s->promise_due < due) due = s->promise_due;
+  uint64_t status_deadline = s->view_installed_at + s->timeout;
+  if (s->round.active) due = s->round.deadline;
+  if (s->round.active && s->round.resend_at) due = neap_min(due, s->round.resend_at);
+  if (s->prepared.deadline) due = neap_min(due, s->prepared.deadline);
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
     const struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    if (s->open && at == s->queue.next) continue;
-    if (r->due < due) due = r->due;
-    if (s->untold && s->view_at + s->timeout > now && s->view_at + s->timeout < due)
-      due = s->view_at + s->timeout;
+    if (s->round.active && at == s->queue.next) continue; /* Covered by the round's deadline. */
+    due = neap_min(due, r->deadline);
+    if (s->missing_statuses && status_deadline > now) due = neap_min(due, status_deadline);
   }
-  for (unsigned i = 0; i < SETTINGS_MINE; i++)
-    if (s->mine[i].ticket && s->mine[i].due < due) due = s->mine[i].due;
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
+    if (s->requests[i].request_id) due = neap_min(due, s->requests[i].deadline);
   if (due == UINT64_MAX)
-    neap_timer_stop(&s->clock);
+    neap_timer_stop(&s->timer);
   else
-    neap_timer_start(&s->layer, &s->clock, due > now ? due - now : 0);
+    neap_timer_start(&s->layer, &s->timer, due > now ? due - now : 0);
 }
 
-static void clock_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct settings *s = NEAP_CONTAINER_OF(timer, struct settings, clock);
-  if (s->promise_due && s->promise_due <= neap_now(layer)) settings_unpromise(s);
-  if (s->repeat_at && s->repeat_at <= neap_now(layer)) settings_repeat(s);
-  settings_mine_due(s, neap_now(layer));
-  settings_round_due(s, neap_now(layer));
-  settings_next(s);
-  settings_clock(s);
+  struct settings *s = NEAP_CONTAINER_OF(timer, struct settings, timer);
+  if (s->prepared.deadline && s->prepared.deadline <= neap_now(layer)) settings_clear_prepared(s);
+  if (s->round.resend_at && s->round.resend_at <= neap_now(layer)) settings_resend_phase(s);
+  settings_expire_local_requests(s, neap_now(layer));
+  settings_expire_queue(s, neap_now(layer));
+  settings_process_queue(s);
+  update_timer(s);
 }
 
-static int settings_open(struct neap_layer *layer, struct neap_error *trail)
+static int settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct settings *s = (struct settings *)layer;
-  uint64_t body = layer->stack->max_body;
-  (void)trail;
+  (void)err;
   neap_link_init(&s->queue);
-  neap_timer_init(layer, &s->clock, clock_due);
-  s->room = body < SETTINGS_TEXT ? (uint32_t)body : SETTINGS_TEXT;
+  neap_timer_init(layer, &s->timer, on_timer);
+  s->max_payload = (uint32_t)neap_min(layer->stack->max_body, SETTINGS_TEXT_SIZE);
   return 0;
 }
 
@@ -298,85 +302,88 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
   struct settings *s = (struct settings *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  bool ours = neap_batch_has(batch, layer, 0);
-  while (ours && (m = neap_batch_pop(batch))) {
+  bool has_header = neap_batch_has(batch, layer, 0);
+  while (has_header && (m = neap_batch_pop(batch))) {
     if (!neap_settings_ext_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;
     }
-    neap_pass_up(layer, &out); /* What it changes comes behind what came before. */
-    if (!(m->marks & NEAP_REPLAYED)) take(s, m); /* For a state: that is not of these. */
+    neap_pass_up(layer, &out); /* Earlier messages go up before any event that m causes. */
+    /* Messages replayed by a state transfer are meant for the application only. */
+    if (!(m->marks & NEAP_REPLAYED)) dispatch(s, m);
     neap_msg_free(m);
   }
-  neap_pass_up(layer, ours ? &out : batch);
-  if (ours) settings_clock(s);
+  neap_pass_up(layer, has_header ? &out : batch);
+  if (has_header) update_timer(s);
 }
 
-/* The view goes first: who hears of an end must see who left. */
+/* Passes a view up early, so that the application sees it before any request that it ends. */
 static void pass_view(struct neap_layer *layer, const struct neap_event *event)
 {
-  struct neap_event on = neap_event_copy(event);
-  neap_event_up(layer, &on);
+  struct neap_event copy = neap_event_copy(event);
+  neap_event_up(layer, &copy);
 }
 
-/* Unicasts to `peer` are lost.  Rounds have their time limits; HERE and TABLE have none. */
-static void say_again(struct settings *s, struct neap_peer *peer)
+/* Resends a HERE or TABLE message that may have been lost. Unlike rounds, they have no timeout. */
+static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);
-  if (s->leads && rank > 0) settings_tell_again(s, peer);
-  if (!s->leads && rank == 0) settings_say_here(s);
+  if (s->is_coordinator && rank > 0) settings_resend_table(s, peer);
+  if (!s->is_coordinator && rank == 0) settings_send_status(s);
 }
 
 static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct settings *s = (struct settings *)layer;
   if (event->kind == NEAP_EVENT_SETTINGS_REQUEST) {
-    settings_agree(s, &event->settings_request);
-    settings_clock(s);
+    settings_submit(s, &event->settings_request);
+    update_timer(s);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_CONNECTION_RESET) say_again(s, event->connection_reset.peer);
+  if (event->kind == NEAP_EVENT_CONNECTION_RESET)
+    on_connection_reset(s, event->connection_reset.peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
   pass_view(layer, event);
-  settings_lead_view(s);
-  settings_member_view(s);
-  settings_next(s);
-  settings_clock(s);
+  settings_coordinator_on_view(s);
+  settings_member_on_view(s);
+  settings_process_queue(s);
+  update_timer(s);
   return NEAP_STOP;
 }
 
 static void settings_close(struct neap_layer *layer)
 {
   struct settings *s = (struct settings *)layer;
-  neap_timer_stop(&s->clock);
-  settings_unpromise(s);
-  settings_lead_close(s);
+  neap_timer_stop(&s->timer);
+  settings_clear_prepared(s);
+  settings_free_queue(s);
 }
 
 static void settings_check(const struct neap_layer *layer)
 {
   const struct settings *s = (const struct settings *)layer;
-  uint64_t mine = 0, queued = 0, missing = 0, untold = 0;
-  for (unsigned i = 0; i < SETTINGS_MINE; i++) mine += s->mine[i].ticket != 0;
+  uint64_t pending = 0, queued = 0, missing = 0, missing_statuses = 0;
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) pending += s->requests[i].request_id != 0;
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) queued++;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct peer *p = neap_peer_state_find(layer, layer->view->members[i]);
-    missing += p && p->owes;
-    untold += !p || !p->told;
+    missing += p && p->response_pending;
+    missing_statuses += !p || !p->has_status;
   }
-  NEAP_ASSERT(s->now.len == strlen(s->now.text) && settings_valid(s->now.text));
-  NEAP_ASSERT(s->epoch == s->now.epoch && s->entries == settings_count(s->now.text));
-  NEAP_ASSERT(mine == s->pending && queued == s->queued && missing == s->missing_responses);
-  NEAP_ASSERT(!s->leads || untold == s->untold);
-  NEAP_ASSERT(s->leads || (!queued && !s->open));
-  NEAP_ASSERT(!s->open || (queued && missing && !s->untold) || s->committed);
-  NEAP_ASSERT(!queued || s->open || s->untold); /* What can begin has begun. */
-  NEAP_ASSERT(!(mine || queued) || s->clock.armed);
+  NEAP_ASSERT(s->current.len == strlen(s->current.text) && settings_is_valid(s->current.text));
+  NEAP_ASSERT(s->epoch == s->current.epoch && s->entries == settings_count(s->current.text));
+  NEAP_ASSERT(pending == s->pending && queued == s->queued && missing == s->missing_responses);
+  NEAP_ASSERT(!s->is_coordinator || missing_statuses == s->missing_statuses);
+  NEAP_ASSERT(s->is_coordinator || (!queued && !s->round.active));
+  NEAP_ASSERT(
+    !s->round.active || (queued && missing && !s->missing_statuses) || s->round.committed);
+  NEAP_ASSERT(!queued || s->round.active || s->missing_statuses); /* The queue is never stalled. */
+  NEAP_ASSERT(!(pending || queued) || s->timer.armed);
 }
 
 const struct neap_class neap_settings = {
   .name = "settings",
-  .doc = "What the whole group sets, all members set, or nobody does.",
+  .doc = "Changes parameters at all members or at none, and passes the values on to joiners.",
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo view",
   .provides = "settings",
   .size = sizeof(struct settings),

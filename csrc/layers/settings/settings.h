@@ -1,7 +1,11 @@
-/* settings, private: what the parts of the layer share.
+/* Private interface of the group settings layer. settings.c describes the protocol.
  *
- *   settings.c   rows, what arrives, views          table.c   what the group has set, as text
- *   coordinator.c  one change after the other       member.c  asks, checks, follows */
+ *   settings.c     attributes, message and event dispatch, the timer, invariants
+ *   coordinator.c  the request queue and the two-phase commit
+ *   member.c       requesting changes and voting on them
+ *   table.c        parsing, merging and applying settings tables
+ *
+ * Pointer arguments are borrowed unless a function says otherwise. Times are in nanoseconds. */
 
 #ifndef NEAP_LAYERS_SETTINGS_H
 #define NEAP_LAYERS_SETTINGS_H
@@ -12,179 +16,245 @@
 #include "core/layer.h"
 
 enum {
-  SETTINGS_TEXT = 4096,   /* bytes of a table; the channel takes no longer request either */
-  SETTINGS_ROWS = 128,    /* changes that one table can bring about */
-  SETTINGS_QUEUE = 256,   /* most that `max_queued` may be */
-  SETTINGS_MINE = 16,     /* own changes under way */
-  SETTINGS_REASON = 1024, /* bytes of what is said about a refusal */
+  SETTINGS_TEXT_SIZE = 4096,   /* Buffer size for the text of a table or a request. */
+  SETTINGS_MAX_CHANGES = 128,  /* Parameters that adopting one table can change. */
+  SETTINGS_MAX_QUEUED = 256,   /* Upper limit of max_queued. */
+  SETTINGS_MAX_PENDING = 16,   /* Unfinished requests per member. */
+  SETTINGS_REASON_SIZE = 1024, /* Buffer size for the explanation of a failure. */
 };
 
-/* What the group has set, and where it comes from.  The table is text, a row a line, by name. */
+/* Explanations that both the coordinator and the requester can produce. */
+#define SETTINGS_VIEW_CHANGED "the view changed before all had agreed: nothing was changed"
+#define SETTINGS_NOT_NEAP_FORMAT "%s: is not a Neap member and could not follow"
+
+/* One version of the group settings. table.c describes the text format. */
 struct table {
-  uint64_t epoch;
-  struct neap_addr creator; /* who was coordinator */
-  struct neap_addr asker;   /* whose change the last one was, */
-  uint32_t ticket;          /* and which of theirs */
-  bool undo;                /* it took something back */
+  uint64_t epoch;             /* Version number; 0 until the first change. */
+  struct neap_addr creator;   /* The coordinator that committed this version. */
+  struct neap_addr requester; /* With request_id, identifies the request that led to it. */
+  uint32_t request_id;
+  bool undo; /* The request reverted an earlier change. */
   uint32_t len;
-  char text[SETTINGS_TEXT]; /* ends in a zero */
+  char text[SETTINGS_TEXT_SIZE]; /* NUL-terminated. */
 };
 
-/* What a new table changes here. */
+/* The local parameter changes that are needed to adopt a table. */
 struct plan {
-  struct neap_change changes[SETTINGS_ROWS];
+  struct neap_change changes[SETTINGS_MAX_CHANGES];
   unsigned count;
-  char values[2 * SETTINGS_TEXT]; /* texts that values point to */
-  uint32_t used;
-  struct neap_text problems; /* rows that cannot be read here, one a line */
-  char problems_text[SETTINGS_REASON];
+  char values[2 * SETTINGS_TEXT_SIZE]; /* Storage for the strings that `changes` points to. */
+  uint32_t used;                       /* Bytes used in `values`. */
+  struct neap_text problems;           /* One line per entry that is invalid for this stack. */
+  char problems_text[SETTINGS_REASON_SIZE];
 };
 
-/* A change that waits at the coordinator. */
+/* A change request in the coordinator's queue. */
 struct request {
   struct neap_link link;
-  struct neap_peer *asker; /* counted */
-  uint32_t ticket;
+  struct neap_peer *requester; /* Owned reference. */
+  uint32_t request_id;
   bool undo;
-  uint64_t due, timeout;
-  uint32_t len;
-  char text[];
+  uint64_t deadline; /* Covers the time in the queue and the prepare phase. */
+  uint64_t timeout;
+  char text[]; /* The requested entries, NUL-terminated. */
 };
 
-/* A change that this member asked for. */
-struct mine {
-  uint32_t ticket;        /* 0: the place is free */
-  struct neap_addr asked; /* the coordinator then */
-  bool orphan;            /* who was asked is no coordinator any more */
-  uint64_t due;
+/* A request from this member that is waiting for its outcome. */
+struct local_request {
+  uint32_t request_id;          /* 0 if the slot is free. */
+  struct neap_addr coordinator; /* The member that the request was sent to. */
+  bool orphaned;                /* The coordinator has changed since the request was sent. */
+  uint64_t deadline;
 };
 
-/* What the coordinator knows of a member. */
+/* The outcome of a request, as reported in the settings_done event. */
+struct outcome {
+  uint32_t request_id;
+  int code;               /* 0, or a negative error code. */
+  uint64_t epoch;         /* The new epoch if the change is known to be committed; otherwise 0. */
+  struct neap_slice text; /* The members that did not respond, or the reason for the failure. */
+  bool all_applied;       /* Every member has confirmed the change. */
+};
+
+/* The coordinator's state for each member. */
 struct peer {
-  bool here;  /* it has this layer: it has said so */
-  bool told;  /* in this view */
-  bool waits; /* it wants to know how its change ended, and told so in this view */
-  bool owes;  /* an answer in the round that is open */
+  bool has_layer;        /* It has sent a status in some view, so its stack has this layer. */
+  bool has_status;       /* It has sent its status in the current view. */
+  bool has_orphans;      /* It is waiting for the outcome of requests to an earlier coordinator. */
+  bool response_pending; /* It has not yet responded in the current phase. */
 };
 
 struct settings {
   struct neap_layer layer;
-  /* params */
+
+  /* Parameters and metrics, described in settings_attrs. */
   uint64_t timeout, max_bytes, max_queued;
-  /* gauges */
   uint64_t epoch, entries, queued, pending, missing_responses;
-  /* counters */
-  uint64_t requests_received, commits, refused, timeouts, aborted, xmits, validated, adopted,
-    statuses_received, apply_failures, stale, malformed;
+  uint64_t requests_received, commits, refused, timeouts, aborted, xmits, validated, adopted;
+  uint64_t statuses_received, apply_failures, stale, malformed;
 
-  struct table now;
-  char own[SETTINGS_TEXT]; /* what each row was here before the group set it */
-  struct mine mine[SETTINGS_MINE];
-  uint32_t room; /* bytes that fit into a packet */
+  struct table current;
+  char local_values[SETTINGS_TEXT_SIZE]; /* The values that group settings replaced, as a table. */
+  struct local_request requests[SETTINGS_MAX_PENDING];
+  uint32_t max_payload;    /* Longest text that fits in one packet. */
+  uint64_t finished_round; /* Highest round seen to commit or abort in the current view. */
 
-  /* what this member promised to set; the stack knows it as `promised` */
-  struct plan promised;
-  struct neap_set promise;
-  uint64_t promise_due; /* nobody will come back to it any more */
-  uint64_t over;        /* the last round of this coordinator that is over */
+  /* The change that this member has voted for. While stack->prepared points to `set`, the stack
+   * rejects local changes that would make it invalid. */
+  struct {
+    struct plan plan;
+    struct neap_set set;
+    uint64_t deadline; /* When to stop waiting for COMMIT or ABORT; 0 if not waiting. */
+  } prepared;
 
-  /* coordinator */
-  struct neap_link queue;
-  bool leads;
-  bool open, committed; /* a round; its change is made */
-  uint64_t round;       /* number of the last one */
-  uint64_t round_due;
-  uint64_t repeat_at; /* who has not answered then gets its own copy; 0: never */
-  uint32_t untold;    /* members that have not told in this view */
-  uint64_t view_at;
-  struct table next;
-  struct neap_text why;
-  char why_text[SETTINGS_REASON];
-  bool refusal; /* `why` says who refused */
+  bool is_coordinator;
+  struct neap_link queue;    /* Owned requests, oldest first. */
+  uint32_t missing_statuses; /* Members that have not sent their status in the current view. */
+  uint64_t view_installed_at;
 
-  struct neap_timer clock;
+  /* The coordinator's two-phase commit for the first request in the queue. */
+  struct {
+    uint64_t number;
+    bool active;
+    bool committed;     /* False in the prepare phase, true in the commit phase. */
+    uint64_t deadline;  /* When the current phase times out. */
+    uint64_t resend_at; /* When to unicast to the members that have not responded; 0 for never. */
+    struct table table; /* The proposed settings. */
+    bool refused;       /* At least one member has voted against the change. */
+    struct neap_text reasons; /* The name and reason of each member that refused. */
+    char reasons_text[SETTINGS_REASON_SIZE];
+  } round;
+
+  struct neap_timer timer; /* Fires at the earliest of all deadlines. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_settings_ext_hdr, 0);
 
 /* ---- settings.c ---- */
 
-struct neap_msg *settings_message(struct settings *s, struct neap_peer *to,
-  const struct neap_settings_ext_hdr *head, struct neap_slice body);
-/* The header of a message that carries a table. */
-struct neap_settings_ext_hdr settings_head(unsigned type, const struct table *table);
-static inline struct neap_slice settings_body(const struct table *table)
+/* Returns the header for a message of the given type that carries `table`. */
+struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct table *table);
+
+/* Returns the payload for a message that carries `table`. It points into the table. */
+static inline struct neap_slice settings_table_body(const struct table *table)
 {
   return (struct neap_slice){(const uint8_t *)table->text, table->len};
 }
-void settings_send(struct settings *s, struct neap_msg *m);
-/* To all other members, or to each that can read it. */
+
+/* Sends a message to `to`, or multicasts it if `to` is NULL. Adds the current view number to the
+ * header and truncates the body to max_payload. */
+void settings_send(struct settings *s, struct neap_peer *to,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
+
+/* Sends a message to all other Neap members. Uses unicasts if the view has a JGroups member, which
+ * could not parse the header. */
 void settings_send_all(
-  struct settings *s, const struct neap_settings_ext_hdr *head, struct neap_slice body);
-/* The clock goes off when the first of what has a time is due. */
-void settings_clock(struct settings *s);
-/* The first member that is not Neap's; NULL: all are. */
-struct neap_peer *settings_foreigner(const struct settings *s);
+  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
+
+/* Returns the first member of the view that does not run Neap (borrowed), or NULL if all do. */
+struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 
 /* ---- table.c ---- */
 
-/* Which is the higher: by epoch, then by creator. */
+/* Orders two tables by epoch, then by creator. The sign of the result is as for strcmp(). */
 int settings_compare(const struct table *a, const struct table *b);
-/* `table` with the rows of `change`; false: it gets too long. */
+
+/* Sets the text and length of `into` to those of `table` with the request text `change` applied.
+ * Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into);
-bool settings_valid(const char *text);
+
+/* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
+bool settings_is_valid(const char *text);
+
+/* Returns the number of entries in the text of a table. */
 uint32_t settings_count(const char *text);
+
 /* Appends a record with `name` and `value` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result);
-void settings_plan(const struct settings *s, const char *text, struct plan *plan);
-/* Makes this table the group's, as far as it can be set here. */
+
+/* Computes the local changes needed to go from the current table to the well-formed table `text`.
+ * Entries that are invalid for this stack are omitted and reported in plan->problems. */
+void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
+
+/* Makes a copy of `table` the current table, applies it and sends settings_changed. Entries that
+ * cannot be applied to this stack are skipped with a warning. */
 void settings_adopt(struct settings *s, const struct table *table);
 
 /* ---- member.c ---- */
 
-void settings_agree(struct settings *s, struct neap_settings_request_event *event);
-/* An own change ended. */
-struct ended {
-  uint32_t ticket;
-  int code;
-  uint64_t epoch;
-  struct neap_slice text; /* who is missing, or why not */
-  bool all;               /* it is made everywhere */
-};
-void settings_agreed(struct settings *s, const struct ended *ended);
-/* Could this be the table?  0, or negative and `why`. */
-int settings_check_table(struct settings *s, const struct table *table, struct neap_text *why);
-void settings_checked(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, const struct table *table);
-void settings_unpromise(struct settings *s);
-/* Own changes whose coordinator is gone: did the last change of the group include them? */
-void settings_resolve(struct settings *s);
-/* Tells the coordinator what is known here; only the first time in a view counts. */
-void settings_say_here(struct settings *s);
-void settings_member_view(struct settings *s);
-void settings_mine_due(struct settings *s, uint64_t now);
+/* Submits the application's request to the coordinator. A settings_done event reports the outcome,
+ * even if the request is rejected immediately. */
+void settings_submit(struct settings *s, struct neap_settings_request_event *event);
+
+/* Ends a local request and sends settings_done. An unknown request id is counted as stale. */
+void settings_complete(struct settings *s, const struct outcome *outcome);
+
+/* Completes the local requests that were sent to an earlier coordinator. Call it only when the
+ * current table is known to be the newest in the view. */
+void settings_resolve_orphans(struct settings *s);
+
+/* Withdraws the local requests whose deadline has passed and fails them with NEAP_TIMEOUT. */
+void settings_expire_local_requests(struct settings *s, uint64_t now);
+
+/* Validates `table` against this stack and records it as the prepared change. Returns 0, or a
+ * negative error code with an explanation appended to `reason`. */
+int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason);
+
+/* Discards the prepared change, if any, so that it no longer restricts local changes. */
+void settings_clear_prepared(struct settings *s);
+
+/* Handles CHECK from the coordinator: prepares `table` and replies with VOTE. */
+void settings_on_check(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, const struct table *table);
+
+/* Sends this member's current table to the coordinator, which ignores repeats within a view. */
+void settings_send_status(struct settings *s);
+
+/* Handles a new view: discards the prepared change, marks orphaned requests and sends a status. */
+void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */
 
-/* Who asked does not wait for it any more: it is not made, unless it is. */
-void settings_withdrawn(struct settings *s, const struct neap_peer *asker, uint32_t ticket);
-/* A new one, at the end of the queue. */
-struct request *settings_request(struct settings *s, struct neap_peer *asker,
-  const struct neap_settings_ext_hdr *head, struct neap_slice text);
-void settings_ask(struct settings *s, struct request *request);
-void settings_here(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, const struct table *table);
-/* A table that went to this member may be lost. */
-void settings_tell_again(struct settings *s, struct neap_peer *to);
-void settings_vote(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *head, struct neap_slice reason);
-void settings_done(
-  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *head);
-void settings_lead_view(struct settings *s);
-/* Those that owe an answer get a copy of their own. */
-void settings_repeat(struct settings *s);
-void settings_round_due(struct settings *s, uint64_t now);
-void settings_next(struct settings *s);
-void settings_lead_close(struct settings *s);
+/* Handles ASK: queues a copy of the request, or fails it if this member is not the coordinator, the
+ * queue is full or the text is malformed. */
+void settings_on_request(struct settings *s, struct neap_peer *requester,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
+
+/* Handles ABORT from a requester: cancels the request unless it is already committed. */
+void settings_on_withdrawal(
+  struct settings *s, const struct neap_peer *requester, uint32_t request_id);
+
+/* Handles a member's status: adopts and distributes its table if that is newer than the current
+ * one, or sends it the current table if its own is older. */
+void settings_on_status(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, const struct table *table);
+
+/* Handles VOTE. A negative code in the header is a refusal, which `reason` explains. */
+void settings_on_vote(struct settings *s, struct neap_peer *from,
+  const struct neap_settings_ext_hdr *hdr, struct neap_slice reason);
+
+/* Handles DONE, a member's confirmation that it has applied the committed change. */
+void settings_on_done(
+  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr);
+
+/* Resends the current table, which may have been lost when the connection to `to` was reset. */
+void settings_resend_table(struct settings *s, struct neap_peer *to);
+
+/* Unicasts the active round's CHECK or COMMIT to the members that have not responded. */
+void settings_resend_phase(struct settings *s);
+
+/* Starts or rejects queued requests until a round is active, the queue is empty or a member's
+ * status must be awaited. */
+void settings_process_queue(struct settings *s);
+
+/* Times out the active round and the queued requests if their deadlines have passed. */
+void settings_expire_queue(struct settings *s, uint64_t now);
+
+/* Frees all queued requests without notifying their requesters. */
+void settings_free_queue(struct settings *s);
+
+/* Handles a new view: aborts an uncommitted round, removes obsolete requests and starts to collect
+ * statuses. Every member must call it, before settings_member_on_view(). */
+void settings_coordinator_on_view(struct settings *s);
 
 #endif

@@ -1,110 +1,116 @@
-/* settings' table: what the group has set, as text.
+/* Settings tables. A table is text with one entry per line, sorted by name:
  *
- *     nakack.retransmission=ack          a row a line, by name
+ *     nakack.retransmission=ack
  *     stable.interval=5s
  *
- * A request is such a text, too; there a row without a value is no longer the group's.  Beside the
- * table lies, in the same form, what each row was at this member before the group set it: that is
- * what a member goes back to.
+ * A change request has the same format but need not be sorted. In a request, a name without "="
+ * removes the entry from the table.
  *
- * Adopting a table sets what differs here, whatever was set by this member alone meanwhile.  A row
- * that is gone goes back to the member's own value, unless the member has set another since. */
+ * Adopting a table sets every parameter that it lists, replacing any local override. When a
+ * parameter first enters the table, the member saves its local value. That value is restored when
+ * the entry is removed, unless the member has overridden the group's value in the meantime. */
 
 #include "layers/settings/settings.h"
 
 #include <stdio.h>
 #include <string.h>
 
-enum { VALUE = 256 };
+/* Buffer size for one formatted parameter value or one error message. */
+enum { VALUE_SIZE = 256 };
 
-struct row {
+/* One line of a table or request. The slices point into its text. */
+struct entry {
   struct neap_slice name, value;
-  bool own; /* no value: up to each member */
+  bool is_removal; /* The line has no value. */
 };
 
-/* ---- rows ---- */
+/* ---- Entries ---- */
 
-static bool next_row(const char **at, struct row *row)
+/* Parses the line at *at and advances past it. Returns false at the end or at an empty line. */
+static bool next_entry(const char **at, struct entry *entry)
 {
   size_t len = strcspn(*at, "\n");
   if (!len) return false;
   const char *equals = memchr(*at, '=', len);
   size_t name = equals ? (size_t)(equals - *at) : len;
-  row->own = !equals;
-  row->name = (struct neap_slice){(const uint8_t *)*at, (uint32_t)name};
-  row->value = (struct neap_slice){
-    (const uint8_t *)*at + name + (equals != NULL), (uint32_t)(len - name - (equals != NULL))};
+  entry->is_removal = !equals;
+  entry->name = (struct neap_slice){(const uint8_t *)*at, (uint32_t)name};
+  size_t value_start = equals ? name + 1 : len;
+  entry->value =
+    (struct neap_slice){(const uint8_t *)*at + value_start, (uint32_t)(len - value_start)};
   *at += len + ((*at)[len] == '\n');
   return true;
 }
 
-static int by_name(struct neap_slice a, struct neap_slice b)
+static int compare_slices(struct neap_slice a, struct neap_slice b)
 {
   uint32_t len = a.len < b.len ? a.len : b.len;
   int order = memcmp(a.at, b.at, len);
   return order ? order : (int)a.len - (int)b.len;
 }
 
-static bool same(struct neap_slice a, const char *text)
+static bool slice_equals(struct neap_slice a, const char *text)
 {
   return a.len == strlen(text) && !memcmp(a.at, text, a.len);
 }
 
-static bool find(const char *text, struct neap_slice name, struct row *row)
+static bool find_entry(const char *text, struct neap_slice name, struct entry *entry)
 {
-  while (next_row(&text, row))
-    if (!by_name(row->name, name)) return true;
+  while (next_entry(&text, entry))
+    if (!compare_slices(entry->name, name)) return true;
   return false;
 }
 
-/* The first row by name behind `after`. */
-static bool least(const char *text, struct neap_slice after, struct row *found)
+/* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */
+static bool find_successor(const char *text, struct neap_slice after, struct entry *found)
 {
-  struct row row;
+  struct entry entry;
   bool any = false;
-  while (next_row(&text, &row)) {
-    if (by_name(row.name, after) <= 0 || (any && by_name(row.name, found->name) >= 0)) continue;
-    *found = row;
+  while (next_entry(&text, &entry)) {
+    if (compare_slices(entry.name, after) <= 0 ||
+        (any && compare_slices(entry.name, found->name) >= 0))
+      continue;
+    *found = entry;
     any = true;
   }
   return any;
 }
 
-static void add_row(struct neap_text *text, struct row row)
+static void append_entry(struct neap_text *text, struct entry entry)
 {
-  neap_text_add(text, "%.*s=%.*s\n", (int)row.name.len, (const char *)row.name.at,
-    (int)row.value.len, (const char *)row.value.at);
+  neap_text_add(text, "%.*s=%.*s\n", (int)entry.name.len, (const char *)entry.name.at,
+    (int)entry.value.len, (const char *)entry.value.at);
 }
 
-bool settings_valid(const char *text)
+bool settings_is_valid(const char *text)
 {
-  struct row row;
+  struct entry entry;
   const char *at = text;
-  while (next_row(&at, &row))
-    if (!memchr(row.name.at, '.', row.name.len)) return false;
+  while (next_entry(&at, &entry))
+    if (!memchr(entry.name.at, '.', entry.name.len)) return false;
   return !*at && (at == text || at[-1] == '\n');
 }
 
 uint32_t settings_count(const char *text)
 {
-  struct row row;
+  struct entry entry;
   uint32_t count = 0;
-  while (next_row(&text, &row)) count++;
+  while (next_entry(&text, &entry)) count++;
   return count;
 }
 
 void settings_describe(const char *text, struct neap_result *result)
 {
-  struct row row;
-  while (next_row(&text, &row)) {
+  struct entry entry;
+  while (next_entry(&text, &entry)) {
     neap_result_record(result, NULL);
-    neap_result_bytes(result, "name", row.name.at, row.name.len);
-    neap_result_bytes(result, "value", row.value.at, row.value.len);
+    neap_result_bytes(result, "name", entry.name.at, entry.name.len);
+    neap_result_bytes(result, "value", entry.value.at, entry.value.len);
     neap_result_end(result);
   }
 }
 
-/* ---- tables ---- */
+/* ---- Comparing and merging tables ---- */
 
 int settings_compare(const struct table *a, const struct table *b)
 {
@@ -116,153 +122,161 @@ bool settings_merge(const struct table *table, const char *change, struct table 
 {
   struct neap_text text = neap_text_of(into->text, sizeof into->text);
   struct neap_slice last = {(const uint8_t *)"", 0};
-  struct row old, new;
+  struct entry old, new;
   for (;;) {
-    bool is = least(table->text, last, &old), will = least(change, last, &new);
-    if (!is && !will) break;
-    if (will && (!is || by_name(new.name, old.name) <= 0)) old = new;
-    last = old.name;
-    if (!old.own) add_row(&text, old);
+    bool has_old = find_successor(table->text, last, &old),
+         has_new = find_successor(change, last, &new);
+    if (!has_old && !has_new) break;
+    bool use_new = has_new && (!has_old || compare_slices(new.name, old.name) <= 0);
+    struct entry entry = use_new ? new : old;
+    last = entry.name;
+    if (!entry.is_removal) append_entry(&text, entry);
   }
   into->len = (uint32_t)text.len;
   return !text.truncated;
 }
 
-/* ---- what a table changes here ---- */
+/* ---- Planning local changes ---- */
 
+/* Resolves "layer.parameter" into change->layer and change->attr. If the stack has no such
+ * parameter, returns false and appends a line to `problems`, unless that is NULL. */
 static bool find_attr(const struct settings *s, struct neap_slice name, struct neap_change *change,
   struct neap_text *problems)
 {
-  char layer[NEAP_NAME_MAX], attr[NEAP_NAME_MAX], why[VALUE];
+  char layer[NEAP_NAME_MAX], attr[NEAP_NAME_MAX], reason[VALUE_SIZE];
   size_t dot = (size_t)((const uint8_t *)memchr(name.at, '.', name.len) - name.at);
   snprintf(layer, sizeof layer, "%.*s", (int)dot, (const char *)name.at);
   snprintf(attr, sizeof attr, "%.*s", (int)(name.len - dot - 1), (const char *)name.at + dot + 1);
   change->layer = neap_stack_layer(s->layer.stack, layer);
   change->attr = change->layer ? neap_attr_find(change->layer->class, attr) : NULL;
   if (change->attr && change->attr->kind == NEAP_PARAM) return true;
-  const char *begin = problems->len ? "\n" : "";
+  if (!problems) return false;
+  const char *separator = problems->len ? "\n" : "";
   if (change->layer) {
-    neap_attr_unknown(change->layer->class, layer, attr, why, sizeof why);
-    neap_text_add(problems, "%s%s", begin, why);
+    neap_attr_unknown(change->layer->class, layer, attr, reason, sizeof reason);
+    neap_text_add(problems, "%s%s", separator, reason);
   } else {
-    neap_text_add(problems, "%sthe stack has no layer called '%s'", begin, layer);
+    neap_text_add(problems, "%sthe stack has no layer called '%s'", separator, layer);
   }
   return false;
 }
 
+/* Parses `value` and adds the change to the plan, or records the problem. */
 static void add_change(struct plan *plan, struct neap_change change, struct neap_slice value)
 {
-  char why[VALUE];
+  char reason[VALUE_SIZE];
   char *text = plan->values + plan->used;
   NEAP_ASSERT(plan->used + value.len < sizeof plan->values);
   memcpy(text, value.at, value.len);
   text[value.len] = 0;
   plan->used += value.len + 1;
-  const char *begin = plan->problems.len ? "\n" : "";
-  if (plan->count == SETTINGS_ROWS)
-    neap_text_add(&plan->problems, "%smore than %d changes at once", begin, SETTINGS_ROWS);
-  else if (neap_attr_parse(change.attr, text, &change.value, why, sizeof why) < 0)
+  const char *separator = plan->problems.len ? "\n" : "";
+  if (plan->count == SETTINGS_MAX_CHANGES)
     neap_text_add(
-      &plan->problems, "%s%s.%s: %s", begin, change.layer->name, change.attr->name, why);
+      &plan->problems, "%smore than %d changes at once", separator, SETTINGS_MAX_CHANGES);
+  else if (neap_attr_parse(change.attr, text, &change.value, reason, sizeof reason) < 0)
+    neap_text_add(
+      &plan->problems, "%s%s.%s: %s", separator, change.layer->name, change.attr->name, reason);
   else
     plan->changes[plan->count++] = change;
 }
 
-static const char *current(const struct neap_change *change, char *text)
+static const char *format_current_value(const struct neap_change *change, char *text)
 {
   struct neap_value value = neap_attr_get(change->layer, change->attr);
-  return neap_attr_text(change->attr, &value, text, VALUE);
+  return neap_attr_text(change->attr, &value, text, VALUE_SIZE);
 }
 
-void settings_plan(const struct settings *s, const char *text, struct plan *plan)
+void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
 {
-  char is[VALUE];
-  struct row row, old;
+  char value[VALUE_SIZE];
+  struct entry entry, old;
   plan->count = plan->used = 0;
   plan->problems = neap_text_of(plan->problems_text, sizeof plan->problems_text);
-  for (const char *at = text; next_row(&at, &row);) {
+  for (const char *at = text; next_entry(&at, &entry);) {
     struct neap_change change = {0};
-    char nothing[1];
-    struct neap_text unheard = neap_text_of(nothing, sizeof nothing);
-    bool known = find(s->now.text, row.name, &old);
-    bool stays = known && !by_name(old.value, row.value);
-    /* What could not be set here before was told then, and hinders nobody now. */
-    if (!find_attr(s, row.name, &change, stays ? &unheard : &plan->problems)) continue;
-    if (stays && same(row.value, current(&change, is))) continue;
+    bool known = find_entry(s->current.text, entry.name, &old);
+    bool unchanged = known && !compare_slices(old.value, entry.value);
+    /* An unchanged entry that this stack lacks was already reported; it must not block changes. */
+    if (!find_attr(s, entry.name, &change, unchanged ? NULL : &plan->problems)) continue;
+    if (unchanged && slice_equals(entry.value, format_current_value(&change, value))) continue;
     change.is_local = !known;
-    add_change(plan, change, row.value);
+    add_change(plan, change, entry.value);
   }
-  for (const char *at = s->now.text; next_row(&at, &row);) {
+  /* Restore the saved local values of the entries that the new table removes. */
+  for (const char *at = s->current.text; next_entry(&at, &entry);) {
     struct neap_change change = {0};
-    if (find(text, row.name, &old) || !find(s->own, row.name, &old)) continue;
-    if (!find_attr(s, row.name, &change, &plan->problems)) continue;
-    if (same(row.value, current(&change, is))) add_change(plan, change, old.value);
+    if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))
+      continue;
+    if (!find_attr(s, entry.name, &change, &plan->problems)) continue;
+    if (slice_equals(entry.value, format_current_value(&change, value)))
+      add_change(plan, change, old.value);
   }
 }
 
-/* ---- adopting one ---- */
+/* ---- Adopting a table ---- */
 
-/* Rows that are new: what they are here now.  One that no longer fits will stay as it is. */
-static void keep_own(struct settings *s, const char *text)
+/* Rebuilds local_values for the new table `text`, adding the present values of its new entries. A
+ * value that does not fit is not saved, so removing its entry leaves the parameter unchanged. */
+static void save_local_values(struct settings *s, const char *text)
 {
-  char own[SETTINGS_TEXT], is[VALUE];
-  struct row row, old;
-  struct neap_text out = neap_text_of(own, sizeof own);
-  for (const char *at = text; next_row(&at, &row);) {
+  char saved[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
+  struct entry entry, old;
+  struct neap_text out = neap_text_of(saved, sizeof saved);
+  for (const char *at = text; next_entry(&at, &entry);) {
     struct neap_change change;
-    char nothing[1];
-    struct neap_text unheard = neap_text_of(nothing, sizeof nothing);
-    size_t before = out.len;
-    if (find(s->now.text, row.name, &old)) {
-      if (find(s->own, row.name, &old)) add_row(&out, old);
-    } else if (find_attr(s, row.name, &change, &unheard)) {
-      current(&change, is);
-      row.value = (struct neap_slice){(const uint8_t *)is, (uint32_t)strlen(is)};
-      add_row(&out, row);
+    size_t old_len = out.len;
+    if (find_entry(s->current.text, entry.name, &old)) {
+      if (find_entry(s->local_values, entry.name, &old)) append_entry(&out, old);
+    } else if (find_attr(s, entry.name, &change, NULL)) {
+      format_current_value(&change, value);
+      entry.value = (struct neap_slice){(const uint8_t *)value, (uint32_t)strlen(value)};
+      append_entry(&out, entry);
     }
     if (out.truncated) {
-      own[out.len = before] = 0;
+      out.len = old_len;
+      saved[out.len] = 0;
       out.truncated = false;
     }
   }
-  memcpy(s->own, own, sizeof own);
+  memcpy(s->local_values, saved, sizeof saved);
 }
 
-static void unable(struct settings *s, const char *why)
+static void warn_not_applied(struct settings *s, const char *reason)
 {
   s->apply_failures++;
-  neap_warn(&s->layer, NULL, "what the group has set cannot be set here: %s", why);
+  neap_warn(&s->layer, NULL, "cannot apply a group setting at this member: %s", reason);
 }
 
-/* All at once; what is refused by itself is left out. */
-static void apply(struct settings *s, const struct plan *plan, const struct table *table)
+/* Applies the plan atomically. If the stack refuses that, applies each change that it accepts. */
+static void apply_plan(struct settings *s, const struct plan *plan, const struct table *table)
 {
-  char name[NEAP_ADDR_TEXT], why[SETTINGS_REASON];
+  char name[NEAP_ADDR_TEXT], reason[SETTINGS_REASON_SIZE];
   struct neap_stack *stack = s->layer.stack;
-  struct neap_peer *asker = neap_peer_find(stack, &table->asker);
+  struct neap_peer *requester = neap_peer_find(stack, &table->requester);
   struct neap_set set = {.changes = plan->changes,
     .count = plan->count,
-    .by = asker ? neap_peer_text(asker, name) : neap_addr_text(&table->asker, name),
-    .mine = asker && asker->self,
+    .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&table->requester, name),
+    .mine = requester && requester->self,
     .undo = table->undo,
     .epoch = table->epoch};
-  if (neap_stack_set(stack, &set, why, sizeof why) >= 0) return;
+  if (neap_stack_set(stack, &set, reason, sizeof reason) >= 0) return;
   set.count = 1;
   for (unsigned i = 0; i < plan->count; i++) {
     set.changes = &plan->changes[i];
-    if (neap_stack_set(stack, &set, why, sizeof why) < 0) unable(s, why);
+    if (neap_stack_set(stack, &set, reason, sizeof reason) < 0) warn_not_applied(s, reason);
   }
 }
 
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;
-  settings_plan(s, table->text, &plan);
-  if (plan.problems.len) unable(s, plan.problems_text);
-  settings_unpromise(s);
-  keep_own(s, table->text);
-  if (plan.count) apply(s, &plan, table);
-  s->now = *table;
+  settings_make_plan(s, table->text, &plan);
+  if (plan.problems.len) warn_not_applied(s, plan.problems_text);
+  settings_clear_prepared(s);
+  save_local_values(s, table->text);
+  if (plan.count) apply_plan(s, &plan, table);
+  s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);
   s->adopted++;

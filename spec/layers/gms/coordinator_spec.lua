@@ -1,9 +1,9 @@
--- How views are made: acks, holds on join digests, and a coordinator that dies at any moment.
+-- View changes at the coordinator: view acks, holds on join digests, and coordinator crashes.
 
 local membership = require "support.membership"
 local neap = require "neap"
 
-local function with_traffic(group, names, until_ns)
+local function start_traffic(group, names, until_ns)
   for _, name in ipairs(names) do
     local channel = group.channels[name]
     group.sim:spawn(function()
@@ -17,19 +17,19 @@ local function with_traffic(group, names, until_ns)
   end
 end
 
--- A message handler that insists on one run without gaps per sender and life of the receiver.
-local function contiguous(got)
+-- Returns a message handler that asserts that each sender's messages arrive in order, without gaps.
+local function contiguous(received)
   return { message = function(msg)
     local name, n = msg.body:match "(%a+) (%d+)"
     n = tonumber(n)
-    assert(not got[name] or got[name] + 1 == n,
-      ("%s %d came after %s"):format(name, n, tostring(got[name])))
-    got[name] = n
+    assert(not received[name] or received[name] + 1 == n,
+      ("gap from %s: received %d after %s"):format(name, n, tostring(received[name])))
+    received[name] = n
   end }
 end
 
-describe("gms, acks", function()
-  it("end a hold when all have acknowledged", function()
+describe("gms view acks", function()
+  it("release the hold once all members have acked", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     local rule = group.sim:drop { layer = "gms", type = "view_ack", from = "bob" }
@@ -42,7 +42,7 @@ describe("gms, acks", function()
     group:close()
   end)
 
-  it("do not hold up the next change for longer than their time", function()
+  it("delay the next view change by at most view_ack_collection_timeout", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:drop { layer = "gms", type = "view_ack", from = "bob" }
@@ -54,27 +54,27 @@ describe("gms, acks", function()
     group:close()
   end)
 
-  it("are not waited for from the dead", function()
+  it("are not expected from crashed members", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
     group:kill "bob":kill "cho"
     group:wait({ "ann", "dee" }, 8e9)
     assert.equal(0, group:gms("ann").acks_missing)
-    assert.equal(5, group:gms("ann").views) -- both at once: they died in the same window
+    assert.equal(5, group:gms("ann").views) -- One view removed both crashed members.
     group:close()
   end)
 
-  it("are not waited for from those who are suspected meanwhile", function()
+  it("are not expected from a member that is suspected during the view change", function()
     local group = membership.group {
       latency = "1ms", with = { gms = { view_ack_collection_timeout = "60s" } },
     }
     group:form { "ann", "bob", "cho" }
-    group:kill("bob"):join "dee" -- the view with dee waits for bob's ack
+    group:kill("bob"):join "dee" -- The view that admits dee waits for bob's ack.
     group:wait({ "ann", "cho", "dee" }, 8e9)
     group:close()
   end)
 
-  it("bring the view once more to who missed it for good", function()
+  it("cause the view to be resent to a member whose ack is missing", function()
     local group = membership.group {
       latency = "1ms", with = { nakack = { resend_last_seqno_max_times = 1 } },
     }
@@ -86,8 +86,8 @@ describe("gms, acks", function()
   end)
 end)
 
-describe("gms, a hold", function()
-  it("is void after hold_timeout, and the joiner comes again", function()
+describe("gms hold on a join digest", function()
+  it("expires after hold_timeout, which makes the joiner rejoin", function()
     local group = membership.group {
       latency = "1ms", with = { gms = { hold_timeout = "3s" } },
     }
@@ -105,29 +105,29 @@ describe("gms, a hold", function()
     group:close()
   end)
 
-  it("keeps for the joiner whatever its digest promised", function()
+  it("retains every message above the digest for the joiner", function()
     membership.each_seed(6, function(seed)
       local loss = seed % 3 * 0.05
       local group = membership.group {
         seed = seed, latency = "1ms", jitter = "2ms", loss = loss,
         with = {
-          stable = { interval = "100ms" }, -- purge as soon as may be
+          stable = { interval = "100ms" }, -- Purge aggressively.
           nakack = { retransmission = seed % 2 == 0 and "ack" or "nak" },
         },
       }
       group:form { "ann", "bob" }
-      with_traffic(group, { "ann", "bob" }, group.sim:now() + 4e9)
-      local got = {}
+      start_traffic(group, { "ann", "bob" }, group.sim:now() + 4e9)
+      local received = {}
       for _, name in ipairs { "cho", "dee", "eve", "fay" } do
-        got[name] = {}
-        group:join(name, contiguous(got[name])):run(seed * 7 .. "ms")
+        received[name] = {}
+        group:join(name, contiguous(received[name])):run(seed * 7 .. "ms")
       end
       group:run "4s"
       group.sim:set { loss = 0 }
       group:run "2s":wait({ "ann", "bob", "cho", "dee", "eve", "fay" }, 10e9)
       for _, name in ipairs { "cho", "dee", "eve", "fay" } do
-        assert(got[name].ann and got[name].bob, name .. " got nothing")
-        assert.equal(got.cho.ann, got[name].ann)
+        assert(received[name].ann and received[name].bob, name .. " missed a sender")
+        assert.equal(received.cho.ann, received[name].ann)
       end
       assert.equal(0, group.warnings)
       group:close()
@@ -135,39 +135,40 @@ describe("gms, a hold", function()
   end)
 end)
 
--- The same story with the coordinator dead after 0, 1, 2, ... steps of it.
-local function dies_at_any_step(begin, stay, steps)
+-- Runs `start_change` repeatedly, killing the coordinator 0, 250, 500, ... microseconds later.
+-- The survivors must agree on a view each time.
+local function crash_at_each_step(start_change, survivors, steps)
   for step = 0, steps do
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    begin(group)
+    start_change(group)
     group:run(("%dus"):format(step * 250))
     group:kill "ann"
-    local ok, problem = pcall(group.wait, group, stay, 20e9)
-    if not ok then error(("dead after %.2f ms: %s"):format(step / 4, problem), 0) end
+    local ok, problem = pcall(group.wait, group, survivors, 20e9)
+    if not ok then error(("crash after %.2f ms: %s"):format(step / 4, problem), 0) end
     group:close()
   end
 end
 
-describe("gms, a coordinator that dies", function()
+describe("gms recovers from a coordinator crash", function()
   it("at any step of a join", function()
-    dies_at_any_step(function(group) group:join "dee" end, { "bob", "cho", "dee" }, 120)
+    crash_at_each_step(function(group) group:join "dee" end, { "bob", "cho", "dee" }, 120)
   end)
 
   it("at any step of two joins and a leave", function()
-    dies_at_any_step(function(group) group:join "dee":join "eve":leave "bob" end,
+    crash_at_each_step(function(group) group:join "dee":join "eve":leave "bob" end,
       { "cho", "dee", "eve" }, 120)
   end)
 
   it("at any step of a leave", function()
-    dies_at_any_step(function(group) group:leave "bob" end, { "cho" }, 30)
+    crash_at_each_step(function(group) group:leave "bob" end, { "cho" }, 30)
   end)
 
   it("at any step of its own leave", function()
-    dies_at_any_step(function(group) group:leave "ann" end, { "bob", "cho" }, 7)
+    crash_at_each_step(function(group) group:leave "ann" end, { "bob", "cho" }, 7)
   end)
 
   it("at any step of an exclusion", function()
-    dies_at_any_step(function(group) group:gms("ann"):suspect "bob" end, { "bob", "cho" }, 30)
+    crash_at_each_step(function(group) group:gms("ann"):suspect "bob" end, { "bob", "cho" }, 30)
   end)
 end)

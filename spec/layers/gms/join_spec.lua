@@ -1,4 +1,4 @@
--- How a member comes in: alone, to others, many at once, with everything lost that can get lost.
+-- Joining: founding a group, concurrent joins, lost messages, name resolution and rediscovery.
 
 local membership = require "support.membership"
 local neap = require "neap"
@@ -10,8 +10,8 @@ local function names(count)
   return list
 end
 
-describe("gms, joining", function()
-  it("begins alone in view 0 when nobody answers", function()
+describe("gms join", function()
+  it("founds a group with view 0 when discovery finds no members", function()
     local group = membership.group()
     group:join "ann":run "900ms"
     assert.equal("no view", group:view "ann")
@@ -21,7 +21,7 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("takes a joiner in at once, and all have the view when it has", function()
+  it("admits a joiner promptly and installs the view at all members", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group:agree { "ann", "bob" }
@@ -34,7 +34,7 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("takes all in with one view who ask at the same time", function()
+  it("batches concurrent join requests", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann" }
     local all = names(10)
@@ -42,15 +42,15 @@ describe("gms, joining", function()
     all[#all + 1] = "ann"
     group:wait(all, 3e9)
     assert.equal(10, group:gms("ann").joins)
-    assert.is_true(group:gms("ann").views <= 3, "one view for all, or two")
+    assert.is_true(group:gms("ann").views <= 3, "ten joins should need at most two views")
     group:close()
   end)
 
-  it("joins and leaves in one view what waits together", function()
+  it("combines pending joins and leaves in one view", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
     local before = group:gms("ann").views
-    -- Nobody acknowledges the next view for a while: what comes meanwhile is one change.
+    -- Stall the next view change by dropping its acks, so that later requests accumulate.
     local rule = group.sim:drop { to = "ann", layer = "gms", type = "view_ack" }
     group:join "eve":run "300ms"
     assert.equal(before + 1, group:gms("ann").views)
@@ -63,7 +63,7 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("asks again when requests and answers get lost", function()
+  it("recovers from lost join requests and responses", function()
     for _, kind in ipairs { "join_req", "join_rsp" } do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob" }
@@ -75,7 +75,7 @@ describe("gms, joining", function()
     end
   end)
 
-  it("installs an answer that comes after its time (JGRP-621)", function()
+  it("accepts a join response that arrives after join_timeout (JGRP-621)", function()
     for _, late in ipairs { "900ms", "1100ms", "1500ms", "2500ms" } do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob" }
@@ -87,7 +87,7 @@ describe("gms, joining", function()
     end
   end)
 
-  it("comes to nothing when the group is full, and says so", function()
+  it("is refused with a reason when the group is full", function()
     local group = membership.group { latency = "1ms", with = { gms = { max_members = 2 } } }
     group:form { "ann", "bob" }
     local joined, code, detail
@@ -105,7 +105,7 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("begins alone after so many attempts, and goes where the others are later", function()
+  it("founds a group after max_join_attempts and joins the existing group later", function()
     local group = membership.group { latency = "1ms", with = { gms = { max_join_attempts = 3 } } }
     group:form { "ann", "bob" }
     local rule = group.sim:drop { layer = "gms", type = "join_req" }
@@ -118,10 +118,11 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("keeps so many unreliable messages behind a view, and drops and counts the rest", function()
-    local group, got = membership.group { latency = "1ms" }, 0
+  it("queues 1024 unreliable messages behind a deferred view and drops the rest", function()
+    local group, received = membership.group { latency = "1ms" }, 0
     group:form { "ann" }
-    group:join("bob", { message = function() got = got + 1 end }):wait({ "ann", "bob" }, 1e9)
+    group:join("bob", { message = function() received = received + 1 end })
+    group:wait({ "ann", "bob" }, 1e9)
     group.sim:drop { layer = "ping", from = "cho", to = "bob" }
     group:join "cho"
     repeat group:run "1ms" until group:view("ann"):find "cho"
@@ -133,23 +134,23 @@ describe("gms, joining", function()
       end
     end)
     group:run "100ms"
-    assert.equal(0, got)
+    assert.equal(0, received)
     group:run "200ms"
     assert.equal(476, group:gms("bob").dropped_early)
-    assert.equal(1024, got)
+    assert.equal(1024, received)
     group:close()
   end)
 
-  it("does not begin alone while members answer who lost their coordinator", function()
+  it("does not found a group while existing members are replacing their coordinator", function()
     local group = membership.group { latency = "1ms", with = { fd_all = { timeout = "20s" } } }
     group:form { "ann", "bob" }
     group:kill "ann":run "100ms":join "cho":run "15s"
-    assert.equal("no view", group:view "cho") -- ten attempts would be over by now
+    assert.equal("no view", group:view "cho") -- More than max_join_attempts rounds have run.
     group:wait({ "bob", "cho" }, 15e9)
     group:close()
   end)
 
-  it("knows everybody's name with the view", function()
+  it("resolves member names before delivering the view", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", loss = 0.2 }
       group:form { "ann", "bob", "cho", "dee" }
@@ -163,17 +164,17 @@ describe("gms, joining", function()
     end)
   end)
 
-  it("knows where everybody is with the view", function()
-    local unplaced, looked = 0, 0
+  it("resolves physical addresses before delivering the view", function()
+    local missing, checked = 0, 0
     seeds.all(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "5ms", loss = 0.2 }
       local function on_view(name, view)
         local addresses = group.channels[name].stack.udp:list_addresses()
         for _, member in ipairs(view.members) do
           if member ~= name then
-            looked = looked + 1
+            checked = checked + 1
             local entry = addresses:get(member)
-            if not (entry and entry.physical_address:find "^10%.") then unplaced = unplaced + 1 end
+            if not (entry and entry.physical_address:find "^10%.") then missing = missing + 1 end
           end
         end
       end
@@ -185,10 +186,10 @@ describe("gms, joining", function()
       group:run "1s"
       group:close()
     end)
-    assert(looked > 200 and unplaced <= 1, ("%d of %d places missing"):format(unplaced, looked))
+    assert(checked > 200 and missing <= 1, ("%d of %d addresses missing"):format(missing, checked))
   end)
 
-  it("tells a joiner the names of all, also of the dead", function()
+  it("sends the joiner all member names, including those of crashed members", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     group:kill "bob"
@@ -199,16 +200,16 @@ describe("gms, joining", function()
     group:close()
   end)
 
-  it("waits for a name at most name_timeout, and keeps messages behind the view", function()
-    -- Also where batches pass layers that do nothing with them, as in the real world.
+  it("defers a view and the messages after it for at most name_timeout", function()
+    -- The two seeds cover runs with and without layer bypass.
     membership.each_seed(2, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
-      local got = {}
+      local received = {}
       group:form { "ann" }
       group:join("bob", { message = function(msg)
-        got[#got + 1] = ("%s in %s"):format(msg.body, group:view "bob")
+        received[#received + 1] = ("%s in %s"):format(msg.body, group:view "bob")
       end }):wait({ "ann", "bob" }, 1e9)
-      group.sim:drop { layer = "ping", from = "cho", to = "bob" } -- he never hears her name
+      group.sim:drop { layer = "ping", from = "cho", to = "bob" } -- bob cannot resolve cho's name.
       group:join "cho"
       repeat group:run "1ms" until group:view "ann" == "ann|2 {ann bob cho}"
       local since = group.sim:now()
@@ -220,20 +221,20 @@ describe("gms, joining", function()
       repeat group:run "1ms" until group:view("bob"):find "ann|2"
       assert.is_near(200e6, group.sim:now() - since, 5e6)
       group:run "10ms"
-      assert.equal(2, #got)
-      assert.truthy(got[1]:find("early in ann|2", 1, true))
-      assert.truthy(got[2]:find("later in ann|2", 1, true))
+      assert.equal(2, #received)
+      assert.truthy(received[1]:find("early in ann|2", 1, true))
+      assert.truthy(received[2]:find("later in ann|2", 1, true))
       assert.equal(1, group:gms("bob").name_timeouts)
-      group:leave("ann"):run "5ms" -- nobody waits for it a second time
+      group:leave("ann"):run "5ms" -- The unresolved name does not delay the next view.
       assert.truthy(group:view("bob"):find "^bob|3")
       group:close()
     end)
   end)
 end)
 
-describe("gms, starting all at once", function()
+describe("gms concurrent startup", function()
   for _, count in ipairs { 2, 3, 5, 8 } do
-    it(("makes one group of %d"):format(count), function()
+    it(("forms a single group of %d members"):format(count), function()
       membership.each_seed(25, function(seed)
         local loss = seed % 5 == 0 and 0.1 or 0
         local group = membership.group { seed = seed, latency = "1ms", jitter = "2ms", loss = loss }
@@ -245,8 +246,8 @@ describe("gms, starting all at once", function()
   end
 end)
 
-describe("gms, alone", function()
-  it("rejoins the one with the smaller address, under a new one", function()
+describe("gms rediscovery", function()
+  it("makes exactly one of two single members rejoin under a new address", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group.sim:partition({ "ann" }, { "bob" })
@@ -255,18 +256,18 @@ describe("gms, alone", function()
       table.sort(before)
       group.sim:heal()
       group:wait({ "ann", "bob" }, 20e9)
-      local kept = 0
+      local unchanged = 0
       for _, name in ipairs { "ann", "bob" } do
         for _, address in ipairs(before) do
-          if group.channels[name].address == address then kept = kept + 1 end
+          if group.channels[name].address == address then unchanged = unchanged + 1 end
         end
       end
-      assert.equal(1, kept)
+      assert.equal(1, unchanged)
       group:close()
     end)
   end)
 
-  it("goes to those who are more, whatever its address", function()
+  it("moves a single member to a larger group, regardless of its address", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group.sim:partition({ "ann" }, { "bob", "cho" })
@@ -279,7 +280,7 @@ describe("gms, alone", function()
     end)
   end)
 
-  it("searches less and less", function()
+  it("backs off to max_rediscovery_interval", function()
     local group = membership.group()
     group:join "ann":run "61s"
     local early = group:gms("ann").rediscoveries
@@ -290,8 +291,8 @@ describe("gms, alone", function()
   end)
 end)
 
-describe("gms, choosing a coordinator", function()
-  it("goes to the one with most members", function()
+describe("gms choice of coordinator", function()
+  it("prefers the coordinator with the largest view", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group.sim:partition({ "ann" }, { "bob", "cho" })
@@ -303,7 +304,7 @@ describe("gms, choosing a coordinator", function()
     end)
   end)
 
-  it("goes to another one when the first does not answer", function()
+  it("tries another coordinator when the first does not respond", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group.sim:partition({ "ann" }, { "bob" })
@@ -321,18 +322,18 @@ describe("gms, choosing a coordinator", function()
     end)
   end)
 
-  it("declines the answer of one that it did not wait for", function()
+  it("declines a late join response after joining another group", function()
     local group = membership.group { latency = "1ms" }
     group.sim:partition({ "ann", "cho" }, { "bob" })
     group:join "ann":join "bob":run "1100ms"
-    -- ann takes cho in, and cho does not hear of it before she is with bob.
+    -- ann admits cho, but the response is delayed until cho has joined bob.
     group.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms", times = 10 }
     group:join "cho"
     repeat group:run "1ms" until group:view "ann":find "cho"
     group:run "100ms"
     group.sim:heal()
     group.sim:partition({ "ann" }, { "bob", "cho" })
-    group.sim:drop { layer = "ping", from = "ann" } -- she stays where she is
+    group.sim:drop { layer = "ping", from = "ann" } -- Keep rediscovery from uniting the groups.
     group.sim:drop { layer = "ping", from = "bob", to = "ann" }
     repeat group:run "10ms" until group.channels.cho:view()
     assert.equal("bob", group.channels.cho:view().coordinator)

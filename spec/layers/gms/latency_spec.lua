@@ -1,9 +1,9 @@
--- How long a change of members takes, in round trips, and what it costs, in bytes.
+-- The cost of a view change, in round trips and in bytes.
 
 local membership = require "support.membership"
 
 local MS = 1e6
-local ROUND_TRIP = 2 * MS -- latency is 1 ms
+local ROUND_TRIP = 2 * MS -- The one-way latency is 1 ms.
 local names = {}
 for n = 1, 8 do names[n] = "m" .. n end
 
@@ -23,61 +23,62 @@ local function without(name)
   return rest
 end
 
--- Until these agree, from when `begun()` is true; in ns.
-local function takes(group, list, begun)
+-- Returns the nanoseconds from when `has_started()` first holds until the members share a view.
+local function time_to_agree(group, list, has_started)
   local since
   for _ = 1, 200000 do
-    since = since or begun() and group.sim:now()
+    since = since or has_started() and group.sim:now()
     if since and group:agrees(list) then return group.sim:now() - since end
     group:run "100us"
   end
-  error "no agreement"
+  error "the members did not agree on a view within 20 s"
 end
 
 local function within_two_round_trips(time)
   assert.is_true(time <= 2 * ROUND_TRIP, ("%.1f ms"):format(time / MS))
 end
 
-describe("a change in a group of eight", function()
-  it("has a joiner everywhere two round trips after its request", function()
+describe("gms view change in a group of eight", function()
+  it("completes within two round trips of a join request", function()
     local group = group_of(8)
     group:join "new"
     local all = { "new", unpack(names) }
-    local time = takes(group, all, function() return group:gms "m1".join_requests == 8 end)
-    within_two_round_trips(time + ROUND_TRIP / 2) -- The request was on its way before.
+    local time = time_to_agree(group, all, function() return group:gms "m1".join_requests == 8 end)
+    within_two_round_trips(time + ROUND_TRIP / 2) -- Add the transit time of the request.
     group:close()
   end)
 
-  it("has a leaver nowhere two round trips after it wants to go", function()
+  it("completes within two round trips of a leave request", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
       local group = group_of(8)
       group:leave(name)
-      within_two_round_trips(takes(group, without(name), function() return true end))
+      within_two_round_trips(time_to_agree(group, without(name), function() return true end))
       group:close()
     end
   end)
 
-  it("has a dead member nowhere two round trips after it is suspected", function()
+  it("completes within two round trips of a suspicion", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
       local group, suspected = group_of(8), false
       group.channels[name == "m1" and "m2" or "m1"]:on("decision", function(decision)
         suspected = suspected or decision.text:find "suspected" ~= nil
       end)
       group:kill(name)
-      within_two_round_trips(takes(group, without(name), function() return suspected end))
+      within_two_round_trips(time_to_agree(group, without(name), function() return suspected end))
       group:close()
     end
   end)
 end)
 
-describe("the bytes of a change", function()
-  it("grow with what changes, not with the group", function()
+describe("gms view change traffic", function()
+  it("does not grow with the size of the group", function()
     local sent = {}
     for _, count in ipairs { 8, 40 } do
       local group = group_of(count)
       local udp = group.channels.m1.stack.udp
       local before = udp.bytes_sent
-      group:leave("m" .. count):run "2500us" -- not yet the answers to acks, one a member
+      -- Stop before the coordinator acknowledges each member's VIEW_ACK.
+      group:leave("m" .. count):run "2500us"
       sent[count] = udp.bytes_sent - before
       assert.equal(count - 1, group:gms("m1").members)
       group:close()

@@ -1,58 +1,58 @@
--- How members go in good order: one, many, the first ones, all (JGRP-2293 and its family).
+-- Graceful leaves, including concurrent leaves of the coordinator and its successors (JGRP-2293).
 
 local membership = require "support.membership"
 
 local EIGHT = { "ann", "bob", "cho", "dee", "eve", "fay", "gus", "hal" }
 
--- Those leave at the same time, or each so much after the one before; who is left agrees soon, and
--- nobody's leave had to wait for its time limit.
-local function leaves(options, goers, pause)
+-- Makes `leavers` leave, all at once or `interval` apart. Asserts that the remaining members agree
+-- on a view, that no leave timed out and that no member was excluded.
+local function check_leave(options, leavers, interval)
   local group = membership.group { latency = "1ms", seed = options.seed, jitter = options.jitter }
   group:form(options.of or EIGHT)
-  local going, stay = {}, {}
-  for _, name in ipairs(goers) do
+  local is_leaver, remaining = {}, {}
+  for _, name in ipairs(leavers) do
     group:leave(name)
-    going[name] = true
-    if pause then group:run(pause) end
+    is_leaver[name] = true
+    if interval then group:run(interval) end
   end
   for _, name in ipairs(options.of or EIGHT) do
-    if not going[name] then stay[#stay + 1] = name end
+    if not is_leaver[name] then remaining[#remaining + 1] = name end
   end
-  group:wait(stay, 3e9)
+  group:wait(remaining, 3e9)
   group:run "1100ms"
-  for _, name in ipairs(goers) do
+  for _, name in ipairs(leavers) do
     assert.is_true(group.left[name] and group.left[name].ok, name .. " has not left")
-    assert.is_true(group.left[name].time < 1e9, name .. " left by its time limit")
+    assert.is_true(group.left[name].time < 1e9, name .. " waited for leave_timeout")
     assert.is_false(group.channels[name]:is_open())
   end
-  for _, name in ipairs(stay) do
-    assert.equal(0, group:gms(name).exclusions, "somebody was taken for dead")
+  for _, name in ipairs(remaining) do
+    assert.equal(0, group:gms(name).exclusions, "a leaver was excluded as if it had crashed")
   end
   group:close()
 end
 
-describe("gms, leaving", function()
-  it("lets a participant go", function() leaves({}, { "dee" }) end)
-  it("lets the coordinator go", function() leaves({}, { "ann" }) end)
-  it("lets the only one go", function() leaves({ of = { "ann" } }, { "ann" }) end)
+describe("gms leave", function()
+  it("removes an ordinary member", function() check_leave({}, { "dee" }) end)
+  it("removes the coordinator", function() check_leave({}, { "ann" }) end)
+  it("works for the only member", function() check_leave({ of = { "ann" } }, { "ann" }) end)
 
-  it("lets the first go, one after the other", function()
-    leaves({}, { "ann", "bob", "cho", "dee" }, "20ms")
-    leaves({}, { "ann", "bob", "cho", "dee" }, "1ms")
+  it("handles successive coordinators leaving in turn", function()
+    check_leave({}, { "ann", "bob", "cho", "dee" }, "20ms")
+    check_leave({}, { "ann", "bob", "cho", "dee" }, "1ms")
   end)
 
-  it("lets the next ones and then the coordinator go", function()
-    leaves({}, { "bob", "ann" })
-    leaves({}, { "bob", "cho", "dee", "eve", "fay", "gus", "hal", "ann" })
+  it("handles successors that leave just before the coordinator", function()
+    check_leave({}, { "bob", "ann" })
+    check_leave({}, { "bob", "cho", "dee", "eve", "fay", "gus", "hal", "ann" })
   end)
 
-  it("lets the coordinator and then the next ones go", function()
-    leaves({}, { "ann", "bob" })
-    leaves({ of = { "ann", "bob" } }, { "ann", "bob" })
-    leaves({}, { "ann", "bob", "cho", "dee", "eve", "fay", "gus", "hal" })
+  it("handles successors that leave just after the coordinator", function()
+    check_leave({}, { "ann", "bob" })
+    check_leave({ of = { "ann", "bob" } }, { "ann", "bob" })
+    check_leave({}, { "ann", "bob", "cho", "dee", "eve", "fay", "gus", "hal" })
   end)
 
-  it("lets all go, in a moment", function()
+  it("completes promptly when all members leave at once", function()
     for _, count in ipairs { 2, 3, 5, 8 } do
       local all = { unpack(EIGHT, 1, count) }
       local group = membership.group { latency = "1ms" }
@@ -66,25 +66,25 @@ describe("gms, leaving", function()
     end
   end)
 
-  it("sends requests again to who comes after a leaving coordinator", function()
-    leaves({}, { "eve", "fay", "ann", "gus", "hal" })
-    leaves({}, { "hal", "gus", "fay", "eve", "ann" })
+  it("resends requests to the successor of a leaving coordinator", function()
+    check_leave({}, { "eve", "fay", "ann", "gus", "hal" })
+    check_leave({}, { "hal", "gus", "fay", "eve", "ann" })
   end)
 
-  it("lets any of them go at the same time, in any order", function()
+  it("handles any subset of members leaving concurrently", function()
     membership.each_seed(60, function(seed)
-      local goers, mask = {}, seed * 37 % 255 + 1
+      local leavers, mask = {}, seed * 37 % 255 + 1
       for i, name in ipairs(EIGHT) do
         if bit.band(mask, bit.lshift(1, i - 1)) ~= 0 then
-          local at = seed % 2 == 0 and 1 or #goers + 1
-          table.insert(goers, at, name)
+          local at = seed % 2 == 0 and 1 or #leavers + 1
+          table.insert(leavers, at, name)
         end
       end
-      leaves({ seed = seed, jitter = "3ms" }, goers, seed % 3 == 0 and "1ms" or nil)
+      check_leave({ seed = seed, jitter = "3ms" }, leavers, seed % 3 == 0 and "1ms" or nil)
     end)
   end)
 
-  it("is done within leave_timeout when nobody answers", function()
+  it("completes after leave_timeout when the coordinator does not respond", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     group.sim:pause "ann"
@@ -92,23 +92,23 @@ describe("gms, leaving", function()
     assert.is_true(group.left.bob.ok)
     assert.is_near(1e9, group.left.bob.time, 1e6)
     group.sim:resume "ann"
-    group:wait({ "ann", "cho" }, 1e9) -- the request was waiting for ann
+    group:wait({ "ann", "cho" }, 1e9) -- The request was waiting in ann's receive buffer.
     group:close()
   end)
 
-  it("is done within leave_timeout when the heir is dead and nobody knows", function()
+  it("completes within leave_timeout when the successor has crashed undetected", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     group:kill("bob"):leave("ann"):run "1100ms"
     assert.is_true(group.left.ann.ok)
-    -- cho heard of it: only bob's death is left to be noticed, which takes 4 to 5 s and 1 to 2 s.
+    -- cho also got the request, but needs 4 to 5 s to suspect bob and 1 to 2 s to verify that.
     assert.is_true(group:wait({ "cho" }, 8e9) > 2e9)
     assert.equal(1, group:gms("cho").exclusions)
     assert.equal(1, group:gms("cho").leaves)
     group:close()
   end)
 
-  it("goes on when the coordinator dies with the request", function()
+  it("completes when the coordinator crashes before handling the request", function()
     local group = membership.group { latency = "1ms", with = { gms = { leave_timeout = "20s" } } }
     group:form { "ann", "bob", "cho" }
     group:leave "cho":kill "ann"
@@ -119,7 +119,7 @@ describe("gms, leaving", function()
     group:close()
   end)
 
-  it("is noticed by a view when the answer gets lost", function()
+  it("completes on the next view when the response is lost", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     local rule = group.sim:drop { layer = "gms", type = "leave_rsp" }
@@ -130,12 +130,12 @@ describe("gms, leaving", function()
     group:close()
   end)
 
-  it("is answered by the next one when the first dies with the answer", function()
+  it("is confirmed by the successor when the response is lost and the coordinator dies", function()
     local group = membership.group {
       latency = "1ms", with = { gms = { leave_timeout = "30s", num_prev_mbrs = 0 } },
     }
     group:form { "ann", "bob", "cho" }
-    -- cho is out of everybody's view and does not hear of it.
+    -- cho is removed but receives neither the response nor the view.
     group.sim:drop { layer = "gms", type = "leave_rsp", times = 1 }
     group.sim:drop { layer = "gms", type = "view", to = "cho" }
     group:leave "cho":wait({ "ann", "bob" }, 1e9)
@@ -144,10 +144,10 @@ describe("gms, leaving", function()
     group:close()
   end)
 
-  it("is passed on by somebody who is not the one to ask", function()
+  it("is forwarded to the coordinator when sent to the wrong member", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    group:gms("cho"):suspect "ann" -- so cho asks bob
+    group:gms("cho"):suspect "ann" -- cho now regards bob as the acting coordinator.
     group:leave("cho"):run "20ms"
     assert.is_true(group.left.cho and group.left.cho.ok)
     group:agree { "ann", "bob" }
@@ -155,11 +155,11 @@ describe("gms, leaving", function()
     group:close()
   end)
 
-  it("lets joins of its time come true first", function()
+  it("waits for a join in progress when the coordinator leaves", function()
     for step = 0, 60 do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      -- The view would come to bob behind the request that he take over.
+      -- If ann did not wait, her leave request would reach bob before this delayed view.
       group.sim:delay { layer = "gms", type = "view", to = "bob", by = "20ms", times = 1 }
       group:join "dee":run(step .. "ms")
       local address = group.channels.dee.address
@@ -172,8 +172,8 @@ describe("gms, leaving", function()
     end
   end)
 
-  it("comes true while still joining", function()
-    for after = 1, 19 do -- It asks after 6 ms, and is answered two later.
+  it("removes a member that closes its channel while joining", function()
+    for after = 1, 19 do -- JOIN_REQ is sent after 6 ms and answered 2 ms later.
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob" }
       group:join("cho"):run(after * 500 .. "us")
@@ -183,7 +183,7 @@ describe("gms, leaving", function()
     end
   end)
 
-  it("takes the same name in again at once", function()
+  it("allows an immediate rejoin under the same name", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     for round = 1, 10 do

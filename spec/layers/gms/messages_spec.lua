@@ -1,15 +1,14 @@
--- What gms says below itself: holds before digests, views between messages; and what it hears that
--- nobody should have sent.
+-- The format and order of the messages and events that gms sends, and its handling of bad input.
 
 local membership = require "support.membership"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
 describe("gms", function()
-  it("freezes what it asks for, holds what it got, and lets go when all have the view", function()
+  it("places a hold before fetching the digest and releases it after the view acks", function()
     local seen = {}
     local probe = neap.layer "probe" {
-      doc = "Writes down what goes by.",
+      doc = "Records the events that gms sends down.",
       event = function(_, event, up)
         local kinds = { hold = true, release = true, get_digest = true, view = true }
         if up or not kinds[event.kind] then return end
@@ -23,28 +22,28 @@ describe("gms", function()
     group:form { "ann" }
     seen = {}
     group:join "bob":run "1030ms"
-    -- ann's, then bob's; the two holds of number 1 are the freeze and the digest.
+    -- Holds without and with the digest, then the view at ann and at bob.
     assert.equal("hold 1, get_digest 1, hold 1, view, view, release 1", table.concat(seen, ", "))
     group:close()
   end)
 
-  it("sends each message in the form of the wire format", function()
+  it("uses the JGroups flags and payload type for each message", function()
     local dissect = require "neap.wire.dissect"
     local group = membership.group { latency = "1ms", log = 4096 }
     group:form { "ann", "bob", "cho" }
     assert(group.sim:inject_view("cho", { "bob", "ann", "cho" }))
     group:join("dee"):run "2500ms"
     group:join("eve"):run("1s"):leave("dee"):run "100ms"
-    local forms = {}
-    for _, row in ipairs(group.sim:log()) do
-      for _, message in ipairs(dissect.packet(row.bytes).messages) do
+    local formats = {}
+    for _, packet in ipairs(group.sim:log()) do
+      for _, message in ipairs(dissect.packet(packet.bytes).messages) do
         for _, header in ipairs(message.headers) do
           if header.name == "gms" and header.protocol == 12 then
-            local form = ("%d %s%s"):format(message.flags, message.type,
+            local format = ("%d %s%s"):format(message.flags, message.type,
               message.type == "bytes" and not message.body and " null" or "")
-            local word = header.type_name .. (row.multicast and " to all" or "")
-            assert.equal(forms[word] or form, form, word)
-            forms[word] = form
+            local kind = header.type_name .. (packet.multicast and " to all" or "")
+            assert.equal(formats[kind] or format, format, kind)
+            formats[kind] = format
           end
         end
       end
@@ -53,59 +52,60 @@ describe("gms", function()
       join_req = "1 bytes null", join_rsp = "0 bytes", leave_req = "1 empty",
       leave_rsp = "17 empty", view_ack = "5 empty", get_view = "5 bytes",
       ["view to all"] = "68 bytes", view = "5 bytes",
-    }, forms)
+    }, formats)
     group:close()
   end)
 
-  it("answers who leaves before it sends the view without it, and joiners behind theirs", function()
+  it("sends leave responses before the view and join responses after it", function()
     local dissect = require "neap.wire.dissect"
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", log = 4096 }
       group:form { "ann", "bob", "cho" }
       group:leave "bob":join "dee":run "1s"
-      local said = {}
-      for _, row in ipairs(group.sim:log()) do
-        for _, message in ipairs(row.from == "ann" and dissect.packet(row.bytes).messages or {}) do
+      local sent = {}
+      for _, packet in ipairs(group.sim:log()) do
+        local messages = packet.from == "ann" and dissect.packet(packet.bytes).messages or {}
+        for _, message in ipairs(messages) do
           for _, header in ipairs(message.headers) do
             if header.name == "gms" and header.protocol == 12 then
-              said[#said + 1] = header.type_name .. (row.multicast and " to all" or "")
+              sent[#sent + 1] = header.type_name .. (packet.multicast and " to all" or "")
             end
           end
         end
       end
-      local text = table.concat(said, ", ")
+      local text = table.concat(sent, ", ")
       assert(text:find("leave_rsp, view to all", 1, true), text)
       assert(text:find("view to all, join_rsp", 1, true), text)
       group:close()
     end)
   end)
 
-  it("hands views up behind the messages that were sent before them", function()
+  it("delivers a view after the messages that the coordinator sent before it", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      local story = {}
-      group.channels.bob:on("message", function(msg) story[#story + 1] = msg.body end)
-      group.channels.bob:on("view", function(view) story[#story + 1] = view.id end)
-      -- Lost once, so that it comes in one batch with the view that follows.
+      local delivered = {}
+      group.channels.bob:on("message", function(msg) delivered[#delivered + 1] = msg.body end)
+      group.channels.bob:on("view", function(view) delivered[#delivered + 1] = view.id end)
+      -- Drop the message once, so that it is passed up in the same batch as the view.
       group.sim:drop { layer = "nakack", type = "msg", body = "before", to = "bob", times = 1 }
       group.sim:spawn(function() group.channels.ann:send "before" end)
       group:gms("ann"):suspect "cho"
       group:run "500ms"
-      assert.equal("before", story[1])
-      assert.truthy(story[2]:find "^ann|3")
+      assert.equal("before", delivered[1])
+      assert.truthy(delivered[2]:find "^ann|3")
       group:close()
     end)
   end)
 
-  it("shows joiners the mode of each stream", function()
+  it("includes each stream's retransmission mode in the join response", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:spawn(function()
       group.channels.bob.stack:set { nakack = { retransmission = "ack" } }
     end)
     group:run "1s"
-    -- Whatever bob says himself is lost on cho: she knows it from her join digest.
+    -- cho gets no nakack traffic from bob, so only the join digest can supply the mode.
     group.sim:drop { from = "bob", to = "cho", layer = "nakack" }
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     local bob = group.channels.cho.stack.nakack:windows():get "bob"
@@ -113,9 +113,9 @@ describe("gms", function()
     group:close()
   end)
 
-  it("counts and drops what is cut short, of every kind", function()
+  it("drops and counts truncated messages", function()
     local cut = neap.layer "cut" {
-      doc = "Cuts the bodies of membership messages short, one in three.",
+      doc = "Removes the last byte of every third incoming message.",
       each_up = function(self, box, peer)
         peer.seen = peer.seen + 1
         if peer.seen % 3 == 0 and box.m.len > 0 then box.m.len = box.m.len - 1 end

@@ -1,11 +1,11 @@
--- A membership policy: the application says in which order members stand in the next view.
+-- The membership policy: an application callback that orders the members of each new view.
 
 local PRIVATE = require "neap.runtime.private"
 local membership = require "support.membership"
 local policy = require "neap.channel.policy"
 
--- Members by name, the last letter of the alphabet first.
-local function backwards(change)
+-- A policy that sorts the members by name, in descending order.
+local function descending(change)
   table.sort(change.members, function(a, b) return a > b end)
   return change.members
 end
@@ -14,12 +14,12 @@ local function members(group, name)
   return table.concat(group.channels[name]:view().members, " ")
 end
 
--- Every member has this policy, from its first view on.
+-- Returns a group whose members all use the policy `f`. Its errors are collected in group.errors.
 local function group_with(f, options)
   local group = membership.group(options or { latency = "1ms" })
   local join = group.join
-  function group.join(self, name, more)
-    join(self, name, more)
+  function group.join(self, name, join_options)
+    join(self, name, join_options)
     self.errors = self.errors or {}
     self.channels[name]:on("membership", f)
     self.channels[name]:on("error", function(text) table.insert(self.errors, text) end)
@@ -29,9 +29,9 @@ local function group_with(f, options)
 end
 
 describe("a membership policy", function()
-  it("orders every view, and whoever it puts first makes the next one", function()
+  it("orders every view and thereby chooses the next coordinator", function()
     membership.each_seed(20, function(seed)
-      local group = group_with(backwards, { seed = seed, latency = "1ms", jitter = "2ms" })
+      local group = group_with(descending, { seed = seed, latency = "1ms", jitter = "2ms" })
       group:form { "bob", "ann", "dee", "cho" }
       group:wait({ "ann", "bob", "cho", "dee" }, 5e9)
       assert.equal("dee cho bob ann", members(group, "ann"))
@@ -52,10 +52,10 @@ describe("a membership policy", function()
     end)
   end)
 
-  it("is asked with what is about to change", function()
-    local asked = {}
+  it("receives the proposed members, the joiners and the leavers", function()
+    local calls = {}
     local group = group_with(function(change)
-      asked[#asked + 1] = ("%s: %s / %s / %s"):format(change.coordinator,
+      calls[#calls + 1] = ("%s: %s / %s / %s"):format(change.coordinator,
         table.concat(change.members, " "), table.concat(change.joined, " "),
         table.concat(change.left, " "))
       return change.addresses
@@ -63,16 +63,16 @@ describe("a membership policy", function()
     group:form { "ann", "bob", "cho" }
     group:leave "bob":wait({ "ann", "cho" }, 3e9)
     assert.same({ "ann: ann bob / bob / ", "ann: ann bob cho / cho / ", "ann: ann cho /  / bob" },
-      asked)
+      calls)
     group:close()
   end)
 
-  it("that keeps the order goes on with changes only, another sends whole views", function()
+  it("allows delta views only if it keeps the default order", function()
     local group = group_with(function(change) return change.members end)
     group:form { "ann", "bob", "cho", "dee" }
     assert.equal(2, group:gms("ann").delta_views_sent)
     group:close()
-    -- The newest right behind the coordinator, which stays.
+    -- Move the newest member to the second position.
     local other = group_with(function(change)
       table.insert(change.members, 2, table.remove(change.members))
       return change.members
@@ -84,7 +84,7 @@ describe("a membership policy", function()
     other:close()
   end)
 
-  it("that is wrong is told, and the order stays", function()
+  it("reports an error and keeps the default order if it fails", function()
     for text, f in pairs {
       ["must return a list of members, got nil"] = function() end,
       ["which is not a member"] = function() return { "zoe", "ann" } end,
@@ -106,13 +106,13 @@ describe("a membership policy", function()
     end
   end)
 
-  it("is asked again when somebody else comes or goes before it has answered", function()
+  it("also orders a member that starts to join while the callback runs", function()
     local group
     group = group_with(function(change)
       if #change.members == 3 and group.channels.dee == nil then
-        group:join "dee" -- It asks while the answer of this call is on its way.
+        group:join "dee" -- Starts before gms has the result of this call.
       end
-      return backwards(change)
+      return descending(change)
     end)
     group:form { "bob", "ann" }
     group:join "cho"
@@ -121,7 +121,7 @@ describe("a membership policy", function()
     group:close()
   end)
 
-  it("hands over before all have the view: its maker still hears from who skipped it", function()
+  it("releases the old coordinator's hold when a member skips the handover view", function()
     local group = group_with(function(change)
       return #change.members == 4 and { "ann", "bob", "cho", "dee" } or change.members
     end)
@@ -131,7 +131,7 @@ describe("a membership policy", function()
     assert.equal("bob ann cho", members(group, "cho"))
     assert.equal("ann bob cho dee", members(group, "ann"))
     group:join "eve":run "1s"
-    assert.equal("ann bob cho dee eve", members(group, "cho")) -- from ann, bob's never came
+    assert.equal("ann bob cho dee eve", members(group, "cho")) -- cho skipped bob's last view.
     assert.equal(0, group:gms("bob").holds)
     group.sim:heal()
     group:wait({ "ann", "bob", "cho", "dee", "eve" }, 3e9)
@@ -139,23 +139,23 @@ describe("a membership policy", function()
     group:close()
   end)
 
-  it("that says nothing holds up a change for policy_timeout only", function()
-    local group, troubles = group_with(backwards), {}
-    group:form { "ann", "bob" } -- bob is first now
-    group.channels.bob:on("warning", function(trouble) table.insert(troubles, trouble.text) end)
-    group.channels.bob[PRIVATE].handlers.membership = nil -- It is still on.
+  it("delays a view change by at most policy_timeout", function()
+    local group, warnings = group_with(descending), {}
+    group:form { "ann", "bob" } -- The policy makes bob the coordinator.
+    group.channels.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
+    group.channels.bob[PRIVATE].handlers.membership = nil -- gms still expects an answer.
     group:join "cho"
     local time = group:wait({ "ann", "bob", "cho" }, 3e9)
     assert.is_true(time > 0.5e9 and time < 0.7e9, ("%d ms"):format(time / 1e6))
     assert.equal("bob ann cho", members(group, "ann"))
     assert.equal(1, group:gms("bob").policy_failures)
-    assert.equal(1, #troubles)
-    assert.truthy(troubles[1]:find("has not answered within gms.policy_timeout", 1, true))
+    assert.equal(1, #warnings)
+    assert.truthy(warnings[1]:find("did not respond within gms.policy_timeout", 1, true))
     group:close()
   end)
 
-  it("may be taken back at any time", function()
-    local group = group_with(backwards)
+  it("can be removed at run time", function()
+    local group = group_with(descending)
     group:form { "ann", "bob" }
     assert.equal("bob ann", members(group, "ann"))
     group.channels.bob:on("membership", nil)
@@ -167,7 +167,7 @@ describe("a membership policy", function()
   end)
 
   it("survives a rejoin under a new address", function()
-    local group = group_with(backwards)
+    local group = group_with(descending)
     group:form { "bob", "ann" }
     group.sim:pause "bob"
     group:run "20s"
@@ -179,8 +179,8 @@ describe("a membership policy", function()
   end)
 end)
 
-describe("the places of a policy", function()
-  it("go by name or address, and tell equal names apart by their order", function()
+describe("policy.ranks", function()
+  it("accepts names or addresses and assigns duplicate names in order", function()
     local names, addresses = { "ann", "bob", "bob" }, { "a", "b", "c" }
     assert.same({ 1, 2, 0 }, policy.ranks(names, addresses, { "bob", "bob", "ann" }))
     assert.same({ 2, 1, 0 }, policy.ranks(names, addresses, { "c", "bob", "a" }))

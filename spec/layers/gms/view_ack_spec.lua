@@ -1,15 +1,15 @@
--- A coordinator that asks synchronously whether all members have its view (view_ack = "rsvp").
+-- With view_ack = "rsvp", the coordinator also confirms each view with a synchronous send.
 
 local PRIVATE = require "neap.runtime.private"
 local build = require "support.build"
 local group = require "support.group"
 local neap = require "neap"
 
-local PATIENT = { timeout = "1000s" } -- of fd_all: nobody is suspected
+local NO_SUSPICION = { timeout = "1000s" } -- fd_all settings that prevent any suspicion.
 local RSVP = { gms = { view_ack = "rsvp" } }
 
-describe("gms, view_ack = rsvp", function()
-  it("knows after a round trip that a view is everywhere, joiners and all", function()
+describe("gms with view_ack = rsvp", function()
+  it("confirms promptly that all members, including joiners, have the view", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = RSVP }
       local gms = g.ann.stack.gms
@@ -17,7 +17,7 @@ describe("gms, view_ack = rsvp", function()
       g:join("dee", { with = RSVP })
       g.sim:run "2s"
       assert.equal(1, gms.views_acked - before)
-      -- To the joiner the view goes with its answer, and then its names: it may take longer.
+      -- At least one round trip; resolving the joiner's peers can add more.
       assert(gms.install_time >= "2ms" and gms.install_time < "50ms", tostring(gms.install_time))
       assert.equal(0, gms.holds)
       g.dee:leave { wait = false }
@@ -29,8 +29,8 @@ describe("gms, view_ack = rsvp", function()
     end)
   end)
 
-  it("goes on after its time when a member does not answer, and gives it the view later", function()
-    local g = group.new { with = { fd_all = PATIENT, gms = { view_ack = "rsvp",
+  it("continues after the timeout and lets an unresponsive member catch up later", function()
+    local g = group.new { with = { fd_all = NO_SUSPICION, gms = { view_ack = "rsvp",
       view_ack_collection_timeout = "1s" } } }
     local gms = g.ann.stack.gms
     g.sim:pause "cho"
@@ -49,7 +49,7 @@ describe("gms, view_ack = rsvp", function()
     assert.equal(0, gms.holds)
   end)
 
-  it("waits for who has the view and has not answered", function()
+  it("waits for the RSVP responses even when all view acks have arrived", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
     local silent = g.sim:drop { from = "cho", to = "ann", layer = "rsvp", type = "response" }
@@ -64,10 +64,10 @@ describe("gms, view_ack = rsvp", function()
     assert.equal(1, gms.views_acked - before)
   end)
 
-  it("counts on acks where a member could not answer", function()
+  it("falls back to view acks when the view has a JGroups member", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
-    g.ann[PRIVATE].by_address[g.cho.address].generation = 0 -- as if it were not Neap's
+    g.ann[PRIVATE].by_address[g.cho.address].generation = 0 -- Pretend that cho runs JGroups.
     local before, refused = gms.views_acked, g.ann.stack.rsvp.refused
     g:join "dee"
     g.sim:run "3s"
@@ -76,7 +76,7 @@ describe("gms, view_ack = rsvp", function()
     assert.equal(4, #g.cho:view().members)
   end)
 
-  it("is set while the group runs, with effect from the next view", function()
+  it("can be switched at run time and applies from the next view", function()
     local g = group.new {}
     local gms, rsvp = g.ann.stack.gms, g.ann.stack.rsvp
     gms.view_ack = "rsvp"
@@ -90,9 +90,9 @@ describe("gms, view_ack = rsvp", function()
     assert.equal(1, rsvp.requests - before)
   end)
 
-  it("is refused where nobody above could ask", function()
+  it("is rejected in a stack without an rsvp layer", function()
     local stack = build.write("no_rsvp.lua",
-      'return extend("lan", { "Without.", remove "rsvp" })\n')
+      'return extend("lan", { "No RSVP layer.", remove "rsvp" })\n')
     local sim = neap.sim { seed = 1 }
     local ok, problem = pcall(sim.join, sim, "chat", { stack = stack, name = "ann", with = RSVP })
     assert.is_false(ok)
@@ -104,7 +104,7 @@ describe("gms, view_ack = rsvp", function()
     assert.matches("rsvp", tostring(problem))
   end)
 
-  it("agrees on one view over seeds with losses, crashes and joiners", function()
+  it("converges on one view despite packet loss, a join and a crash", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, loss = 0.2, jitter = "3ms",
         stack = "spec/fixtures/checked.lua",

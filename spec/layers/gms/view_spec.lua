@@ -1,9 +1,9 @@
--- How views come in: newer ones, older ones, those of others, those without us.
+-- Receiving views: delta views, exclusion of live members, and competing coordinators.
 
 local membership = require "support.membership"
 
-describe("gms, views", function()
-  it("are sent whole once, then as changes (JGRP-2159)", function()
+describe("gms views", function()
+  it("are sent in full by a new coordinator, then as deltas (JGRP-2159)", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
     assert.equal(3, group:gms("ann").views_sent)
@@ -15,7 +15,7 @@ describe("gms, views", function()
     group:close()
   end)
 
-  it("are sent whole always when told so, from the next one on", function()
+  it("are sent in full once use_delta_views is turned off", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     group:gms("ann").use_delta_views = false
@@ -24,20 +24,20 @@ describe("gms, views", function()
     group:close()
   end)
 
-  it("are asked for when the one they change is not there (JGRP-2421)", function()
+  it("are requested in full when the base of a delta is missing (JGRP-2421)", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    assert(group.sim:inject_view("cho", { "bob", "ann", "cho" })) -- bob|3, which nobody else has
+    assert(group.sim:inject_view("cho", { "bob", "ann", "cho" })) -- Only cho has this view, bob|3.
     group:join "dee":run "500ms"
-    assert.equal("bob|3 {bob ann cho}", group:view "cho") -- ann|3 is not above it
+    assert.equal("bob|3 {bob ann cho}", group:view "cho") -- ann|3 is not newer than bob|3.
     group:join "eve"
     repeat group:run "1ms" until group:view "ann":find "eve"
-    group:wait({ "ann", "bob", "cho", "dee", "eve" }, 50e6) -- no time limit helped
+    group:wait({ "ann", "bob", "cho", "dee", "eve" }, 50e6) -- Too short for any timeout to expire.
     assert.is_true(group:gms("cho").delta_view_misses > 0)
     group:close()
   end)
 
-  it("rise in order, each once, whatever the network does", function()
+  it("are delivered once and in order despite loss, duplication and reordering", function()
     membership.each_seed(20, function(seed)
       local group = membership.group {
         seed = seed, latency = "1ms", jitter = "20ms", loss = 0.1, duplicate = 0.1, reorder = 0.2,
@@ -47,13 +47,13 @@ describe("gms, views", function()
       group:run "500ms":leave "bob":run "100ms":leave "dee":run "5s"
       group.sim:set { loss = 0, duplicate = 0, reorder = 0 }
       group:wait({ "ann", "cho", "eve", "fay" }, 30e9)
-      group:close() -- what was seen is checked as it is seen
+      group:close() -- The group helper has checked each view on delivery.
     end)
   end)
 end)
 
-describe("gms, a member that is out", function()
-  it("is not heard any more, though its messages come together with the view", function()
+describe("gms, multicasts from an excluded member", function()
+  it("are dropped even if they arrive together with the view that excludes it", function()
     local group, late = membership.group { latency = "1ms" }, 0
     group:form { "ann", "bob" }
     group:join("cho", { message = function(msg)
@@ -62,8 +62,9 @@ describe("gms, a member that is out", function()
     end }):wait({ "ann", "bob", "cho" }, 1e9)
     group.sim:cut { from = "bob", to = "ann" }
     repeat group:run "10ms" until group.channels.ann.stack.verify_suspect.pending_verifications == 1
-    group.sim:pause "cho" -- What comes meanwhile is read in one go.
-    repeat group:run "100us" until group:view("ann"):match "{ann cho}" -- Bob is not told yet.
+    group.sim:pause "cho" -- On resuming, cho reads the view and the multicasts together.
+    -- bob does not have this view yet.
+    repeat group:run "100us" until group:view("ann"):match "{ann cho}"
     for i = 1, 10 do group.channels.bob:send(tostring(i)) end
     group:run "10ms"
     group.sim:resume "cho"
@@ -75,15 +76,15 @@ describe("gms, a member that is out", function()
   end)
 end)
 
-describe("gms, a member that went apart with somebody who never heard of it", function()
-  it("is told to let go, and comes back", function()
+describe("gms, an excluded member whose own view lists a member of the majority", function()
+  it("receives a leave request from that member and rejoins", function()
     membership.each_seed(5, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
       group:run((300 + 50 * seed) .. "ms")
       for _, other in ipairs { "ann", "cho" } do group.sim:cut { from = "bob", to = other } end
       group.sim:cut { from = "ann", to = "bob" }
-      group:run "3s" -- Or it would suspect the two together.
+      group:run "3s" -- Stagger the failures, so that bob does not suspect ann and cho together.
       group.channels.cho:send "the last that bob hears"
       group:run "3ms"
       group.sim:partition({ "bob" }, { "ann", "cho" })
@@ -102,8 +103,8 @@ describe("gms, a member that went apart with somebody who never heard of it", fu
   end)
 end)
 
-describe("gms, a member that was stopped", function()
-  it("comes back under a new address", function()
+describe("gms, a paused member", function()
+  it("rejoins under a new address after being excluded", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     local address = group.channels.bob.address
@@ -116,7 +117,7 @@ describe("gms, a member that was stopped", function()
     group:close()
   end)
 
-  it("puts out nobody, also as coordinator", function()
+  it("excludes no other member on resuming, even if it was the coordinator", function()
     for _, rest in ipairs { { "bob", "cho" }, { "bob" }, { "bob", "cho", "dee", "eve" } } do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", unpack(rest) }
@@ -133,7 +134,7 @@ describe("gms, a member that was stopped", function()
     end
   end)
 
-  it("is not alone with others that were stopped: all of them come back", function()
+  it("rejoins the majority instead of forming a group with other paused members", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee", "eve" }
     for _, name in ipairs { "ann", "dee" } do group.sim:pause(name) end
@@ -144,7 +145,7 @@ describe("gms, a member that was stopped", function()
     group:close()
   end)
 
-  it("is told by the coordinator when the view without it gets lost", function()
+  it("receives an exclusion notice if it misses the view that excludes it", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     local rule = group.sim:drop { layer = "gms", type = "view", to = "bob" }
@@ -158,7 +159,7 @@ describe("gms, a member that was stopped", function()
     group:close()
   end)
 
-  it("has a full timeout for everybody when it wakes", function()
+  it("gives every other member a full timeout after resuming", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
     group.sim:pause "ann"
@@ -174,17 +175,17 @@ describe("gms, a member that was stopped", function()
   end)
 end)
 
-describe("gms, two coordinators", function()
-  it("become one when a view reached only some (case D)", function()
-    for _, lucky in ipairs { "bob", "cho", "dee" } do
+describe("gms, competing coordinators", function()
+  it("converge when a crashed coordinator's last view reached only one member", function()
+    for _, recipient in ipairs { "bob", "cho", "dee" } do
       membership.each_seed(5, function(seed)
         local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
         group:form { "ann", "bob", "cho", "dee" }
         for _, name in ipairs { "bob", "cho", "dee" } do
-          if name ~= lucky then group.sim:drop { layer = "gms", type = "view", to = name } end
+          if name ~= recipient then group.sim:drop { layer = "gms", type = "view", to = name } end
         end
         group:join "eve"
-        repeat group:run "1ms" until group:view(lucky):find "ann|4"
+        repeat group:run "1ms" until group:view(recipient):find "ann|4"
         group:kill "ann"
         group:run "10ms"
         for rule = 1, 2 do group.sim:clear(rule) end
@@ -194,7 +195,7 @@ describe("gms, two coordinators", function()
     end
   end)
 
-  it("become one when a view reached only some and nothing else happens", function()
+  it("converge by renumbering when two views have the same number", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
       group:form { "ann", "bob", "cho", "dee" }
@@ -204,7 +205,7 @@ describe("gms, two coordinators", function()
       repeat group:run "1ms" until group:view "cho" == "ann|4 {ann bob cho}"
       group:kill "ann":run "10ms"
       group.sim:clear(1)
-      -- bob makes bob|4, which is not above cho's ann|4: shown that, he makes another one.
+      -- cho rejects bob|4 and sends bob its own view, ann|4. bob then creates a higher one.
       group:wait({ "bob", "cho" }, 8e9)
       assert.equal(address, group.channels.cho.address)
       assert.is_true(group:gms("bob").conflicts > 0)
@@ -212,7 +213,7 @@ describe("gms, two coordinators", function()
     end)
   end)
 
-  it("never go back to one who is out", function()
+  it("never install a view from a coordinator that they have excluded", function()
     membership.each_seed(5, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
       group:form { "ann", "bob", "cho", "dee", "eve" }
@@ -221,8 +222,9 @@ describe("gms, two coordinators", function()
       repeat group:run "1ms" until group:view "cho" == "ann|6 {ann bob cho}"
       group:kill "ann":run "10ms"
       group.sim:clear(1)
-      -- bob makes bob|5 without ann; cho shows him ann|6: above his, but ann's.
-      group:wait({ "bob", "cho" }, 12e9) -- He misses three of five, which takes a timeout more.
+      -- bob creates bob|5 without ann. cho replies with ann|6, which bob must not install.
+      -- Three of five members are silent, so bob's fd_all waits for an extra timeout.
+      group:wait({ "bob", "cho" }, 12e9)
       assert.equal("bob|7 {bob cho}", group:view "bob")
       assert.equal(1, group:gms("bob").conflicts)
       for _, line in ipairs(group.history) do
@@ -232,10 +234,10 @@ describe("gms, two coordinators", function()
     end)
   end)
 
-  it("settle with the larger part when the others are told, too", function()
+  it("converge when the excluded half receives only the exclusion notices", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
-    -- bob goes on with cho, and no view of his is heard by ann and dee.
+    -- bob excludes ann and dee, which receive none of his multicasts.
     for _, name in ipairs { "ann", "dee" } do
       group.sim:drop { layer = "nakack", from = "bob", to = name }
       group:gms("bob"):suspect(name)
@@ -246,10 +248,10 @@ describe("gms, two coordinators", function()
     group:close()
   end)
 
-  it("have a member ask who should have made the next view", function()
+  it("converge when a member has to request the successor's view", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    -- dee is taken in by ann alone, and never hears a view of anybody.
+    -- Only ann knows that dee was admitted, and dee misses bob's first views.
     group.sim:drop { layer = "gms", type = "view", from = "ann" }
     local rule =
       group.sim:drop { layer = "gms", type = "view", to = "dee", from = "bob", times = 2 }
@@ -261,12 +263,12 @@ describe("gms, two coordinators", function()
     group:close()
   end)
 
-  it("part ways when one cannot hear the other, and meet again", function()
+  it("split during a one-way partition and reunite after it heals", function()
     membership.each_seed(10, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
       group:form { "ann", "bob", "cho", "dee" }
       for _, name in ipairs { "ann", "cho", "dee" } do
-        group.sim:cut { from = name, to = "bob" } -- bob suspects everybody, and leads alone
+        group.sim:cut { from = name, to = "bob" } -- bob suspects all others and ends up alone.
       end
       group:wait({ "ann", "cho", "dee" }, 10e9)
       group:run "5s"
