@@ -14,7 +14,7 @@ describe("a lasting cut of one way", function()
     end)
     g.sim:run "5min"
     assert.equal(2, #said)
-    assert.matches("^cho .*no room for a minute to send to all", said[1])
+    assert.matches("^cho .*send to the group blocked for a minute", said[1])
     assert.matches("^bob .*no traffic from cho", said[2])
     g.sim:heal()
     g:quiesce()

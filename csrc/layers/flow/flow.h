@@ -1,28 +1,32 @@
-/* flow: a sender goes on only as far as receivers have let it; what mfc and ufc share.
+/* Credit-based flow control, shared by mfc (multicasts) and ufc (unicasts).
  *
- * Every peer starts with `max_credits` bytes.  The sender counts what it spends; the receiver
- * counts what its application is *done* with (a tally on each message, core/receipt.h), and gives
- * it back when it is a good part of the whole:
+ * A sender starts with max_credits bytes of credit at each receiver and spends them on payloads.
+ * Empty messages, NO_FC messages and messages to the local member are free. The layer never holds
+ * a message back: it sets a limit at the send gate, which blocks the application.
  *
- *     sender    spent                limit               horizon at the gate: limit - spent more
- *                 |--- may go on ------|                                bytes than have passed here
- *     receiver  replenished    done    arrived
- *                 |---- due ----|---- waits for the application ----|
+ * The receiver counts the bytes that its application has processed (see core/receipt.h). It returns
+ * them in a REPLENISH message when they reach max_credits - min_credits, or half of max_credits if
+ * that is less. All positions are cumulative byte counts:
  *
- *     REPLENISH(due)  when max_credits - min_credits of it are due, or half
- *     Multicasts that wait below for one that was lost count as done with, up to max_credits: that
- *     is nobody's slowness.  When it has come they rise together, so an application may get twice
- *     max_credits at once.
- *     REQUEST(lacks)  from a sender that has waited for max_block_time: all that it lacks and that
- *                     does not wait here is given; so what got lost heals, and a slow application
- *                     is not flooded.  Who has to ask for less than half has fewer credits than
- *                     this member: from then on half of what it lacked is worth a message, until
- *                     it has more again and asks for 0
+ *     sender      spent                    limit
+ *                   |-- remaining credits ---|
+ *     receiver    replenished    applied           arrived
+ *                   |---- owed ----|--- unapplied ---|
  *
- * Nobody is blocked here: the gate at the top is.  Only bodies count.  Free are empty messages,
- * those with NO_FC, and a member's own.
+ * A sender that has been blocked for max_block_time sends a REQUEST for its missing credits. The
+ * receiver grants them minus the unapplied bytes. This recovers lost credits without flooding a
+ * slow application. A request for less than half of the receiver's max_credits shows that the
+ * sender has a lower setting, so the receiver replenishes at half that amount from then on. The
+ * sender cancels this with a request for 0 when its max_credits is raised.
  *
- * Invariant: limit - spent never exceeds max_credits. */
+ * Multicasts buffered behind a lost message do not indicate a slow application, so up to
+ * max_credits of them are replenished in advance. When the gap is filled, the application may
+ * therefore receive twice max_credits at once.
+ *
+ * Invariant: limit - spent never exceeds max_credits.
+ *
+ * Source: JGroups MFC and UFC, whose wire format is used. Differences: credits are returned after
+ * processing rather than on delivery, and requests are not granted for unapplied bytes. */
 
 #ifndef NEAP_LAYERS_FLOW_H
 #define NEAP_LAYERS_FLOW_H
@@ -30,53 +34,71 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 
-/* One traffic class of this member: its multicasts, or what it sends to one peer. */
-struct neap_stream {
-  struct neap_layer *layer;
-  struct neap_peer *peer;        /* NULL: all */
-  uint64_t spent;                /* bytes sent that take credit */
-  uint64_t passed;               /* position at the gate of what has come by */
-  uint64_t horizon;              /* as last published */
-  uint64_t tell_at;              /* when a send that still waits is trouble */
-  struct neap_timer wait, again; /* a send was turned away; it still is */
+/* Outgoing traffic with one limit at the send gate: all multicasts, or the unicasts to one peer. */
+struct flow_stream {
+  struct neap_layer *layer; /* Borrowed. */
+  struct neap_peer *peer;   /* Borrowed destination; NULL for multicasts. */
+  uint64_t spent;           /* Total bytes sent that cost credits. */
+  uint64_t charged;         /* Total gate charge of the messages that have passed this layer. */
+  uint64_t gate_limit;      /* Limit last set at the gate; UINT64_MAX for none. */
+  uint64_t warn_at;         /* Time after which a send that is still blocked causes a warning. */
+  /* Send the first and the subsequent credit requests while a send is blocked. */
+  struct neap_timer request_timer, retry_timer;
 };
 
-struct neap_credit {
-  struct neap_peer *peer; /* NULL: not in use */
-  bool member;
-  /* as a sender: `spent` of the stream may go up to here */
-  uint64_t limit;
-  bool asked;                /* it may think that this member has few credits */
-  struct neap_stream stream; /* ufc: to this peer */
-  /* as a receiver */
-  struct neap_byte_counter *tally;     /* bytes that are done with; NULL until something came */
-  uint64_t arrived, done, replenished; /* done: of the tally, as last heard */
-  uint64_t behind, behind_most;        /* mfc: bytes that wait for a lost one; ever did, at once */
-  uint64_t stuck_at;                   /* it had to ask though it lacked only so much; 0: never */
+/* The credits for one peer, in both directions. */
+struct flow_peer {
+  struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
+  bool is_member;
+
+  /* Sending to the peer. */
+  uint64_t limit;            /* The peer allows the stream's `spent` to reach this value. */
+  bool sent_request;         /* A credit request may have set small_request at the peer. */
+  struct flow_stream stream; /* Unicasts to the peer; ufc only. */
+
+  /* Receiving from the peer. */
+  struct neap_byte_counter *applied; /* Owned count of processed bytes; NULL until needed. */
+  uint64_t arrived;                  /* Total bytes passed up. */
+  uint64_t last_applied;             /* applied->bytes at the last bytes_consumed event. */
+  uint64_t replenished;              /* Total bytes for which credits were returned. */
+  uint64_t backlog, max_backlog;     /* Bytes buffered behind a gap, and their peak; mfc only. */
+  uint64_t small_request;            /* Last credit request below max_credits / 2, or 0. */
 };
 
 struct neap_flow {
   struct neap_layer layer;
-  uint64_t max_credits, min_credits, max_block_time; /* params */
+  /* Parameters and metrics, documented in neap_flow_attrs. */
+  uint64_t max_credits, min_credits, max_block_time;
   double min_threshold;
-  uint64_t unapplied_bytes; /* gauge */
+  uint64_t unapplied_bytes;
   uint64_t blocked, credit_responses_sent, credit_responses_received, credit_requests_sent,
     credit_requests_received, malformed;
-  uint64_t credits; /* max_credits as it is in effect */
-  bool multicast;
-  struct neap_stream all; /* mfc */
-  uint64_t limit;         /* mfc: the lowest of all members */
+
+  uint64_t credits;         /* Copy of max_credits, to compute the difference when it changes. */
+  bool multicast;           /* True for mfc, false for ufc. */
+  struct flow_stream mcast; /* The multicast stream; mfc only. */
+  uint64_t limit;           /* Lowest credit limit of any member; mfc only. */
 };
 
+/* The tables and callbacks of both layer classes; see struct neap_class. */
 extern const struct neap_attr neap_flow_attrs[];
-int neap_flow_open(struct neap_layer *layer, struct neap_error *trail);
-void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
-void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
-enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
-void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
-void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-void neap_flow_close(struct neap_layer *layer);
-void neap_flow_check(const struct neap_layer *layer);
 extern const struct neap_op neap_flow_ops[];
+
+/* Initializes the layer. `multicast` must already be set. Always returns 0. */
+int neap_flow_open(struct neap_layer *layer, struct neap_error *err);
+/* Spends credits for the batch and passes it down. */
+void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
+/* Consumes credit messages; counts the bytes of the other messages and passes them up. */
+void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
+/* Handles the view, send_blocked, bytes_consumed and backlog events. */
+enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
+/* Shifts all limits by the change in max_credits, and returns any credits that are now due. */
+void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
+/* Stops the peer's timers and closes its byte counter. */
+void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
+/* Stops the timers of the multicast stream. */
+void neap_flow_close(struct neap_layer *layer);
+/* Asserts the invariants of the credit accounting. */
+void neap_flow_check(const struct neap_layer *layer);
 
 #endif

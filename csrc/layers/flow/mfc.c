@@ -1,37 +1,31 @@
-/* mfc: a multicast waits until every member has room for it.
+/* Multicast flow control (JGroups MFC). flow.h describes the credit protocol.
  *
- * Each member starts with max_credits bytes of everybody's multicasts; the slowest one bounds the
- * sender.  How credits are spent, given back and healed is said in flow/flow.h, which ufc shares.
+ * A multicast spends credits at every other member, so the slowest member limits the sender. For
+ * example, after 3 MB sent with limits of 4 MB and 6 MB, the gate admits another 1 MB. The sender
+ * needs no credits from itself, because nakack's send window already waits for local delivery.
  *
- *     spent 3.1 MB    bob's limit 4 MB    cho's limit 6.4 MB     the gate has room for 0.9 MB
- *
- * Own multicasts take no credit: nakack's window already waits for their sender itself.
- *
- * Wire format: JGroups' MFC.  Deviations: bytes count as given back when the application is done
- * with them, not when they were handed up; a request is not granted for what still waits here.
- *
- * Invariant: the limit at the gate is the lowest of all members'. */
+ * Invariant: the limit at the send gate derives from the lowest limit of any member. */
 
 #include "layers/flow/flow.h"
 
 static const struct neap_header mfc_headers[] = {
-  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits, given or asked for"),
+  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credit replenishment or request"),
   {0},
 };
 
-static int mfc_open(struct neap_layer *layer, struct neap_error *trail)
+static int mfc_open(struct neap_layer *layer, struct neap_error *err)
 {
   ((struct neap_flow *)layer)->multicast = true;
-  return neap_flow_open(layer, trail);
+  return neap_flow_open(layer, err);
 }
 
 const struct neap_class neap_mfc = {
   .name = "mfc",
-  .doc = "A multicast waits until every member has room for it.",
+  .doc = "Multicast flow control: blocks a sender until it has credits from every member.",
   .requires = "mcast_reliable ucast_reliable view",
   .provides = "flow",
   .size = sizeof(struct neap_flow),
-  .peer_size = sizeof(struct neap_credit),
+  .peer_size = sizeof(struct flow_peer),
   .peer_gone = neap_flow_peer_gone,
   .headers = mfc_headers,
   .attrs = neap_flow_attrs,

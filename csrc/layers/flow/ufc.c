@@ -1,31 +1,22 @@
-/* ufc: a message to one member waits until that member has room for it.
+/* Unicast flow control (JGroups UFC). flow.h describes the credit protocol and its invariant.
  *
- * Each pair of members has max_credits bytes per direction, so a slow receiver holds back only who
- * sends to it.  How credits are spent, given back and healed is said in flow/flow.h, which mfc
- * shares.
- *
- *     to bob: 0.2 MB left, he is busy        to cho: 3.9 MB left
- *
- * Messages to oneself are free.
- *
- * Wire format: JGroups' UFC; deviations as in mfc.
- *
- * Invariant: a peer's limit is never more than max_credits beyond what was sent to it. */
+ * Each pair of members has max_credits bytes per direction, so a slow receiver blocks only the
+ * sends addressed to it. Messages to the local member cost no credits. */
 
 #include "layers/flow/flow.h"
 
 static const struct neap_header ufc_headers[] = {
-  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits, given or asked for"),
+  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credit replenishment or request"),
   {0},
 };
 
 const struct neap_class neap_ufc = {
   .name = "ufc",
-  .doc = "A message to one member waits until that member has room for it.",
+  .doc = "Unicast flow control: blocks a sender until it has credits from the destination.",
   .requires = "ucast_reliable view",
   .provides = "flow",
   .size = sizeof(struct neap_flow),
-  .peer_size = sizeof(struct neap_credit),
+  .peer_size = sizeof(struct flow_peer),
   .peer_gone = neap_flow_peer_gone,
   .headers = ufc_headers,
   .attrs = neap_flow_attrs,

@@ -1,236 +1,254 @@
-/* rsvp's answers: when this member tells a sender that it has what was asked for.
+/* The receiving side of rsvp: decides when to ack a request.
  *
- *                     reception        completion             delivery
- *     stored          answer, TOLD     answer, TOLD if all    -
- *                                      before it is there
- *     rises           (answer) gone    (answer) gone,         HANDED
- *                                      out of band: RISEN
- *     all before it   -                RISEN: answer, gone    -
- *     freed           -                -                      answer, gone
+ *     ack_on            ack is sent when                    states of the record
+ *     reception         the message is stored               ACKED_EARLY until it is passed up
+ *     reception, OOB    it is passed up                     none
+ *     completion        it is stored with no gap before it  ACKED_EARLY until it is passed up
+ *     completion, OOB   the same                            behind a gap: OOB_STORED, OOB_DELIVERED
+ *     delivery          the application has consumed it     PROCESSING
  *
- * In brackets: only where the layer below did not say that it was stored.
+ * If no `stored` event preceded it, a regular message with ack_on = reception or completion is
+ * acked when it is passed up.
  *
- * A beacon comes in the order of the stream, so when it rises everything before it has risen: its
- * request as well, or it lies below where this member began.  It is answered unless the request is
- * with the application still.  One that is early is answered only if it was before.
+ * A beacon is ordered after its request. When it reaches this layer, the request has therefore been
+ * passed up or predates this member's start in the stream, so the beacon is acked unless the
+ * application is still processing the request. A beacon stored behind a gap only repeats an ack.
  *
- * While a state is being taken this member's streams say what it will have: what would be answered
- * on the strength of that is answered when the state is there; or when there will be none, for then
- * the streams go on where they were and nothing was left out.
+ * During a state transfer, the receive windows are ahead of the application's state. Acks that rely
+ * on their position are DEFERRED until the transfer commits or aborts. An abort restores the
+ * previous positions, so no message is skipped.
  *
- * Invariant: a peer is held exactly while something of it is owed, so a message that is with the
- * application is known even when its sender left the view and came back. */
+ * Invariant: a peer is held exactly while it has records. A PROCESSING record thus survives if its
+ * sender leaves the view and returns. */
 
 #include "layers/rsvp/rsvp.h"
 
 #include <stdlib.h>
 
-static struct owed *find(struct peer *p, uint16_t id, uint64_t number, unsigned states)
+/* The tag of a msg_consumed event holds the 16-bit request id, plus this bit for `has_ext`. */
+enum { TAG_HAS_EXT = 1 << 16 };
+
+/* Returns the request's record if its state is in the mask `states`, or NULL. `p` may be NULL. */
+static struct ack_record *find_record(struct peer *p, uint16_t id, uint64_t number, unsigned states)
 {
-  if (!p || !p->who) return NULL;
-  for (struct neap_link *at = p->owed.next; at != &p->owed; at = at->next) {
-    struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
-    if (o->id == id && o->number == number && o->state & states) return o;
+  if (!p || !p->peer) return NULL;
+  for (struct neap_link *at = p->records.next; at != &p->records; at = at->next) {
+    struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
+    if (record->id == id && record->number == number && record->state & states) return record;
   }
   return NULL;
 }
 
-static void drop(struct rsvp *r, struct peer *p, struct owed *o)
+static void free_record(struct rsvp *r, struct peer *p, struct ack_record *record)
 {
-  neap_link_remove(&o->link);
-  p->told -= o->state == TOLD;
-  free(o);
+  neap_link_remove(&record->link);
+  p->early_acks -= record->state == ACKED_EARLY;
+  free(record);
   r->pending_acks--;
-  if (neap_list_empty(&p->owed)) neap_peer_release(&r->layer, p->who);
+  if (neap_list_empty(&p->records)) neap_peer_release(&r->layer, p->peer);
 }
 
-/* Takes out those in one of these states; `most`: so many of them at most. */
-static void drop_all(struct rsvp *r, struct peer *p, unsigned states, uint32_t most)
+/* Frees up to `max_count` records whose state is in the mask `states`, oldest first. */
+static void free_matching(struct rsvp *r, struct peer *p, unsigned states, uint32_t max_count)
 {
-  if (!p->who) return;
-  for (struct neap_link *at = p->owed.next, *next; at != &p->owed && most; at = next) {
-    struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
+  if (!p->peer) return;
+  for (struct neap_link *at = p->records.next, *next; at != &p->records && max_count; at = next) {
+    struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
     next = at->next;
-    if (!(o->state & states)) continue;
-    drop(r, p, o);
-    most--;
+    if (!(record->state & states)) continue;
+    free_record(r, p, record);
+    max_count--;
   }
 }
 
-/* What a message asks for; false: it is no request. */
-struct asked {
+/* The header fields of a received request or beacon. */
+struct request_info {
   uint16_t id;
   uint64_t number;
   uint8_t ack_on;
-  bool own;
+  bool has_ext;
 };
 
-static bool asked(const struct rsvp *r, const struct neap_msg *m, unsigned type, struct asked *a)
+/* Fills in `info` from the headers of `m`. Returns false unless `m` has an rsvp header of `type`. */
+static bool parse_request(
+  const struct rsvp *r, const struct neap_msg *m, unsigned type, struct request_info *info)
 {
-  const struct neap_rsvp_hdr *head = neap_rsvp_hdr_get(m, &r->layer);
-  const struct neap_rsvp_ext_hdr *own = neap_rsvp_ext_hdr_get(m, &r->layer);
-  if (!head || head->type != (int8_t)type) return false;
-  *a =
-    (struct asked){.id = (uint16_t)head->id, .number = own ? own->number : 0, .own = own != NULL};
-  a->ack_on = own ? own->ack_on : m->from->self ? neap_rsvp_ack_on(r, a->id) : (uint8_t)r->ack_on;
+  const struct neap_rsvp_hdr *hdr = neap_rsvp_hdr_get(m, &r->layer);
+  const struct neap_rsvp_ext_hdr *ext = neap_rsvp_ext_hdr_get(m, &r->layer);
+  if (!hdr || hdr->type != (int8_t)type) return false;
+  *info = (struct request_info){
+    .id = (uint16_t)hdr->id, .number = ext ? ext->number : 0, .has_ext = ext != NULL};
+  if (ext)
+    info->ack_on = ext->ack_on;
+  else
+    info->ack_on = m->from->self ? neap_rsvp_ack_on(r, info->id) : (uint8_t)r->ack_on;
   return true;
 }
 
-static void keep(struct rsvp *r, struct neap_peer *peer, const struct asked *a, unsigned state)
+static void add_record(
+  struct rsvp *r, struct neap_peer *peer, const struct request_info *info, unsigned state)
 {
-  /* Nobody waits there any more, and what its streams still lack may never come. */
-  if (state & (HERE | TOLD | RISEN) && !neap_in_view(r->layer.view, peer)) return;
+  /* A non-member's gaps may never be filled, so a record that waits for that would leak. */
+  if (state & (OOB_STORED | ACKED_EARLY | OOB_DELIVERED) && !neap_in_view(r->layer.view, peer))
+    return;
   /* Bound the records that can outlive their message. A beacon recovers the ack later. */
-  if (state & (HERE | RISEN | LATE) && r->pending_acks >= RSVP_IDS) {
+  if (state & (OOB_STORED | OOB_DELIVERED | DEFERRED) && r->pending_acks >= RSVP_IDS) {
     r->dropped_acks++;
     return;
   }
   struct peer *p = neap_peer_state(&r->layer, peer);
-  if (!p->who) neap_link_init(&p->owed);
-  p->who = peer;
-  if (neap_list_empty(&p->owed)) neap_peer_hold(&r->layer, peer);
-  struct owed *o = calloc(1, sizeof *o);
-  NEAP_ASSERT(o);
-  *o = (struct owed){.number = a->number, .id = a->id, .own = a->own, .state = (uint8_t)state};
-  neap_link_init(&o->link);
-  neap_link_insert_before(&p->owed, &o->link);
+  if (!p->peer) neap_link_init(&p->records);
+  p->peer = peer;
+  if (neap_list_empty(&p->records)) neap_peer_hold(&r->layer, peer);
+  struct ack_record *record = calloc(1, sizeof *record);
+  NEAP_ASSERT(record);
+  *record = (struct ack_record){
+    .number = info->number, .id = info->id, .has_ext = info->has_ext, .state = (uint8_t)state};
+  neap_link_init(&record->link);
+  neap_link_insert_before(&p->records, &record->link);
   r->pending_acks++;
-  /* Some may never rise: their connection was given up.  An answer too many does no harm. */
-  if (state == TOLD && ++p->told > RSVP_TOLD) drop_all(r, p, TOLD, 1);
+  /* A buffered message never gets here if its connection is reset, so evict the oldest record.
+   * At worst this causes a duplicate ack. */
+  if (state == ACKED_EARLY && ++p->early_acks > RSVP_MAX_EARLY_ACKS)
+    free_matching(r, p, ACKED_EARLY, 1);
 }
 
-static void answer(struct rsvp *r, struct neap_peer *peer, const struct asked *a)
+static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
-  if (peer->self) { /* To oneself without a message. */
-    neap_rsvp_credit(r, peer, a->id, a->own, a->number);
+  if (peer->self) { /* A local ack needs no message. */
+    neap_rsvp_record_ack(r, peer, info->id, info->has_ext, info->number);
     return;
   }
-  if (!neap_in_view(r->layer.view, peer)) return; /* Nobody waits there any more. */
+  if (!neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m =
     neap_msg_new_internal(&r->layer, peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_RSVP);
   *neap_rsvp_hdr_put(m, &r->layer) =
-    (struct neap_rsvp_hdr){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)a->id};
-  if (a->own)
+    (struct neap_rsvp_hdr){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)info->id};
+  if (info->has_ext)
     *neap_rsvp_ext_hdr_put(m, &r->layer) =
-      (struct neap_rsvp_ext_hdr){.ack_on = a->ack_on, .number = a->number};
+      (struct neap_rsvp_ext_hdr){.ack_on = info->ack_on, .number = info->number};
   r->acks_sent++;
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* Answers what is so by where the streams are; that counts only when a state is there. */
-static void answer_position(struct rsvp *r, struct neap_peer *peer, const struct asked *a)
+/* Sends an ack that relies on the receive window's position; defers it during a state transfer. */
+static void ack_or_defer(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
-  if (r->taking && !peer->self)
-    keep(r, peer, a, LATE);
+  if (r->awaiting_state && !peer->self)
+    add_record(r, peer, info, DEFERRED);
   else
-    answer(r, peer, a);
+    send_ack(r, peer, info);
 }
 
-void neap_rsvp_stored(struct rsvp *r, const struct neap_stored_event *event)
+void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
 {
   struct neap_msg *m = event->msg;
-  struct asked a;
+  struct request_info info;
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
-  if (m && asked(r, m, NEAP_RSVP_BEACON, &a)) {
-    if (!event->in_order && find(p, a.id, a.number, TOLD) && !find(p, a.id, a.number, LATE))
-      answer_position(r, m->from, &a);
+  if (m && parse_request(r, m, NEAP_RSVP_BEACON, &info)) {
+    if (!event->in_order && find_record(p, info.id, info.number, ACKED_EARLY) &&
+        !find_record(p, info.id, info.number, DEFERRED))
+      ack_or_defer(r, m->from, &info);
     return;
   }
-  if (!m || !asked(r, m, NEAP_RSVP_REQUEST, &a) || a.ack_on >= NEAP_ACK_ON_DELIVERY) return;
-  if (a.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return; /* It rises in this very turn. */
-  if (a.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
-    if (neap_oob(m) && event->is_new) keep(r, m->from, &a, HERE);
+  if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
+    return;
+  /* An OOB message reaches this layer in the same turn and is acked then. */
+  if (info.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return;
+  if (info.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
+    if (neap_oob(m) && event->is_new) add_record(r, m->from, &info, OOB_STORED);
     return;
   }
-  if (find(p, a.id, a.number, TOLD)) return;
-  struct owed *waits = find(p, a.id, a.number, HERE | RISEN);
-  answer_position(r, m->from, &a);
-  if (waits && waits->state == HERE) {
-    waits->state = TOLD;
-    if (++p->told > RSVP_TOLD) drop_all(r, p, TOLD, 1);
-  } else if (waits) {
-    drop(r, p, waits);
-  } else if (event->is_new || !neap_oob(m)) { /* Else it rose, and was forgotten with its sender. */
-    keep(r, m->from, &a, TOLD);
+  if (find_record(p, info.id, info.number, ACKED_EARLY)) return;
+  struct ack_record *oob = find_record(p, info.id, info.number, OOB_STORED | OOB_DELIVERED);
+  ack_or_defer(r, m->from, &info);
+  if (oob && oob->state == OOB_STORED) {
+    oob->state = ACKED_EARLY;
+    if (++p->early_acks > RSVP_MAX_EARLY_ACKS) free_matching(r, p, ACKED_EARLY, 1);
+  } else if (oob) {
+    free_record(r, p, oob);
+  } else if (event->is_new || !neap_oob(m)) {
+    /* An OOB message that is not new has already been passed up and needs no record. */
+    add_record(r, m->from, &info, ACKED_EARLY);
   }
 }
 
-/* What rides on a message that was handed up: its id, and whether its own header came with it. */
-enum { DONE_OWN = 1 << 16 };
-
-void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m)
+void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
 {
-  struct asked a;
-  if (!asked(r, m, NEAP_RSVP_REQUEST, &a)) return;
+  struct request_info info;
+  if (!parse_request(r, m, NEAP_RSVP_REQUEST, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
-  struct owed *told = p && p->told ? find(p, a.id, a.number, TOLD) : NULL;
-  if (told) {
-    drop(r, p, told);
-  } else if (a.ack_on >= NEAP_ACK_ON_DELIVERY) {
-    neap_done_attach(&r->layer, m, a.own ? a.id | DONE_OWN : a.id, a.number);
-    keep(r, m->from, &a, HANDED);
-  } else if (a.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
-    struct owed *here = find(p, a.id, a.number, HERE);
-    if (here)
-      here->state = RISEN;
+  struct ack_record *acked =
+    p && p->early_acks ? find_record(p, info.id, info.number, ACKED_EARLY) : NULL;
+  if (acked) {
+    free_record(r, p, acked);
+  } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
+    neap_done_attach(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
+    add_record(r, m->from, &info, PROCESSING);
+  } else if (info.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
+    struct ack_record *stored = find_record(p, info.id, info.number, OOB_STORED);
+    if (stored)
+      stored->state = OOB_DELIVERED;
     else
-      keep(r, m->from, &a, RISEN);
+      add_record(r, m->from, &info, OOB_DELIVERED);
   } else {
-    answer_position(r, m->from, &a);
+    ack_or_defer(r, m->from, &info);
   }
 }
 
-void neap_rsvp_finished(struct rsvp *r, const struct neap_msg_consumed_event *event)
+void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event)
 {
-  struct asked a = {.id = (uint16_t)event->tag,
+  struct request_info info = {.id = (uint16_t)event->tag,
     .number = event->seqno,
-    .own = event->tag & DONE_OWN,
+    .has_ext = event->tag & TAG_HAS_EXT,
     .ack_on = NEAP_ACK_ON_DELIVERY};
   struct peer *p = neap_peer_state_find(&r->layer, event->peer);
-  struct owed *o = find(p, a.id, a.number, HANDED);
-  if (!o) return; /* The layer closes. */
-  drop(r, p, o);
-  answer(r, event->peer, &a);
+  struct ack_record *record = find_record(p, info.id, info.number, PROCESSING);
+  if (!record) return; /* The record was freed because the layer is closing. */
+  free_record(r, p, record);
+  send_ack(r, event->peer, &info);
 }
 
-void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m)
+void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
 {
-  struct asked a;
-  if (m->from->self || !asked(r, m, NEAP_RSVP_BEACON, &a)) return;
+  struct request_info info;
+  if (m->from->self || !parse_request(r, m, NEAP_RSVP_BEACON, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
-  if (find(p, a.id, a.number, HANDED | LATE)) return;
-  struct owed *o = find(p, a.id, a.number, TOLD | RISEN);
-  if (o) drop(r, p, o);
+  if (find_record(p, info.id, info.number, PROCESSING | DEFERRED)) return;
+  struct ack_record *record = find_record(p, info.id, info.number, ACKED_EARLY | OOB_DELIVERED);
+  if (record) free_record(r, p, record);
   r->beacons_acked++;
-  answer_position(r, m->from, &a);
+  ack_or_defer(r, m->from, &info);
 }
 
-/* ---- departures, and states ---- */
+/* ---- Views and state transfer ---- */
 
-void neap_rsvp_departed(struct rsvp *r)
+void neap_rsvp_prune_records(struct rsvp *r)
 {
   struct peer *p;
   neap_each_peer (&r->layer, p)
-    if (p->who && !neap_in_view(r->layer.view, p->who))
-      drop_all(r, p, HERE | TOLD | RISEN | LATE, UINT32_MAX);
+    if (p->peer && !neap_in_view(r->layer.view, p->peer))
+      free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | DEFERRED, UINT32_MAX);
 }
 
-void neap_rsvp_taking(struct rsvp *r, bool taking)
+void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state)
 {
   struct peer *p;
-  r->taking = taking;
+  r->awaiting_state = awaiting_state;
   neap_each_peer (&r->layer, p) {
-    if (taking || !p->who) continue;
-    for (struct neap_link *at = p->owed.next; at != &p->owed; at = at->next) {
-      const struct owed *o = NEAP_CONTAINER_OF(at, struct owed, link);
-      if (o->state == LATE)
-        answer(r, p->who, &(struct asked){.id = o->id, .number = o->number, .own = o->own});
+    if (awaiting_state || !p->peer) continue;
+    for (struct neap_link *at = p->records.next; at != &p->records; at = at->next) {
+      const struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
+      if (record->state == DEFERRED)
+        send_ack(r, p->peer,
+          &(struct request_info){
+            .id = record->id, .number = record->number, .has_ext = record->has_ext});
     }
-    drop_all(r, p, LATE, UINT32_MAX);
+    free_matching(r, p, DEFERRED, UINT32_MAX);
   }
 }
 
-void neap_rsvp_forget(struct rsvp *r, struct peer *p)
+void neap_rsvp_free_records(struct rsvp *r, struct peer *p)
 {
-  drop_all(r, p, HERE | TOLD | RISEN | HANDED | LATE, UINT32_MAX);
+  free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | PROCESSING | DEFERRED, UINT32_MAX);
 }

@@ -1,36 +1,40 @@
-/* rsvp: a send waits until its targets have it.
+/* Synchronous sends: a send completes when all of its targets have acked it.
  *
- * Targets are the members of the view when the message is sent, or the one that it is for.  Each
- * answers when it has what was asked for:
+ * The targets are the destination of a unicast, or the members of the view in which a multicast is
+ * sent. The sender stops waiting for a target that leaves the view. `ack_on` selects when to ack:
  *
- *     reception    this message in its buffer
- *     completion   and every earlier one of the same stream
- *     delivery     and the callbacks of this one and of the earlier regular ones have returned
+ *     reception    the message is in the receive window
+ *     completion   so are all earlier messages of the same multicast stream or unicast connection
+ *     delivery     the application has processed the message and, unless it is out of band (OOB),
+ *                  all earlier regular messages
  *
- *     ann               bob
- *      |--- request 7 -->|  stored, handed up
- *      |                 |  callback returns
- *      |<-- response 7 --|
- *      |--- beacon 7 --->|  only if nothing came back for long
- *      |<-- response 7 --|
+ *     sender             receiver
+ *       |--- REQUEST 7 --->|  stored and passed up; the callback returns
+ *       |   x- RESPONSE 7 -|  lost in a connection reset
+ *       |--- BEACON 7 ---->|
+ *       |<-- RESPONSE 7 ---|
  *
- * A member that leaves the view is not waited for.  What is sent again meanwhile, if anything, is
- * the business of rsvp/resend.c; what was lost the layers below repair.
+ * Retransmission is left to the reliability layers below. While acks are missing, the sender emits
+ * beacons: follow-up messages that turn a lost request into a visible gap and prompt receivers to
+ * ack again. This layer cannot see messages that are buffered behind a gap, so the reliability
+ * layers report them with `stored` events.
  *
- * It sits above the layers that put messages in order and cannot see an early one, so these tell by
- * the event STORED what is in their buffers.  Deviations from the reference: a receiver answers
- * beacons; 0 as a timeout waits for ever; an answer names the request by a number that is never
- * used again, not only by an id (towards Neap members); unicasts are waited for like multicasts.
+ * The `flush_sent` and `sync` events start a request that consists only of a beacon. It completes
+ * when the targets have received everything sent before it; gms can use this to install views.
  *
- * Whoever makes views can ask it (SYNC) to wait until all members have what was multicast so far.
+ * Invariants: request.waiting equals the number of targets in state WAITING, and the timer is
+ * running while any request in flight has a deadline or a scheduled beacon.
  *
- * Invariant: a request waits exactly for the targets that are marked so, and a timer watches it. */
+ * Source: JGroups RSVP and JGRP-1389. Differences: receivers ack beacons, a timeout of 0 means no
+ * limit, and unicasts are awaited like multicasts. Between Neap members, an extension header
+ * carries the ack condition and a request number that, unlike the 16-bit id, is never reused. */
 
 #include "layers/rsvp/rsvp.h"
 
 static const struct neap_header rsvp_headers[] = {
   NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
-  NEAP_HEADER_DEF("rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack_on, number"),
+  NEAP_HEADER_DEF(
+    "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
   {0},
 };
 
@@ -47,8 +51,8 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
     .doc = "Interval between beacons, the empty messages that follow an unacked synchronous send "
-           "so that receivers detect its loss. 0 disables them. A change also applies to pending "
-           "sends."},
+           "so that receivers detect its loss. 0 disables them. If it is not below a send's "
+           "timeout, a third of the timeout is used. A change also applies to pending sends."},
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
     .doc = "What to send while acks are missing. beacon: an empty message every resend_interval. "
@@ -76,13 +80,14 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_COUNTER, "resets", AT(resets), "requests",
     .doc = "Synchronous sends that failed because the unicast connection was reset."},
   {NEAP_COUNTER, "refused", AT(refused), "requests",
-    .doc = "Synchronous sends that failed immediately because the targets could not ack them."},
+    .doc = "Requests that failed immediately because no id was free, or because a flush included "
+           "a JGroups member."},
   {NEAP_COUNTER, "beacons_sent", AT(beacons_sent), "messages",
     .doc = "Empty follow-up messages (beacons) sent for unacked synchronous sends."},
   {NEAP_COUNTER, "payloads_sent", AT(payloads_sent), "messages",
     .doc = "Unacked messages sent again in full because `resend` is payload."},
   {NEAP_COUNTER, "payloads_skipped", AT(payloads_skipped), "messages",
-    .doc = "Payload resends skipped for lack of send capacity."},
+    .doc = "Payload resends and beacons skipped for lack of send capacity."},
   {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
     .doc = "RSVP acks sent, including those for beacons."},
   {NEAP_COUNTER, "beacons_acked", AT(beacons_acked), "messages",
@@ -97,13 +102,13 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_END},
 };
 
-static int rsvp_open(struct neap_layer *layer, struct neap_error *trail)
+static int rsvp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  (void)trail;
+  (void)err;
   neap_link_init(&r->requests);
-  neap_timer_init(layer, &r->tick, neap_rsvp_tick);
-  neap_rsvp_publish(r);
+  neap_timer_init(layer, &r->timer, neap_rsvp_on_timer);
+  neap_rsvp_update_gate(r);
   return 0;
 }
 
@@ -115,20 +120,20 @@ static void rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* One of this layer's own words; false: it goes on up.  In what rises again, for a state, there is
- * nothing that has not been answered. */
-static bool word(struct rsvp *r, struct neap_msg *m)
+/* Handles a beacon, an ack or an ack loss notice (an extension header alone). Returns false if `m`
+ * must be passed up. Control messages replayed after a state transfer were handled before. */
+static bool handle_control(struct rsvp *r, struct neap_msg *m)
 {
-  const struct neap_rsvp_hdr *head = neap_rsvp_hdr_get(m, &r->layer);
-  const struct neap_rsvp_ext_hdr *own = neap_rsvp_ext_hdr_get(m, &r->layer);
-  if (m->marks & NEAP_REPLAYED) return head && head->type != NEAP_RSVP_REQUEST;
-  if (!head && own) {
-    neap_rsvp_again(r, m->from);
-  } else if (head && head->type == NEAP_RSVP_BEACON) {
-    neap_rsvp_beacon(r, m);
-  } else if (head && head->type == NEAP_RSVP_RESPONSE) {
+  const struct neap_rsvp_hdr *hdr = neap_rsvp_hdr_get(m, &r->layer);
+  const struct neap_rsvp_ext_hdr *ext = neap_rsvp_ext_hdr_get(m, &r->layer);
+  if (m->marks & NEAP_REPLAYED) return hdr && hdr->type != NEAP_RSVP_REQUEST;
+  if (!hdr && ext) {
+    neap_rsvp_on_ack_loss(r, m->from);
+  } else if (hdr && hdr->type == NEAP_RSVP_BEACON) {
+    neap_rsvp_on_beacon(r, m);
+  } else if (hdr && hdr->type == NEAP_RSVP_RESPONSE) {
     r->acks_received++;
-    neap_rsvp_credit(r, m->from, (uint16_t)head->id, own != NULL, own ? own->number : 0);
+    neap_rsvp_record_ack(r, m->from, (uint16_t)hdr->id, ext != NULL, ext ? ext->number : 0);
   } else {
     return false;
   }
@@ -140,80 +145,80 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
   struct rsvp *r = (struct rsvp *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  bool ours = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
+  bool has_rsvp_headers = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
 
-  while (ours && (m = neap_batch_pop(batch))) {
-    if (word(r, m)) {
+  while (has_rsvp_headers && (m = neap_batch_pop(batch))) {
+    if (handle_control(r, m)) {
       neap_msg_free(m);
       continue;
     }
-    if (!(m->marks & NEAP_REPLAYED)) neap_rsvp_rise(r, m);
+    if (!(m->marks & NEAP_REPLAYED)) neap_rsvp_on_message(r, m);
     neap_batch_push(&out, m);
   }
-  neap_pass_up(layer, ours ? &out : batch);
+  neap_pass_up(layer, has_rsvp_headers ? &out : batch);
 }
 
-/* It goes first: who hears that a send ended must see before why it did. */
-static void pass_first(struct neap_layer *layer, const struct neap_event *event)
+/* Forwards a copy of `event` now, so that upper layers see it before the completions it causes. */
+static void forward_first(struct neap_layer *layer, const struct neap_event *event)
 {
-  struct neap_event on = neap_event_copy(event);
-  neap_event_up(layer, &on);
+  struct neap_event copy = neap_event_copy(event);
+  neap_event_up(layer, &copy);
 }
 
-static enum neap_verdict rising(struct rsvp *r, struct neap_event *event)
+static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
 {
   switch (event->kind) {
   case NEAP_EVENT_STORED:
-    pass_first(&r->layer, event);
-    neap_rsvp_stored(r, &event->stored);
+    forward_first(&r->layer, event);
+    neap_rsvp_on_stored(r, &event->stored);
     return NEAP_STOP;
   case NEAP_EVENT_SENT:
-    neap_rsvp_placed(r, &event->sent);
+    neap_rsvp_on_sent(r, &event->sent);
     return NEAP_STOP;
   case NEAP_EVENT_MSG_CONSUMED:
-    neap_rsvp_finished(r, &event->msg_consumed);
+    neap_rsvp_on_consumed(r, &event->msg_consumed);
     return NEAP_STOP;
   case NEAP_EVENT_GET_XMIT_MODE:
-    if (!event->answered) return NEAP_PASS; /* Somebody else asks. */
-    neap_rsvp_tail(r, event);
+    if (!event->answered) return NEAP_PASS; /* A query from another layer. */
+    neap_rsvp_on_xmit_mode(r, event);
     return NEAP_STOP;
   case NEAP_EVENT_SYNC:
     neap_rsvp_sync(r, &event->sync);
     return NEAP_STOP;
   case NEAP_EVENT_XMIT_MODE_CHANGED:
-    neap_rsvp_mode(r, event->xmit_mode_changed.peer);
+    neap_rsvp_on_mode_changed(r, event->xmit_mode_changed.peer);
     return NEAP_PASS;
   case NEAP_EVENT_CONNECTION_RESET:
-    neap_rsvp_reset(r, event->connection_reset.peer);
+    neap_rsvp_on_reset(r, event->connection_reset.peer);
     return NEAP_PASS;
   case NEAP_EVENT_VIEW:
-    pass_first(&r->layer, event);
-    neap_rsvp_view(r);
-    neap_rsvp_departed(r);
+    forward_first(&r->layer, event);
+    neap_rsvp_on_view(r);
+    neap_rsvp_prune_records(r);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
-    if (r->release_on_suspect) neap_rsvp_release(r, event->suspect.peer, LEFT);
+    if (r->release_on_suspect) neap_rsvp_release_target(r, event->suspect.peer, LEFT);
     return NEAP_PASS;
   default:
     return NEAP_PASS;
   }
 }
 
-static enum neap_verdict falling(struct rsvp *r, struct neap_event *event)
+static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
 {
   switch (event->kind) {
   case NEAP_EVENT_RSVP_REQUEST:
-    neap_rsvp_ask(r, &event->rsvp_request);
+    neap_rsvp_create_request(r, &event->rsvp_request);
     return NEAP_STOP;
   case NEAP_EVENT_FLUSH_SENT:
     neap_rsvp_flush(r, &event->flush_sent);
     return NEAP_STOP;
   case NEAP_EVENT_OVERWRITE_DIGEST:
-    if (event->overwrite_digest.replay) neap_rsvp_taking(r, true);
+    if (event->overwrite_digest.replay) neap_rsvp_set_awaiting_state(r, true);
     return NEAP_PASS;
   case NEAP_EVENT_COMMIT_DIGEST:
   case NEAP_EVENT_ABORT_DIGEST:
-    neap_rsvp_taking(r, false);
+    neap_rsvp_set_awaiting_state(r, false);
     return NEAP_PASS;
   default:
     return NEAP_PASS;
@@ -222,64 +227,66 @@ static enum neap_verdict falling(struct rsvp *r, struct neap_event *event)
 
 static enum neap_verdict rsvp_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  return (up ? rising : falling)((struct rsvp *)layer, event);
+  return (up ? on_event_up : on_event_down)((struct rsvp *)layer, event);
 }
 
 static void rsvp_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  if (attr->at == AT(resend_interval) || attr->at == AT(resend)) neap_rsvp_schedule(r);
-  if (attr->at == AT(max_pending)) neap_rsvp_publish(r);
+  if (attr->at == AT(resend_interval) || attr->at == AT(resend)) neap_rsvp_reschedule_beacons(r);
+  if (attr->at == AT(max_pending)) neap_rsvp_update_gate(r);
 }
 
 static void rsvp_close(struct neap_layer *layer)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  neap_timer_stop(&r->tick);
-  neap_rsvp_close(r);
+  neap_timer_stop(&r->timer);
+  neap_rsvp_free_requests(r);
 }
 
 static void rsvp_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   (void)peer;
-  neap_rsvp_forget((struct rsvp *)layer, state);
+  neap_rsvp_free_records((struct rsvp *)layer, state);
 }
 
 static void rsvp_check(const struct neap_layer *layer)
 {
   const struct rsvp *r = (const struct rsvp *)layer;
-  uint64_t pending = 0, lingering = 0, owed = 0;
+  uint64_t pending = 0, lingering = 0, records = 0;
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    const struct request *q = NEAP_CONTAINER_OF(at, struct request, link);
+    const struct request *req = NEAP_CONTAINER_OF(at, struct request, link);
     uint32_t waiting = 0;
-    for (uint32_t i = 0; i < q->count; i++) waiting += q->targets[i].state == WAITING;
-    NEAP_ASSERT(waiting == q->waiting && (waiting || !q->flies));
-    NEAP_ASSERT(q->over || !(q->deadline || q->beacon) || !q->flies || r->tick.armed);
-    *(q->over ? &lingering : &pending) += 1;
+    for (uint32_t i = 0; i < req->count; i++) waiting += req->targets[i].state == WAITING;
+    NEAP_ASSERT(waiting == req->waiting && (waiting || !req->in_flight));
+    NEAP_ASSERT(
+      req->finished || !(req->deadline || req->beacon_at) || !req->in_flight || r->timer.armed);
+    *(req->finished ? &lingering : &pending) += 1;
   }
   const struct peer *p;
   neap_each_peer (layer, p) {
-    uint32_t told = 0;
-    for (struct neap_link *at = p->who ? p->owed.next : NULL; at && at != &p->owed; at = at->next) {
-      told += NEAP_CONTAINER_OF(at, struct owed, link)->state == TOLD;
-      owed++;
+    uint32_t early_acks = 0;
+    for (struct neap_link *at = p->peer ? p->records.next : NULL; at && at != &p->records;
+         at = at->next) {
+      early_acks += NEAP_CONTAINER_OF(at, struct ack_record, link)->state == ACKED_EARLY;
+      records++;
     }
-    NEAP_ASSERT(told == p->told && told <= RSVP_TOLD);
+    NEAP_ASSERT(early_acks == p->early_acks && early_acks <= RSVP_MAX_EARLY_ACKS);
   }
-  NEAP_ASSERT(pending == r->pending && lingering == r->lingering && owed == r->pending_acks);
+  NEAP_ASSERT(pending == r->pending && lingering == r->lingering && records == r->pending_acks);
 }
 
 static const struct neap_op rsvp_ops[] = {
   {"list_pending",
     "Lists the synchronous sends that await acks, oldest first: request_id, to (absent for a "
     "multicast), seqno, age, expires_in, ack_on and missing (member names).",
-    neap_rsvp_waiting},
+    neap_rsvp_list_pending},
   {0},
 };
 
 const struct neap_class neap_rsvp = {
   .name = "rsvp",
-  .doc = "A send waits until its targets have it.",
+  .doc = "Provides synchronous sends, which complete when all destinations have acked.",
   .requires = "mcast_reliable ucast_reliable view",
   .provides = "rsvp",
   .size = sizeof(struct rsvp),

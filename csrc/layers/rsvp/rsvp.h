@@ -1,8 +1,6 @@
-/* rsvp's parts, shared by csrc/layers/rsvp.c (the layer):
+/* Private state and functions of the rsvp layer. rsvp.c describes the protocol.
  *
- *   requests.c   who waits, for whom, and how it ends
- *   resend.c     what is sent again meanwhile: nothing, beacons, or the payload
- *   answers.c    who answers, and when */
+ * All functions borrow their message, event and peer arguments. Times are in nanoseconds. */
 
 #ifndef NEAP_LAYERS_RSVP_H
 #define NEAP_LAYERS_RSVP_H
@@ -13,140 +11,152 @@
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
 
+/* In the order of the `resend` attribute's choices. */
 enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
-enum { RSVP_BUCKETS = 256, RSVP_IDS = 1 << 16, RSVP_TOLD = 4096 };
 
-/* ---- the sender's side ---- */
+enum {
+  RSVP_BUCKETS = 256,         /* Hash buckets; 16 requests each at the default max_pending. */
+  RSVP_IDS = 1 << 16,         /* The id in the JGroups header has 16 bits. */
+  RSVP_MAX_EARLY_ACKS = 4096, /* ACKED_EARLY records per peer; equals the default max_pending. */
+};
 
+/* ---- Sender state ---- */
+
+/* LEFT: the target left the view or was suspected. SPLIT: it is absent from a merge view. */
 enum target_state { WAITING, ACKED, LEFT, SPLIT };
 
+/* A member that is expected to ack a request. */
 struct target {
-  struct neap_peer *peer; /* counted */
+  struct neap_peer *peer; /* Owned reference. */
   uint8_t state;          /* enum target_state */
 };
 
+/* A synchronous send, flush or view sync started by this member. */
 struct request {
-  struct neap_link link; /* in rsvp->requests, in the order of asking */
-  struct request *same;  /* next one in the bucket of its id */
-  struct neap_peer *to;  /* counted; NULL: everybody */
-  struct target *targets;
-  struct neap_msg *payload; /* a copy, to be sent again; or NULL */
-  uint64_t number;          /* counted by this member, never used again */
-  uint64_t place;           /* in the stream of its message; 0: not known */
-  uint64_t sent, deadline;  /* deadline 0: waits for ever */
-  uint64_t beacon, pause;   /* when the next is due, 0: none; time to the one after */
-  uint64_t sync;            /* 0, or the number of the view that is waited for by who made it */
-  uint32_t ticket, count, waiting;
-  uint16_t id;       /* on the wire; used again when nobody can answer it any more */
-  uint8_t ack_on;    /* enum neap_ack_on */
-  bool plain;        /* without the own header: answers match by id alone */
-  bool flies;        /* it has left */
-  bool over;         /* the send ended; only the id is still taken */
-  bool sender_finds; /* a loss at the tail is found by the layers below */
+  struct neap_link link;       /* In rsvp.requests, oldest first. */
+  struct request *bucket_next; /* Next request in the same hash bucket. */
+  struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
+  struct target *targets;      /* Owned array of `count` entries. */
+  struct neap_msg *payload;    /* Owned copy of the message for resend = payload, or NULL. */
+  uint64_t number;             /* Identifies the request to Neap members; never reused. */
+  uint64_t seqno;              /* Assigned to the message by the reliability layer; 0 if unknown. */
+  uint64_t started_at;
+  uint64_t deadline;       /* Time at which the request fails; 0 for no timeout. */
+  uint64_t beacon_at;      /* Time of the next beacon; 0 if beacons are disabled. */
+  uint64_t interval;       /* Current interval between beacons. */
+  uint64_t sync_id;        /* View number if a `sync` event started the request, else 0. */
+  uint32_t request_id;     /* Identifies the request to the channel. */
+  uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
+  uint16_t id;             /* Id in the JGroups header; reused after the request is freed. */
+  uint8_t ack_on;          /* enum neap_ack_on */
+  bool id_only;            /* A target runs JGroups, so no extension header is sent. */
+  bool in_flight;          /* The request has been sent. */
+  bool finished;           /* The result is reported; the request only reserves its id. */
+  bool ack_mode;           /* The reliability layer is in ack mode and repairs tail losses. */
 };
 
-/* ---- the receiver's side ---- */
+/* ---- Receiver state ---- */
 
-/* A request that was stored here and is not answered, or not risen yet.  Bits, for `find`. */
-enum owed_state {
-  TOLD = 1,   /* answered before it rose */
-  RISEN = 2,  /* out of band, waits until everything before it is stored */
-  HANDED = 4, /* with the application */
-  LATE = 8,   /* to be answered when the state that is being taken is there */
-  HERE = 16,  /* out of band, about to rise; not everything before it is stored */
+/* The values are bits so that a lookup can match several states. */
+enum ack_state {
+  ACKED_EARLY = 1,   /* Acked while buffered below; has not reached this layer yet. */
+  OOB_DELIVERED = 2, /* OOB and passed up; the ack waits for earlier messages. */
+  PROCESSING = 4,    /* Passed up; the ack waits for the application. */
+  DEFERRED = 8,      /* The ack waits for the end of a state transfer. */
+  OOB_STORED = 16,   /* OOB, stored behind a gap, and about to reach this layer. */
 };
 
-struct owed {
-  struct neap_link link; /* in struct peer, in the order of coming */
+/* Tracks a received request until it has been both acked and passed up. */
+struct ack_record {
+  struct neap_link link; /* In peer.records, oldest first. */
   uint64_t number;
   uint16_t id;
-  uint8_t state; /* enum owed_state */
-  bool own;      /* the own header came with it: the answer has it, too */
+  uint8_t state; /* enum ack_state */
+  bool has_ext;  /* The request had an extension header, so the ack needs one. */
 };
 
 struct peer {
-  struct neap_peer *who; /* held while the list is not empty; NULL: never used */
-  struct neap_link owed;
-  uint32_t told; /* of these, TOLD */
+  struct neap_peer *peer;   /* NULL before first use; held while `records` is not empty. */
+  struct neap_link records; /* Owned list of struct ack_record. */
+  uint32_t early_acks;      /* Number of records in state ACKED_EARLY. */
 };
 
 struct rsvp {
   struct neap_layer layer;
-  uint64_t timeout, resend_interval, ack_on, resend, max_pending, num_ids; /* params */
+  /* Parameters and metrics, documented in rsvp_attrs. */
+  uint64_t timeout, resend_interval, ack_on, resend, max_pending, num_ids;
   bool release_on_suspect;
-  uint64_t pending, lingering, pending_acks;                               /* gauges */
-  uint64_t sent, completed, timeouts, resets, beacons_sent, acks_received; /* counters */
+  uint64_t pending, lingering, pending_acks;
+  uint64_t sent, completed, timeouts, resets, beacons_sent, acks_received;
   uint64_t acks_sent, dropped_acks, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
     ack_loss_notices;
-  uint64_t begun; /* as the gate counts them */
+
+  uint64_t admitted; /* Total number of requests received through the send gate. */
   uint64_t next_number;
   uint16_t next_id;
-  bool taking; /* a state: what rises is not what this member has */
+  bool awaiting_state; /* A state transfer has set the digest but not yet installed the state. */
   struct neap_link requests;
   struct request *buckets[RSVP_BUCKETS];
-  struct neap_timer tick;
+  struct neap_timer timer; /* Fires at the earliest deadline or beacon time of any request. */
 };
 
-/* ---- requests.c ---- */
+/* ---- sender.c ---- */
 
-void neap_rsvp_ask(struct rsvp *r, const struct neap_rsvp_request_event *event);
-/* The message of a request is about to leave. */
+/* Creates the request for a synchronous send. Its message must follow in neap_rsvp_send. */
+void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event);
+/* Selects the targets of the request for `m` and adds the headers. The caller passes `m` down. */
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
-/* A request that is only a beacon: what was sent before it has come when that has. */
+/* Starts a request that completes when the targets have received all earlier messages. */
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
-/* The same for all members of a view, for who made it. */
+/* Like neap_rsvp_flush, for the members of event->view. The result goes down as `synced`. */
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
-/* `peer` has answered. */
-void neap_rsvp_credit(
-  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool own, uint64_t number);
-/* What the request of this id, of this member itself, waits for. */
+/* Records an ack from `peer`, or counts it as stale. `number` is valid only with `has_ext`. */
+void neap_rsvp_record_ack(
+  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number);
+/* Returns the ack condition of the local request `id`, or the default if there is none. */
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);
-void neap_rsvp_finish(struct rsvp *r, struct request *q, int code);
-struct target *neap_rsvp_target(const struct request *q, const struct neap_peer *peer);
-struct request *neap_rsvp_by_ticket(struct rsvp *r, uint32_t ticket);
-void neap_rsvp_view(struct rsvp *r);
-void neap_rsvp_release(struct rsvp *r, const struct neap_peer *peer, unsigned state);
-void neap_rsvp_reset(struct rsvp *r, struct neap_peer *peer);
-/* Tells the gate how many may begin. */
-void neap_rsvp_publish(struct rsvp *r);
-void neap_rsvp_close(struct rsvp *r);
-/* Its message got its number. */
-void neap_rsvp_placed(struct rsvp *r, const struct neap_sent_event *event);
+/* Stops waiting for targets that are not in the layer's current view. */
+void neap_rsvp_on_view(struct rsvp *r);
+/* Stops waiting for `peer` in all requests, recording `state` (enum target_state) as the reason. */
+void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state);
+/* Handles a reset of the connection to `peer`: fails the unicast requests to it, and notifies it
+ * that acks from this member may have been lost. */
+void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
+/* Schedules a beacon for each request that waits for `peer`, whose acks may have been lost. */
+void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
+/* Records the seqno of a request's message, for `list_pending`. */
+void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
+/* Handles the response to a get_xmit_mode query by adjusting the request's beacon interval. */
+void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event);
+/* Handles a change between ack and nak mode for unicasts to `peer`, or for multicasts if NULL. */
+void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer);
+/* Reschedules all beacons after a change of `resend` or `resend_interval`. */
+void neap_rsvp_reschedule_beacons(struct rsvp *r);
+/* Sets how many more requests the send gate may admit, given max_pending and the free ids. */
+void neap_rsvp_update_gate(struct rsvp *r);
+/* Frees all requests without reporting results. */
+void neap_rsvp_free_requests(struct rsvp *r);
 /* Implements the `list_pending` operation. Always returns 0. */
-int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, struct neap_result *result);
+int neap_rsvp_list_pending(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
+/* Fails the requests that have timed out and sends the beacons that are due. */
+neap_timer_fn neap_rsvp_on_timer;
 
-static inline struct request *neap_rsvp_request(struct neap_link *link)
-{
-  return NEAP_CONTAINER_OF(link, struct request, link);
-}
+/* ---- receiver.c ---- */
 
-/* ---- resend.c ---- */
-
-void neap_rsvp_hdr(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type);
-/* A request has left: when is something sent again? */
-void neap_rsvp_watch(struct rsvp *r, struct request *q);
-void neap_rsvp_beacon_now(struct rsvp *r, struct request *q);
-/* The same at the next tick, if beacons are sent at all. */
-void neap_rsvp_beacon_soon(struct rsvp *r, struct request *q);
-void neap_rsvp_tail(struct rsvp *r, const struct neap_event *event);
-/* Who finds a loss at the tail towards `peer` (NULL: all) has changed: ask again, beacon soon. */
-void neap_rsvp_mode(struct rsvp *r, const struct neap_peer *peer);
-/* `peer` asks to be asked again. */
-void neap_rsvp_again(struct rsvp *r, const struct neap_peer *peer);
-/* Pauses between beacons follow the attributes as they are now. */
-void neap_rsvp_schedule(struct rsvp *r);
-neap_timer_fn neap_rsvp_tick;
-
-/* ---- answers.c ---- */
-
-void neap_rsvp_stored(struct rsvp *r, const struct neap_stored_event *event);
-void neap_rsvp_rise(struct rsvp *r, struct neap_msg *m);
-void neap_rsvp_finished(struct rsvp *r, const struct neap_msg_consumed_event *event);
-void neap_rsvp_beacon(struct rsvp *r, const struct neap_msg *m);
-/* A view went by: of those that left only what the application has is waited for. */
-void neap_rsvp_departed(struct rsvp *r);
-/* A state is being taken, or that has ended. */
-void neap_rsvp_taking(struct rsvp *r, bool taking);
-void neap_rsvp_forget(struct rsvp *r, struct peer *p);
+/* Acks a request that the reliability layer has stored, if that meets its ack condition. */
+void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
+/* Acks or starts tracking `m` if it is a request. Call it before passing `m` up. */
+void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
+/* Acks a request with ack_on = delivery once the application has processed its message. */
+void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);
+/* Acks a beacon, unless its request is waiting for the application or for a state transfer. */
+void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
+/* Frees the records of non-members, except for messages that the application is processing. */
+void neap_rsvp_prune_records(struct rsvp *r);
+/* Marks the start or end of a state transfer. At the end, sends the deferred acks. */
+void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state);
+/* Frees all records of `p` without acking them. */
+void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
 
 #endif

@@ -1,194 +1,234 @@
-/* rsvp's requests: sends that wait until their targets have answered.
+/* The sending side of rsvp: tracks requests and sends beacons.
  *
- *     ASK ----> message leaves ----> each target answers, leaves, or is reset ----> DONE
- *                    |                                                    |
- *                    +--- resend.c                                        +-- deadline: DONE
+ *     created --message sent--> in flight --all targets acked or left--> finished
+ *                                   +-------timeout or connection reset-----^
  *
- * A request that went without the own header can be answered by id alone: when its send has ended
- * it lingers, and its id is not used again, until everybody has answered or left.  Whoever answers
- * such a request does so by its own setting, and the result says so.
+ * If any target is a JGroups member, the request has no extension header. All targets then apply
+ * their own ack_on setting, and acks are matched by id alone. Such a request lingers after it has
+ * finished, until all targets have acked or left, so that a late ack cannot match a newer request.
  *
- * How many may have begun is told to the gate: at most max_pending wait, and there is an id for
- * each.  So sends that nobody waits for are turned away when too many are under way. */
+ * The `resend` attribute selects what is sent while acks are missing:
+ *
+ *     beacon    An empty message every resend_interval.
+ *     auto      The same if the reliability layer is in nak mode. In ack mode that layer repairs
+ *               tail losses, and beacons only recover acks lost in a connection reset. They are
+ *               sent after a view, mode change or reset, and otherwise with exponential backoff.
+ *     payload   Beacons that carry the original payload (the sender flush of JGRP-1389).
+ *     off       Nothing.
+ *
+ * A beacon is never OOB, so it reaches the receiver's rsvp layer after the request, and its payload
+ * can be discarded. JGroups members do not ack beacons.
+ *
+ * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
+ * free. This also bounds sends whose result the application never waits for. */
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/text.h"
 #include "layers/rsvp/rsvp.h"
 
-struct request *neap_rsvp_by_ticket(struct rsvp *r, uint32_t ticket)
+/* Range of the beacon backoff for resend = auto in ack mode. Lost acks are rare there, so the
+ * intervals are long; the values are guesses. */
+#define MIN_BEACON_BACKOFF NEAP_S(2)
+#define MAX_BEACON_BACKOFF NEAP_S(60)
+
+static void start_timers(struct rsvp *r, struct request *req);
+static void send_beacon(struct rsvp *r, struct request *req);
+static void expedite_beacon(struct rsvp *r, struct request *req);
+
+static struct request *request_of(struct neap_link *link)
+{
+  return NEAP_CONTAINER_OF(link, struct request, link);
+}
+
+/* Returns the unfinished request with the channel's `request_id`, or NULL. */
+static struct request *find_by_request_id(struct rsvp *r, uint32_t request_id)
 {
   for (struct neap_link *at = r->requests.prev; at != &r->requests; at = at->prev)
-    if (neap_rsvp_request(at)->ticket == ticket && !neap_rsvp_request(at)->over)
-      return neap_rsvp_request(at);
+    if (request_of(at)->request_id == request_id && !request_of(at)->finished)
+      return request_of(at);
   return NULL;
 }
 
-static struct request *by_id(const struct rsvp *r, uint16_t id)
+static struct request *find_by_id(const struct rsvp *r, uint16_t id)
 {
-  struct request *q = r->buckets[id % RSVP_BUCKETS];
-  while (q && q->id != id) q = q->same;
-  return q;
+  struct request *req = r->buckets[id % RSVP_BUCKETS];
+  while (req && req->id != id) req = req->bucket_next;
+  return req;
 }
 
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id)
 {
-  const struct request *q = by_id(r, id);
-  return q ? q->ack_on : (uint8_t)r->ack_on;
+  const struct request *req = find_by_id(r, id);
+  return req ? req->ack_on : (uint8_t)r->ack_on;
 }
 
-/* ---- room ---- */
+/* ---- Send gate ---- */
 
-static uint64_t ahead(uint64_t limit, uint64_t at)
+static uint64_t remaining(uint64_t limit, uint64_t used)
 {
-  return limit > at ? limit - at : 0;
+  return limit > used ? limit - used : 0;
 }
 
-void neap_rsvp_publish(struct rsvp *r)
+void neap_rsvp_update_gate(struct rsvp *r)
 {
-  uint64_t room = ahead(r->max_pending, r->pending);
-  uint64_t free_ids = ahead(r->num_ids, r->pending + r->lingering);
-  neap_gate_set_rsvp_limit(&r->layer, r->begun + (room < free_ids ? room : free_ids));
+  uint64_t space = remaining(r->max_pending, r->pending);
+  uint64_t free_ids = remaining(r->num_ids, r->pending + r->lingering);
+  neap_gate_set_rsvp_limit(&r->layer, r->admitted + neap_min(space, free_ids));
 }
 
-/* ---- the end of a send ---- */
+/* ---- Finishing requests ---- */
 
-static void drop_payload(struct request *q)
+static void drop_payload(struct request *req)
 {
-  if (q->payload) neap_msg_free(q->payload);
-  q->payload = NULL;
+  if (req->payload) neap_msg_free(req->payload);
+  req->payload = NULL;
 }
 
-static void request_free(struct rsvp *r, struct request *q)
+static void request_free(struct rsvp *r, struct request *req)
 {
-  for (struct request **at = &r->buckets[q->id % RSVP_BUCKETS]; *at; at = &(*at)->same) {
-    if (*at != q) continue;
-    *at = q->same;
+  for (struct request **at = &r->buckets[req->id % RSVP_BUCKETS]; *at; at = &(*at)->bucket_next) {
+    if (*at != req) continue;
+    *at = req->bucket_next;
     break;
   }
-  neap_link_remove(&q->link);
-  *(q->over ? &r->lingering : &r->pending) -= 1;
-  for (uint32_t i = 0; i < q->count; i++) neap_peer_unref(q->targets[i].peer);
-  neap_peer_unref(q->to);
-  drop_payload(q);
-  free(q->targets);
-  free(q);
+  neap_link_remove(&req->link);
+  *(req->finished ? &r->lingering : &r->pending) -= 1;
+  for (uint32_t i = 0; i < req->count; i++) neap_peer_unref(req->targets[i].peer);
+  neap_peer_unref(req->to);
+  drop_payload(req);
+  free(req->targets);
+  free(req);
 }
 
 /* Lists the destinations that did not acknowledge as requested, with the reason for each. */
-static struct neap_member_list *outcome(const struct request *q)
+static struct neap_member_list *list_exceptions(const struct request *req)
 {
-  struct neap_member_list *found = neap_member_list_new(q->count);
-  for (uint32_t i = 0; i < q->count; i++) {
-    const struct target *t = &q->targets[i];
-    bool ignored_ack_on = t->state == ACKED && q->plain && !t->peer->self;
+  struct neap_member_list *members = neap_member_list_new(req->count);
+  for (uint32_t i = 0; i < req->count; i++) {
+    const struct target *t = &req->targets[i];
+    bool ignored_ack_on = t->state == ACKED && req->id_only && !t->peer->self;
     if (t->state == ACKED && !ignored_ack_on) continue;
-    neap_member_list_add(found, (struct neap_member_info){.peer = t->peer,
-                                  .left = t->state == LEFT,
-                                  .split = t->state == SPLIT,
-                                  .ignored_ack_on = ignored_ack_on});
+    neap_member_list_add(members, (struct neap_member_info){.peer = t->peer,
+                                    .left = t->state == LEFT,
+                                    .split = t->state == SPLIT,
+                                    .ignored_ack_on = ignored_ack_on});
   }
-  return found;
+  return members;
 }
 
-void neap_rsvp_finish(struct rsvp *r, struct request *q, int code)
+/* Reports `code` as the result. Frees the request unless its id must stay reserved. */
+static void finish_request(struct rsvp *r, struct request *req, int code)
 {
-  struct neap_member_list *members = outcome(q);
-  if (q->sync)
+  struct neap_member_list *members = list_exceptions(req);
+  if (req->sync_id)
     neap_event_down(
-      &r->layer, &NEAP_EVENT(synced, .sync_id = q->sync, .code = code, .members = members));
+      &r->layer, &NEAP_EVENT(synced, .sync_id = req->sync_id, .code = code, .members = members));
   else
-    neap_event_up(
-      &r->layer, &NEAP_EVENT(rsvp_done, .request_id = q->ticket, .code = code, .members = members));
+    neap_event_up(&r->layer,
+      &NEAP_EVENT(rsvp_done, .request_id = req->request_id, .code = code, .members = members));
   r->completed++;
   r->pending--;
   r->lingering++;
-  q->over = true;
-  q->beacon = 0;
-  drop_payload(q);
-  if (!q->plain || !q->waiting) request_free(r, q);
-  neap_rsvp_publish(r);
+  req->finished = true;
+  req->beacon_at = 0;
+  drop_payload(req);
+  if (!req->id_only || !req->waiting) request_free(r, req);
+  neap_rsvp_update_gate(r);
 }
 
-/* One target less to wait for. */
-static void settle(struct rsvp *r, struct request *q, struct target *t, unsigned state)
+/* Stops waiting for target `t`. If it was the last one, finishes and frees the request. */
+static void resolve_target(struct rsvp *r, struct request *req, struct target *t, unsigned state)
 {
   t->state = (uint8_t)state;
-  q->waiting--;
-  if (state == ACKED && !q->over && !q->sync) {
-    neap_event_up(
-      &r->layer, &NEAP_EVENT(rsvp_ack, .request_id = q->ticket, .peer = neap_peer_ref(t->peer),
-                   .elapsed = neap_now(&r->layer) - q->sent));
+  req->waiting--;
+  if (state == ACKED && !req->finished && !req->sync_id) {
+    neap_event_up(&r->layer,
+      &NEAP_EVENT(rsvp_ack, .request_id = req->request_id, .peer = neap_peer_ref(t->peer),
+        .elapsed = neap_now(&r->layer) - req->started_at));
   }
-  if (q->waiting) return;
-  if (q->over) {
-    request_free(r, q);
-    neap_rsvp_publish(r);
+  if (req->waiting) return;
+  if (req->finished) {
+    request_free(r, req);
+    neap_rsvp_update_gate(r);
+  } else if (!req->to || state == ACKED) {
+    finish_request(r, req, 0); /* A multicast succeeds even if some targets have left. */
   } else {
-    neap_rsvp_finish(r, q, !q->to || state == ACKED ? 0 : state == LEFT ? NEAP_LEFT : NEAP_SPLIT);
+    finish_request(r, req, state == LEFT ? NEAP_LEFT : NEAP_SPLIT);
   }
 }
 
-struct target *neap_rsvp_target(const struct request *q, const struct neap_peer *peer)
+static struct target *find_waiting_target(const struct request *req, const struct neap_peer *peer)
 {
-  for (uint32_t i = 0; i < q->count; i++)
-    if (q->targets[i].peer == peer && q->targets[i].state == WAITING) return &q->targets[i];
+  for (uint32_t i = 0; i < req->count; i++)
+    if (req->targets[i].peer == peer && req->targets[i].state == WAITING) return &req->targets[i];
   return NULL;
 }
 
-void neap_rsvp_credit(
-  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool own, uint64_t number)
+void neap_rsvp_record_ack(
+  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number)
 {
-  struct request *q = by_id(r, id);
-  struct target *t = q && q->flies ? neap_rsvp_target(q, peer) : NULL;
-  bool meant = t && (own ? number == q->number : q->plain);
-  if (meant)
-    settle(r, q, t, ACKED);
+  struct request *req = find_by_id(r, id);
+  struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
+  bool matches = t && (has_ext ? number == req->number : req->id_only);
+  if (matches)
+    resolve_target(r, req, t, ACKED);
   else
-    r->stale++; /* A second answer, or one to a request that is over. */
+    r->stale++; /* A duplicate ack, or an ack for a finished request. */
 }
 
-void neap_rsvp_release(struct rsvp *r, const struct neap_peer *peer, unsigned state)
+void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state)
 {
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *q = neap_rsvp_request(at);
+    struct request *req = request_of(at);
     next = at->next;
-    struct target *t = q->flies ? neap_rsvp_target(q, peer) : NULL;
-    if (t) settle(r, q, t, state);
+    struct target *t = req->in_flight ? find_waiting_target(req, peer) : NULL;
+    if (t) resolve_target(r, req, t, state);
   }
 }
 
-void neap_rsvp_reset(struct rsvp *r, struct neap_peer *peer)
+void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
 {
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *q = neap_rsvp_request(at);
+    struct request *req = request_of(at);
     next = at->next;
-    if (!q->flies || q->over || !neap_rsvp_target(q, peer)) continue;
-    if (q->to) { /* Its message may be among those that were given up. */
+    if (!req->in_flight || req->finished || !find_waiting_target(req, peer)) continue;
+    if (req->to) { /* The reset may have discarded the request's message. */
       r->resets++;
-      neap_rsvp_finish(r, q, NEAP_RESET);
-    } else { /* Its answer may have been. */
-      neap_rsvp_beacon_soon(r, q);
+      finish_request(r, req, NEAP_RESET);
+    } else { /* A multicast is unaffected, but the peer's ack may have been lost. */
+      expedite_beacon(r, req);
     }
   }
-  /* And our answers to it: they went the same way. */
+  /* The reset may also have discarded our acks; ask the peer to send beacons. */
   if (peer->self || !peer->generation || !neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* ---- the beginning of a send ---- */
+/* ---- Starting requests ---- */
 
-/* The next id that nobody can still answer; false when there is none. */
-static bool take_id(struct rsvp *r, struct request *q)
+static void put_headers(
+  struct rsvp *r, struct neap_msg *m, const struct request *req, unsigned type)
+{
+  *neap_rsvp_hdr_put(m, &r->layer) =
+    (struct neap_rsvp_hdr){.type = (int8_t)type, .id = (int16_t)req->id};
+  if (!req->id_only)
+    *neap_rsvp_ext_hdr_put(m, &r->layer) =
+      (struct neap_rsvp_ext_hdr){.ack_on = req->ack_on, .number = req->number};
+}
+
+/* Assigns the next free id and adds the request to the hash table. False if no id is free. */
+static bool allocate_id(struct rsvp *r, struct request *req)
 {
   for (uint32_t tried = 0; tried < r->num_ids; tried++) {
-    q->id = r->next_id;
+    req->id = r->next_id;
     r->next_id = (uint16_t)((r->next_id + 1u) % r->num_ids);
-    if (by_id(r, q->id)) continue;
-    q->same = r->buckets[q->id % RSVP_BUCKETS];
-    r->buckets[q->id % RSVP_BUCKETS] = q;
+    if (find_by_id(r, req->id)) continue;
+    req->bucket_next = r->buckets[req->id % RSVP_BUCKETS];
+    r->buckets[req->id % RSVP_BUCKETS] = req;
     return true;
   }
   return false;
@@ -196,245 +236,219 @@ static bool take_id(struct rsvp *r, struct request *q)
 
 static struct request *request_new(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
-  struct request *q = calloc(1, sizeof *q);
-  NEAP_ASSERT(q);
+  struct request *req = calloc(1, sizeof *req);
+  NEAP_ASSERT(req);
   uint64_t timeout = event->timeout == UINT64_MAX ? r->timeout : event->timeout;
-  q->number = ++r->next_number;
-  q->ticket = event->request_id;
-  q->sent = neap_now(&r->layer);
-  q->deadline = timeout ? q->sent + timeout : 0;
-  q->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
-  neap_link_insert_before(&r->requests, &q->link);
+  req->number = ++r->next_number;
+  req->request_id = event->request_id;
+  req->started_at = neap_now(&r->layer);
+  req->deadline = timeout ? req->started_at + timeout : 0;
+  req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
+  neap_link_insert_before(&r->requests, &req->link);
   r->pending++;
-  return q;
+  return req;
 }
 
-static void add_target(struct request *q, struct neap_peer *peer)
+static void add_target(struct request *req, struct neap_peer *peer)
 {
-  q->targets[q->count++] = (struct target){neap_peer_ref(peer), WAITING};
-  q->waiting++;
-  q->plain |= !peer->generation;
+  req->targets[req->count++] = (struct target){neap_peer_ref(peer), WAITING};
+  req->waiting++;
+  req->id_only |= !peer->generation;
 }
 
-/* Everybody in the view, or the one it is for. */
-static void aim(struct rsvp *r, struct request *q, const struct neap_view *view,
-  struct neap_peer *to, bool without_self)
+/* Makes `to` the only target, or all members of `view` if `to` is NULL. */
+static void set_targets(
+  struct request *req, const struct neap_view *view, struct neap_peer *to, bool without_self)
 {
-  q->to = neap_peer_ref(to);
-  q->targets = calloc(to || !view ? 1 : view->count, sizeof *q->targets);
-  NEAP_ASSERT(q->targets);
-  (void)r;
-  if (to && !(to->self && without_self)) add_target(q, to);
+  req->to = neap_peer_ref(to);
+  req->targets = calloc(to || !view ? 1 : view->count, sizeof *req->targets);
+  NEAP_ASSERT(req->targets);
+  if (to && !(to->self && without_self)) add_target(req, to);
   for (uint32_t i = 0; !to && view && i < view->count; i++) {
     if (view->members[i]->self && without_self) continue;
-    add_target(q, view->members[i]);
+    add_target(req, view->members[i]);
   }
 }
 
-static void launch(struct rsvp *r, struct request *q)
+/* Starts waiting for acks. A request without targets is finished and freed immediately. */
+static void start_request(struct rsvp *r, struct request *req)
 {
-  q->flies = true;
+  req->in_flight = true;
   r->sent++;
-  if (!q->waiting) /* Nobody else is here. */
-    neap_rsvp_finish(r, q, 0);
+  if (!req->waiting)
+    finish_request(r, req, 0);
   else
-    neap_rsvp_watch(r, q);
+    start_timers(r, req);
 }
 
-static void refuse(struct rsvp *r, struct request *q)
+static void refuse_request(struct rsvp *r, struct request *req)
 {
   r->refused++;
-  q->plain = false; /* Nobody will answer it. */
-  neap_rsvp_finish(r, q, NEAP_REFUSED);
+  req->id_only = false; /* No ack will arrive, so the request must not linger. */
+  finish_request(r, req, NEAP_REFUSED);
 }
 
-void neap_rsvp_ask(struct rsvp *r, const struct neap_rsvp_request_event *event)
+void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
-  r->begun++;
+  r->admitted++;
   request_new(r, event);
 }
 
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
-  struct request *q = neap_rsvp_by_ticket(r, m->request_id);
-  NEAP_ASSERT(q && !q->flies); /* ASK came just before. */
-  aim(r, q, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
-  if (!take_id(r, q)) {
-    m->flags &= (uint16_t)~NEAP_RSVP; /* It goes, and nobody waits for it. */
-    refuse(r, q);
+  struct request *req = find_by_request_id(r, m->request_id);
+  NEAP_ASSERT(req && !req->in_flight); /* The rsvp_request event precedes its message. */
+  set_targets(req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
+  if (!allocate_id(r, req)) {
+    m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */
+    refuse_request(r, req);
     return;
   }
-  if (r->resend == RESEND_PAYLOAD) q->payload = neap_msg_clone(m);
-  neap_rsvp_hdr(r, m, q, NEAP_RSVP_REQUEST);
-  launch(r, q);
+  if (r->resend == RESEND_PAYLOAD) req->payload = neap_msg_clone(m);
+  put_headers(r, m, req, NEAP_RSVP_REQUEST);
+  start_request(r, req);
 }
 
-/* Sends only the beacon, to those who answer one. */
-static void launch_bare(struct rsvp *r, struct request *q)
+/* Starts a request without a message. Refused for JGroups targets, which do not ack beacons. */
+static void start_beacon_request(struct rsvp *r, struct request *req)
 {
-  bool anybody = q->waiting;
-  if (q->plain || !take_id(r, q)) {
-    refuse(r, q);
+  bool has_targets = req->waiting;
+  if (req->id_only || !allocate_id(r, req)) {
+    refuse_request(r, req);
     return;
   }
-  launch(r, q);
-  if (anybody) neap_rsvp_beacon_now(r, q);
+  start_request(r, req);
+  if (has_targets) send_beacon(r, req);
 }
 
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
-  r->begun++;
+  r->admitted++;
   struct neap_rsvp_request_event request = {
     .request_id = event->request_id, .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
-  struct request *q = request_new(r, &request);
-  aim(r, q, r->layer.view, event->peer, true);
-  launch_bare(r, q);
+  struct request *req = request_new(r, &request);
+  set_targets(req, r->layer.view, event->peer, true);
+  start_beacon_request(r, req);
 }
 
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)
 {
   struct neap_rsvp_request_event request = {
     .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
-  struct request *q = request_new(r, &request);
-  q->sync = event->sync_id;
-  aim(r, q, event->view, NULL, true);
-  launch_bare(r, q);
+  struct request *req = request_new(r, &request);
+  req->sync_id = event->sync_id;
+  set_targets(req, event->view, NULL, true);
+  start_beacon_request(r, req);
 }
 
-/* ---- views ---- */
+/* ---- Views ---- */
 
-void neap_rsvp_view(struct rsvp *r)
+void neap_rsvp_on_view(struct rsvp *r)
 {
   const struct neap_view *view = r->layer.view;
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *q = neap_rsvp_request(at);
+    struct request *req = request_of(at);
     next = at->next;
-    /* Its view has not come so far when older ones rise. */
-    if (!q->flies || view->number < q->sync) continue;
-    uint32_t left = q->waiting; /* The last one to settle may free it. */
-    for (uint32_t i = 0; left; i++) {
-      if (q->targets[i].state != WAITING) continue;
-      left--;
-      if (!neap_in_view(view, q->targets[i].peer))
-        settle(r, q, &q->targets[i], view->merged ? SPLIT : LEFT);
+    /* A view sync ignores older views, which may not contain all of its targets yet. */
+    if (!req->in_flight || view->number < req->sync_id) continue;
+    uint32_t unvisited = req->waiting; /* Copied: resolving the last target frees the request. */
+    for (uint32_t i = 0; unvisited; i++) {
+      if (req->targets[i].state != WAITING) continue;
+      unvisited--;
+      if (!neap_in_view(view, req->targets[i].peer))
+        resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
     }
   }
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (neap_rsvp_request(at)->sender_finds) neap_rsvp_beacon_soon(r, neap_rsvp_request(at));
+    if (request_of(at)->ack_mode) expedite_beacon(r, request_of(at));
 }
 
-void neap_rsvp_close(struct rsvp *r)
+void neap_rsvp_free_requests(struct rsvp *r)
 {
-  while (!neap_list_empty(&r->requests)) request_free(r, neap_rsvp_request(r->requests.next));
+  while (!neap_list_empty(&r->requests)) request_free(r, request_of(r->requests.next));
 }
 
-/* ---- for the prompt ---- */
+/* ---- The list_pending operation ---- */
 
-void neap_rsvp_placed(struct rsvp *r, const struct neap_sent_event *event)
+void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event)
 {
-  struct request *q =
-    event->msg->request_id ? neap_rsvp_by_ticket(r, event->msg->request_id) : NULL;
-  if (q) q->place = event->seqno;
+  struct request *req =
+    event->msg->request_id ? find_by_request_id(r, event->msg->request_id) : NULL;
+  if (req) req->seqno = event->seqno;
 }
 
-static void describe_request(struct rsvp *r, const struct request *q, struct neap_result *result)
+static void describe_request(struct rsvp *r, const struct request *req, struct neap_result *result)
 {
   static const char *const ack_on_names[] = {"reception", "completion", "delivery"};
   uint64_t now = neap_now(&r->layer);
   neap_result_record(result, NULL);
-  neap_result_uint(result, "request_id", q->ticket);
-  if (q->to) neap_result_peer(result, "to", q->to);
-  if (q->place) neap_result_uint(result, "seqno", q->place);
-  neap_result_duration(result, "age", now - q->sent);
+  neap_result_uint(result, "request_id", req->request_id);
+  if (req->to) neap_result_peer(result, "to", req->to);
+  if (req->seqno) neap_result_uint(result, "seqno", req->seqno);
+  neap_result_duration(result, "age", now - req->started_at);
   /* The deadline may have passed while the member was paused. */
-  if (q->deadline > now) neap_result_duration(result, "expires_in", q->deadline - now);
-  neap_result_string(result, "ack_on", ack_on_names[q->ack_on]);
+  if (req->deadline > now) neap_result_duration(result, "expires_in", req->deadline - now);
+  neap_result_string(result, "ack_on", ack_on_names[req->ack_on]);
   neap_result_list(result, "missing");
-  for (uint32_t i = 0; i < q->count; i++)
-    if (q->targets[i].state == WAITING) neap_result_peer(result, NULL, q->targets[i].peer);
+  for (uint32_t i = 0; i < req->count; i++)
+    if (req->targets[i].state == WAITING) neap_result_peer(result, NULL, req->targets[i].peer);
   neap_result_end(result);
   neap_result_end(result);
 }
 
-int neap_rsvp_waiting(struct neap_layer *layer, const char *argument, struct neap_result *result)
+int neap_rsvp_list_pending(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct rsvp *r = (struct rsvp *)layer;
   (void)argument;
   neap_result_list(result, NULL);
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (!neap_rsvp_request(at)->over) describe_request(r, neap_rsvp_request(at), result);
+    if (!request_of(at)->finished) describe_request(r, request_of(at), result);
   return 0;
 }
 
-/* rsvp's resends: what is sent again while a request waits.
- *
- *     auto      beacons: one each resend_interval where receivers find a loss at the tail; where
- *               the sender finds it only for an answer that died with its sender's table: one
- *               after each view, toggle or reset, else with pauses that double up to a minute
- *     beacon    one each resend_interval, whoever finds it
- *     payload   the same with the body of the message (the sender's flush of JGRP-1389); not while
- *               there is no room for it
- *     off       nothing
- *
- * A beacon is a message behind the request, in its stream: a gap shows, and who has the request
- * answers when the beacon rises.  With the payload it is the same message, and the receiver, which
- * has the original before anything behind it can rise, drops what it brings: so an original never
- * comes twice.  (That is why it goes in order even when the original was out of band.)  Members
- * that are not Neap's ignore both.
- *
- * The copy of a payload costs little: who has not answered has not applied the message, mostly, so
- * a window keeps the same bytes. */
+/* ---- Beacons and timeouts ---- */
 
-/* Where the sender finds losses itself: the first after 2 s, then twice as long, up to 60 s. */
-#define QUIET_PAUSE NEAP_S(2)
-#define QUIET_PAUSE_MAX NEAP_S(60)
-
-static bool quiet(const struct rsvp *r, const struct request *q)
+static bool uses_backoff(const struct rsvp *r, const struct request *req)
 {
-  return r->resend == RESEND_AUTO && q->sender_finds;
+  return r->resend == RESEND_AUTO && req->ack_mode;
 }
 
-static uint64_t first_pause(const struct rsvp *r, const struct request *q)
+/* Returns the delay before a request's first beacon, or 0 if beacons are disabled. */
+static uint64_t initial_interval(const struct rsvp *r, const struct request *req)
 {
   if (r->resend == RESEND_OFF || !r->resend_interval) return 0;
-  uint64_t pause = r->resend_interval;
-  if (quiet(r, q)) return pause > QUIET_PAUSE ? pause : QUIET_PAUSE;
-  uint64_t third = q->deadline ? (q->deadline - q->sent) / 3 : 0;
-  return third && pause >= 3 * third ? third : pause; /* Some time is left for the answer. */
+  uint64_t interval = r->resend_interval;
+  if (uses_backoff(r, req)) return neap_max(interval, MIN_BEACON_BACKOFF);
+  /* If the request would time out before its first beacon, use a third of the timeout. */
+  uint64_t third = req->deadline ? (req->deadline - req->started_at) / 3 : 0;
+  return third && interval >= 3 * third ? third : interval;
 }
 
-static void schedule(struct rsvp *r, struct request *q)
+static void schedule_beacon(struct rsvp *r, struct request *req)
 {
-  q->pause = first_pause(r, q);
-  q->beacon = q->pause ? neap_now(&r->layer) + q->pause : 0;
-  if (q->beacon) neap_timer_reduce(&r->layer, &r->tick, q->pause);
+  req->interval = initial_interval(r, req);
+  req->beacon_at = req->interval ? neap_now(&r->layer) + req->interval : 0;
+  if (req->beacon_at) neap_timer_reduce(&r->layer, &r->timer, req->interval);
 }
 
-void neap_rsvp_beacon_soon(struct rsvp *r, struct request *q)
+/* Resets the backoff and makes a beacon due immediately, unless beacons are disabled. */
+static void expedite_beacon(struct rsvp *r, struct request *req)
 {
-  if (q->over || !q->flies || !q->beacon) return;
-  q->pause = first_pause(r, q);
-  q->beacon = neap_now(&r->layer);
-  neap_timer_reduce(&r->layer, &r->tick, 0);
+  if (req->finished || !req->in_flight || !req->beacon_at) return;
+  req->interval = initial_interval(r, req);
+  req->beacon_at = neap_now(&r->layer);
+  neap_timer_reduce(&r->layer, &r->timer, 0);
 }
 
-void neap_rsvp_hdr(struct rsvp *r, struct neap_msg *m, const struct request *q, unsigned type)
-{
-  *neap_rsvp_hdr_put(m, &r->layer) =
-    (struct neap_rsvp_hdr){.type = (int8_t)type, .id = (int16_t)q->id};
-  if (!q->plain)
-    *neap_rsvp_ext_hdr_put(m, &r->layer) =
-      (struct neap_rsvp_ext_hdr){.ack_on = q->ack_on, .number = q->number};
-}
-
-/* The tagged message again, admitted like any other; NULL when there is no room. */
-static struct neap_msg *payload(struct rsvp *r, const struct request *q)
+/* Returns a new copy of the request's message, charged to the send gate; NULL if that is full. */
+static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request *req)
 {
   struct neap_stack *stack = r->layer.stack;
-  struct neap_gate_position room = neap_gate_space(stack, q->to);
-  uint32_t len = q->payload->len;
-  if (!room.messages || room.bytes < len || !neap_gate_admit(stack, q->to, len)) return NULL;
-  struct neap_msg *m = neap_msg_clone(q->payload);
+  struct neap_gate_position space = neap_gate_space(stack, req->to);
+  uint32_t len = req->payload->len;
+  if (!space.messages || space.bytes < len || !neap_gate_admit(stack, req->to, len)) return NULL;
+  struct neap_msg *m = neap_msg_clone(req->payload);
   m->charge = len;
   m->charges = 1;
   m->request_id = 0;
@@ -444,105 +458,103 @@ static struct neap_msg *payload(struct rsvp *r, const struct request *q)
   return m;
 }
 
-/* Without a body; it takes a place in the window all the same: beacons to one that is silent for
- * long would fill the memory otherwise. */
-static struct neap_msg *bare(struct rsvp *r, const struct request *q)
+/* Returns a new empty beacon, or NULL if the send gate is full. Beacons are charged to the gate,
+ * because those to an unresponsive member would otherwise accumulate without bound. */
+static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *req)
 {
   struct neap_stack *stack = r->layer.stack;
-  if (!neap_gate_space(stack, q->to).messages || !neap_gate_admit(stack, q->to, 0)) return NULL;
-  struct neap_msg *m = neap_msg_new_internal(&r->layer, q->to, NEAP_RSVP);
+  if (!neap_gate_space(stack, req->to).messages || !neap_gate_admit(stack, req->to, 0)) return NULL;
+  struct neap_msg *m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
   m->charges = 1;
   return m;
 }
 
-void neap_rsvp_beacon_now(struct rsvp *r, struct request *q)
+/* Sends a beacon if the gate admits it, and sets the time of the next one. */
+static void send_beacon(struct rsvp *r, struct request *req)
 {
-  bool whole = q->payload && r->resend == RESEND_PAYLOAD;
-  struct neap_msg *m = whole ? payload(r, q) : bare(r, q);
-  if (quiet(r, q)) q->pause = q->pause * 2 < QUIET_PAUSE_MAX ? q->pause * 2 : QUIET_PAUSE_MAX;
-  q->beacon = q->pause ? neap_now(&r->layer) + q->pause : 0;
+  bool with_payload = req->payload && r->resend == RESEND_PAYLOAD;
+  struct neap_msg *m = with_payload ? new_payload_beacon(r, req) : new_empty_beacon(r, req);
+  if (uses_backoff(r, req)) req->interval = neap_min(req->interval * 2, MAX_BEACON_BACKOFF);
+  req->beacon_at = req->interval ? neap_now(&r->layer) + req->interval : 0;
   if (!m) {
     r->payloads_skipped++;
     return;
   }
-  r->beacons_sent += !whole;
-  neap_rsvp_hdr(r, m, q, NEAP_RSVP_BEACON);
+  r->beacons_sent += !with_payload;
+  put_headers(r, m, req, NEAP_RSVP_BEACON);
   neap_pass_down_msg(&r->layer, m);
 }
 
-void neap_rsvp_tick(struct neap_layer *layer, struct neap_timer *timer)
+void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, tick);
+  struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, timer);
   uint64_t now = neap_now(layer), due = UINT64_MAX;
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *q = neap_rsvp_request(at);
+    struct request *req = request_of(at);
     next = at->next;
-    if (q->over || !q->flies) continue;
-    if (q->deadline && q->deadline <= now) {
+    if (req->finished || !req->in_flight) continue;
+    if (req->deadline && req->deadline <= now) {
       r->timeouts++;
-      neap_rsvp_finish(r, q, NEAP_TIMEOUT);
+      finish_request(r, req, NEAP_TIMEOUT);
       continue;
     }
-    if (q->beacon && q->beacon <= now) neap_rsvp_beacon_now(r, q);
-    if (q->deadline && q->deadline < due) due = q->deadline;
-    if (q->beacon && q->beacon < due) due = q->beacon;
+    if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);
+    if (req->deadline && req->deadline < due) due = req->deadline;
+    if (req->beacon_at && req->beacon_at < due) due = req->beacon_at;
   }
   if (due != UINT64_MAX) neap_timer_start(layer, timer, due - now);
 }
 
-/* ---- who finds a loss at the tail ---- */
-
-static void ask_tail(struct rsvp *r, const struct request *q)
+/* Asks the reliability layer whether it uses ack mode for the request's destination. */
+static void query_xmit_mode(struct rsvp *r, const struct request *req)
 {
   neap_query_down(
-    &r->layer, &NEAP_EVENT(get_xmit_mode, .query_id = q->number, .peer = neap_peer_ref(q->to)));
+    &r->layer, &NEAP_EVENT(get_xmit_mode, .query_id = req->number, .peer = neap_peer_ref(req->to)));
 }
 
-void neap_rsvp_watch(struct rsvp *r, struct request *q)
+static void start_timers(struct rsvp *r, struct request *req)
 {
-  if (q->deadline) neap_timer_reduce(&r->layer, &r->tick, q->deadline - q->sent);
-  schedule(r, q);
-  ask_tail(r, q);
+  if (req->deadline) neap_timer_reduce(&r->layer, &r->timer, req->deadline - req->started_at);
+  schedule_beacon(r, req);
+  query_xmit_mode(r, req);
 }
 
-/* The newest requests are last, and answers come in the turn in which they were asked for. */
-static struct request *by_number(struct rsvp *r, uint64_t number)
+/* Returns the request with `number`, or NULL. Searches backwards: it is usually the newest. */
+static struct request *find_by_number(struct rsvp *r, uint64_t number)
 {
   for (struct neap_link *at = r->requests.prev; at != &r->requests; at = at->prev)
-    if (neap_rsvp_request(at)->number == number) return neap_rsvp_request(at);
+    if (request_of(at)->number == number) return request_of(at);
   return NULL;
 }
 
-void neap_rsvp_tail(struct rsvp *r, const struct neap_event *event)
+void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event)
 {
-  struct request *q = by_number(r, event->get_xmit_mode.query_id);
-  if (!q || !q->flies || q->over) return;
-  bool before = q->sender_finds;
-  q->sender_finds = !event->unhandled && event->get_xmit_mode.uses_acks;
-  if (q->sender_finds != before) schedule(r, q);
+  struct request *req = find_by_number(r, event->get_xmit_mode.query_id);
+  if (!req || !req->in_flight || req->finished) return;
+  bool before = req->ack_mode;
+  req->ack_mode = !event->unhandled && event->get_xmit_mode.uses_acks;
+  if (req->ack_mode != before) schedule_beacon(r, req);
 }
 
-void neap_rsvp_mode(struct rsvp *r, const struct neap_peer *peer)
+void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer)
 {
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    struct request *q = neap_rsvp_request(at);
-    if (!q->flies || q->over || q->to != peer) continue;
-    ask_tail(r, q);
-    if (r->resend == RESEND_AUTO && q->beacon) neap_rsvp_beacon_now(r, q);
+    struct request *req = request_of(at);
+    if (!req->in_flight || req->finished || req->to != peer) continue;
+    query_xmit_mode(r, req);
+    if (r->resend == RESEND_AUTO && req->beacon_at) send_beacon(r, req);
   }
 }
 
-void neap_rsvp_again(struct rsvp *r, const struct neap_peer *peer)
+void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer)
 {
   r->ack_loss_notices++;
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (neap_rsvp_target(neap_rsvp_request(at), peer))
-      neap_rsvp_beacon_soon(r, neap_rsvp_request(at));
+    if (find_waiting_target(request_of(at), peer)) expedite_beacon(r, request_of(at));
 }
 
-void neap_rsvp_schedule(struct rsvp *r)
+void neap_rsvp_reschedule_beacons(struct rsvp *r)
 {
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (neap_rsvp_request(at)->flies && !neap_rsvp_request(at)->over)
-      schedule(r, neap_rsvp_request(at));
+    if (request_of(at)->in_flight && !request_of(at)->finished) schedule_beacon(r, request_of(at));
 }

@@ -1,42 +1,90 @@
-/* Connections: how they begin, end, and what is remembered of them.
+/* Opening, closing, expiry and resynchronization of unicast connections.
  *
- *     sending     nothing -- a message --> open, the next id -- by hand, by age --> closed
- *     receiving   nothing -- a first --> open -- CLOSE, by hand, by age --> closing
- *                 -- all that was handed up is released, what was stored is gone --> remembered
- *                 -- by age --> nothing
+ *     outgoing   closed --send--> open (next id) --expiry or close operation--> closed
  *
- * A memory knows the id, what was applied, and the mode: a first of that window goes on there.  A
- * first of an id that is not newer than entry or memory is a zombie of an older life. */
+ *     incoming   none --window start--> open --CLOSE, expiry or close operation--> closing
+ *                closing --all messages processed--> tombstone --expiry--> none
+ *
+ * A tombstone records the id, applied seqno and mode of a closed incoming connection. If the sender
+ * continues that connection, the receiver resumes there and delivers no duplicates. Messages with
+ * an id older than the open connection or the tombstone are dropped.
+ *
+ * Expiry. A member's connection never expires while it holds unacked or buffered messages.
+ *
+ *     connection of a member      idle for conn_expiry_timeout + conn_close_timeout
+ *     connection of a non-member  idle and outside the view for conn_close_timeout
+ *     tombstone                   conn_close_timeout after the close
+ *     peer state and id counter   idle and outside the view for 2 * conn_close_timeout
+ *
+ * Invariant: the id counter outlives the peer's tombstone, so an id is not reused while the peer
+ * remembers it. The exception is the eviction of non-members beyond DEPARTED_MAX. If a peer returns
+ * after a tombstone has expired, applied but unacked messages may be delivered again.
+ *
+ * Resynchronization. A receiver buffers messages of an unknown connection ("early" messages) and
+ * requests the start of the send window every sync_min_interval until the sender responds. Neap
+ * senders support both methods:
+ *
+ *     sync = timestamp                       sync = handshake (JGRP-1875)
+ *     --> SEND_FIRST_SEQNO(timestamp)        --> SYNC(nonce, timestamp, known id, applied)
+ *     <-- lowest unacked DATA (first),       <-- SYNC_OK(nonce, new id, base, low, high),
+ *         EMPTY or NONE                          or NONE
+ *                                            --> SYNC_ACK(nonce)
+ *
+ * A delayed ack from before the receiver lost its state must not purge messages that the receiver
+ * now expects. The sender rejects it because its timestamp precedes the request or its id is old.
+ * A handshake changes only the id of a connection; `base` remains its original id. A receiver that
+ * knows any id from `base` onwards keeps its position and buffer, and its SYNC counts as an ack. */
 
 #include "layers/unicast/unicast.h"
 
 #include "base/minmax.h"
 
-struct neap_msg *neap_unicast_own(
-  struct unicast *u, struct peer *p, struct neap_uni_hdr head, unsigned flags)
+/* Interval at which a deferred close is retried. Only a fallback: `applied` events retry it too. */
+#define CLOSE_RETRY_INTERVAL NEAP_S(1)
+
+enum {
+  /* Maximum number of non-members whose state is retained. They share the peer table's non-member
+   * slots with joiners, so half are left free. */
+  DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2,
+  /* Limit on sync requests to a non-member or JGroups member, which may never respond. A guess. */
+  MAX_SYNC_ATTEMPTS = 5,
+  /* Source addresses are easy to forge, so the early messages of all peers together are limited to
+   * this multiple of max_buffered_early. */
+  EARLY_TOTAL_FACTOR = 16,
+  /* Maximum id changes per connection: far below half the id space, where comparisons become
+   * ambiguous. Later handshakes keep the id and rely on timestamps. */
+  MAX_ID_CHANGES = 1024,
+};
+
+static neap_timer_fn on_sync_timer, on_expiry_timer;
+static void drain_early(struct unicast *u, struct peer *p, struct neap_batch *up);
+static void evict_departed(struct unicast *u);
+
+struct neap_msg *neap_unicast_new_control(
+  struct unicast *u, struct peer *p, struct neap_uni_hdr hdr, unsigned flags)
 {
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, flags);
-  *neap_uni_hdr_put_variant(m, &u->layer, p->form) = head;
+  *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
   return m;
 }
 
-/* Reports wait for the application, so most samples are too long: they count little, and the short
- * ones much. */
-void neap_unicast_rtt(struct peer *p, uint64_t sample)
+/* An asymmetric variant of RFC 6298. Samples include the application's processing time and tend to
+ * be too long, so the estimate rises slowly (gain 1/8, outliers capped) and falls fast (1/2). */
+void neap_unicast_update_rtt(struct peer *p, uint64_t sample)
 {
-  if (!sample) sample = 1; /* 0 says that nobody has measured. */
+  if (!sample) sample = 1; /* An RTT of 0 is reserved for "not measured". */
   if (!p->rtt) {
     p->rtt = sample;
-    p->rtt_spread = sample / 2;
+    p->rtt_var = sample / 2;
     return;
   }
   if (sample > 4 * p->rtt) sample = 4 * p->rtt;
-  uint64_t off = sample > p->rtt ? sample - p->rtt : p->rtt - sample;
-  p->rtt_spread = (3 * p->rtt_spread + off) / 4;
-  p->rtt = sample > p->rtt ? p->rtt + off / 8 : p->rtt - off / 2;
+  uint64_t deviation = sample > p->rtt ? sample - p->rtt : p->rtt - sample;
+  p->rtt_var = (3 * p->rtt_var + deviation) / 4;
+  p->rtt = sample > p->rtt ? p->rtt + deviation / 8 : p->rtt - deviation / 2;
 }
 
-/* ---- peers ---- */
+/* ---- Peers ---- */
 
 struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
 {
@@ -45,435 +93,399 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   if (p->peer) return p;
   p->peer = peer;
   p->mode = (uint8_t)u->retransmission;
-  p->member = neap_in_view(layer->view, peer);
-  p->left = neap_now(layer);
-  neap_timer_init(layer, &p->out.tail, neap_unicast_tail);
-  neap_timer_init(layer, &p->in.gap, neap_unicast_gap_due);
-  neap_timer_init(layer, &p->in.repeat, neap_unicast_repeat_due);
-  neap_timer_init(layer, &p->in.report, neap_unicast_report_due);
-  neap_timer_init(layer, &p->in.ask, neap_unicast_ask_due);
-  neap_timer_init_background(layer, &p->age, neap_unicast_age_due);
-  /* Sends to a member start after its view, which made this state: nothing is on its way here. */
-  p->out.taken = p->out.freed = neap_gate_admitted(layer, peer);
-  neap_unicast_publish(u, p);
+  p->is_member = neap_in_view(layer->view, peer);
+  p->left_at = neap_now(layer);
+  neap_timer_init(layer, &p->out.tail_timer, neap_unicast_on_tail_timer);
+  neap_timer_init(layer, &p->in.nak_timer, neap_unicast_on_nak_timer);
+  neap_timer_init(layer, &p->in.nak_retry_timer, neap_unicast_on_nak_retry_timer);
+  neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
+  neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
+  neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
+  /* The gate admits sends to a member only after the view that creates this state, so no admitted
+   * message is still on its way to this layer. */
+  p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
+  neap_unicast_update_gate(u, p);
   return p;
 }
 
-static void hold(struct unicast *u, struct peer *p)
+/* Keeps the peer's state until it expires, even if the peer is not in the view. */
+static void hold_peer(struct unicast *u, struct peer *p)
 {
   p->held = true;
   neap_peer_hold(&u->layer, p->peer);
-  neap_unicast_plan(u, p);
+  neap_unicast_schedule_expiry(u, p);
 }
 
-/* ---- the sending half ---- */
+/* ---- Outgoing connections ---- */
 
-void neap_unicast_open_out(struct unicast *u, struct peer *p)
+void neap_unicast_open_send(struct unicast *u, struct peer *p)
 {
-  struct out *o = &p->out;
-  o->conn = (uint16_t)(o->numbered ? (o->conn + 1u) % NEAP_UNI_CONNS : u->first_conn_id);
-  o->base = o->conn;
-  o->numbered = o->open = true;
-  o->heard = o->first = o->syncing = false;
-  o->mode = (uint8_t)neap_unicast_mode(p);
-  o->epoch = o->mode == NEAP_UNI_NAK_MODE; /* A window begins in ack mode. */
-  o->pause = o->probe = o->answered_at = o->turn = 0;
-  o->nonce = o->turns = 0;
-  o->used = neap_now(&u->layer);
-  neap_window_init(&o->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
+  struct send_conn *out = &p->out;
+  out->conn = (uint16_t)(out->was_opened ? (out->conn + 1u) % NEAP_UNI_CONNS : u->first_conn_id);
+  out->base = out->conn;
+  out->was_opened = out->open = true;
+  out->confirmed = out->mark_next_first = out->syncing = false;
+  out->mode = (uint8_t)neap_unicast_send_mode(p);
+  out->epoch = out->mode == NEAP_UNI_NAK_MODE; /* Epoch 0 always means ack mode. */
+  out->backoff = out->rtt_seqno = out->last_nak_at = out->mode_seqno = 0;
+  out->nonce = out->unacked_modes = 0;
+  out->last_used = neap_now(&u->layer);
+  neap_window_init(&out->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
   u->send_connections++;
-  if (!p->peer->self) hold(u, p);
+  if (!p->peer->self) hold_peer(u, p);
 }
 
-/* True: something was not reported. */
-static bool stop_out(struct unicast *u, struct peer *p)
+/* Frees the send window, if any. Returns true if it held unacked messages. */
+static bool free_send_window(struct unicast *u, struct peer *p)
 {
-  struct out *o = &p->out;
-  bool lost = neap_unicast_unreported(o);
-  if (!o->open) return false;
-  neap_unicast_purge(u, p, o->window.high);
-  neap_window_deinit(&o->window);
-  neap_timer_stop(&o->tail);
-  o->open = o->syncing = false;
-  o->turn = o->turns = 0;
+  struct send_conn *out = &p->out;
+  bool lost = neap_unicast_has_unacked(out);
+  if (!out->open) return false;
+  neap_unicast_purge(u, p, out->window.high);
+  neap_window_deinit(&out->window);
+  neap_timer_stop(&out->tail_timer);
+  out->open = out->syncing = false;
+  out->mode_seqno = out->unacked_modes = 0;
   u->send_connections--;
   return lost;
 }
 
-void neap_unicast_close_out(struct unicast *u, struct peer *p, bool tell)
+void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer)
 {
-  struct out *o = &p->out;
-  if (!o->open) return;
-  bool lost = stop_out(u, p);
+  struct send_conn *out = &p->out;
+  if (!out->open) return;
+  bool lost = free_send_window(u, p);
   u->send_connections_closed++;
-  if (tell && p->member) { /* It may forget as well. */
-    struct neap_uni_hdr head = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)o->conn};
-    neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
+  if (notify_peer && p->is_member) {
+    struct neap_uni_hdr hdr = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)out->conn};
+    neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
   }
   if (lost) {
     u->resets++;
     neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
   }
-  neap_unicast_publish(u, p);
-  neap_unicast_follow(u);
+  neap_unicast_update_gate(u, p);
+  neap_unicast_update_mode_pending(u);
 }
 
-/* ---- the receiving half ---- */
+/* ---- Incoming connections ---- */
 
-static void stop_in(struct unicast *u, struct peer *p)
+static void free_recv_window(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   if (!in->open) return;
   u->buffered -= in->window.waiting;
   neap_window_deinit(&in->window);
-  neap_receipts_close(in->run);
-  in->run = NULL;
-  in->open = in->closing = in->ended = false;
+  neap_receipts_close(in->receipts);
+  in->receipts = NULL;
+  in->open = in->closing = in->sender_closed = false;
   u->receive_connections--;
-  neap_timer_stop(&in->gap);
-  neap_timer_stop(&in->repeat);
-  neap_timer_stop(&in->report);
+  neap_timer_stop(&in->nak_timer);
+  neap_timer_stop(&in->nak_retry_timer);
+  neap_timer_stop(&in->ack_timer);
 }
 
-/* A window that begins there, or further up where memory says so. */
-static void open_in(struct unicast *u, struct peer *p, const struct start *start)
+/* Opens a new receive window at `start`, or later if a tombstone shows that more was applied. */
+static void open_recv(struct unicast *u, struct peer *p, const struct window_start *start)
 {
-  struct in *in = &p->in;
-  uint64_t at = start->at;
-  stop_in(u, p);
+  struct recv_conn *in = &p->in;
+  uint64_t low = start->low;
+  free_recv_window(u, p);
   in->mode = NEAP_UNI_ACK_MODE;
   in->epoch = 0;
-  if (in->remembered && neap_conn_within(start->base, start->conn, in->old_conn)) {
-    if (neap_seqno_after(in->old_applied, at)) at = in->old_applied;
-    in->mode = in->old_mode;
-    in->epoch = in->old_epoch;
+  if (in->has_tombstone && conn_in_range(start->base, start->conn, in->tombstone.conn)) {
+    if (neap_seqno_after(in->tombstone.applied, low)) low = in->tombstone.applied;
+    in->mode = in->tombstone.mode;
+    in->epoch = in->tombstone.epoch;
   }
-  in->remembered = false;
+  in->has_tombstone = false;
   in->conn = start->conn;
   in->base = start->base;
   in->open = true;
-  in->heard = in->asked = in->reported = at;
-  in->risen = in->pause = in->probe = in->report_at = 0;
-  in->used = neap_now(&u->layer);
-  neap_window_init(&in->window, at, NEAP_UNI_SEQNOS);
-  in->run = neap_receipts_new(&u->layer, p->peer, at);
+  in->highest_known = in->highest_requested = in->highest_acked = low;
+  in->bytes_since_ack = in->backoff = in->rtt_seqno = in->ack_at_seqno = 0;
+  in->last_used = neap_now(&u->layer);
+  neap_window_init(&in->window, low, NEAP_UNI_SEQNOS);
+  in->receipts = neap_receipts_new(&u->layer, p->peer, low);
   u->receive_connections++;
-  hold(u, p);
+  hold_peer(u, p);
 }
 
-/* Everything up to `at` was reported by an earlier life of this window: goes on behind it. */
-static void move_in(struct unicast *u, struct peer *p, uint64_t at)
+/* Advances the receive window to `low`. The sender has purged the messages up to there, because
+ * this member acked them before it lost its receive state. */
+static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   u->window_skips++;
   u->buffered -= in->window.waiting;
-  neap_window_purge(&in->window, at, true);
+  neap_window_purge(&in->window, low, true);
   u->buffered += in->window.waiting;
-  neap_receipts_close(in->run); /* What is still with the application was reported before. */
-  in->run = neap_receipts_new(&u->layer, p->peer, at);
-  in->reported = at;
-  if (in->report_at && !neap_seqno_after(in->report_at, at)) in->report_at = at + 1;
-  if (neap_seqno_after(at, in->heard)) in->heard = at;
-  if (neap_seqno_after(at, in->asked)) in->asked = at;
+  neap_receipts_close(in->receipts); /* Outstanding receipts are for messages already acked. */
+  in->receipts = neap_receipts_new(&u->layer, p->peer, low);
+  in->highest_acked = low;
+  if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
+  if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
+  if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;
 }
 
-bool neap_unicast_over(const struct in *in, uint16_t conn)
+bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn)
 {
-  if (in->open) return conn != in->conn && !neap_conn_newer(conn, in->conn);
-  return in->remembered && conn != in->old_conn && !neap_conn_newer(conn, in->old_conn);
+  if (in->open) return conn != in->conn && !conn_is_newer(conn, in->conn);
+  return in->has_tombstone && conn != in->tombstone.conn &&
+         !conn_is_newer(conn, in->tombstone.conn);
 }
 
-void neap_unicast_begin(
-  struct unicast *u, struct peer *p, const struct start *said, struct neap_batch *up)
+void neap_unicast_on_window_start(
+  struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up)
 {
-  struct in *in = &p->in;
-  struct start start = *said;
+  struct recv_conn *in = &p->in;
+  struct window_start start = *announced;
   if ((unsigned)(start.conn - start.base) % NEAP_UNI_CONNS >= NEAP_UNI_CONNS / 2) {
     u->malformed++;
     start.base = start.conn;
   }
-  bool same = in->open && in->conn == start.conn, fresh = false;
-  if (in->open && neap_conn_within(start.base, start.conn, in->conn)) {
-    in->conn = start.conn; /* A handshake gave this window another id, or it is the same. */
+  bool same_id = in->open && in->conn == start.conn, is_new = false;
+  if (in->open && conn_in_range(start.base, start.conn, in->conn)) {
+    in->conn = start.conn; /* Same connection, but a handshake may have changed its id. */
     in->base = start.base;
-    if (neap_seqno_after(start.at, in->window.hd)) move_in(u, p, start.at);
+    if (neap_seqno_after(start.low, in->window.hd)) skip_to(u, p, start.low);
   } else {
-    fresh = true;
-    open_in(u, p, &start);
+    is_new = true;
+    open_recv(u, p, &start);
     neap_pass_up(&u->layer, up);
     neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
   }
-  neap_unicast_adopt(u, p, start.epoch, start.mode);
-  /* A sender in nak mode wants to be sure that somebody is there. */
-  if (fresh && in->mode == NEAP_UNI_NAK_MODE) in->report_at = in->window.hd + 1;
-  neap_unicast_release(u, p, in->window.hd, up);
-  /* While a handshake is on its way only that is an answer to it. */
-  if (!same || (in->syncing && !in->nonce)) neap_unicast_drain(u, p, up);
+  neap_unicast_adopt_mode(u, p, start.epoch, start.mode);
+  /* Ack the first message promptly: the sender retransmits until it sees an ack. */
+  if (is_new && in->mode == NEAP_UNI_NAK_MODE) in->ack_at_seqno = in->window.hd + 1;
+  neap_unicast_deliver_ready(u, p, in->window.hd, up);
+  /* A pending handshake is not ended by a window start that repeats the current id. */
+  if (!same_id || (in->syncing && !in->nonce)) drain_early(u, p, up);
 }
 
-void neap_unicast_forget(struct unicast *u, struct peer *p)
+void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   if (!in->open) return;
-  /* A message that comes again would be taken for a new one; one that waits may have been answered
-   * for, or handed up out of order. */
-  bool busy = in->run->completion.outstanding || (in->window.stored && p->member && !in->ended);
+  /* The tombstone covers only applied messages, so one that is still being processed could be
+   * delivered twice. A buffered message may already have been acked by rsvp or delivered OOB. */
+  bool busy = in->receipts->completion.outstanding ||
+              (in->window.stored && p->is_member && !in->sender_closed);
   if (busy) {
     in->closing = true;
-    in->used = neap_now(&u->layer);
-    neap_unicast_plan(u, p);
+    in->last_used = neap_now(&u->layer);
+    neap_unicast_schedule_expiry(u, p);
     return;
   }
-  in->remembered = true;
-  in->old_conn = in->conn;
-  in->old_mode = in->mode;
-  in->old_epoch = in->epoch;
-  in->old_applied = in->run->applied;
-  in->old_until = u->conn_close_timeout ? neap_now(&u->layer) + u->conn_close_timeout : UINT64_MAX;
+  in->has_tombstone = true;
+  in->tombstone.conn = in->conn;
+  in->tombstone.mode = in->mode;
+  in->tombstone.epoch = in->epoch;
+  in->tombstone.applied = in->receipts->applied;
+  in->tombstone.expires_at =
+    u->conn_close_timeout ? neap_now(&u->layer) + u->conn_close_timeout : UINT64_MAX;
   u->receive_connections_closed++;
-  stop_in(u, p);
-  neap_unicast_plan(u, p);
+  free_recv_window(u, p);
+  neap_unicast_schedule_expiry(u, p);
 }
 
-void neap_unicast_drop_early(struct unicast *u, struct peer *p)
+/* Frees the early messages and stops sending sync requests. */
+static void cancel_sync(struct unicast *u, struct peer *p)
 {
   u->buffered_early -= p->in.early.count;
   neap_batch_free(&p->in.early);
-  p->in.tries = p->in.nonce = 0;
+  p->in.sync_attempts = p->in.nonce = 0;
   p->in.syncing = false;
-  neap_timer_stop(&p->in.ask);
+  neap_timer_stop(&p->in.sync_timer);
 }
 
-void neap_unicast_drop_in(struct unicast *u, struct peer *p)
+void neap_unicast_discard_recv(struct unicast *u, struct peer *p)
 {
-  stop_in(u, p);
-  neap_unicast_drop_early(u, p);
-  p->in.remembered = false;
+  free_recv_window(u, p);
+  cancel_sync(u, p);
+  p->in.has_tombstone = false;
 }
 
-/* ---- views ---- */
+/* ---- Views ---- */
 
-static void set_member(struct unicast *u, struct peer *p, bool member)
+static void set_member(struct unicast *u, struct peer *p, bool is_member)
 {
-  if (p->member == member) return;
-  p->member = member;
-  if (member) {
-    neap_unicast_publish(u, p);
-    neap_unicast_watch_tail(u, p);
-    if (p->in.open) neap_unicast_watch_gaps(u, p);
-  } else { /* It is kept for a while in case it comes back, and left in peace. */
-    p->left = neap_now(&u->layer);
-    p->out.until = p->left;
-    p->in.halted = true;
-    neap_timer_stop(&p->out.tail);
-    neap_timer_stop(&p->in.gap);
-    neap_timer_stop(&p->in.repeat);
-    neap_unicast_drop_early(u, p);
+  if (p->is_member == is_member) return;
+  p->is_member = is_member;
+  if (is_member) {
+    neap_unicast_update_gate(u, p);
+    neap_unicast_arm_tail_timer(u, p);
+    if (p->in.open) neap_unicast_update_nak_timers(u, p);
+  } else { /* Stop all retransmission, but keep the windows in case the peer returns. */
+    p->left_at = neap_now(&u->layer);
+    p->out.xmit_deadline = p->left_at;
+    p->in.naks_suspended = true;
+    neap_timer_stop(&p->out.tail_timer);
+    neap_timer_stop(&p->in.nak_timer);
+    neap_timer_stop(&p->in.nak_retry_timer);
+    cancel_sync(u, p);
   }
-  neap_unicast_plan(u, p);
+  neap_unicast_schedule_expiry(u, p);
 }
 
-void neap_unicast_view(struct unicast *u)
+void neap_unicast_on_view(struct unicast *u)
 {
   struct neap_view *view = u->layer.view;
   struct peer *p;
   neap_each_peer (&u->layer, p) {
     if (p->peer) set_member(u, p, neap_in_view(view, p->peer));
   }
-  /* Each member has its room at the gate before the application sees the view. */
+  /* Give every member a limit at the send gate before the application sees the view. */
   for (uint32_t i = 0; i < view->count; i++) neap_unicast_peer(u, view->members[i]);
-  neap_unicast_follow(u); /* Who left is not waited for. */
-  neap_unicast_make_room(u);
+  neap_unicast_update_mode_pending(u); /* A mode change does not wait for departed members. */
+  evict_departed(u);
 }
 
-void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = state;
   if (!p->peer) return;
-  stop_out(u, p);
-  neap_unicast_drop_in(u, p);
-  if (p->in.run) neap_receipts_close(p->in.run); /* this member's own */
-  neap_timer_stop(&p->age);
+  free_send_window(u, p);
+  neap_unicast_discard_recv(u, p);
+  if (p->in.receipts) neap_receipts_close(p->in.receipts); /* Loopback has no window. */
+  neap_timer_stop(&p->expiry_timer);
   if (!peer->self) neap_gate_clear_limit(layer, peer);
 }
 
-/* age: what goes by itself, and when.
- *
- *     idle, a member   conn_expiry_timeout, then conn_close_timeout -> CLOSE sent; forgotten
- *     in no view       conn_close_timeout -> the same; RESET if something was not reported
- *     memory           conn_close_timeout after forgetting
- *     counter of ids   twice conn_close_timeout after the peer left, and everything else is gone
- *     in a crowd       all of it at once, of who is longest in no view, beyond DEPARTED_MAX
- *
- * So an id is never used again while anybody could remember it.  A member's connection with
- * messages that are not reported does not age.
- *
- * At least once begins here: who comes back after its memory is gone may get again what it applied
- * and could not report.  Shorter times free memory sooner, longer ones keep the promise longer. */
+/* ---- Expiry ---- */
 
-/* What is closing looks so often whether the application is done. */
-#define RECHECK NEAP_S(1)
-
-/* Each takes the slot of a stranger, and joiners need those. */
-enum { DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2 };
-
-/* When a half that was last used then may end; UINT64_MAX: never. */
-static uint64_t half_end(const struct unicast *u, const struct peer *p, uint64_t used)
+/* Returns the expiry time of a connection that has been idle since `last_used`. Like the other
+ * expiry functions, returns UINT64_MAX for never. */
+static uint64_t idle_expiry(const struct unicast *u, const struct peer *p, uint64_t last_used)
 {
   if (!u->conn_close_timeout) return UINT64_MAX;
-  if (!p->member) return neap_max(p->left, used) + u->conn_close_timeout;
+  if (!p->is_member) return neap_max(p->left_at, last_used) + u->conn_close_timeout;
   if (!u->conn_expiry_timeout) return UINT64_MAX;
-  return used + u->conn_expiry_timeout + u->conn_close_timeout;
+  return last_used + u->conn_expiry_timeout + u->conn_close_timeout;
 }
 
-static uint64_t out_end(const struct unicast *u, const struct peer *p)
+static uint64_t send_expiry(const struct unicast *u, const struct peer *p)
 {
-  const struct out *o = &p->out;
-  if (!o->open || (p->member && neap_unicast_unreported(o))) return UINT64_MAX;
-  return half_end(u, p, o->used);
+  const struct send_conn *out = &p->out;
+  if (!out->open || (p->is_member && neap_unicast_has_unacked(out))) return UINT64_MAX;
+  return idle_expiry(u, p, out->last_used);
 }
 
-static uint64_t in_end(const struct unicast *u, const struct peer *p)
+static uint64_t recv_expiry(const struct unicast *u, const struct peer *p)
 {
-  const struct in *in = &p->in;
+  const struct recv_conn *in = &p->in;
   if (!in->open) return UINT64_MAX;
-  if (in->closing) return in->used + RECHECK;
-  /* A member's messages that wait for a gap are not idle: the gap is asked for. */
-  if (p->member && in->window.stored) return UINT64_MAX;
-  return half_end(u, p, in->used);
+  if (in->closing) return in->last_used + CLOSE_RETRY_INTERVAL;
+  /* A connection with buffered messages is not idle: its gap is still being repaired. */
+  if (p->is_member && in->window.stored) return UINT64_MAX;
+  return idle_expiry(u, p, in->last_used);
 }
 
-/* When the last of it goes, the counter of connection ids too. */
-static uint64_t end(const struct unicast *u, const struct peer *p)
+/* Returns the time at which a non-member's remaining state, including the id counter, expires. */
+static uint64_t peer_expiry(const struct unicast *u, const struct peer *p)
 {
-  if (p->member || !p->held || p->out.open || p->in.open || p->in.remembered) return UINT64_MAX;
+  if (p->is_member || !p->held || p->out.open || p->in.open || p->in.has_tombstone)
+    return UINT64_MAX;
   if (!u->conn_close_timeout) return UINT64_MAX;
-  uint64_t last = neap_max(p->left, neap_max(p->out.used, p->in.used));
+  uint64_t last = neap_max(p->left_at, neap_max(p->out.last_used, p->in.last_used));
   return last + 2 * u->conn_close_timeout;
 }
 
-static uint64_t memory_end(const struct peer *p)
+static uint64_t tombstone_expiry(const struct peer *p)
 {
-  return p->in.remembered ? p->in.old_until : UINT64_MAX;
+  return p->in.has_tombstone ? p->in.tombstone.expires_at : UINT64_MAX;
 }
 
-void neap_unicast_plan(struct unicast *u, struct peer *p)
+void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p)
 {
   if (p->peer->self) return;
-  uint64_t at = neap_min(neap_min(out_end(u, p), in_end(u, p)), neap_min(memory_end(p), end(u, p)));
+  uint64_t expiry = neap_min(neap_min(send_expiry(u, p), recv_expiry(u, p)),
+    neap_min(tombstone_expiry(p), peer_expiry(u, p)));
   uint64_t now = neap_now(&u->layer);
-  if (at == UINT64_MAX)
-    neap_timer_stop(&p->age);
+  if (expiry == UINT64_MAX)
+    neap_timer_stop(&p->expiry_timer);
   else
-    neap_timer_start(&u->layer, &p->age, at > now ? at - now : 0);
+    neap_timer_start(&u->layer, &p->expiry_timer, expiry > now ? expiry - now : 0);
 }
 
 void neap_unicast_expire(struct unicast *u, struct peer *p)
 {
-  if (!neap_unicast_unreported(&p->out)) neap_unicast_close_out(u, p, true);
-  neap_unicast_forget(u, p);
+  if (!neap_unicast_has_unacked(&p->out)) neap_unicast_close_send(u, p, true);
+  neap_unicast_close_recv(u, p);
 }
 
-static void let_go(struct unicast *u, struct peer *p)
+static void release_peer(struct unicast *u, struct peer *p)
 {
   p->held = false;
   neap_peer_release(&u->layer, p->peer);
 }
 
-void neap_unicast_make_room(struct unicast *u)
+/* Releases the longest-departed non-members until at most DEPARTED_MAX remain. */
+static void evict_departed(struct unicast *u)
 {
   for (;;) {
     struct peer *p, *oldest = NULL;
     uint32_t departed = 0;
     neap_each_peer (&u->layer, p) {
-      if (!p->held || p->member) continue;
+      if (!p->held || p->is_member) continue;
       departed++;
-      if (!oldest || p->left < oldest->left) oldest = p;
+      if (!oldest || p->left_at < oldest->left_at) oldest = p;
     }
     if (departed <= DEPARTED_MAX) return;
-    let_go(u, oldest);
+    release_peer(u, oldest);
   }
 }
 
-void neap_unicast_age_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, age);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, expiry_timer);
   uint64_t now = neap_now(layer);
-  if (out_end(u, p) <= now) neap_unicast_close_out(u, p, true);
-  if (in_end(u, p) <= now) neap_unicast_forget(u, p);
-  if (memory_end(p) <= now) p->in.remembered = false;
-  if (end(u, p) <= now) let_go(u, p);
-  neap_unicast_plan(u, p);
+  if (send_expiry(u, p) <= now) neap_unicast_close_send(u, p, true);
+  if (recv_expiry(u, p) <= now) neap_unicast_close_recv(u, p);
+  if (tombstone_expiry(p) <= now) p->in.has_tombstone = false;
+  if (peer_expiry(u, p) <= now) release_peer(u, p);
+  neap_unicast_schedule_expiry(u, p);
 }
 
-/* sync: a receiver that lost its table finds its place again.
- *
- * What comes without an entry to go to is kept, bounded, and its sender is asked where its window
- * begins, once per sync_min_interval however much comes, until it says so.  Two ways to ask, both
- * understood by everybody:
- *
- *     timestamp                                  handshake (JGRP-1875)
- *     SEND_FIRST_SEQNO(timestamp)  ------->      SYNC(nonce, timestamp, what is known)  ------->
- *       <------- the lowest, first               the window gets a new connection id
- *                or EMPTY, or NONE                 <------- SYNC-OK(nonce, id, base, low, high)
- *                                                SYNC-ACK  ------->
- *
- * A report from before the table was lost would free what the receiver never saw.  Its timestamp is
- * older than the question's, or its connection id is another: either way it does not count.
- *
- * The window keeps its first id as base.  Who knew any of its ids keeps position and messages and
- * takes the new id only; a SYNC that names one of them reports at the same time. */
+/* ---- Resynchronization ---- */
 
-/* A foreign peer that answers no request for its first seqno is given up after so many; so is one
- * that is in no view. */
-enum { TRIES = 5 };
-
-/* Strangers are cheap to forge: all together have no more early messages than so many peers. */
-enum { EARLY_PEERS = 16 };
-
-/* Ids that one window may have, far from half of all, where older and newer could be mistaken.
- * Beyond them timestamps alone have to do. */
-enum { RENAMES = 1024 };
-
-/* ---- asking ---- */
-
-/* Asks in a while: not before the interval is over. */
-static void plan(struct unicast *u, struct peer *p, uint64_t wait)
+/* Schedules a sync request after `wait`, but at least sync_min_interval after the previous one. */
+static void schedule_sync(struct unicast *u, struct peer *p, uint64_t wait)
 {
-  struct in *in = &p->in;
-  uint64_t now = neap_now(&u->layer), next = in->asked_first + u->sync_min_interval;
-  if (in->asked_first && next > now + wait) wait = next - now;
-  neap_arm(&u->layer, &in->ask, wait);
+  struct recv_conn *in = &p->in;
+  uint64_t now = neap_now(&u->layer), next = in->last_sync_at + u->sync_min_interval;
+  if (in->last_sync_at && next > now + wait) wait = next - now;
+  arm_timer(&u->layer, &in->sync_timer, wait);
 }
 
-void neap_unicast_early(struct unicast *u, struct peer *p, struct neap_msg *m)
+void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   if (in->early.count >= u->max_buffered_early ||
-      u->buffered_early >= EARLY_PEERS * u->max_buffered_early) {
+      u->buffered_early >= EARLY_TOTAL_FACTOR * u->max_buffered_early) {
     u->dropped_early++;
-    in->syncing = true; /* It is not kept, and asked for all the same. */
+    in->syncing = true; /* A sync request is needed even if nothing is buffered. */
     neap_msg_free(m);
   } else {
     u->buffered_early++;
     neap_batch_push(&in->early, m);
   }
-  plan(u, p, u->gap_delay);
+  schedule_sync(u, p, u->gap_delay);
 }
 
-static void ask_by_handshake(struct unicast *u, struct peer *p)
+static void send_sync(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   int16_t conn = NEAP_UNI_NO_CONN;
   uint64_t applied = 0;
   if (in->open) {
     conn = (int16_t)in->conn;
-    applied = in->run->applied;
-  } else if (in->remembered) {
-    conn = (int16_t)in->old_conn;
-    applied = in->old_applied;
+    applied = in->receipts->applied;
+  } else if (in->has_tombstone) {
+    conn = (int16_t)in->tombstone.conn;
+    applied = in->tombstone.applied;
   }
   while (!in->nonce) in->nonce = (uint32_t)neap_layer_random(&u->layer, UINT32_MAX);
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
@@ -489,56 +501,55 @@ static void ask_by_handshake(struct unicast *u, struct peer *p)
   neap_pass_down_msg(&u->layer, m);
 }
 
-static void ask(struct unicast *u, struct peer *p)
+static void request_sync(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
-  in->tries++;
+  struct recv_conn *in = &p->in;
+  in->sync_attempts++;
   in->stamp = ++u->stamp;
-  in->asked_first = neap_now(&u->layer);
+  in->last_sync_at = neap_now(&u->layer);
   if (u->sync == NEAP_UNI_HANDSHAKE && p->peer->generation) {
-    ask_by_handshake(u, p);
+    send_sync(u, p);
   } else {
-    struct neap_uni_hdr head = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
+    struct neap_uni_hdr hdr = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
     u->first_seqno_reqs_sent++;
-    neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC));
+    neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC));
   }
-  neap_timer_start(&u->layer, &in->ask, u->sync_min_interval);
+  neap_timer_start(&u->layer, &in->sync_timer, u->sync_min_interval);
 }
 
-void neap_unicast_ask_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.ask);
-  struct in *in = &p->in;
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.sync_timer);
+  struct recv_conn *in = &p->in;
   if (!in->early.first && !in->syncing) return;
-  if (in->tries >= TRIES && (!p->peer->generation || !p->member)) {
+  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (!p->peer->generation || !p->is_member)) {
     u->dropped_early += in->early.count;
-    neap_unicast_drop_early(u, p);
+    cancel_sync(u, p);
     return;
   }
-  ask(u, p);
+  request_sync(u, p);
 }
 
-void neap_unicast_sync(struct unicast *u, struct peer *p)
+void neap_unicast_sync_now(struct unicast *u, struct peer *p)
 {
   p->in.syncing = true;
-  p->in.tries = 0;
-  ask(u, p);
+  p->in.sync_attempts = 0;
+  request_sync(u, p);
 }
 
-/* ---- the answer ---- */
-
-void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up)
+/* Ends resynchronization. Stores the early messages of the open connection and drops the rest. */
+static void drain_early(struct unicast *u, struct peer *p, struct neap_batch *up)
 {
   struct neap_batch early = p->in.early;
   struct neap_msg *m;
   p->in.early = (struct neap_batch){0};
   u->buffered_early -= early.count;
-  neap_unicast_drop_early(u, p);
+  cancel_sync(u, p);
   while ((m = neap_batch_pop(&early))) {
-    const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
-    if (neap_conn_within(p->in.base, p->in.conn, (uint16_t)head->conn)) {
-      neap_unicast_store(u, p, m, head->seqno, up);
+    const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
+    if (conn_in_range(p->in.base, p->in.conn, (uint16_t)hdr->conn)) {
+      neap_unicast_store(u, p, m, hdr->seqno, up);
     } else {
       u->dropped_early++;
       neap_msg_free(m);
@@ -546,97 +557,93 @@ void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up
   }
 }
 
-static struct start start_of(const struct neap_uni_ext_hdr *own, uint64_t at)
+static struct window_start window_start_of(const struct neap_uni_ext_hdr *ext, uint64_t low)
 {
-  return (struct start){.conn = (uint16_t)own->conn,
-    .base = (uint16_t)own->base,
-    .mode = own->mode,
-    .epoch = own->epoch,
-    .at = at};
+  return (struct window_start){.conn = (uint16_t)ext->conn,
+    .base = (uint16_t)ext->base,
+    .mode = ext->mode,
+    .epoch = ext->epoch,
+    .low = low};
 }
 
-void neap_unicast_empty(
-  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up)
+void neap_unicast_on_empty(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up)
 {
-  struct start start = start_of(own, own->high);
-  if (neap_unicast_over(&p->in, start.conn)) {
+  struct window_start start = window_start_of(ext, ext->high);
+  if (neap_unicast_is_stale_conn(&p->in, start.conn)) {
     u->stale++;
     return;
   }
-  neap_unicast_begin(u, p, &start, up);
-  neap_unicast_watch_gaps(u, p);
+  neap_unicast_on_window_start(u, p, &start, up);
+  neap_unicast_update_nak_timers(u, p);
 }
 
-void neap_unicast_none(struct unicast *u, struct peer *p, uint32_t stamp)
+void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp)
 {
-  struct in *in = &p->in;
-  if ((!in->early.first && !in->syncing) || stamp != in->stamp || !in->asked_first) {
+  struct recv_conn *in = &p->in;
+  if ((!in->early.first && !in->syncing) || stamp != in->stamp || !in->last_sync_at) {
     u->stale++;
     return;
   }
   u->dropped_early += in->early.count;
-  neap_unicast_drop_early(u, p);
-  in->ended = in->open; /* What it knew of is no more at its sender. */
-  neap_unicast_forget(u, p);
+  cancel_sync(u, p);
+  in->sender_closed = in->open;
+  neap_unicast_close_recv(u, p);
 }
 
-/* ---- the handshake, at the sender ---- */
-
-/* The same window under the next id: reports of the ones before are of no use any more. */
-static void renumber(struct out *o)
+/* Gives the open connection the next id, which invalidates all acks in flight. */
+static void advance_conn_id(struct send_conn *out)
 {
-  if ((unsigned)(o->conn - o->base) % NEAP_UNI_CONNS >= RENAMES) return;
-  o->conn = (uint16_t)((o->conn + 1u) % NEAP_UNI_CONNS);
-  o->heard = false;
-  o->pause = o->probe = o->answered_at = 0;
+  if ((unsigned)(out->conn - out->base) % NEAP_UNI_CONNS >= MAX_ID_CHANGES) return;
+  out->conn = (uint16_t)((out->conn + 1u) % NEAP_UNI_CONNS);
+  out->confirmed = false;
+  out->backoff = out->rtt_seqno = out->last_nak_at = 0;
 }
 
-void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own)
+void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
 {
-  struct out *o = &p->out;
+  struct send_conn *out = &p->out;
   u->syncs_received++;
-  if (!own->nonce) {
+  if (!ext->nonce) {
     u->malformed++;
     return;
   }
-  if (!neap_unicast_newer(u, o, own->stamp)) return;
-  if (!o->open) {
-    neap_unicast_say(u, p, NEAP_UNI_NONE, own->stamp, 0);
+  if (!neap_unicast_accept_stamp(u, out, ext->stamp)) return;
+  if (!out->open) {
+    neap_unicast_send_status(u, p, NEAP_UNI_NONE, ext->stamp, 0);
     return;
   }
-  bool ours = own->conn >= 0 && neap_conn_within(o->base, o->conn, (uint16_t)own->conn);
-  if (ours && !neap_seqno_after(own->low, o->window.high)) neap_unicast_reported(u, p, own->low);
-  if (own->nonce != o->nonce) renumber(o);
-  o->nonce = own->nonce;
-  o->syncing = true;
-  o->sync_until = neap_now(&u->layer) + u->sync_min_interval;
-  o->progress = neap_now(&u->layer);
-  neap_unicast_say(u, p, NEAP_UNI_SYNC_OK, own->stamp, o->nonce);
-  neap_unicast_watch_tail(u, p);
+  bool same_conn = ext->conn >= 0 && conn_in_range(out->base, out->conn, (uint16_t)ext->conn);
+  if (same_conn && !neap_seqno_after(ext->low, out->window.high))
+    neap_unicast_apply_ack(u, p, ext->low);
+  if (ext->nonce != out->nonce) advance_conn_id(out);
+  out->nonce = ext->nonce;
+  out->syncing = true;
+  out->sync_deadline = neap_now(&u->layer) + u->sync_min_interval;
+  out->last_progress = neap_now(&u->layer);
+  neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, ext->stamp, out->nonce);
+  neap_unicast_arm_tail_timer(u, p);
 }
 
-void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own)
+void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
 {
-  struct out *o = &p->out;
-  if (!o->open || !o->syncing || own->nonce != o->nonce || (uint16_t)own->conn != o->conn) {
+  struct send_conn *out = &p->out;
+  if (!out->open || !out->syncing || ext->nonce != out->nonce || (uint16_t)ext->conn != out->conn) {
     u->stale++;
     return;
   }
-  o->syncing = false;
-  o->heard = true;
-  o->pause = 0;
+  out->syncing = false;
+  out->confirmed = true;
+  out->backoff = 0;
 }
 
-/* The other way to ask. */
-void neap_unicast_first_asked(struct unicast *u, struct peer *p, uint32_t stamp)
+void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp)
 {
   u->first_seqno_reqs_received++;
-  if (neap_unicast_newer(u, &p->out, stamp)) neap_unicast_answer(u, p, stamp);
+  if (neap_unicast_accept_stamp(u, &p->out, stamp)) neap_unicast_send_window_start(u, p, stamp);
 }
 
-/* ---- the handshake, at the receiver ---- */
-
-static void conclude(struct unicast *u, struct peer *p, uint32_t nonce)
+static void send_sync_ack(struct unicast *u, struct peer *p, uint32_t nonce)
 {
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
   *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_SYNC_ACK,
@@ -649,30 +656,30 @@ static void conclude(struct unicast *u, struct peer *p, uint32_t nonce)
   neap_pass_down_msg(&u->layer, m);
 }
 
-void neap_unicast_sync_ok(
-  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up)
+void neap_unicast_on_sync_ok(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up)
 {
-  struct in *in = &p->in;
-  struct start start = start_of(own, own->low);
-  uint64_t far = own->high - own->low;
-  if (own->nonce && own->nonce == in->synced && in->open && start.conn == in->conn) {
-    conclude(u, p, own->nonce); /* The last one got lost. */
+  struct recv_conn *in = &p->in;
+  struct window_start start = window_start_of(ext, ext->low);
+  uint64_t span = ext->high - ext->low;
+  if (ext->nonce && ext->nonce == in->completed_nonce && in->open && start.conn == in->conn) {
+    send_sync_ack(u, p, ext->nonce); /* A repeated SYNC_OK suggests that SYNC_ACK was lost. */
     return;
   }
-  if (!in->nonce || own->nonce != in->nonce || neap_unicast_over(in, start.conn)) {
+  if (!in->nonce || ext->nonce != in->nonce || neap_unicast_is_stale_conn(in, start.conn)) {
     u->stale++;
     return;
   }
-  if (far > NEAP_UNI_SEQNOS) {
+  if (span > NEAP_UNI_SEQNOS) {
     u->malformed++;
     return;
   }
-  in->synced = in->nonce;
-  neap_unicast_begin(u, p, &start, up);
-  neap_unicast_drain(u, p, up);
-  /* More than a sender may have sent is heard of later, when there is room. */
-  if (far > 2 * u->window_messages) far = 2 * u->window_messages;
-  if (neap_seqno_after(own->low + far, in->heard)) in->heard = own->low + far;
-  neap_unicast_ask_gaps(u, p);
-  conclude(u, p, in->synced);
+  in->completed_nonce = in->nonce;
+  neap_unicast_on_window_start(u, p, &start, up);
+  drain_early(u, p, up);
+  /* Request at most the two windows that can be buffered; later traffic reveals the rest. */
+  if (span > 2 * u->window_messages) span = 2 * u->window_messages;
+  if (neap_seqno_after(ext->low + span, in->highest_known)) in->highest_known = ext->low + span;
+  neap_unicast_nak_now(u, p);
+  send_sync_ack(u, p, in->completed_nonce);
 }

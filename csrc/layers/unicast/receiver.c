@@ -1,334 +1,347 @@
-/* The receiving half: order.
+/* The receiving side of unicast: ordering, NAKs and acks.
  *
- *        applied      hd                heard
- *           |  handed  |                  |      what is early waits in its place; what is in order
- *       ----+----------+--[ ][8][ ][10]---       rises with a receipt, and is applied when all that
- *                                                was made of it is freed */
+ *         applied            hd        highest_known
+ *     -------+----------------+--[ ][8][ ][10]
+ *             being processed    buffered or missing
+ *
+ * Messages are passed up in order, each with a receipt. A message is applied once it and everything
+ * derived from it have been freed.
+ *
+ * The first NAK for a gap is sent after gap_delay. It is repeated after about two round trips, with
+ * exponential backoff while delivery makes no progress. No NAK is sent while the application's
+ * queue is full, because the retransmissions would be dropped.
+ *
+ * Acks carry the applied seqno. They are delayed by ack_delay (stable_interval in nak mode), unless
+ * a threshold is reached or a MODE message was applied.
+ *
+ * Invariant: neither the applied seqno nor any buffered seqno exceeds highest_known. */
 
 #include "layers/unicast/unicast.h"
 
-/* ---- what is tagged ---- */
+#include "base/minmax.h"
 
-static void tell_stored(
-  struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, bool all, bool fresh)
+/* An ack is sent immediately after 1/8 of the window in ack mode and 1/4 in nak mode, well before
+ * the sender would block. */
+enum { ACK_MODE_DIVISOR = 8, NAK_MODE_DIVISOR = 4 };
+
+/* Lower limit of the NAK retry interval, to allow for scheduling delays at the sender. A guess. */
+#define MIN_NAK_RETRY NEAP_MS(2)
+
+/* ---- Ordering ---- */
+
+/* Informs the layers above that an RSVP message is in the receive window. */
+static void emit_stored(
+  struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
 {
   m->refs++;
   neap_event_up(
     &u->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(p->peer), .seqno = seqno,
-                 .conn_id = p->in.base, .in_order = all, .is_new = fresh));
+                 .conn_id = p->in.base, .in_order = in_order, .is_new = is_new));
 }
 
-/* ---- messages ---- */
-
-/* Something rises: what went up in this turn is not in the inboxes yet. */
-static void rise(
-  struct unicast *u, struct in *in, struct neap_msg *m, uint64_t seqno, struct neap_batch *up)
+/* Attaches a receipt to `m` and moves it to `up`. */
+static void deliver(struct unicast *u, struct recv_conn *in, struct neap_msg *m, uint64_t seqno,
+  struct neap_batch *up)
 {
-  in->risen += m->len;
-  u->handed += m->len;
-  neap_receipt_attach(in->run, m, seqno);
+  in->bytes_since_ack += m->len;
+  u->bytes_this_turn += m->len;
+  neap_receipt_attach(in->receipts, m, seqno);
   neap_batch_push(up, m);
 }
 
-void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up)
+void neap_unicast_deliver_ready(
+  struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   struct neap_msg *m;
   while ((m = neap_window_next(&in->window, false))) {
-    uint64_t at = in->window.hd;
+    uint64_t current = in->window.hd;
     u->buffered--;
-    if (neap_unicast_is_mode(u, m)) { /* It ends here. */
-      neap_unicast_consume(u, p, m, at);
+    if (neap_unicast_is_mode(u, m)) {
+      neap_unicast_on_mode(u, p, m, current);
       continue;
     }
-    if (neap_tagged(m) && at != seqno) tell_stored(u, p, m, at, true, false);
-    if (neap_oob(m)) { /* It was handed up when it came. */
+    if (has_rsvp_flag(m) && current != seqno) emit_stored(u, p, m, current, true, false);
+    if (neap_oob(m)) { /* An OOB message was delivered on arrival; this is its placeholder. */
       neap_msg_free(m);
       continue;
     }
-    rise(u, in, m, at, up);
+    deliver(u, in, m, current, up);
   }
 }
 
-/* Twice as far ahead as a sender may be.  The next in order never is; what is, is heard of only as
- * far as it will be asked for. */
-static bool too_far(struct unicast *u, struct in *in, const struct neap_msg *m, uint64_t seqno)
+/* Returns true, and counts a drop, if `m` is more than two windows ahead or its receipt could not
+ * be tracked. Raises highest_known, by at most two windows, so that NAKs recover the message. */
+static bool reject_out_of_window(
+  struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {
-  uint64_t most = in->window.hd + 2 * u->window_messages;
-  bool fits = seqno == in->window.hd + 1 ||
-              (!neap_seqno_after(seqno, most) && in->window.bytes + m->len <= 2 * u->bound_bytes);
-  if (fits && neap_receipts_can_track(in->run, seqno)) return false;
+  uint64_t max_seqno = in->window.hd + 2 * u->window_messages;
+  bool fits = seqno == in->window.hd + 1 || (!neap_seqno_after(seqno, max_seqno) &&
+                                              in->window.bytes + m->len <= 2 * u->max_bytes);
+  if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
   u->dropped_out_of_window++;
-  if (neap_seqno_after(seqno, most)) seqno = most;
-  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
+  if (neap_seqno_after(seqno, max_seqno)) seqno = max_seqno;
+  if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   return true;
 }
 
-/* There is room for more than so many bytes, beside those that went up in this turn. */
-static bool room(struct unicast *u, uint64_t bytes)
+/* True if the application's queue can take more than `bytes` on top of this turn's deliveries. */
+static bool has_rx_space(struct unicast *u, uint64_t bytes)
 {
   uint64_t turn = u->layer.stack->turns;
-  if (turn != u->handed_turn) u->handed = 0;
-  u->handed_turn = turn;
-  return neap_rx_space(&u->layer) > u->handed + bytes;
+  if (turn != u->delivery_turn) u->bytes_this_turn = 0;
+  u->delivery_turn = turn;
+  return neap_rx_space(&u->layer) > u->bytes_this_turn + bytes;
 }
 
-/* No room: counts it as heard of, so that it is asked for again.  What layers say to each other
- * passes: it may be what makes room. */
-static bool no_room(struct unicast *u, struct in *in, const struct neap_msg *m, uint64_t seqno)
+/* Returns true, and counts a drop, if the application's queue cannot take `m`; a NAK recovers it
+ * later. Control messages are exempt, because the application may be waiting for one. */
+static bool reject_backpressure(
+  struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {
-  if (room(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
+  if (has_rx_space(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
   if (m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len)) return false;
   u->dropped_backpressure++;
-  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
+  if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   return true;
 }
 
 void neap_unicast_store(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, struct neap_batch *up)
 {
-  struct in *in = &p->in;
-  struct neap_msg *kept = m;
-  /* Neither out of band nor answered by somebody above, whatever it says. */
+  struct recv_conn *in = &p->in;
+  struct neap_msg *entry = m;
+  /* MODE is always consumed in order by this layer, whatever flags the sender has set. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->duplicates++;
-    /* The last report may be lost. */
-    if (!neap_seqno_after(seqno, in->window.hd)) neap_arm(&u->layer, &in->report, u->ack_delay);
+    /* A duplicate of a delivered message suggests that the last ack was lost. */
+    if (!neap_seqno_after(seqno, in->window.hd)) arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
     neap_msg_free(m);
     return;
   }
-  if (too_far(u, in, m, seqno) || no_room(u, in, m, seqno)) {
+  if (reject_out_of_window(u, in, m, seqno) || reject_backpressure(u, in, m, seqno)) {
     neap_msg_free(m);
     return;
   }
-  if (neap_oob(m)) { /* It rises at once; something else keeps its place in the order. */
-    kept = neap_tagged(m) ? neap_msg_clone(m) : u->delivered;
-    if (kept == u->delivered) kept->refs++;
+  /* An OOB message is delivered now and leaves a placeholder in the window. An RSVP message leaves
+   * a clone instead, whose headers are needed for the `stored` event once it is in order. */
+  if (neap_oob(m)) {
+    entry = has_rsvp_flag(m) ? neap_msg_clone(m) : u->placeholder;
+    if (entry == u->placeholder) entry->refs++;
   }
-  NEAP_ASSERT(neap_window_add(&in->window, seqno, kept) == NEAP_ADDED);
+  NEAP_ASSERT(neap_window_add(&in->window, seqno, entry) == NEAP_ADDED);
   u->received++;
   u->buffered++;
-  if (neap_seqno_after(seqno, in->heard)) in->heard = seqno;
-  if (seqno == in->probe) {
-    neap_unicast_rtt(p, neap_now(&u->layer) - in->probe_at);
-    in->probe = 0;
+  if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
+  if (seqno == in->rtt_seqno) {
+    neap_unicast_update_rtt(p, neap_now(&u->layer) - in->rtt_start);
+    in->rtt_seqno = 0;
   }
-  if (neap_tagged(m)) tell_stored(u, p, m, seqno, seqno == in->window.hd + 1, true);
-  if (kept != m) rise(u, in, m, seqno, up);
-  neap_unicast_release(u, p, seqno, up);
+  if (has_rsvp_flag(m)) emit_stored(u, p, m, seqno, seqno == in->window.hd + 1, true);
+  if (entry != m) deliver(u, in, m, seqno, up);
+  neap_unicast_deliver_ready(u, p, seqno, up);
 }
 
-/* ---- with an entry or without ---- */
-
-/* An entry has this id, or had it before a handshake. */
-static bool known(const struct in *in, uint16_t conn)
+/* True if `conn` is the open connection's id, or was before a handshake. */
+static bool is_current_conn(const struct recv_conn *in, uint16_t conn)
 {
-  return in->open && neap_conn_within(in->base, in->conn, conn);
+  return in->open && conn_in_range(in->base, in->conn, conn);
 }
 
-/* What the message says of its window's beginning. */
-static struct start start_of(struct unicast *u, const struct neap_msg *m)
+/* Returns the window start announced by a DATA message that is flagged `first`. */
+static struct window_start window_start_of(struct unicast *u, const struct neap_msg *m)
 {
-  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
-  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
-  uint16_t conn = (uint16_t)head->conn;
-  struct start start = {.conn = conn, .base = conn, .at = head->seqno - 1};
-  if (!own || (own->type != NEAP_UNI_EPOCH && own->type != NEAP_UNI_MODE)) return start;
-  start.base = (uint16_t)own->base;
-  start.epoch = own->epoch;
-  start.mode = own->mode;
+  const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
+  const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
+  uint16_t conn = (uint16_t)hdr->conn;
+  struct window_start start = {.conn = conn, .base = conn, .low = hdr->seqno - 1};
+  if (!ext || (ext->type != NEAP_UNI_EPOCH && ext->type != NEAP_UNI_MODE)) return start;
+  start.base = (uint16_t)ext->base;
+  start.epoch = ext->epoch;
+  start.mode = ext->mode;
   return start;
 }
 
-void neap_unicast_data(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
+void neap_unicast_on_data(
+  struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
-  struct in *in = &p->in;
-  uint16_t conn = (uint16_t)head->conn;
-  uint64_t seqno = head->seqno;
-  bool first = head->first;
-  in->used = neap_now(&u->layer);
-  in->halted = false;
-  if (!known(in, conn) && neap_unicast_over(in, conn)) {
+  const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
+  struct recv_conn *in = &p->in;
+  uint16_t conn = (uint16_t)hdr->conn;
+  uint64_t seqno = hdr->seqno;
+  bool first = hdr->first;
+  in->last_used = neap_now(&u->layer);
+  in->naks_suspended = false;
+  if (!is_current_conn(in, conn) && neap_unicast_is_stale_conn(in, conn)) {
     u->stale++;
     neap_msg_free(m);
-  } else if (first && (!in->open || conn == in->conn || !known(in, conn))) {
-    struct start start = start_of(u, m);
-    neap_unicast_begin(u, p, &start, up);
+  } else if (first && (!in->open || conn == in->conn || !is_current_conn(in, conn))) {
+    struct window_start start = window_start_of(u, m);
+    neap_unicast_on_window_start(u, p, &start, up);
     neap_unicast_store(u, p, m, seqno, up);
-  } else if (known(in, conn)) {
+  } else if (is_current_conn(in, conn)) {
     neap_unicast_store(u, p, m, seqno, up);
   } else {
-    neap_unicast_early(u, p, m);
+    neap_unicast_buffer_early(u, p, m);
   }
 }
 
-/* ---- a run ---- */
+/* ---- Fast path ---- */
 
-/* What a loss-free stream looks like: the next numbers, one after the other, and nothing waits. */
-static bool in_line(struct unicast *u, const struct in *in, const struct neap_batch *batch)
+/* True if there is no gap and `batch` holds only the next regular messages, in order. */
+static bool is_fast_path_batch(
+  struct unicast *u, const struct recv_conn *in, const struct neap_batch *batch)
 {
   uint64_t next = in->window.hd + 1;
-  if (!in->open || in->closing || in->heard != in->window.hd) return false;
+  if (!in->open || in->closing || in->highest_known != in->window.hd) return false;
   if (neap_batch_has(batch, &u->layer, 1)) return false;
-  if (!room(u, batch->bytes)) return false;
-  if (!neap_receipts_can_track(in->run, next + batch->count)) return false;
+  if (!has_rx_space(u, batch->bytes)) return false;
+  if (!neap_receipts_can_track(in->receipts, next + batch->count)) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
-    if (!head || head->type != NEAP_UNI_DATA || head->seqno != next++) return false;
-    if ((uint16_t)head->conn != in->conn || neap_oob(m) || neap_tagged(m)) return false;
-    if (m->receipts) return false; /* Somebody below has taken it into a stream. */
+    const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
+    if (!hdr || hdr->type != NEAP_UNI_DATA || hdr->seqno != next++) return false;
+    if ((uint16_t)hdr->conn != in->conn || neap_oob(m) || has_rsvp_flag(m)) return false;
+    if (m->receipts) return false; /* Already sequenced by a lower layer. */
   }
   return true;
 }
 
-bool neap_unicast_run(struct unicast *u, struct peer *p, struct neap_batch *batch)
+bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_batch *batch)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   uint64_t seqno = in->window.hd;
-  if (!in_line(u, in, batch)) return false;
-  p->form = neap_uni_hdr_variant(batch->first, &u->layer);
-  for (struct neap_msg *m = batch->first; m; m = m->next) neap_receipt_attach(in->run, m, ++seqno);
-  neap_window_purge(&in->window, seqno, true); /* Nothing is in it: it only moves. */
-  in->heard = in->asked = seqno;
-  in->used = neap_now(&u->layer);
-  in->halted = false;
-  in->risen += batch->bytes;
-  u->handed += batch->bytes;
+  if (!is_fast_path_batch(u, in, batch)) return false;
+  p->variant = neap_uni_hdr_variant(batch->first, &u->layer);
+  for (struct neap_msg *m = batch->first; m; m = m->next)
+    neap_receipt_attach(in->receipts, m, ++seqno);
+  neap_window_purge(&in->window, seqno, true); /* The window is empty; this only advances it. */
+  in->highest_known = in->highest_requested = seqno;
+  in->last_used = neap_now(&u->layer);
+  in->naks_suspended = false;
+  in->bytes_since_ack += batch->bytes;
+  u->bytes_this_turn += batch->bytes;
   u->received += batch->count;
   return true;
 }
 
-/* Gaps: a number below `heard` that did not come.
- *
- *        applied      hd                heard
- *           |  handed  |                  |      asked for after gap_delay, again after two round
- *       ----+----------+--[ ][8][ ][10]---       trips, then with growing pauses
- *
- * Nothing is asked for while the application has no room for it. */
+/* ---- NAKs ---- */
 
-/* Asks for what is missing in `from` .. `to`; returns how far it looked. */
-static uint64_t ask(struct unicast *u, struct peer *p, uint64_t from, uint64_t to)
+/* Sends one NAK for the messages missing between `from` and `to` inclusive, if any. Returns the
+ * highest seqno covered, which max_xmit_req_size may make lower than `to`. */
+static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint64_t to)
 {
-  struct in *in = &p->in;
-  struct neap_uni_hdr head = {.type = NEAP_UNI_XMIT_REQ};
+  struct recv_conn *in = &p->in;
+  struct neap_uni_hdr hdr = {.type = NEAP_UNI_XMIT_REQ};
   uint64_t first = neap_window_missing(&in->window, from, to);
   if (!first) return to;
-  struct neap_msg *m = neap_unicast_own(u, p, head, NEAP_OOB | NEAP_NO_FC);
+  struct neap_msg *m = neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC);
   to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->max_xmit_req_size);
   u->xmit_reqs_sent++;
-  if (!in->probe) {
-    in->probe = first;
-    in->probe_at = neap_now(&u->layer);
+  if (!in->rtt_seqno) {
+    in->rtt_seqno = first;
+    in->rtt_start = neap_now(&u->layer);
   }
   neap_pass_down_msg(&u->layer, m);
   return to;
 }
 
-/* Two round trips, or as long as answers have taken; and what a busy moment takes. */
-static uint64_t repeat_base(const struct unicast *u, const struct peer *p)
+/* Returns the NAK retry interval before backoff: two round trips, or more if the RTT varies. */
+static uint64_t nak_retry_interval(const struct unicast *u, const struct peer *p)
 {
-  uint64_t trip = neap_unicast_trip(p), base = NEAP_MS(2);
-  if (base < 2 * trip) base = 2 * trip;
-  if (base < trip + 4 * p->rtt_spread) base = trip + 4 * p->rtt_spread;
-  return base < u->xmit_interval ? base : u->xmit_interval;
+  uint64_t rtt = neap_unicast_rtt_estimate(p);
+  uint64_t interval = rtt + neap_max(rtt, 4 * p->rtt_var);
+  return neap_min(neap_max(interval, MIN_NAK_RETRY), u->xmit_interval);
 }
 
-void neap_unicast_watch_gaps(struct unicast *u, struct peer *p)
+void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
-  if (!neap_seqno_after(in->heard, in->window.hd)) {
-    neap_timer_stop(&in->gap);
-    neap_timer_stop(&in->repeat);
-    in->asked = in->heard;
-    in->pause = 0;
+  struct recv_conn *in = &p->in;
+  if (!neap_seqno_after(in->highest_known, in->window.hd)) {
+    neap_timer_stop(&in->nak_timer);
+    neap_timer_stop(&in->nak_retry_timer);
+    in->highest_requested = in->highest_known;
+    in->backoff = 0;
     return;
   }
-  if (in->halted && !p->member) return;
-  in->halted = false;
-  if (neap_seqno_after(in->heard, in->asked))
-    neap_arm(&u->layer, &in->gap, u->gap_delay);
+  if (in->naks_suspended && !p->is_member) return;
+  in->naks_suspended = false;
+  if (neap_seqno_after(in->highest_known, in->highest_requested))
+    arm_timer(&u->layer, &in->nak_timer, u->gap_delay);
   else
-    neap_arm(&u->layer, &in->repeat, in->pause ? in->pause : repeat_base(u, p));
+    arm_timer(
+      &u->layer, &in->nak_retry_timer, in->backoff ? in->backoff : nak_retry_interval(u, p));
 }
 
-/* The application takes nothing: what would come could not be kept. */
-static bool full(const struct unicast *u)
+static bool is_rx_full(const struct unicast *u)
 {
   return !neap_rx_space(&u->layer);
 }
 
-/* Gaps that nobody has asked for yet. */
-void neap_unicast_gap_due(struct neap_layer *layer, struct neap_timer *timer)
+/* Sends the first NAK for new gaps. */
+void neap_unicast_on_nak_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.gap);
-  struct in *in = &p->in;
-  if (neap_seqno_after(in->window.hd, in->asked)) in->asked = in->window.hd;
-  if (full(u))
-    in->asked = in->heard;
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.nak_timer);
+  struct recv_conn *in = &p->in;
+  if (neap_seqno_after(in->window.hd, in->highest_requested)) in->highest_requested = in->window.hd;
+  if (is_rx_full(u))
+    in->highest_requested = in->highest_known;
   else
-    in->asked = ask(u, p, in->asked + 1, in->heard);
-  /* The rest of a wide range waits for the answers to the first part. */
-  if (neap_seqno_after(in->heard, in->asked)) neap_timer_start(layer, timer, neap_unicast_trip(p));
-  in->repaired = in->window.hd;
-  neap_arm(layer, &in->repeat, repeat_base(u, p));
+    in->highest_requested = send_nak(u, p, in->highest_requested + 1, in->highest_known);
+  /* If one NAK did not cover the range, request the rest one round trip later. */
+  if (neap_seqno_after(in->highest_known, in->highest_requested))
+    neap_timer_start(layer, timer, neap_unicast_rtt_estimate(p));
+  in->hd_at_last_nak = in->window.hd;
+  arm_timer(layer, &in->nak_retry_timer, nak_retry_interval(u, p));
 }
 
-/* Those that were asked for and have not come. */
-void neap_unicast_repeat_due(struct neap_layer *layer, struct neap_timer *timer)
+/* Repeats the NAK for messages that were requested and are still missing. */
+void neap_unicast_on_nak_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.repeat);
-  struct in *in = &p->in;
-  uint64_t base = repeat_base(u, p);
-  if (!p->member && neap_now(layer) - in->used >= u->max_retransmit_time) {
-    in->halted = true; /* Until it is heard again. */
-    neap_timer_stop(&in->gap);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.nak_retry_timer);
+  struct recv_conn *in = &p->in;
+  uint64_t base = nak_retry_interval(u, p);
+  if (!p->is_member && neap_now(layer) - in->last_used >= u->max_retransmit_time) {
+    in->naks_suspended = true; /* The peer's next data message resumes NAKs. */
+    neap_timer_stop(&in->nak_timer);
     return;
   }
-  uint64_t pause = in->window.hd != in->repaired ? base : 2 * (in->pause ? in->pause : base);
-  in->pause = pause < u->xmit_interval ? pause : u->xmit_interval;
-  in->repaired = in->window.hd;
-  if (!full(u)) ask(u, p, in->window.hd + 1, in->asked);
-  neap_timer_start(layer, timer, in->pause);
+  uint64_t backoff =
+    in->window.hd != in->hd_at_last_nak ? base : 2 * (in->backoff ? in->backoff : base);
+  in->backoff = neap_min(backoff, u->xmit_interval);
+  in->hd_at_last_nak = in->window.hd;
+  if (!is_rx_full(u)) send_nak(u, p, in->window.hd + 1, in->highest_requested);
+  neap_timer_start(layer, timer, in->backoff);
 }
 
-void neap_unicast_ask_gaps(struct unicast *u, struct peer *p)
+void neap_unicast_nak_now(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
-  if (!in->open || !neap_seqno_after(in->heard, in->window.hd) || full(u)) return;
-  uint64_t looked = ask(u, p, in->window.hd + 1, in->heard);
-  if (neap_seqno_after(looked, in->asked)) in->asked = looked;
-  in->repaired = in->window.hd;
-  neap_unicast_watch_gaps(u, p);
+  struct recv_conn *in = &p->in;
+  if (!in->open || !neap_seqno_after(in->highest_known, in->window.hd) || is_rx_full(u)) return;
+  uint64_t covered = send_nak(u, p, in->window.hd + 1, in->highest_known);
+  if (neap_seqno_after(covered, in->highest_requested)) in->highest_requested = covered;
+  in->hd_at_last_nak = in->window.hd;
+  neap_unicast_update_nak_timers(u, p);
 }
 
-/* Reports: what is *applied*, because the application is done with it.
- *
- *     ack mode    after a share of the window, or ack_delay after the first that was not reported
- *     nak mode    after a larger share, or stable_interval after it, and what was heard of as well
- *
- * At once when a toggle is applied, soon when something comes that was reported: the report may be
- * lost. */
+/* ---- Acks ---- */
 
-/* Shares of the window: an eighth is what a sender can wait for, a quarter what it can keep. */
-enum { SHARE_ACK = 8, SHARE_NAK = 4 };
-
-static void report(struct unicast *u, struct peer *p)
+/* Acks the applied seqno with ACK, or in nak mode with STABLE, which adds highest_known. */
+static void send_ack(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
-  uint64_t done = in->run->applied;
-  in->reported = in->run->applied;
-  if (!neap_seqno_after(in->report_at, in->reported)) in->report_at = 0;
-  in->risen = 0;
+  struct recv_conn *in = &p->in;
+  uint64_t applied = in->receipts->applied;
+  in->highest_acked = in->receipts->applied;
+  if (!neap_seqno_after(in->ack_at_seqno, in->highest_acked)) in->ack_at_seqno = 0;
+  in->bytes_since_ack = 0;
   u->acks_sent++;
-  neap_timer_stop(&in->report);
+  neap_timer_stop(&in->ack_timer);
   if (in->mode == NEAP_UNI_ACK_MODE) {
-    struct neap_uni_hdr head = {
-      .type = NEAP_UNI_ACK, .seqno = done, .conn = (int16_t)in->conn, .stamp = ++u->stamp};
-    neap_pass_down_msg(&u->layer, neap_unicast_own(u, p, head, NEAP_NO_FC));
+    struct neap_uni_hdr hdr = {
+      .type = NEAP_UNI_ACK, .seqno = applied, .conn = (int16_t)in->conn, .stamp = ++u->stamp};
+    neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
     return;
   }
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_NO_FC);
@@ -338,35 +351,36 @@ static void report(struct unicast *u, struct peer *p)
     .epoch = in->epoch,
     .mode = in->mode,
     .stamp = ++u->stamp,
-    .low = done,
-    .high = in->heard};
+    .low = applied,
+    .high = in->highest_known};
   neap_pass_down_msg(&u->layer, m);
 }
 
-void neap_unicast_report_due(struct neap_layer *layer, struct neap_timer *timer)
+void neap_unicast_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  report((struct unicast *)layer, NEAP_CONTAINER_OF(timer, struct peer, in.report));
+  send_ack((struct unicast *)layer, NEAP_CONTAINER_OF(timer, struct peer, in.ack_timer));
 }
 
-/* So much is worth a report of its own. */
-static bool share(const struct unicast *u, const struct in *in)
+/* True if enough messages or bytes have accumulated to ack without delay. */
+static bool reached_ack_threshold(const struct unicast *u, const struct recv_conn *in)
 {
-  uint64_t count = in->run->applied - in->reported;
+  uint64_t count = in->receipts->applied - in->highest_acked;
   if (in->mode == NEAP_UNI_ACK_MODE)
-    return count >= u->ack_threshold || in->risen >= u->bound_bytes / SHARE_ACK;
-  return count >= u->window_messages / SHARE_NAK || in->risen >= u->bound_bytes / SHARE_NAK;
+    return count >= u->ack_threshold || in->bytes_since_ack >= u->max_bytes / ACK_MODE_DIVISOR;
+  return count >= u->window_messages / NAK_MODE_DIVISOR ||
+         in->bytes_since_ack >= u->max_bytes / NAK_MODE_DIVISOR;
 }
 
-void neap_unicast_applied(struct unicast *u, struct peer *p)
+void neap_unicast_on_applied(struct unicast *u, struct peer *p)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   uint64_t delay = in->mode == NEAP_UNI_ACK_MODE ? u->ack_delay : u->stable_interval;
-  bool turn = in->report_at && !neap_seqno_after(in->report_at, in->run->applied);
-  if (in->run->applied != in->reported) {
-    if (turn || share(u, in))
-      report(u, p);
+  bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
+  if (in->receipts->applied != in->highest_acked) {
+    if (urgent || reached_ack_threshold(u, in))
+      send_ack(u, p);
     else
-      neap_arm(&u->layer, &in->report, delay);
+      arm_timer(&u->layer, &in->ack_timer, delay);
   }
-  if (in->closing) neap_unicast_forget(u, p);
+  if (in->closing) neap_unicast_close_recv(u, p);
 }

@@ -1,36 +1,48 @@
-/* unicast: messages from one member to another arrive, in order, once.
+/* Reliable FIFO delivery of point-to-point messages.
  *
- * A connection per peer and direction.  The sender numbers its messages from 1 and keeps them until
- * the receiver reports them; the receiver hands up what is in order and asks for what is missing.
- * Who finds a loss at the end is the connection's mode, ack or nak, and can be changed while
- * messages flow (unicast/mode.c).
+ * There is one connection per peer and direction. The sender (sender.c) assigns consecutive
+ * seqnos and retains each message until it is acked. The receiver (receiver.c) delivers in seqno
+ * order, requests missing messages with a NAK (XMIT_REQ), and acks the highest seqno up to which
+ * all messages are applied, that is, fully processed by the layers above and the application.
  *
- *     sender                                         receiver
- *       DATA 1 first, 2, 3   ------------------->    no entry: the first one makes it
- *       DATA 5               ------------------->    4 is missing
- *       DATA 4               <-- XMIT_REQ 4 ------   asked for after gap_delay
- *       purge up to 5        <------ ACK 5 -------   5 is *applied*: what was made of it is freed
- *       DATA 7 (again)       --- 7 got lost ----->   the sender finds a loss at the tail: nothing
- *                                                    moved, so it sends its highest again
+ *     sender                              receiver
+ *       |--- DATA 1 (first), 2, 3 ------->|  the `first` flag opens the connection
+ *       |--- DATA 4 ---x                  |
+ *       |--- DATA 5 --------------------->|  buffered behind the gap
+ *       |<-- XMIT_REQ 4 ------------------|  after gap_delay
+ *       |--- DATA 4 --------------------->|  4 and 5 are delivered
+ *       |<-- ACK 5 -----------------------|  the sender purges 1 to 5
+ *       |--- DATA 6 ---x                  |  tail loss: the receiver sees no gap
+ *       |--- DATA 6 --------------------->|  retransmitted when the ack is overdue
  *
- * Connection ids tell one life of a connection from the next; timestamps of the receiver order its
- * reports, so that one from before it lost its table is never believed.  A receiver without an
- * entry asks where the window begins (unicast/sync.c).
+ * Out-of-band (OOB) messages have seqnos too, but are delivered on arrival. Messages to the local
+ * member bypass the network and occupy a send window until they are applied. connection.c explains
+ * how connections open, expire and resynchronize. Delivery is exactly once as long as the receiver
+ * retains its connection state; otherwise, applied but unacked messages may be delivered again.
  *
- * Out-of-band messages rise when they come, once, and keep their place in the numbers.  Messages to
- * oneself do not touch the network but are kept and reported in the same way.
+ * A connection is in ack mode or nak mode. Both repair gaps with NAKs. In ack mode the receiver
+ * acks within ack_delay, so a tail loss is repaired within a few round trips. In nak mode it acks
+ * within stable_interval, which saves traffic but delays the repair of a tail loss.
  *
- * Once means: as long as neither side's process dies or forgets by age (unicast/age.c).  Then it is
- * at least once: what was applied and could not be reported may come again.
+ * The sender changes the mode without pausing, by inserting an empty MODE message:
  *
- * Wire format: UNICAST3's, and own headers to Neap peers.  Towards others a connection is always in
- * ack mode and found by timestamps.  Deviations from UNICAST3:
- * what is reported is applied, not received; gaps and the tail have timers of milliseconds; the
- * request for the first seqno is repeated by timer; a newer connection id is told by difference, so
- * that it may wrap.
+ *     seqno   41    42    43                  44    45
+ *             DATA  DATA  MODE(epoch 1, nak)  DATA  DATA
  *
- * Invariant: what can rise has risen; what is missing is watched by a timer, and so is what is not
- * reported. */
+ * MODE is ordered and retransmitted like data. The receiver switches on reaching it and acks as
+ * soon as it is applied; until then the sender uses the timeouts of ack mode. The epoch counts a
+ * connection's mode changes. Announcements of the window start carry it too, and the highest epoch
+ * wins. A change of `retransmission` completes when every member has acked its newest MODE.
+ *
+ * Invariants:
+ * - The next message in order is never left in a receive window.
+ * - Between members, a timer is running for every gap, unacked message and delayed ack.
+ * - mode_seqno is nonzero exactly while a MODE message is unacked.
+ *
+ * Source: JGroups UNICAST3, whose wire format is used. Differences: acks cover applied rather than
+ * received messages, timeouts follow the RTT, SEND_FIRST_SEQNO is repeated by a timer, and
+ * connection ids are compared with wraparound. Nak mode and the sync handshake need an extension
+ * header and are never used with JGroups members. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -39,10 +51,10 @@
 #include "layers/unicast/unicast.h"
 
 static const struct neap_header unicast_headers[] = {
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "one message of a connection"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "the same in its later form"),
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
+  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "what the common format has no word for"),
+    "mode changes, nak-mode acks and resynchronization"),
   {0},
 };
 
@@ -51,9 +63,9 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
     NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
     .doc = "Reliability mode for unicasts sent by this member. ack: receivers ack promptly, so a "
-           "lost last message is soon retransmitted. nak: they ack only every stable_interval. A "
-           "change completes when all receivers have acked it. Connections to JGroups members "
-           "always use ack."},
+           "lost last message is soon retransmitted. nak: they ack after stable_interval or a "
+           "quarter of the window. A change completes when all receivers have acked it. "
+           "Connections to JGroups members always use ack."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time that a change of `retransmission` waits for all receivers to ack it. The mode "
@@ -74,29 +86,30 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
-           "last unacked message."},
+           "last unacked message. In nak mode, the latter can reach four times stable_interval."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
-    .doc = "Time to wait for a reordered message before sending a NAK. 0 sends it immediately."},
+    .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
+           "request. 0 sends it immediately."},
   {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
-           "timeout grows with the round-trip time."},
+           "timeout grows with the round-trip time, up to xmit_interval."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
-    .doc = "Maximum time an ack is delayed so that it can cover more messages. 0 sends acks in "
-           "every turn."},
+    .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
+           "disables the delay."},
   {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Ack delay in nak mode. The sender waits longer than this before it retransmits its "
            "last message, so it determines how quickly the loss of that message is repaired."},
   {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
-    .doc = "Number of processed messages after which an ack is sent immediately. 1 acks every "
-           "message."},
+    .doc = "Number of processed messages after which an ack is sent immediately in ack mode. Nak "
+           "mode uses a quarter of window_messages instead."},
   {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
     .doc = "Maximum seqno range covered by one NAK. The rest is requested one round trip later."},
   {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Interval between repeated requests for the first seqno of a peer's connection."},
+    .doc = "Interval between repeated resynchronization requests to the same peer."},
   {NEAP_PARAM, "max_buffered_early", AT(max_buffered_early), "messages", 64, 0, 65536,
     .live = NEAP_NOW,
     .doc = "Maximum number of messages buffered per peer before its connection is established. "
@@ -137,7 +150,7 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Connections whose receiver has not yet acked the latest change of `retransmission`."},
   {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Unicasts sent, excluding retransmissions."},
   {NEAP_COUNTER, "received", AT(received), "messages",
-    .doc = "Unicasts received, excluding duplicates."},
+    .doc = "Unicasts accepted from peers, excluding duplicates and dropped messages."},
   {NEAP_COUNTER, "looped_back", AT(looped_back), "messages",
     .doc = "Unicasts that this member sent to itself."},
   {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
@@ -147,7 +160,7 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "xmit_rsps_sent", AT(xmit_rsps_sent), "messages",
     .doc = "Messages retransmitted at a peer's request."},
   {NEAP_COUNTER, "tail_xmits", AT(tail_xmits), "messages",
-    .doc = "Messages retransmitted because no ack arrived in time."},
+    .doc = "Messages retransmitted because an ack was overdue or did not cover the last message."},
   {NEAP_COUNTER, "xmit_reqs_sent", AT(xmit_reqs_sent), "messages",
     .doc = "Retransmission requests (NAKs) sent."},
   {NEAP_COUNTER, "xmit_reqs_received", AT(xmit_reqs_received), "messages",
@@ -183,7 +196,7 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "resets", AT(resets), "connections",
     .doc = "Connections closed with unacked messages."},
   {NEAP_COUNTER, "send_connections_closed", AT(send_connections_closed), "connections",
-    .doc = "Outgoing connections closed by a timeout or manually."},
+    .doc = "Outgoing connections closed by a timeout, an operation or a send window overflow."},
   {NEAP_COUNTER, "receive_connections_closed", AT(receive_connections_closed), "connections",
     .doc = "Incoming connections closed. Their last seqno is remembered for conn_close_timeout."},
   {NEAP_COUNTER, "window_skips", AT(window_skips), "times",
@@ -193,187 +206,175 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_END},
 };
 
-/* Everybody's buffers are taken to be like this member's. */
-static void size_window(struct unicast *u)
+/* Resolves window_bytes = auto, assuming that peers have the same socket buffer size as we do. */
+static void resolve_window_bytes(struct unicast *u)
 {
-  u->bound_bytes = u->window_bytes ? u->window_bytes : neap_window_auto(&u->layer);
+  u->max_bytes = u->window_bytes ? u->window_bytes : neap_window_auto(&u->layer);
 }
 
-/* mode: from ack to nak and back, in the connection itself.
- *
- *            who finds a loss at the tail         who reports                what frees
- *     ack    the sender: no report came           each share, or ack_delay   the report
- *     nak    the receiver: its report is lower,   each larger share, or      the report
- *            or the sender after stable_interval  stable_interval
- *
- *     seqno   ... 41  42 [MODE 1 nak] 44  45 ...     nothing is drained, nobody stops
- *                         T = 43
- *
- * T is an empty message with a number, so it is lost, repaired and put in order like all others.
- * Sending it switches the sender, consuming it the receiver, which reports when it has applied T.
- * Until then the sender finds losses as in ack mode.  The epoch counts the toggles of one window;
- * what says where a window begins says its epoch too, and the higher one wins.
- *
- * Whoever waits for a set waits for the newest T of every connection.
- *
- * Invariant: turn is set exactly while T is not reported. */
+/* ---- Mode changes ---- */
 
-enum neap_uni_mode neap_unicast_mode(const struct peer *p)
+enum neap_uni_mode neap_unicast_send_mode(const struct peer *p)
 {
   return p->peer->generation && !p->peer->self ? (enum neap_uni_mode)p->mode : NEAP_UNI_ACK_MODE;
 }
 
-/* ---- who waits ---- */
-
-static bool behind(const struct peer *p)
+static bool can_change_mode(const struct peer *p)
 {
-  return p->peer && p->member && p->out.open && p->out.turn;
+  return !p->out.open || p->out.unacked_modes < NEAP_UNI_MAX_UNACKED_MODES;
 }
 
-static struct neap_member_list *missing(const struct unicast *u)
+static bool awaits_mode_ack(const struct peer *p)
+{
+  return p->peer && p->is_member && p->out.open && p->out.mode_seqno;
+}
+
+/* Returns a new list of the members that have not acked their newest MODE message. */
+static struct neap_member_list *list_mode_pending(const struct unicast *u)
 {
   const struct neap_view *view = u->layer.view;
   struct neap_member_list *found = neap_member_list_new(view ? view->count : 0);
   const struct peer *p;
   neap_each_peer (&u->layer, p) {
-    if (!behind(p)) continue;
+    if (!awaits_mode_ack(p)) continue;
     neap_member_list_add(found, (struct neap_member_info){.peer = neap_peer_ref(p->peer)});
   }
   return found;
 }
 
-static void settle(struct unicast *u, int code)
+/* Reports the result of a change of `retransmission` to the channel. */
+static void finish_mode_change(struct unicast *u, int code)
 {
-  struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = missing(u));
+  struct neap_event event =
+    NEAP_EVENT(reconfig_done, .code = code, .missing = list_mode_pending(u));
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
-  u->waited = false;
+  u->reconfig_pending = false;
   u->mode_changes_completed++;
   neap_timer_stop(&u->mode_timer);
   neap_event_up(&u->layer, &event);
 }
 
-void neap_unicast_mode_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = NEAP_CONTAINER_OF(timer, struct unicast, mode_timer);
   (void)layer;
-  if (u->waited) settle(u, NEAP_TIMEOUT);
+  if (u->reconfig_pending) finish_mode_change(u, NEAP_TIMEOUT);
 }
 
-void neap_unicast_follow(struct unicast *u)
+void neap_unicast_update_mode_pending(struct unicast *u)
 {
   const struct peer *p;
   u->mode_pending = 0;
-  neap_each_peer (&u->layer, p) u->mode_pending += behind(p);
-  if (!u->mode_pending && u->waited) settle(u, NEAP_OK);
+  neap_each_peer (&u->layer, p) u->mode_pending += awaits_mode_ack(p);
+  if (!u->mode_pending && u->reconfig_pending) finish_mode_change(u, NEAP_OK);
 }
 
-/* ---- toggling ---- */
-
-/* The connection goes on in that mode from its next number on. */
-static void say_mode(struct unicast *u, struct peer *p)
+/* Sends a MODE message with the connection's current mode and epoch. */
+static void send_mode_msg(struct unicast *u, struct peer *p)
 {
-  struct out *o = &p->out;
+  struct send_conn *out = &p->out;
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, 0);
   *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_MODE,
-    .conn = (int16_t)o->conn,
-    .base = (int16_t)o->base,
-    .epoch = o->epoch,
-    .mode = o->mode};
+    .conn = (int16_t)out->conn,
+    .base = (int16_t)out->base,
+    .epoch = out->epoch,
+    .mode = out->mode};
   neap_unicast_send(u, p, m);
-  o->turn = o->window.high;
-  o->turns++;
+  out->mode_seqno = out->window.high;
+  out->unacked_modes++;
   neap_pass_down_msg(&u->layer, m);
 }
 
-void neap_unicast_toggle(struct unicast *u, struct peer *p, enum neap_uni_mode mode)
+/* Changes the mode for sending to `p`, and informs the peer if a connection is open. */
+static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mode)
 {
-  struct out *o = &p->out;
-  enum neap_uni_mode before = neap_unicast_mode(p);
+  struct send_conn *out = &p->out;
+  enum neap_uni_mode before = neap_unicast_send_mode(p);
   p->mode = (uint8_t)mode;
-  if (neap_unicast_mode(p) == before) return;
+  if (neap_unicast_send_mode(p) == before) return;
   u->mode_changes++;
-  if (o->open) {
-    o->mode = p->mode;
-    o->epoch++;
-    o->probe = 0; /* Reports of the other mode come at another pace. */
-    say_mode(u, p);
-    o->pause = 0;
-    neap_unicast_watch_tail(u, p);
+  if (out->open) {
+    out->mode = p->mode;
+    out->epoch++;
+    out->rtt_seqno = 0; /* Abandon the RTT sample: the ack delay differs between the modes. */
+    send_mode_msg(u, p);
+    out->backoff = 0;
+    neap_unicast_arm_tail_timer(u, p);
   }
   neap_event_up(&u->layer, &NEAP_EVENT(xmit_mode_changed, .peer = neap_peer_ref(p->peer),
                              .uses_acks = mode == NEAP_UNI_ACK_MODE));
 }
 
-void neap_unicast_toggle_all(struct unicast *u)
+/* Applies `retransmission` to all peers and starts waiting for their acks. */
+static void change_all_modes(struct unicast *u)
 {
   struct peer *p;
   neap_each_peer (&u->layer, p)
-    if (p->peer) neap_unicast_toggle(u, p, (enum neap_uni_mode)u->retransmission);
-  u->waited = true;
+    if (p->peer) change_mode(u, p, (enum neap_uni_mode)u->retransmission);
+  u->reconfig_pending = true;
   if (u->mode_timeout) neap_timer_start(&u->layer, &u->mode_timer, u->mode_timeout);
-  neap_unicast_follow(u);
+  neap_unicast_update_mode_pending(u);
 }
 
-/* ---- following ---- */
-
-void neap_unicast_mark(struct unicast *u, struct peer *p, struct neap_msg *m)
+void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
-  const struct out *o = &p->out;
-  const struct neap_uni_ext_hdr *had = neap_uni_ext_hdr_get(m, &u->layer);
-  struct neap_uni_ext_hdr own = {.type = NEAP_UNI_EPOCH, .epoch = o->epoch, .mode = o->mode};
-  if (had && had->type == NEAP_UNI_MODE) own = *had; /* Its place in the order counts. */
-  if (!had && (!p->peer->generation || (!o->epoch && o->base == o->conn))) return;
-  own.conn = (int16_t)o->conn;
-  own.base = (int16_t)o->base;
-  *neap_uni_ext_hdr_put(m, &u->layer) = own;
+  const struct send_conn *out = &p->out;
+  const struct neap_uni_ext_hdr *existing = neap_uni_ext_hdr_get(m, &u->layer);
+  struct neap_uni_ext_hdr ext = {.type = NEAP_UNI_EPOCH, .epoch = out->epoch, .mode = out->mode};
+  /* A MODE message keeps its original epoch and mode, because they belong to its seqno. */
+  if (existing && existing->type == NEAP_UNI_MODE) ext = *existing;
+  if (!existing && (!p->peer->generation || (!out->epoch && out->base == out->conn))) return;
+  ext.conn = (int16_t)out->conn;
+  ext.base = (int16_t)out->base;
+  *neap_uni_ext_hdr_put(m, &u->layer) = ext;
 }
 
-void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode)
+void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode)
 {
-  struct in *in = &p->in;
+  struct recv_conn *in = &p->in;
   if (mode > NEAP_UNI_NAK_MODE) {
     u->malformed++;
   } else if ((int32_t)(epoch - in->epoch) > 0) {
     in->epoch = epoch;
     in->mode = mode;
     u->peer_mode_changes++;
-    neap_timer_stop(&in->report); /* It is due at the other mode's pace. */
-    neap_unicast_applied(u, p);
+    neap_timer_stop(&in->ack_timer); /* Reschedule any pending ack with the new mode's delay. */
+    neap_unicast_on_applied(u, p);
   }
 }
 
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m)
 {
-  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
-  return own && own->type == NEAP_UNI_MODE;
+  const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
+  return ext && ext->type == NEAP_UNI_MODE;
 }
 
-void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
+void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
-  p->in.report_at = seqno;
-  neap_receipt_done(p->in.run, seqno); /* APPLIED comes of it, and then the report. */
-  neap_unicast_adopt(u, p, own->epoch, own->mode);
+  const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
+  p->in.ack_at_seqno = seqno;
+  neap_receipt_done(p->in.receipts, seqno); /* The resulting `applied` event triggers the ack. */
+  neap_unicast_adopt_mode(u, p, ext->epoch, ext->mode);
   neap_msg_free(m);
 }
 
-/* What the prompt can ask of unicast, and do to it. */
+/* ---- Operations ---- */
 
 /* Finds the remote peer whose name or address is `argument`. Returns 0, or a negative code with a
  * message in `result`. */
-static int find(
+static int find_peer(
   struct neap_layer *layer, const char *argument, struct neap_result *result, struct peer **found)
 {
   struct neap_addr addr;
   struct neap_text text = neap_text_of(result->error, sizeof result->error);
   const char *wanted = argument ? argument : "";
-  bool address = neap_addr_parse(wanted, &addr);
-  struct neap_suggestion near = neap_suggestion_for(wanted);
+  bool is_address = neap_addr_parse(wanted, &addr);
+  struct neap_suggestion suggestion = neap_suggestion_for(wanted);
   struct peer *p;
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    neap_suggestion_consider(&near, p->peer->name);
-    if (address ? !neap_addr_equal(&addr, &p->peer->addr) : strcmp(wanted, p->peer->name) != 0)
+    neap_suggestion_consider(&suggestion, p->peer->name);
+    if (is_address ? !neap_addr_equal(&addr, &p->peer->addr) : strcmp(wanted, p->peer->name) != 0)
       continue;
     *found = p;
     if (!p->peer->self) return 0;
@@ -384,40 +385,40 @@ static int find(
     neap_text_add(&text, "unicast: unknown peer '%.64s'", wanted);
   else
     neap_text_add(&text, "unicast: expected the name of a peer, such as \"bob\"");
-  neap_suggestion_append(&text, &near);
+  neap_suggestion_append(&text, &suggestion);
   return NEAP_NOT_A_MEMBER;
 }
 
-static const char *mode_word(unsigned mode)
+static const char *mode_name(unsigned mode)
 {
   return mode == NEAP_UNI_ACK_MODE ? "ack" : "nak";
 }
 
-static void describe_sender(struct neap_result *result, const struct out *o)
+static void describe_sender(struct neap_result *result, const struct send_conn *out)
 {
   neap_result_record(result, "send");
-  neap_result_uint(result, "conn_id", o->conn);
-  neap_result_string(result, "mode", mode_word(o->mode));
-  neap_result_uint(result, "epoch", o->epoch);
-  neap_result_uint(result, "low", o->window.low);
-  neap_result_uint(result, "high", o->window.high);
-  neap_result_uint(result, "bytes", o->window.bytes);
-  neap_result_bool(result, "changing_mode", o->turn);
-  neap_result_bool(result, "syncing", o->syncing);
+  neap_result_uint(result, "conn_id", out->conn);
+  neap_result_string(result, "mode", mode_name(out->mode));
+  neap_result_uint(result, "epoch", out->epoch);
+  neap_result_uint(result, "low", out->window.low);
+  neap_result_uint(result, "high", out->window.high);
+  neap_result_uint(result, "bytes", out->window.bytes);
+  neap_result_bool(result, "changing_mode", out->mode_seqno);
+  neap_result_bool(result, "syncing", out->syncing);
   neap_result_end(result);
 }
 
-static void describe_receiver(struct neap_result *result, const struct in *in)
+static void describe_receiver(struct neap_result *result, const struct recv_conn *in)
 {
   neap_result_record(result, "receive");
   neap_result_uint(result, "conn_id", in->conn);
-  neap_result_string(result, "mode", mode_word(in->mode));
+  neap_result_string(result, "mode", mode_name(in->mode));
   neap_result_uint(result, "epoch", in->epoch);
-  neap_result_uint(result, "applied", in->run->applied);
+  neap_result_uint(result, "applied", in->receipts->applied);
   neap_result_uint(result, "received", in->window.high);
-  neap_result_uint(result, "highest_known", in->heard);
-  neap_result_uint(result, "missing", in->heard - in->window.hd - in->window.waiting);
-  neap_result_uint(result, "acked", in->reported);
+  neap_result_uint(result, "highest_known", in->highest_known);
+  neap_result_uint(result, "missing", in->highest_known - in->window.hd - in->window.waiting);
+  neap_result_uint(result, "acked", in->highest_acked);
   neap_result_bool(result, "closing", in->closing);
   neap_result_end(result);
 }
@@ -428,40 +429,40 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
   (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
-    const struct in *in = &p->in;
+    const struct recv_conn *in = &p->in;
     if (!p->peer) continue;
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", p->peer);
     if (p->out.open) describe_sender(result, &p->out);
     if (in->open) describe_receiver(result, in);
     if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);
-    if (in->remembered) {
-      neap_result_uint(result, "previous_conn_id", in->old_conn);
-      neap_result_uint(result, "previous_applied", in->old_applied);
+    if (in->has_tombstone) {
+      neap_result_uint(result, "previous_conn_id", in->tombstone.conn);
+      neap_result_uint(result, "previous_applied", in->tombstone.applied);
     }
     if (p->rtt) neap_result_duration(result, "rtt", p->rtt);
-    if (!p->member && !p->peer->self)
-      neap_result_duration(result, "non_member_for", neap_now(layer) - p->left);
+    if (!p->is_member && !p->peer->self)
+      neap_result_duration(result, "non_member_for", neap_now(layer) - p->left_at);
     neap_result_end(result);
   }
   return 0;
 }
 
-static int close_both(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_close(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
-  neap_unicast_close_out(u, p, true);
-  neap_unicast_forget(u, p);
+  neap_unicast_close_send(u, p, true);
+  neap_unicast_close_recv(u, p);
   return 0;
 }
 
-static int expire(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_expire(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
   neap_unicast_expire((struct unicast *)layer, p);
   return 0;
@@ -471,10 +472,11 @@ static int op_drop_receiver(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
-  neap_warn(layer, p->peer, "its messages may come twice: its table was lost by hand");
-  neap_unicast_drop_in((struct unicast *)layer, p);
+  neap_warn(layer, p->peer,
+    "drop_receiver discarded the receive state for a peer; its messages may be delivered twice");
+  neap_unicast_discard_recv((struct unicast *)layer, p);
   return 0;
 }
 
@@ -482,18 +484,18 @@ static int op_drop_sender(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
-  neap_unicast_close_out((struct unicast *)layer, p, false);
+  neap_unicast_close_send((struct unicast *)layer, p, false);
   return 0;
 }
 
-static int sync_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_sync_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
-  neap_unicast_sync((struct unicast *)layer, p);
+  neap_unicast_sync_now((struct unicast *)layer, p);
   return 0;
 }
 
@@ -502,32 +504,33 @@ static int set_mode(struct neap_layer *layer, const char *argument, struct neap_
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  int code = find(layer, argument, result, &p);
+  int code = find_peer(layer, argument, result, &p);
   if (code) return code;
-  const char *why = NULL;
-  if (!p->peer->generation) why = "the peer is not a Neap member";
-  if (!neap_unicast_may_toggle(p)) why = "the peer has not acknowledged the previous mode changes";
-  if (why) {
+  const char *reason = NULL;
+  if (!p->peer->generation) reason = "the peer is not a Neap member";
+  if (!can_change_mode(p)) reason = "the peer has not acknowledged the previous mode changes";
+  if (reason) {
     snprintf(result->error, sizeof result->error, "cannot change the unicast mode for '%s': %s",
-      argument, why);
+      argument, reason);
     return NEAP_REFUSED;
   }
-  neap_unicast_toggle(u, p, mode);
-  neap_unicast_follow(u);
+  change_mode(u, p, mode);
+  neap_unicast_update_mode_pending(u);
   return 0;
 }
 
-static int set_ack(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_ack(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   return set_mode(layer, argument, result, NEAP_UNI_ACK_MODE);
 }
 
-static int set_nak(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_nak(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   return set_mode(layer, argument, result, NEAP_UNI_NAK_MODE);
 }
 
-static int trigger_xmit(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_trigger_xmit(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
@@ -535,29 +538,29 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
   (void)result;
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
-    neap_unicast_ask_gaps(u, p);
-    if (neap_unicast_unreported(&p->out)) neap_unicast_resend_tail(u, p);
+    neap_unicast_nak_now(u, p);
+    if (neap_unicast_has_unacked(&p->out)) neap_unicast_resend_tail(u, p);
   }
   return 0;
 }
 
-const struct neap_op neap_unicast_ops[] = {
+static const struct neap_op unicast_ops[] = {
   {"windows",
     "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes) "
     "and receive (conn_id, mode, epoch, applied, received, missing, acked). A closed direction is "
     "absent.",
     op_windows},
-  {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", set_ack},
-  {"nak", "Sends to the named peer in nak mode until `retransmission` is next set.", set_nak},
+  {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack},
+  {"nak", "Sends to the named peer in nak mode until `retransmission` is next set.", op_nak},
   {"sync_now",
     "Resynchronizes the connection from the named peer by requesting its id and first seqno.",
-    sync_now},
+    op_sync_now},
   {"close", "Closes both directions to the named peer. Unacknowledged messages are lost.",
-    close_both},
+    op_close},
   {"expire",
     "Expires the connections to the named peer as an idle timeout would. The send side closes only "
     "if everything is acknowledged, so no message is lost or duplicated.",
-    expire},
+    op_expire},
   {"drop_receiver",
     "Discards all receive state for the named peer and emits a warning, for tests. Messages that "
     "were applied but not acknowledged are delivered again.",
@@ -568,79 +571,24 @@ const struct neap_op neap_unicast_ops[] = {
     op_drop_sender},
   {"trigger_xmit",
     "Requests all missing messages and retransmits the last unacknowledged message to each peer.",
-    trigger_xmit},
+    op_trigger_xmit},
   {0},
 };
 
-/* What must always be true of connections. */
+/* ---- Handlers ---- */
 
-static void check_out(const struct unicast *u, const struct peer *p)
-{
-  const struct out *o = &p->out;
-  struct neap_gate_position held = {0};
-  bool watched = neap_unicast_unreported(o) || o->syncing;
-  NEAP_ASSERT(o->open || !o->window.stored);
-  if (o->open) neap_window_check(&o->window);
-  for (uint64_t s = o->window.low + 1; o->open && !neap_seqno_after(s, o->window.high); s++) {
-    held.bytes += neap_window_get(&o->window, s)->charge; /* Nothing is missing here. */
-    held.messages += neap_window_get(&o->window, s)->charges;
-  }
-  NEAP_ASSERT(o->taken.bytes - o->freed.bytes == held.bytes);
-  NEAP_ASSERT(o->taken.messages - o->freed.messages == held.messages);
-  NEAP_ASSERT(!o->turn || (neap_seqno_after(o->turn, o->window.low) && o->open));
-  /* What is not reported is watched, as long as the peer may be resent to. */
-  if (watched && !p->peer->self && (p->member || neap_now(&u->layer) < o->until))
-    NEAP_ASSERT(o->tail.armed);
-}
-
-static void check_in(const struct peer *p)
-{
-  const struct in *in = &p->in;
-  NEAP_ASSERT((!in->early.first && !in->syncing) || in->ask.armed);
-  if (!in->open) return;
-  neap_window_check(&in->window);
-  NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1)); /* What can rise has risen. */
-  NEAP_ASSERT(!neap_seqno_after(in->run->applied, in->heard));
-  NEAP_ASSERT(!neap_seqno_after(in->window.high, in->heard));
-  /* A gap is watched, and a report is on its way. */
-  if (neap_seqno_after(in->heard, in->window.hd) && !in->halted)
-    NEAP_ASSERT(in->gap.armed || in->repeat.armed);
-  if (in->run->completion.queued) return;
-  NEAP_ASSERT(in->run->applied == in->reported || in->report.armed);
-  NEAP_ASSERT(!in->report_at || neap_seqno_after(in->report_at, in->run->applied));
-}
-
-void neap_unicast_check(const struct neap_layer *layer)
-{
-  const struct unicast *u = (const struct unicast *)layer;
-  uint64_t unacked = 0, waiting = 0, early = 0, pending = 0;
-  const struct peer *p;
-  neap_each_peer (layer, p) {
-    if (!p->peer) continue;
-    check_out(u, p);
-    check_in(p);
-    unacked += p->out.open ? p->out.window.stored : 0;
-    waiting += p->in.open ? p->in.window.waiting : 0;
-    early += p->in.early.count;
-    pending += p->member && p->out.open && p->out.turn;
-  }
-  NEAP_ASSERT(unacked == u->unacked && waiting == u->buffered && early == u->buffered_early);
-  NEAP_ASSERT(pending == u->mode_pending && (pending || !u->waited));
-}
-
-static int unicast_open(struct neap_layer *layer, struct neap_error *trail)
+static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
-  (void)trail;
+  (void)err;
   u->stamp = (uint32_t)u->first_timestamp - 1;
-  size_window(u);
-  neap_timer_init(layer, &u->mode_timer, neap_unicast_mode_due);
-  u->delivered = neap_msg_new_internal(layer, NULL, NEAP_OOB);
+  resolve_window_bytes(u);
+  neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
+  u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
   return 0;
 }
 
-/* To somebody else, and to be kept. */
-static bool plain(const struct neap_msg *m)
+static bool is_reliable_remote(const struct neap_msg *m)
 {
   return !m->to->self && !(m->flags & NEAP_NO_RELIABILITY);
 }
@@ -650,25 +598,25 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
   struct unicast *u = (struct unicast *)layer;
   struct neap_batch out = {0}, up = {0};
   struct neap_msg *m = batch->first;
-  if (!m->to) { /* A run of multicasts. */
+  if (!m->to) { /* A batch never mixes multicasts and unicasts. */
     neap_pass_down(layer, batch);
     return;
   }
-  while (m && plain(m)) m = m->next;
-  if (!m) { /* Nothing but what is to be kept: it passes as it is. */
+  while (m && is_reliable_remote(m)) m = m->next;
+  if (!m) { /* Fast path: all messages are reliable and remote, so the batch stays intact. */
     for (m = batch->first; m; m = m->next) neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
     neap_pass_down(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
     if (m->flags & NEAP_NO_RELIABILITY) {
-      neap_unicast_unkept(u, m);
+      neap_unicast_refund_charge(u, m);
       if (m->to->self && m->marks & NEAP_NO_LOOPBACK)
         neap_msg_free(m);
       else
         neap_batch_push(m->to->self ? &up : &out, m);
     } else if (m->to->self) {
-      neap_unicast_loop(u, neap_unicast_peer(u, m->to), m, &up);
+      neap_unicast_loopback(u, neap_unicast_peer(u, m->to), m, &up);
     } else {
       neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
       neap_batch_push(&out, m);
@@ -678,27 +626,29 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &up);
 }
 
-static void own_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
+/* Dispatches a control message that has only the extension header. Takes ownership of `m`. */
+static void dispatch_ext(
+  struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_ext_hdr *own = neap_uni_ext_hdr_get(m, &u->layer);
-  switch (own->type) {
+  const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
+  switch (ext->type) {
   case NEAP_UNI_STABLE:
-    neap_unicast_stable(u, p, own);
+    neap_unicast_on_stable(u, p, ext);
     break;
   case NEAP_UNI_EMPTY:
-    neap_unicast_empty(u, p, own, up);
+    neap_unicast_on_empty(u, p, ext, up);
     break;
   case NEAP_UNI_NONE:
-    neap_unicast_none(u, p, own->stamp);
+    neap_unicast_on_none(u, p, ext->stamp);
     break;
   case NEAP_UNI_SYNC:
-    neap_unicast_sync_asked(u, p, own);
+    neap_unicast_on_sync(u, p, ext);
     break;
   case NEAP_UNI_SYNC_OK:
-    neap_unicast_sync_ok(u, p, own, up);
+    neap_unicast_on_sync_ok(u, p, ext, up);
     break;
   case NEAP_UNI_SYNC_ACK:
-    neap_unicast_sync_ack(u, p, own);
+    neap_unicast_on_sync_ack(u, p, ext);
     break;
   default:
     u->malformed++;
@@ -706,37 +656,38 @@ static void own_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct
   neap_msg_free(m);
 }
 
-static void close_asked(struct unicast *u, struct peer *p, uint16_t conn)
+static void on_close(struct unicast *u, struct peer *p, uint16_t conn)
 {
-  struct in *in = &p->in;
-  /* A newer id says the same: the sender has gone on. */
-  if (!in->open || (conn != in->conn && !neap_conn_newer(conn, in->conn))) {
+  struct recv_conn *in = &p->in;
+  /* CLOSE for a newer id implies that the sender has closed this connection too. */
+  if (!in->open || (conn != in->conn && !conn_is_newer(conn, in->conn))) {
     u->stale++;
     return;
   }
-  in->ended = true;
-  neap_unicast_forget(u, p);
+  in->sender_closed = true;
+  neap_unicast_close_recv(u, p);
 }
 
-static void head_up(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
+/* Dispatches a message with a UNICAST3 or UNICAST4 header. Takes ownership of `m`. */
+static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
-  const struct neap_uni_hdr *head = neap_uni_hdr_get(m, &u->layer);
-  p->form = neap_uni_hdr_variant(m, &u->layer);
-  switch (head->type) {
+  const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
+  p->variant = neap_uni_hdr_variant(m, &u->layer);
+  switch (hdr->type) {
   case NEAP_UNI_DATA:
-    neap_unicast_data(u, p, m, up);
+    neap_unicast_on_data(u, p, m, up);
     return;
   case NEAP_UNI_ACK:
-    neap_unicast_acked(u, p, (uint16_t)head->conn, head->stamp, head->seqno);
+    neap_unicast_on_ack(u, p, (uint16_t)hdr->conn, hdr->stamp, hdr->seqno);
     break;
   case NEAP_UNI_FIRST:
-    neap_unicast_first_asked(u, p, head->stamp);
+    neap_unicast_on_send_first(u, p, hdr->stamp);
     break;
   case NEAP_UNI_XMIT_REQ:
-    neap_unicast_asked(u, p, m);
+    neap_unicast_on_nak(u, p, m);
     break;
   case NEAP_UNI_CLOSE:
-    close_asked(u, p, (uint16_t)head->conn);
+    on_close(u, p, (uint16_t)hdr->conn);
     break;
   default:
     u->malformed++;
@@ -758,32 +709,32 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
   struct unicast *u = (struct unicast *)layer;
   struct neap_batch up = {0};
   struct neap_msg *m;
-  if (!batch->first->to) { /* A run of multicasts. */
+  if (!batch->first->to) { /* A batch never mixes multicasts and unicasts. */
     neap_pass_up(layer, batch);
     return;
   }
   struct peer *p = neap_unicast_peer(u, batch->first->from);
-  if (neap_unicast_run(u, p, batch)) {
+  if (neap_unicast_try_fast_path(u, p, batch)) {
     neap_pass_up(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    bool head = neap_uni_hdr_get(m, layer), own = neap_uni_ext_hdr_get(m, layer);
-    if (!head && !own) {
+    bool hdr = neap_uni_hdr_get(m, layer), ext = neap_uni_ext_hdr_get(m, layer);
+    if (!hdr && !ext) {
       neap_batch_push(&up, m);
     } else if (p->peer->self || m->receipts || !has_valid_start(layer, m)) {
-      /* What this member sends to itself never leaves, and a message has one place in one stream:
-       * it is forged. */
+      /* Forged: messages from the local member never cross the network, and a message that has a
+       * receipt was already sequenced by another layer. */
       u->malformed++;
       neap_msg_free(m);
-    } else if (head) {
-      head_up(u, p, m, &up);
+    } else if (hdr) {
+      dispatch(u, p, m, &up);
     } else {
-      own_up(u, p, m, &up);
+      dispatch_ext(u, p, m, &up);
     }
   }
   neap_pass_up(layer, &up);
-  if (p->in.open) neap_unicast_watch_gaps(u, p);
+  if (p->in.open) neap_unicast_update_nak_timers(u, p);
 }
 
 static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -791,34 +742,34 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
   struct unicast *u = (struct unicast *)layer;
   (void)up;
   if (event->kind == NEAP_EVENT_VIEW) {
-    neap_unicast_view(u);
+    neap_unicast_on_view(u);
   } else if (event->kind == NEAP_EVENT_APPLIED) {
     struct peer *p = neap_unicast_peer(u, event->applied.peer);
     if (event->applied.peer->self) {
-      neap_unicast_purge(u, p, p->in.run->applied);
-      neap_unicast_publish(u, p);
+      neap_unicast_purge(u, p, p->in.receipts->applied);
+      neap_unicast_update_gate(u, p);
     } else {
-      neap_unicast_applied(u, p);
+      neap_unicast_on_applied(u, p);
     }
   } else if (event->kind == NEAP_EVENT_GET_XMIT_MODE && event->get_xmit_mode.peer) {
     event->get_xmit_mode.uses_acks =
-      neap_unicast_mode(neap_unicast_peer(u, event->get_xmit_mode.peer)) == NEAP_UNI_ACK_MODE;
+      neap_unicast_send_mode(neap_unicast_peer(u, event->get_xmit_mode.peer)) == NEAP_UNI_ACK_MODE;
     return NEAP_ANSWER;
   }
   return NEAP_PASS;
 }
 
-static int unicast_may(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *why, size_t size)
+static int unicast_validate(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *reason, size_t size)
 {
   const struct peer *p;
   (void)value;
   if (attr->at != AT(retransmission)) return 0;
   neap_each_peer (layer, p) {
-    if (!p->peer || neap_unicast_may_toggle(p)) continue;
+    if (!p->peer || can_change_mode(p)) continue;
     char name[NEAP_ADDR_TEXT];
-    snprintf(why, size, "%s has not followed the last %d changes of it",
-      neap_peer_text(p->peer, name), NEAP_UNI_TURNS);
+    snprintf(reason, size, "%s has not acked the last %d retransmission mode changes",
+      neap_peer_text(p->peer, name), NEAP_UNI_MAX_UNACKED_MODES);
     return NEAP_REFUSED;
   }
   return 0;
@@ -828,12 +779,13 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  if (attr->at == AT(retransmission)) neap_unicast_toggle_all(u);
-  if (attr->at == AT(window_bytes)) size_window(u);
+  if (attr->at == AT(retransmission)) change_all_modes(u);
+  if (attr->at == AT(window_bytes)) resolve_window_bytes(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes)) neap_unicast_publish(u, p);
-    if (attr->live == NEAP_TIMER) neap_unicast_plan(u, p);
+    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes))
+      neap_unicast_update_gate(u, p);
+    if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);
   }
 }
 
@@ -841,29 +793,87 @@ static void unicast_close(struct neap_layer *layer)
 {
   struct unicast *u = (struct unicast *)layer;
   neap_timer_stop(&u->mode_timer);
-  neap_msg_free(u->delivered); /* Windows that still count on it hold it too. */
+  neap_msg_free(u->placeholder); /* Receive windows hold their own references. */
+}
+
+/* ---- Invariants ---- */
+
+static void check_send_conn(const struct unicast *u, const struct peer *p)
+{
+  const struct send_conn *out = &p->out;
+  struct neap_gate_position held = {0};
+  bool needs_timer = neap_unicast_has_unacked(out) || out->syncing;
+  NEAP_ASSERT(out->open || !out->window.stored);
+  if (out->open) neap_window_check(&out->window);
+  for (uint64_t s = out->window.low + 1; out->open && !neap_seqno_after(s, out->window.high); s++) {
+    held.bytes += neap_window_get(&out->window, s)->charge; /* A send window has no gaps. */
+    held.messages += neap_window_get(&out->window, s)->charges;
+  }
+  NEAP_ASSERT(out->charged.bytes - out->freed.bytes == held.bytes);
+  NEAP_ASSERT(out->charged.messages - out->freed.messages == held.messages);
+  NEAP_ASSERT(
+    !out->mode_seqno || (neap_seqno_after(out->mode_seqno, out->window.low) && out->open));
+  /* Unacked messages have a retransmission timer, until a non-member's deadline passes. */
+  if (needs_timer && !p->peer->self && (p->is_member || neap_now(&u->layer) < out->xmit_deadline))
+    NEAP_ASSERT(out->tail_timer.armed);
+}
+
+static void check_recv_conn(const struct peer *p)
+{
+  const struct recv_conn *in = &p->in;
+  NEAP_ASSERT((!in->early.first && !in->syncing) || in->sync_timer.armed);
+  if (!in->open) return;
+  neap_window_check(&in->window);
+  /* The next message in order is never left in the window. */
+  NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1));
+  NEAP_ASSERT(!neap_seqno_after(in->receipts->applied, in->highest_known));
+  NEAP_ASSERT(!neap_seqno_after(in->window.high, in->highest_known));
+  /* A NAK is scheduled for every gap, and an ack for every applied message. */
+  if (neap_seqno_after(in->highest_known, in->window.hd) && !in->naks_suspended)
+    NEAP_ASSERT(in->nak_timer.armed || in->nak_retry_timer.armed);
+  if (in->receipts->completion.queued) return;
+  NEAP_ASSERT(in->receipts->applied == in->highest_acked || in->ack_timer.armed);
+  NEAP_ASSERT(!in->ack_at_seqno || neap_seqno_after(in->ack_at_seqno, in->receipts->applied));
+}
+
+static void unicast_check(const struct neap_layer *layer)
+{
+  const struct unicast *u = (const struct unicast *)layer;
+  uint64_t unacked = 0, buffered = 0, early = 0, pending = 0;
+  const struct peer *p;
+  neap_each_peer (layer, p) {
+    if (!p->peer) continue;
+    check_send_conn(u, p);
+    check_recv_conn(p);
+    unacked += p->out.open ? p->out.window.stored : 0;
+    buffered += p->in.open ? p->in.window.waiting : 0;
+    early += p->in.early.count;
+    pending += p->is_member && p->out.open && p->out.mode_seqno;
+  }
+  NEAP_ASSERT(unacked == u->unacked && buffered == u->buffered && early == u->buffered_early);
+  NEAP_ASSERT(pending == u->mode_pending && (pending || !u->reconfig_pending));
 }
 
 const struct neap_class neap_unicast = {
   .name = "unicast",
-  .doc = "Messages from one member to another arrive, in order, once.",
+  .doc = "Delivers point-to-point messages reliably, in FIFO order and without duplicates.",
   .requires = "unicast",
   .requires_above = "view",
   .provides = "ucast_reliable ucast_fifo",
   .size = sizeof(struct unicast),
   .peer_size = sizeof(struct peer),
-  .peer_gone = neap_unicast_gone,
+  .peer_gone = neap_unicast_peer_gone,
   .headers = unicast_headers,
   .attrs = unicast_attrs,
-  .ops = neap_unicast_ops,
+  .ops = unicast_ops,
   .readonly = "windows",
   .open = unicast_open,
   .down = unicast_down,
   .up = unicast_up,
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = unicast_event,
-  .validate = unicast_may,
+  .validate = unicast_validate,
   .changed = unicast_changed,
   .close = unicast_close,
-  .check = neap_unicast_check,
+  .check = unicast_check,
 };

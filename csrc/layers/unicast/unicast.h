@@ -1,14 +1,7 @@
-/* unicast: what the parts of the layer share; what it promises stands in layers/unicast.c.
+/* Private state and functions of the unicast layer. unicast.c describes the protocol.
  *
- *     send.c      the sending half: numbers, keeps, frees what is reported
- *     resend.c    its end: what goes again, by itself and when asked
- *     receive.c   the receiving half: orders, hands up
- *     gaps.c      asks for what is missing        report.c  says what is applied
- *     sync.c      halves that find each other again
- *     mode.c      from ack to nak and back
- *     life.c      connections begin, end, are remembered; views
- *     age.c       what goes by itself, and when
- *     show.c      what the prompt can ask and do  check.c   what must always be true */
+ * Functions that take a batch `up` append deliverable messages to it; the caller passes it up.
+ * Message and header arguments are borrowed unless stated otherwise. Times are in nanoseconds. */
 
 #ifndef NEAP_LAYERS_UNICAST_H
 #define NEAP_LAYERS_UNICAST_H
@@ -19,133 +12,140 @@
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
-/* 2^18 seqnos between low and high: the largest message in the smallest fragments, and a full
- * window beside it.  A ring has as many places as are in use. */
+/* Capacity of a window in seqnos: enough for the largest message in the smallest fragments plus
+ * the largest window_messages. Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = 1 << 18 };
 
-/* Connection ids are 15 bits and wrap. */
+/* Number of connection ids. They are 15 bits wide and wrap around. */
 enum { NEAP_UNI_CONNS = 1 << 15 };
 
-/* Types of the own header. */
+/* Message types of the extension header, which only Neap members receive. */
 enum neap_uni_ext_type {
-  NEAP_UNI_MODE = 1,
-  NEAP_UNI_STABLE = 2,
-  NEAP_UNI_EMPTY = 3,
-  NEAP_UNI_NONE = 4,
-  NEAP_UNI_SYNC = 5,
-  NEAP_UNI_SYNC_OK = 6,
-  NEAP_UNI_SYNC_ACK = 7,
-  NEAP_UNI_EPOCH = 8,
+  NEAP_UNI_MODE = 1,     /* Mode change; sequenced like a data message. */
+  NEAP_UNI_STABLE = 2,   /* Ack in nak mode: `low` is applied, `high` is the highest known. */
+  NEAP_UNI_EMPTY = 3,    /* The send window is empty; the next seqno is `high` + 1. */
+  NEAP_UNI_NONE = 4,     /* Response to a sync request: the sender has no open connection. */
+  NEAP_UNI_SYNC = 5,     /* Handshake request from the receiver. */
+  NEAP_UNI_SYNC_OK = 6,  /* Handshake response: new connection id and window bounds. */
+  NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
+  NEAP_UNI_EPOCH = 8,    /* Base id, epoch and mode, added to DATA that is flagged `first`. */
 };
 
-/* Who finds a loss at the tail, and what frees. ORDER: the wire's, and the words of the choice. */
+/* Values are sent on the wire and index the choices of the `retransmission` attribute. */
 enum neap_uni_mode {
-  NEAP_UNI_ACK_MODE, /* the sender, when no report comes; each message is reported soon */
-  NEAP_UNI_NAK_MODE, /* the receiver, by a report now and then; the sender if none comes at all */
+  NEAP_UNI_ACK_MODE, /* Prompt acks; the sender retransmits when one is overdue. */
+  NEAP_UNI_NAK_MODE, /* Infrequent acks, which also reveal a lost last message. */
 };
 
-/* How halves find each other again: by timestamps, or by an answer under a new connection id. */
+/* Resynchronization methods, in the order of the `sync` attribute's choices. */
 enum neap_uni_sync { NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE };
 
-/* A SYNC of who knows of no connection. */
+/* Connection id in a SYNC from a receiver that knows no connection. */
 enum { NEAP_UNI_NO_CONN = -1 };
 
-/* Changes of a connection's mode that its receiver has not reported: they take places in the
- * window beside its bound, and a script can make many. */
-enum { NEAP_UNI_TURNS = 1024 };
+/* Maximum number of unacked MODE messages per connection. They bypass the send gate, so they need
+ * their own limit. The value is arbitrary but small compared with NEAP_UNI_SEQNOS. */
+enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
 
-/* The sending half of a connection.  window.low: everything up to here was reported;
- * window.high: the last number given. */
-struct out {
-  struct neap_window window;
-  uint16_t conn;  /* its id; stays when the entry is closed, the next one is one more */
-  uint16_t base;  /* the first id of this window; a handshake gives it another one */
-  uint8_t mode;   /* enum neap_uni_mode */
-  uint32_t epoch; /* counts the changes of mode of this window */
-  uint64_t turn;  /* seqno of the newest MODE that is not reported; 0: none */
-  uint32_t turns; /* MODEs since there was none */
+/* The outgoing connection to a peer. */
+struct send_conn {
+  struct neap_window window; /* Unacked messages; low: highest acked, high: highest sent. */
+  uint16_t conn;             /* Connection id. Kept after closing, to derive the next id. */
+  uint16_t base;             /* Id at opening; handshakes advance `conn` but not `base`. */
+  uint8_t mode;              /* enum neap_uni_mode */
+  uint32_t epoch;            /* Number of mode changes on this connection. */
+  uint64_t mode_seqno;       /* Seqno of the newest unacked MODE message, or 0. */
+  uint32_t unacked_modes;    /* MODE messages sent since mode_seqno was last 0. */
   bool open;
-  bool numbered;            /* `conn` was used before */
-  bool first;               /* the next message says that everything before it was reported */
-  bool heard;               /* the peer has reported on this conn-id */
-  bool stamped;             /* `stamp` is one */
-  uint32_t stamp;           /* the last timestamp of the peer: what is not newer is ignored */
-  uint64_t used;            /* when the last message was sent */
-  uint64_t until;           /* who is in no view gets nothing again after this */
-  uint64_t progress;        /* when low or high last moved, or the highest was sent again */
-  uint64_t pause;           /* before the highest is sent again; 0: as the round trip says */
-  uint64_t probe, probe_at; /* the message whose round trip is measured; 0 none */
-  uint64_t answered_at, answered_from, answered_to; /* the last request */
-  bool syncing;        /* a handshake was answered, and the peer has not said that it knows */
-  uint32_t nonce;      /* of the last handshake; 0 none */
-  uint64_t sync_until; /* when it is given up */
-  struct neap_gate_position taken, freed; /* charges that came down; that are done with */
-  struct neap_timer tail;
+  bool was_opened;        /* A connection has existed, so `conn` is valid. */
+  bool mark_next_first;   /* Set the `first` flag on the next message. */
+  bool confirmed;         /* The peer has responded under the current id. */
+  bool has_stamp;         /* A timestamp has been received from the peer. */
+  uint32_t stamp;         /* Newest timestamp in the peer's acks and sync requests. */
+  uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
+  uint64_t xmit_deadline; /* Time at which tail retransmission to a non-member stops. */
+  uint64_t last_progress; /* Time of the last send, purge or tail retransmission. */
+  uint64_t backoff;       /* Retransmission timeout; 0: derive it from the RTT. */
+  /* The message being timed for an RTT sample (0: none), and when it was sent. */
+  uint64_t rtt_seqno, rtt_start;
+  /* Time and seqno range of the last NAK that was served. */
+  uint64_t last_nak_at, last_nak_from, last_nak_to;
+  bool syncing;           /* SYNC_OK was sent and is not yet confirmed. */
+  uint32_t nonce;         /* Nonce of the latest handshake, or 0. */
+  uint64_t sync_deadline; /* Time at which SYNC_OK is no longer retransmitted. */
+  /* Cumulative gate charges of the messages that entered and left the window. */
+  struct neap_gate_position charged, freed;
+  struct neap_timer tail_timer; /* Retransmits the last message or SYNC_OK. */
 };
 
-/* The receiving half.  window.hd: everything up to here was handed up. */
-struct in {
-  struct neap_window window;
-  struct neap_receipts *run; /* also this member's own, for messages to itself */
-  uint16_t conn, base;
+/* What a receiver retains of a closed connection in order to recognize duplicates. */
+struct tombstone {
+  uint16_t conn;
   uint8_t mode;
-  uint32_t epoch; /* of its mode, as consumed */
+  uint32_t epoch;
+  uint64_t applied, expires_at;
+};
+
+/* The incoming connection from a peer. */
+struct recv_conn {
+  struct neap_window window;      /* Out-of-order messages; hd: highest delivered in order. */
+  struct neap_receipts *receipts; /* Owned. Tracks the applied seqno, also for loopback. */
+  uint16_t conn, base;            /* The sender's current and original connection id. */
+  uint8_t mode;                   /* enum neap_uni_mode */
+  uint32_t epoch;                 /* Epoch of the last mode change adopted. */
   bool open;
-  bool closing;             /* to be forgotten as soon as everything handed up is released */
-  bool ended;               /* and the sender has: what waits for a gap waits in vain */
-  bool halted;              /* the peer is in no view and silent: nothing is asked of it */
-  uint64_t heard;           /* highest known to exist: stored, or dropped for lack of room */
-  uint64_t asked;           /* highest that was asked for, or looked at */
-  uint64_t reported;        /* as the last report said */
-  uint64_t report_at;       /* report at once when this is applied; 0: nowhere */
-  uint64_t risen;           /* bytes handed up since then */
-  uint64_t pause;           /* before gaps are asked for again */
-  uint64_t repaired;        /* hd when they were asked for */
-  uint64_t probe, probe_at; /* the gap whose round trip is measured; 0 none */
-  uint64_t used;            /* when something last came */
-  struct neap_timer gap, repeat, report;
+  bool closing;                  /* Close once no message is buffered or being processed. */
+  bool sender_closed;            /* The sender has closed, so gaps will never be filled. */
+  bool naks_suspended;           /* Send no NAKs: the peer is a silent non-member. */
+  uint64_t highest_known;        /* Highest seqno known to exist, even if it was dropped. */
+  uint64_t highest_requested;    /* Gaps up to this seqno are left to nak_retry_timer. */
+  uint64_t highest_acked;        /* Seqno in the last ack sent. */
+  uint64_t ack_at_seqno;         /* Ack immediately once this seqno is applied; 0: unset. */
+  uint64_t bytes_since_ack;      /* Payload bytes delivered since the last ack. */
+  uint64_t backoff;              /* NAK retry interval; 0: derive it from the RTT. */
+  uint64_t hd_at_last_nak;       /* window.hd at the last NAK, to detect progress. */
+  uint64_t rtt_seqno, rtt_start; /* Seqno and time of the NAK being timed; seqno 0: none. */
+  uint64_t last_used;            /* Time of the last data message or deferred close. */
+  struct neap_timer nak_timer, nak_retry_timer, ack_timer;
 
-  bool remembered; /* the last entry that was forgotten: */
-  uint16_t old_conn;
-  uint8_t old_mode;
-  uint32_t old_epoch;
-  uint64_t old_applied, old_until;
+  bool has_tombstone;
+  struct tombstone tombstone;
 
-  struct neap_batch early; /* came without an entry to go to */
-  bool syncing;            /* where the window begins is asked for, also if nothing came early */
-  uint64_t asked_first;    /* when it was last asked for; 0 never */
-  uint32_t stamp;          /* of that request */
-  uint32_t nonce;          /* of the handshake that is on its way; 0 none */
-  uint32_t synced;         /* of the last one that was answered; 0 none */
-  uint32_t tries;
-  struct neap_timer ask;
+  struct neap_batch early;  /* Owned. Messages that arrived before their connection opened. */
+  bool syncing;             /* Repeat the sync request even if `early` is empty. */
+  uint64_t last_sync_at;    /* Time of the last sync request, or 0. */
+  uint32_t stamp;           /* Logical timestamp of the last sync request. */
+  uint32_t nonce;           /* Nonce of the handshake in progress, or 0. */
+  uint32_t completed_nonce; /* Nonce of the last completed handshake, or 0. */
+  uint32_t sync_attempts;
+  struct neap_timer sync_timer;
 };
 
 struct peer {
-  struct neap_peer *peer; /* NULL: not in use; not counted, the layer holds it */
-  uint8_t form;           /* of the headers that the peer sends */
-  uint8_t mode;           /* of what is sent there; the attribute's, or as the prompt said */
-  bool member;            /* of the last view */
-  bool held;
-  uint64_t left;            /* when it stopped to be one, or was first seen */
-  uint64_t rtt, rtt_spread; /* smoothed round trip and its mean deviation; 0: not measured */
-  struct out out;
-  struct in in;
-  struct neap_timer age;
+  struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
+  uint8_t variant;        /* Header variant the peer last sent (UNICAST3 or 4); used for sending. */
+  uint8_t mode;           /* Send mode set by `retransmission` or the ack and nak operations. */
+  bool is_member;         /* The peer is in the current view. */
+  bool held;              /* neap_peer_hold keeps this state alive outside the view. */
+  uint64_t left_at;       /* Time the peer left the view, or was first seen. */
+  uint64_t rtt, rtt_var;  /* Smoothed round-trip time and mean deviation; 0: no sample yet. */
+  struct send_conn out;
+  struct recv_conn in;
+  struct neap_timer expiry_timer;
 };
 
 struct unicast {
   struct neap_layer layer;
-  /* params */
+  /* Parameters; unicast_attrs documents these and the metrics. */
   uint64_t retransmission, mode_timeout, sync;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
-  /* gauges */
+  /* Gauges. */
   uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections,
     mode_pending;
-  /* counters */
+  /* Counters. */
   uint64_t sent, received, looped_back, acks_sent, acks_received, xmit_rsps_sent, tail_xmits;
   uint64_t xmit_reqs_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
     first_seqno_rsps_sent;
@@ -153,38 +153,41 @@ struct unicast {
   uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
     send_connections_closed, receive_connections_closed, window_skips, malformed;
 
-  uint64_t bound_bytes; /* window_bytes, or what auto means */
-  bool waited;          /* somebody waits for SETTLED */
+  uint64_t max_bytes;    /* window_bytes, with auto resolved. */
+  bool reconfig_pending; /* A change of `retransmission` awaits its reconfig_done event. */
   struct neap_timer mode_timer;
-  uint32_t stamp;               /* of the last report or request, to anybody */
-  uint64_t handed, handed_turn; /* bytes handed up in this turn: not in the inboxes yet */
-  struct neap_msg *delivered;   /* stands in a window for what was handed up out of order */
+  uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
+  /* Bytes passed up during turn `delivery_turn`, which neap_rx_space does not reflect yet. */
+  uint64_t bytes_this_turn, delivery_turn;
+  /* Owned. Occupies the window slots of OOB messages that have already been delivered. */
+  struct neap_msg *placeholder;
 };
 
 NEAP_HEADER_ACCESSORS(neap_uni_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_uni_ext_hdr, 1);
 
-/* Of two connection ids of one sender: `a` came after `b`. */
-static inline bool neap_conn_newer(uint16_t a, uint16_t b)
+/* True if connection id `a` is newer than `b`, in serial number arithmetic (RFC 1982). */
+static inline bool conn_is_newer(uint16_t a, uint16_t b)
 {
   unsigned ahead = (unsigned)(a - b) % NEAP_UNI_CONNS;
   return ahead >= 1 && ahead < NEAP_UNI_CONNS / 2;
 }
 
-/* `conn` is one of the ids that a window had which began as `base` and is `last` now. */
-static inline bool neap_conn_within(uint16_t base, uint16_t last, uint16_t conn)
+/* True if `conn` lies in the id range from `base` to `last` inclusive, which may wrap around. */
+static inline bool conn_in_range(uint16_t base, uint16_t last, uint16_t conn)
 {
   return (unsigned)(conn - base) % NEAP_UNI_CONNS <= (unsigned)(last - base) % NEAP_UNI_CONNS;
 }
 
-static inline bool neap_tagged(const struct neap_msg *m)
+/* True if `m` has an RSVP flag. Such messages cause `sent` and `stored` events. */
+static inline bool has_rsvp_flag(const struct neap_msg *m)
 {
   return (m->flags & (NEAP_RSVP | NEAP_RSVP_NB)) != 0;
 }
 
-/* Starts the timer, or moves it earlier.  What background work started is started anew by work that
- * is not: the simulator must not settle over it. */
-static inline void neap_arm(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
+/* Makes `timer` fire within `delay`. If background activity started the timer and foreground
+ * activity now needs it, restarts it, so that the simulator does not consider the group idle. */
+static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   if (timer->armed && timer->background_now && !timer->background &&
       !neap_world_of(layer)->background) {
@@ -194,176 +197,158 @@ static inline void neap_arm(struct neap_layer *layer, struct neap_timer *timer, 
   neap_timer_reduce(layer, timer, delay);
 }
 
-/* A round trip that nobody has measured is taken for three milliseconds: a guess, for networks on
- * which one is rarely longer. */
-static inline uint64_t neap_unicast_trip(const struct peer *p)
+/* Returns the peer's smoothed RTT, or 3 ms (a generous guess for a LAN) before the first sample. */
+static inline uint64_t neap_unicast_rtt_estimate(const struct peer *p)
 {
   return p->rtt ? p->rtt : NEAP_MS(3);
 }
 
-/* What a first, an EMPTY and a SYNC-OK say of a window: it begins after `at`. */
-struct start {
+/* True if the connection is open and has unacked messages. */
+static inline bool neap_unicast_has_unacked(const struct send_conn *out)
+{
+  return out->open && out->window.low != out->window.high;
+}
+
+/* The start of a send window, as announced by DATA flagged `first`, EMPTY or SYNC_OK. */
+struct window_start {
   uint16_t conn, base;
   uint8_t mode;
   uint32_t epoch;
-  uint64_t at;
+  uint64_t low; /* The first seqno to expect is low + 1. */
 };
 
-/* ---- life.c ---- */
+/* ---- connection.c ---- */
 
-/* The state of a peer, made ready when new. */
+/* Returns the state for `peer`, initializing it on first use. */
 struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer);
-/* Gives the sending half an entry, under the next connection id. */
-void neap_unicast_open_out(struct unicast *u, struct peer *p);
-/* Ends it; if something was not reported that is lost, and RESET is raised.  `tell`: the peer is
- * told. */
-void neap_unicast_close_out(struct unicast *u, struct peer *p, bool tell);
-/* The window of this connection begins there, says its sender. */
-void neap_unicast_begin(
-  struct unicast *u, struct peer *p, const struct start *start, struct neap_batch *up);
-/* An entry or a memory says that this connection is over. */
-bool neap_unicast_over(const struct in *in, uint16_t conn);
-/* Forgets the window, now or as soon as that can do no harm. */
-void neap_unicast_forget(struct unicast *u, struct peer *p);
-/* Drops window, memory and early messages at once. */
-void neap_unicast_drop_in(struct unicast *u, struct peer *p);
-/* Drops early messages, and asks no more. */
-void neap_unicast_drop_early(struct unicast *u, struct peer *p);
-void neap_unicast_view(struct unicast *u);
-void neap_unicast_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-/* One more sample of a round trip. */
-void neap_unicast_rtt(struct peer *p, uint64_t sample);
-/* A message of this layer with a UNICAST3 header of that type. */
-struct neap_msg *neap_unicast_own(
-  struct unicast *u, struct peer *p, struct neap_uni_hdr head, unsigned flags);
+/* Returns a new control message to `p` with the given header and flags. The caller owns it. */
+struct neap_msg *neap_unicast_new_control(
+  struct unicast *u, struct peer *p, struct neap_uni_hdr hdr, unsigned flags);
+/* Adds a round-trip time sample to the peer's estimate. */
+void neap_unicast_update_rtt(struct peer *p, uint64_t sample);
 
-/* ---- age.c ---- */
-
-/* Sets the timer of age by what is due next. */
-void neap_unicast_plan(struct unicast *u, struct peer *p);
-void neap_unicast_make_room(struct unicast *u);
-/* What age would do now: forgets the receiving half, closes the sending one if all is reported. */
+/* Opens the outgoing connection, which must be closed, under the next connection id. */
+void neap_unicast_open_send(struct unicast *u, struct peer *p);
+/* Closes the outgoing connection if it is open. Emits connection_reset if this discards unacked
+ * messages. With `notify_peer`, sends CLOSE to a peer that is in the view. */
+void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer);
+/* Opens the incoming connection at the announced start, or advances it if it is already open.
+ * The caller must have rejected stale connection ids. */
+void neap_unicast_on_window_start(
+  struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up);
+/* True if `conn` is older than the id of the open connection or of its tombstone. */
+bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn);
+/* Replaces the incoming connection with a tombstone, as soon as that cannot cause duplicates. */
+void neap_unicast_close_recv(struct unicast *u, struct peer *p);
+/* Immediately discards the incoming connection, its tombstone and any early messages. */
+void neap_unicast_discard_recv(struct unicast *u, struct peer *p);
+/* Sets the peer's expiry timer to its earliest deadline. */
+void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p);
+/* Closes the incoming connection, and the outgoing one if it has no unacked messages. */
 void neap_unicast_expire(struct unicast *u, struct peer *p);
-neap_timer_fn neap_unicast_age_due;
+/* Applies the layer's current view to all peers. */
+void neap_unicast_on_view(struct unicast *u);
+/* The class's peer_gone callback: frees the peer's messages and stops its timers. */
+void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
-/* ---- send.c ---- */
+/* Buffers a message of an unknown connection, or drops it if the buffer is full, and schedules a
+ * sync request. Takes ownership of `m`. */
+void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m);
+/* Sends a sync request immediately, even if the incoming connection is open. */
+void neap_unicast_sync_now(struct unicast *u, struct peer *p);
+/* Handles SEND_FIRST_SEQNO: announces the start of the send window unless `stamp` is stale. */
+void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp);
+/* Handles EMPTY: starts the receive window after the sender's highest seqno. */
+void neap_unicast_on_empty(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
+/* Handles NONE: if `stamp` matches the last sync request, gives up the incoming connection. */
+void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp);
+/* Handles SYNC: advances the connection id once per nonce and responds with SYNC_OK. */
+void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
+/* Handles SYNC_OK: adopts the new id, requests missing messages and responds with SYNC_ACK. */
+void neap_unicast_on_sync_ok(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
+/* Handles SYNC_ACK: stops the retransmission of SYNC_OK. */
+void neap_unicast_on_sync_ack(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 
-/* Numbers and keeps a message that goes down. */
+/* ---- sender.c ---- */
+
+/* Adds a DATA header with the next seqno and stores a new reference to `m` in the send window.
+ * The caller keeps its reference and passes the message down. */
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* The same for one to this member itself; what rises is put into `up`. */
-void neap_unicast_loop(
+/* Stores a message to the local member and delivers a copy. Takes ownership of `m`. */
+void neap_unicast_loopback(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
-/* A message that is not kept passes: its charge is done with. */
-void neap_unicast_unkept(struct unicast *u, struct neap_msg *m);
-/* Everything up to `seqno` is done with. */
+/* Returns the gate charge of an unreliable message, which never enters the send window. */
+void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m);
+/* Sets the peer's limit at the send gate to one window beyond the purged messages. */
+void neap_unicast_update_gate(struct unicast *u, struct peer *p);
+/* Frees sent messages up to and including `seqno`. Does not update the gate. */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
-/* The peer has applied everything up to `seqno`. */
-void neap_unicast_reported(struct unicast *u, struct peer *p, uint64_t seqno);
-/* It says so; false: it is not believed. */
-bool neap_unicast_acked(
+/* Records `stamp` and returns true if it is the peer's newest; otherwise counts it as stale. */
+bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
+/* Applies a validated ack: purges up to `seqno` and updates the RTT, the gate and the timer. */
+void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
+/* Handles ACK. Returns false if it was ignored because of its id, timestamp or seqno. */
+bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
-/* The same in nak mode, which also says what was received. */
-void neap_unicast_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
-/* A timestamp counts once, and only if it is newer than all before it. */
-bool neap_unicast_newer(struct unicast *u, struct out *o, uint32_t stamp);
-void neap_unicast_publish(struct unicast *u, struct peer *p);
-
-/* ---- resend.c ---- */
-
-/* Somebody asks for some of the messages. */
-void neap_unicast_asked(struct unicast *u, struct peer *p, const struct neap_msg *m);
-/* Says where the window begins: the lowest message that is not reported, or that there is none. */
-void neap_unicast_answer(struct unicast *u, struct peer *p, uint32_t stamp);
-/* A message of this layer with an own header about the sending half. */
-void neap_unicast_say(
+/* Handles STABLE like ACK, and retransmits the last message if the receiver has not seen it. */
+void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
+/* Handles XMIT_REQ: retransmits the seqnos listed in the body of `m`. */
+void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m);
+/* Announces the start of the send window with the lowest unacked message, or else with EMPTY or
+ * NONE. `stamp` is the timestamp of the request, or 0. */
+void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t stamp);
+/* Sends EMPTY, NONE or SYNC_OK with the ids, mode and bounds of the send window. `stamp` and
+ * `nonce` echo the request, or are 0. */
+void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
-/* Sends the highest again, now. */
+/* Retransmits the last message. The connection must have unacked messages. */
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p);
-/* Starts the timer of the tail if something is not reported and the peer may be resent to. */
-void neap_unicast_watch_tail(struct unicast *u, struct peer *p);
-/* Nak mode, and the window is half full: reports are wanted as in ack mode. */
-bool neap_unicast_pressed(const struct unicast *u, const struct out *o);
-neap_timer_fn neap_unicast_tail;
+/* Starts the tail timer if a message or SYNC_OK is unacked and may still be retransmitted. */
+void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
+/* Callback of send_conn.tail_timer. */
+neap_timer_fn neap_unicast_on_tail_timer;
 
-static inline bool neap_unicast_unreported(const struct out *o)
-{
-  return o->open && o->window.low != o->window.high;
-}
+/* ---- receiver.c ---- */
 
-/* ---- receive.c ---- */
-
-/* Takes a whole batch that is in order as it is, for passing up; false: message by message. */
-bool neap_unicast_run(struct unicast *u, struct peer *p, struct neap_batch *batch);
-/* A message with a number; what can rise is put into `up`. */
-void neap_unicast_data(
+/* Fast path for a batch of consecutive regular messages. On true, the caller passes the batch up.
+ * On false, the batch is untouched and must be processed message by message. */
+bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_batch *batch);
+/* Handles DATA, opening the connection if the message allows it. Takes ownership of `m`. */
+void neap_unicast_on_data(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
+/* Adds `m` to the open receive window, or drops it if it is a duplicate or does not fit, and
+ * delivers the messages that are now in order. Takes ownership of `m`. */
 void neap_unicast_store(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, struct neap_batch *up);
-/* Hands up what is in order; `seqno` is the one that was just stored. */
-void neap_unicast_release(struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
+/* Delivers buffered messages up to the next gap. Emits `stored` for the RSVP messages among them,
+ * except for `seqno`, for which the caller has just done so. */
+void neap_unicast_deliver_ready(
+  struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
+/* Starts a NAK timer if messages are missing, and otherwise stops both NAK timers. */
+void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p);
+/* Sends a NAK for the missing messages immediately, unless the application's queue is full. */
+void neap_unicast_nak_now(struct unicast *u, struct peer *p);
+/* Sends or schedules an ack for newly applied messages, and retries a deferred close. */
+void neap_unicast_on_applied(struct unicast *u, struct peer *p);
+/* Callbacks of the NAK and ack timers in recv_conn. */
+neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_unicast_on_ack_timer;
 
-/* ---- gaps.c ---- */
+/* ---- unicast.c ---- */
 
-/* Sets the timers of gaps by what is missing. */
-void neap_unicast_watch_gaps(struct unicast *u, struct peer *p);
-/* Asks for every gap, now. */
-void neap_unicast_ask_gaps(struct unicast *u, struct peer *p);
-neap_timer_fn neap_unicast_gap_due, neap_unicast_repeat_due;
-
-/* ---- report.c ---- */
-
-/* The applied position moved. */
-void neap_unicast_applied(struct unicast *u, struct peer *p);
-neap_timer_fn neap_unicast_report_due;
-
-/* ---- sync.c ---- */
-
-/* A message that has no entry to go to: keeps it, and asks where its window begins. */
-void neap_unicast_early(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* The question was answered: what came early goes in, if it belongs to the entry. */
-void neap_unicast_drain(struct unicast *u, struct peer *p, struct neap_batch *up);
-/* Asks now, whatever is known. */
-void neap_unicast_sync(struct unicast *u, struct peer *p);
-/* What arrives, by the header's type. */
-void neap_unicast_first_asked(struct unicast *u, struct peer *p, uint32_t stamp);
-void neap_unicast_empty(
-  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up);
-void neap_unicast_none(struct unicast *u, struct peer *p, uint32_t stamp);
-void neap_unicast_sync_asked(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
-void neap_unicast_sync_ok(
-  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own, struct neap_batch *up);
-void neap_unicast_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *own);
-neap_timer_fn neap_unicast_ask_due;
-
-/* ---- mode.c ---- */
-
-/* The mode that messages to this peer are sent in; of who could not follow: ack. */
-enum neap_uni_mode neap_unicast_mode(const struct peer *p);
-/* False: too many changes are on the way to this peer. */
-static inline bool neap_unicast_may_toggle(const struct peer *p)
-{
-  return !p->out.open || p->out.turns < NEAP_UNI_TURNS;
-}
-
-/* Everything that is sent to this peer, in this mode from now on. */
-void neap_unicast_toggle(struct unicast *u, struct peer *p, enum neap_uni_mode mode);
-/* The attribute was set. */
-void neap_unicast_toggle_all(struct unicast *u);
-/* Who has not followed yet; tells who waits when all have. */
-void neap_unicast_follow(struct unicast *u);
-/* Says base and epoch beside a first. */
-void neap_unicast_mark(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* A MODE was reached in order. */
-void neap_unicast_consume(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno);
-/* The higher epoch wins. */
-void neap_unicast_adopt(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode);
-/* It goes through the window and ends there. */
+/* Returns the mode for sending to `p`: always ack for the local member and JGroups members. */
+enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
+/* Recomputes the mode_pending gauge, and completes a pending mode change if it reaches 0. */
+void neap_unicast_update_mode_pending(struct unicast *u);
+/* Adds base id, epoch and mode to a message flagged `first`, unless they have default values. */
+void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m);
+/* True if `m` is a MODE message, which has a seqno but is never passed up. */
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m);
-neap_timer_fn neap_unicast_mode_due;
-
-/* ---- show.c, check.c ---- */
-
-extern const struct neap_op neap_unicast_ops[];
-void neap_unicast_check(const struct neap_layer *layer);
+/* Handles a MODE message that is next in order. Takes ownership of `m`. */
+void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno);
+/* Switches the incoming connection to `mode` if `epoch` is newer than its current epoch. */
+void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode);
 
 #endif

@@ -184,7 +184,7 @@ describe("a toggle of unicast", function()
     end
     local ok, code, detail = g.ann.stack:set { unicast = { retransmission = "nak" } }
     assert.same({ nil, "refused" }, { ok, code })
-    assert.truthy(detail:find "bob has not followed the last 1024 changes")
+    assert.truthy(detail:find "bob has not acked the last 1024 retransmission mode changes")
     assert.equal("refused", select(2, g.ann.stack.unicast:nak "bob"))
     g.sim:resume "bob"
     g.sim:settle()
