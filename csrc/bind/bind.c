@@ -7,7 +7,7 @@
 struct neap_world *neap_bind_check_world(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) luaL_error(L, "this world is closed");
+  if (!bind->world) luaL_error(L, "cannot use a simulation or event loop after it is closed");
   return bind->world;
 }
 
@@ -15,7 +15,8 @@ struct neap_bind *neap_bind_enter(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_check_world(L)->host;
   if (bind->L)
-    luaL_error(L, "this world is in the middle of a turn: a layer cannot do this, it passes on");
+    luaL_error(
+      L, "cannot run or change a stack in the middle of a turn, for example from a layer handler");
   lua_getfenv(L, 1);
   lua_insert(L, 2);
   bind->env = 2;

@@ -28,8 +28,8 @@ static bool call_condition(struct neap_world *world, const struct neap_breakpoin
   bool should_halt = true;
   if (lua_pcall(L, 1, 1, -3)) { /* Report only the first line, without the traceback. */
     const char *text = lua_tostring(L, -1);
-    snprintf(
-      error, NEAP_HALT_REASON_SIZE, "its condition failed: %.*s", (int)strcspn(text, "\n"), text);
+    snprintf(error, NEAP_HALT_REASON_SIZE, "error in breakpoint condition: %.*s",
+      (int)strcspn(text, "\n"), text);
   } else
     should_halt = lua_toboolean(L, -1);
   lua_pop(L, 2);
@@ -68,7 +68,7 @@ static int stop_add(lua_State *L)
   if (!id) {
     neap_filter_free(&bp.filter);
     free(bp.counter);
-    return neap_bind_fail(L, "there are too many stops: clear some");
+    return neap_bind_fail(L, "too many breakpoints; clear one before adding another");
   }
   lua_pushinteger(L, (lua_Integer)id);
   return 1;

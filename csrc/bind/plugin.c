@@ -31,16 +31,18 @@ static void validate_attrs_and_ops(const struct neap_class *class, struct neap_t
     const char *name = def->name ? def->name : "?";
     size_t size = def->type == NEAP_BOOL ? sizeof(bool) : sizeof(uint64_t);
     if (!def->name || !def->doc)
-      neap_text_add(error, "%s.%s needs a doc line", class->name, name);
+      neap_text_add(error, "attribute %s.%s must have a name and a .doc string", class->name, name);
     else if (!def->unit)
-      neap_text_add(error, "%s.%s needs a unit, \"\" where it has none", class->name, name);
+      neap_text_add(error, "%s.%s has a NULL unit; use \"\" for an attribute without a unit",
+        class->name, name);
     else if (def->at < sizeof(struct neap_layer) || def->at + size > class->size)
-      neap_text_add(error, "%s.%s lies outside of its struct", class->name, name);
+      neap_text_add(error, "%s.%s has an offset outside the layer's own fields", class->name, name);
     if (error->len) return;
   }
   for (const struct neap_op *op = class->ops; op && op->name; op++) {
     if (op->doc && op->run) continue;
-    neap_text_add(error, "%s:%s() needs a doc line and a function", class->name, op->name);
+    neap_text_add(error, "operation %s:%s() must have a .doc string and a .run function",
+      class->name, op->name);
     return;
   }
 }
@@ -50,24 +52,27 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
 {
   unsigned headers = 0;
   if (!class)
-    neap_text_add(error, "it has no class");
+    neap_text_add(error, "the plug-in's layer class is NULL");
   else if (!class->name || !*class->name || strlen(class->name) >= NEAP_NAME_MAX)
-    neap_text_add(error, "its class has no name");
-  else if (!class->doc)
-    neap_text_add(error, "%s does not say in doc what it promises", class->name);
-  else if (class->size < sizeof(struct neap_layer))
     neap_text_add(
-      error, "%s is smaller than a struct neap_layer: is that its first member?", class->name);
+      error, "the plug-in's layer class needs a .name of 1 to %d bytes", NEAP_NAME_MAX - 1);
+  else if (!class->doc)
+    neap_text_add(error, "layer class %s must have a .doc string", class->name);
+  else if (class->size < sizeof(struct neap_layer))
+    neap_text_add(error,
+      "%s: .size is too small; the layer's struct must start with a struct neap_layer",
+      class->name);
   if (!error->len) validate_attrs_and_ops(class, error);
   if (error->len) return;
   for (const struct neap_header *def = class->headers; def && def->name; def++, headers++) {
     if (def->protocol >= NEAP_USER_HEADERS && def->class >= NEAP_USER_HEADERS) continue;
-    neap_text_add(error, "%s: the header id %u (class %u) is below %u, where ids of users begin",
+    neap_text_add(error,
+      "%s: the header id %u (class %u) is below %u, the first id available to plug-ins",
       class->name, def->protocol, def->class, NEAP_USER_HEADERS);
     return;
   }
   if (headers > NEAP_LAYER_HEADERS)
-    neap_text_add(error, "%s has %u headers, at most %u are possible", class->name, headers,
+    neap_text_add(error, "layer %s declares %u headers; the maximum is %u", class->name, headers,
       NEAP_LAYER_HEADERS);
 }
 
@@ -83,15 +88,14 @@ const struct neap_class *neap_bind_plugin(const char *path, char *error, int siz
   }
   const struct neap_plugin *plugin = dlsym(object, "neap_plugin");
   if (!plugin)
-    neap_text_add(
-      &text, "it exports no neap_plugin: a layer's file ends in NEAP_PLUGIN(its class)");
+    neap_text_add(&text, "symbol neap_plugin not found; export the layer with NEAP_PLUGIN(class)");
   else if (plugin->abi != NEAP_ABI)
-    neap_text_add(&text, "it is built for version %u of layers, this is version %u: build it anew",
-      plugin->abi, NEAP_ABI);
+    neap_text_add(
+      &text, "plug-in has ABI version %u, expected %u; rebuild it", plugin->abi, NEAP_ABI);
   else if (plugin->layout_hash != (uint32_t)NEAP_LAYOUT_HASH)
-    neap_text_add(&text, "it is built with headers of another neap: build it anew");
+    neap_text_add(&text, "plug-in was built against incompatible Neap headers; rebuild it");
   else if (!plugin->core)
-    neap_text_add(&text, "it has no place for the core's functions");
+    neap_text_add(&text, "neap_plugin.core is NULL; export the layer with NEAP_PLUGIN(class)");
   else
     validate_class(plugin->class, &text);
   if (text.len) {

@@ -73,7 +73,8 @@ static int sim_rule(lua_State *L)
   struct neap_world *world = neap_bind_check_world(L);
   lua_Integer action = luaL_checkinteger(L, 2);
   uint32_t count = (uint32_t)lua_objlen(L, 3) / 2;
-  if (count > NEAP_RULE_TERMS_MAX) return neap_bind_fail(L, "a rule has at most 32 rows");
+  if (count > NEAP_RULE_TERMS_MAX)
+    return neap_bind_fail(L, "a rule may have at most 32 name=value terms");
   luaL_checkstack(L, 2 * NEAP_RULE_TERMS_MAX, "cannot read the terms of the rule");
   for (uint32_t i = 0; i < count; i++) {
     entries[i] = (struct neap_rule_term){0};
@@ -144,7 +145,8 @@ static int sim_inject(lua_State *L)
   size_t len;
   char text[NEAP_ADDR_TEXT];
   const char *bytes = luaL_checklstring(L, 4, &len);
-  if (len > NEAP_SLAB_BYTES) return neap_bind_fail(L, "a packet has at most 65536 bytes");
+  if (len > NEAP_SLAB_BYTES)
+    return neap_bind_fail(L, "cannot inject a packet of more than 65536 bytes");
   const struct neap_addr *source = neap_sim_inject(neap_bind_check_world(L), luaL_checkstring(L, 2),
     luaL_optstring(L, 3, NULL), (const uint8_t *)bytes, (uint32_t)len);
   lua_pushstring(L, neap_addr_text(source, text));

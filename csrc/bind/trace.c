@@ -195,7 +195,7 @@ static uint32_t read_terms(
 {
   uint32_t count = (uint32_t)lua_objlen(L, index) / 2;
   if (count > NEAP_RULE_TERMS_MAX)
-    luaL_error(L, "a filter has at most %d rows", NEAP_RULE_TERMS_MAX);
+    luaL_error(L, "a filter may have at most %d name=value terms", NEAP_RULE_TERMS_MAX);
   for (uint32_t i = 0; i < count; i++) {
     terms[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, index, (int)(2 * i + 1));
@@ -226,7 +226,7 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
   const struct neap_registry *registry = registry_of(world);
   uint32_t count = read_terms(L, index, terms), packets = (uint32_t)1 << NEAP_TRACE_SENT;
   if (!registry) {
-    snprintf(error, size, "nobody is here yet");
+    snprintf(error, size, "cannot create a filter before a member has joined");
     return false;
   }
   if (neap_filter_init(filter, registry, terms, count, error, size) < 0) return false;
@@ -234,7 +234,7 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
   bool simulated = !strcmp(world->class->name, "sim");
   if (simulated || !filter->has_rule || !(filter->kinds & packets)) return true;
   neap_filter_free(filter);
-  snprintf(error, size, "packets are read in simulations only: say nothing of messages");
+  snprintf(error, size, "packets can be filtered by message fields only in a simulation");
   return false;
 }
 
@@ -254,7 +254,7 @@ static int tap_open(lua_State *L)
     duration < 0 ? UINT64_MAX : (uint64_t)duration);
   if (!id) {
     neap_filter_free(&filter);
-    return neap_bind_fail(L, "there are too many traces: end some");
+    return neap_bind_fail(L, "too many active traces; stop one first");
   }
   for (int h = 1; lua_istable(L, 5) && h <= (int)lua_objlen(L, 5); h++) {
     size_t len;

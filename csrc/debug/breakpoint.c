@@ -196,7 +196,7 @@ static bool violation_hits(struct neap_world *world, char *reason)
   for (const char *at = text; *at; at++)
     if (*at == '\n' && at[1]) last = at + 1;
   snprintf(
-    reason, NEAP_HALT_REASON_SIZE, "a checker complains: %.*s", (int)strcspn(last, "\n"), last);
+    reason, NEAP_HALT_REASON_SIZE, "guarantee violated: %.*s", (int)strcspn(last, "\n"), last);
   return true;
 }
 
@@ -284,9 +284,10 @@ static struct neap_msg **find_held(
   struct neap_msg **link = batch ? link_at(batch, index) : NULL;
   if (link) return link;
   if (batch)
-    snprintf(reason, size, "there is no message %u: %u are held", index, batch->count);
+    snprintf(reason, size, "no held message at index %u (the batch has %u)", index, batch->count);
   else
-    snprintf(reason, size, "no messages are held: time does not stand before a batch");
+    snprintf(
+      reason, size, "no messages are held: the simulation is not stopped at a message batch");
   return NULL;
 }
 
@@ -440,7 +441,7 @@ static int report_unknown_field(
     neap_text_add(&text, "no field '%s' in the header of %s", edit->field, edit->header);
     neap_suggestion_append(&text, &suggestion);
   } else {
-    neap_text_add(&text, "the message has no header of %s", edit->header);
+    neap_text_add(&text, "the held message has no header of layer %s", edit->header);
   }
   return NEAP_CONFIG;
 }
@@ -526,16 +527,17 @@ static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
   bool valid = edit->text ? put_text(m, field, header, at, edit->text) : number;
   if (!valid) {
     snprintf(reason, size, "%s.%s: %s", header->name, field->name,
-      number                           ? "a number is expected, or the word of a type"
-      : field->type == NEAP_FIELD_addr ? "a member or an address is expected"
-                                       : "only numbers, types and members can be changed");
+      number                           ? "expected a number or a message type name"
+      : field->type == NEAP_FIELD_addr ? "expected a member name or an address"
+                                       : "only numeric and address fields can be edited");
     return NEAP_CONFIG;
   }
   if (!edit->text) put_number(field, at, (int64_t)edit->number);
   if (!enables_unset_field(slot, before, hdr)) return 0;
   memcpy(hdr, before, slot->size);
-  snprintf(reason, size, "%s.%s: a message of that type carries more than this one has",
-    header->name, field->name);
+  snprintf(reason, size,
+    "%s.%s: the new value requires header fields that this message does not have", header->name,
+    field->name);
   return NEAP_CONFIG;
 }
 

@@ -151,8 +151,8 @@ static int report_unknown_field(const struct neap_registry *registry, const char
     for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
   }
   if (suggestion.word && !strcmp(suggestion.word, term->name)) {
-    neap_text_add(&text, "%s: no header with it can be compared with a %s", term->name,
-      term->text ? "text" : "number");
+    neap_text_add(&text, "%s: this header field cannot be compared with a %s", term->name,
+      term->text ? "string" : "number");
     return NEAP_CONFIG;
   }
   neap_text_add(
@@ -223,7 +223,7 @@ static int apply_reserved(
   for (unsigned t = 0; t < sizeof texts / sizeof *texts; t++) {
     if (strcmp(term->name, texts[t].name) != 0) continue;
     if (!term->text) {
-      snprintf(error, size, "%s: a text is expected", term->name);
+      snprintf(error, size, "%s: expected a string, got a number", term->name);
       return NEAP_CONFIG;
     }
     free(*texts[t].to);
@@ -235,7 +235,7 @@ static int apply_reserved(
   if (times || probability) {
     if (term->text || (times ? term->number < 1 : term->number < 0 || term->number > 1)) {
       snprintf(error, size, "%s: %s", term->name,
-        times ? "a number above 0 is expected" : "a number from 0 to 1 is expected");
+        times ? "expected a number of at least 1" : "expected a probability between 0 and 1");
       return NEAP_CONFIG;
     }
     if (times)
@@ -249,7 +249,7 @@ static int apply_reserved(
   int code = term->text ? neap_quantity_parse(term->text, "ns", &rule->by, detail, sizeof detail)
                         : NEAP_CONFIG;
   if (code < 0)
-    snprintf(error, size, "by: %s", term->text ? detail : "a time such as \"50ms\" is expected");
+    snprintf(error, size, "by: %s", term->text ? detail : "expected a duration such as \"50ms\"");
   return code < 0 ? code : 1;
 }
 
@@ -346,15 +346,16 @@ static bool read_quoted(char **at, struct neap_rule_term *term, char *error, siz
     } else if (*from == '"' || *from == '\\') {
       *to++ = *from;
     } else {
-      return syntax_error(error, size, term->name, "a backslash stands before \", \\ or xff");
+      return syntax_error(
+        error, size, term->name, "invalid escape sequence: expected \\\", \\\\ or \\xHH");
     }
   }
-  if (*from != '"') return syntax_error(error, size, term->name, "the quotes are not closed");
+  if (*from != '"') return syntax_error(error, size, term->name, "unterminated quoted string");
   term->len = (size_t)(to - term->text);
   *at = from + 1;
   *to = 0; /* Safe, because the unescaped string is shorter than the quoted one. */
   if (**at && **at != ' ')
-    return syntax_error(error, size, term->name, "a space is expected behind quotes");
+    return syntax_error(error, size, term->name, "expected a space after the closing quote");
   return true;
 }
 
@@ -380,14 +381,15 @@ int neap_rule_parse(
   int count = 0;
   for (char *at = text; at += strspn(at, " "), *at;) {
     if (count == NEAP_RULE_TERMS_MAX) {
-      snprintf(error, size, "a rule has at most %d rows", NEAP_RULE_TERMS_MAX);
+      snprintf(error, size, "a rule may have at most %d name=value terms", NEAP_RULE_TERMS_MAX);
       return NEAP_CONFIG;
     }
     struct neap_rule_term *term = &terms[count++];
     *term = (struct neap_rule_term){.name = at};
     at += strcspn(at, "= ");
     if (*at != '=' || at == term->name) {
-      snprintf(error, size, "'%.*s': a rule is written name=value, as in layer=nakack seqno=5",
+      snprintf(error, size,
+        "'%.*s': invalid rule term, expected name=value, as in layer=nakack seqno=5",
         (int)strcspn(term->name, " "), term->name);
       return NEAP_CONFIG;
     }

@@ -112,7 +112,7 @@ static int fail(char *error, size_t size, const char *message)
 static int set_name(char **to, const struct neap_rule_term *term, char *error, size_t size)
 {
   if (!term->text) {
-    snprintf(error, size, "%s: a name is expected", term->name);
+    snprintf(error, size, "filter option '%s' must be a string", term->name);
     return NEAP_CONFIG;
   }
   free(*to);
@@ -133,7 +133,7 @@ static int apply_event_term(
     neap_suggestion_consider(&suggestion, neap_event_name(kind));
   }
   struct neap_text text = neap_text_of(error, size);
-  neap_text_add(&text, "event: no event is called '%s'", term->text);
+  neap_text_add(&text, "filter option 'event': unknown event '%s'", term->text);
   neap_suggestion_append(&text, &suggestion);
   return NEAP_CONFIG;
 }
@@ -145,7 +145,9 @@ static int apply_packet_term(
   for (unsigned w = 0; w < 3; w++)
     if (!term->text || !strcmp(term->text, names[w]))
       builder->kinds |= (uint32_t)1 << (NEAP_TRACE_SENT + w);
-  return builder->kinds & PACKETS ? 1 : fail(error, size, "packet: sent, arrived or lost");
+  return builder->kinds & PACKETS
+           ? 1
+           : fail(error, size, "filter option 'packet' must be true, 'sent', 'arrived' or 'lost'");
 }
 
 /* Applies a term that selects a location or kind. Returns 1 if it did, 0 if the term belongs to the
@@ -167,7 +169,8 @@ static int apply_term(
     return 1;
   }
   if (!strcmp(term->name, "view")) {
-    if (term->text || term->number < 0) return fail(error, size, "view: a number, or true for any");
+    if (term->text || term->number < 0)
+      return fail(error, size, "filter option 'view' must be a view number, or true for any view");
     builder->kinds |= EVENTS;
     filter->views = true;
     filter->view = term->number > 1 ? (uint64_t)term->number : 0; /* `true` is passed as 1. */
@@ -176,7 +179,7 @@ static int apply_term(
   if (strcmp(term->name, "direction") != 0) return 0;
   bool up = term->text && !strcmp(term->text, "up"),
        down = term->text && !strcmp(term->text, "down");
-  if (!up && !down) return fail(error, size, "direction: up or down");
+  if (!up && !down) return fail(error, size, "filter option 'direction' must be 'up' or 'down'");
   builder->directions |= up ? UP : DOWN;
   return 1;
 }
@@ -193,7 +196,8 @@ void neap_filter_free(struct neap_filter *filter)
 static int add_terms(struct builder *builder, const struct neap_rule_term *terms, uint32_t count,
   char *error, size_t size)
 {
-  if (count > NEAP_RULE_TERMS_MAX) return fail(error, size, "a filter has at most 32 rows");
+  if (count > NEAP_RULE_TERMS_MAX)
+    return fail(error, size, "a filter may have at most 32 name=value terms");
   for (uint32_t r = 0; r < count; r++) {
     int code = apply_term(builder, &terms[r], error, size);
     if (code < 0) return code;
@@ -213,12 +217,14 @@ int neap_filter_init(struct neap_filter *filter, const struct neap_registry *reg
   *filter = (struct neap_filter){0};
   int code = add_terms(&builder, terms, count, error, size);
   if (!code && builder.count && builder.kinds & ~(uint32_t)(MESSAGES | PACKETS | DROPS))
-    code = fail(error, size, "what it says of messages does not go with events and timers");
+    code = fail(
+      error, size, "a filter on message fields cannot be combined with 'event', 'view' or 'timer'");
   filter->has_rule = builder.count != 0;
   filter->kinds =
     (builder.kinds ? builder.kinds : ALL) & (builder.directions ? builder.directions : ALL);
   if (!code && !filter->kinds)
-    code = fail(error, size, "drops, timers and packets have no direction");
+    code =
+      fail(error, size, "filter option 'direction' does not apply to drops, timers or packets");
   if (!code)
     code = neap_rule_init(&filter->rule, registry, builder.terms, builder.count, error, size);
   if (code < 0) neap_filter_free(filter);

@@ -113,7 +113,7 @@ describe("a sim stops", function()
     g.sim:stop_clear()
     g.sim:stop_when(function() error "oh" end)
     where = select(3, g.sim:run "1s")
-    assert.truthy(tostring(where):find("its condition failed:", 1, true), tostring(where))
+    assert.truthy(tostring(where):find("error in breakpoint condition:", 1, true), tostring(where))
     assert.is_nil(tostring(where):find("traceback", 1, true))
   end)
 
@@ -190,12 +190,14 @@ describe("a sim stops", function()
     assert.equal("nobody is called 'bib' so far (did you mean 'bob'?): it holds when one joins",
       note)
     fails("no header has a field 'seqn'", sim.stop_when, sim, { seqn = 5 })
-    fails("direction: up or down", sim.stop_when, sim, { direction = "left" })
-    fails("does not go with events", sim.stop_when, sim, { event = true, seqno = 5 })
-    fails("timers and packets have no direction", sim.stop_when, sim,
+    fails("filter option 'direction' must be 'up' or 'down'",
+      sim.stop_when, sim, { direction = "left" })
+    fails("cannot be combined with 'event'", sim.stop_when, sim, { event = true, seqno = 5 })
+    fails("'direction' does not apply to drops, timers or packets", sim.stop_when, sim,
       { timer = true, direction = "up" })
     fails("stop_when: expected a condition", sim.stop_when, sim, {})
-    fails("packet: sent, arrived or lost", sim.stop_when, sim, { packet = "gone" })
+    fails("filter option 'packet' must be true, 'sent', 'arrived' or 'lost'",
+      sim.stop_when, sim, { packet = "gone" })
   end)
 end)
 

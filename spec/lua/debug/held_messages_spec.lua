@@ -44,7 +44,7 @@ describe("what is held", function()
     local seqnos = {}
     for index, m in ipairs(g.sim:held()) do seqnos[index] = m.nakack.seqno end
     assert.equal("5 6 6 7", table.concat(seqnos, " "))
-    fails("there is no message 9: 4 are held", g.sim.held_drop, g.sim, 9)
+    fails("no held message at index 9 (the batch has 4)", g.sim.held_drop, g.sim, 9)
     runs(g) -- The first two are asked for.
     assert.equal("1 2 3 4 5", g:got "bob")
     fails("no messages are held", g.sim.held_drop, g.sim, 1)
@@ -78,11 +78,12 @@ describe("what is held", function()
     local g = holding()
     g.sim:held_edit(2, { body = "two, by hand" })
     g.sim:held_edit(5, { nakack = { seqno = 8 } })
-    fails("a message of that type carries more", g.sim.held_edit, g.sim, 1,
+    fails("the new value requires header fields", g.sim.held_edit, g.sim, 1,
       { nakack = { type = "xmit_req" } })
     fails("no field 'seqn' in the header of nakack (did you mean 'seqno'?)", g.sim.held_edit,
       g.sim, 1, { nakack = { seqn = 6 } })
-    fails("the message has no header of rsvp", g.sim.held_edit, g.sim, 1, { rsvp = { id = 6 } })
+    fails("the held message has no header of layer rsvp",
+      g.sim.held_edit, g.sim, 1, { rsvp = { id = 6 } })
     g.ann:send "6"
     runs(g)
     assert.equal("1 two, by hand 3 4 5 5", g:got "bob")

@@ -114,6 +114,6 @@ describe("a trace", function()
   it("is bounded in number", function()
     local g = group.new()
     for _ = 1, 16 do g.sim:trace {} end
-    fails("there are too many traces: end some", g.sim.trace, g.sim, {})
+    fails("too many active traces; stop one first", g.sim.trace, g.sim, {})
   end)
 end)

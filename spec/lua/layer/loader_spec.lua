@@ -110,10 +110,12 @@ static const struct neap_class class = {.name = NAME, .doc = "Loses the second m
 NEAP_PLUGIN(class);
 #elif VERSION
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
-const struct neap_plugin neap_plugin = {NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, &neap_core_table};
+const struct neap_plugin neap_plugin = {
+  NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, &neap_core_table};
 #else
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
-const struct neap_plugin neap_plugin = {NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, &neap_core_table};
+const struct neap_plugin neap_plugin = {
+  NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, &neap_core_table};
 #endif
 ]]
 
@@ -188,13 +190,14 @@ describe("a plug-in", function()
       { "plugin 'missing.so'", "no file ", "missing.so" },
       { "plugin 'none/missing.so'", "none/missing.so: there is no folder" },
       { "plugin 'text.so'", "text.so: ", "file too short" },
-      { "plugin 'none.so'", "it exports no neap_plugin: a layer's file ends in NEAP_PLUGIN" },
-      { "plugin 'older.so'", "it is built for version 4 of layers, this is version 3" },
-      { "plugin 'shape.so'", "it is built with headers of another neap" },
+      { "plugin 'none.so'", "symbol neap_plugin not found; export the layer with NEAP_PLUGIN" },
+      { "plugin 'older.so'", "plug-in has ABI version 4, expected 3" },
+      { "plugin 'shape.so'", "plug-in was built against incompatible Neap headers" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
-      { "plugin 'unit.so'", "unit.rounds needs a unit, \"\" where it has none" },
-      { "plugin 'outside.so'", "outside.rounds lies outside of its struct" },
-      { "plugin 'inside.so'", "inside.rounds lies outside of its struct" },
+      { "plugin 'unit.so'",
+        "unit.rounds has a NULL unit; use \"\" for an attribute without a unit" },
+      { "plugin 'outside.so'", "outside.rounds has an offset outside the layer's own fields" },
+      { "plugin 'inside.so'", "inside.rounds has an offset outside the layer's own fields" },
       { "plugin 'taken.so'", "there is a layer 'nakack' already: a layer of neap" },
       { "plugin 'counting.so', plugin 'twice.so'", "there is a layer 'counting' already: ",
         "counting.so" },

@@ -317,7 +317,7 @@ describe("a sim's members", function()
     assert.same({}, m.ann.stack:layers())
     assert.equal("number", type(sim:now()))
     fails("the world is closed", sim.run, sim, "1s")
-    fails("this world is closed", sim.hash, sim)
+    fails("cannot use a simulation or event loop after it is closed", sim.hash, sim)
   end)
 
   it("cannot be ended from inside", function()
