@@ -136,7 +136,7 @@ local function complete(conn, text)
   request(conn, "complete", text, "found")
   local response = await(conn, "found", COMPLETE_TIMEOUT_MS)
   if not response or response == "" then return nil end
-  local found = { words = {}, label = {}, details = {} }
+  local found = { words = {}, labels = {}, details = {} }
   for line in (response .. "\n"):gmatch "([^\n]*)\n" do
     if not found.word then
       found.word = line
