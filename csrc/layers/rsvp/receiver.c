@@ -69,7 +69,7 @@ struct request_info {
   bool has_ext;
 };
 
-/* Fills in `info` from the headers of `m`. Returns false unless `m` has an rsvp header of `type`. */
+/* Fills in `info` from `m`. Returns false unless `m` has an rsvp header of the given type. */
 static bool parse_request(
   const struct rsvp *r, const struct neap_msg *m, unsigned type, struct request_info *info)
 {

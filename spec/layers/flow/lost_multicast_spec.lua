@@ -1,9 +1,9 @@
--- flow: what mfc gives for multicasts that wait for one that was lost.
+-- Tests that mfc returns credits in advance for multicasts buffered behind a lost message.
 
 local group = require "support.group"
 
-describe("mfc and a message that was lost", function()
-  it("lets as much wait behind it besides", function()
+describe("mfc with a lost multicast", function()
+  it("allows up to max_credits of additional data behind the gap", function()
     local g = group.new { with = { mfc = { max_credits = "100KB" } } }
     g.sim:run "1s"
     local lost = g.sim:drop { from = "ann", to = "cho", layer = "nakack",
@@ -17,7 +17,7 @@ describe("mfc and a message that was lost", function()
     end)
     g.sim:run "2s"
     assert(#g.bodies.cho < 5, #g.bodies.cho)
-    assert(sent > 170 and sent <= 210, sent) -- Twice the credits, then they wait as well.
+    assert(sent > 170 and sent <= 210, sent) -- The sender blocks at about twice max_credits.
     g.sim:clear(lost)
     g:quiesce()
     assert.equal(1000, #g.bodies.cho)

@@ -1,4 +1,4 @@
--- mfc: who multicasts waits for the slowest; the stories it shares with ufc are credits'.
+-- Tests multicast flow control. The cases shared with ufc are in spec/support/credits.lua.
 
 local credits = require "support.credits"
 local group = require "support.group"
@@ -7,8 +7,8 @@ local neap = require "neap"
 describe("mfc", function()
   for _, case in ipairs(credits.cases "mfc") do it(case.title, case.run) end
 
-  -- JGroups' MFC below NAKACK lost retransmissions for lack of credits; here that is no stack.
-  it("does not stand below what resends", function()
+  -- In JGroups, MFC below NAKACK could block retransmissions for lack of credits.
+  it("is rejected below the reliable multicast layer", function()
     local ok, text = pcall(neap.stack, function(s)
       return s.stack "low" { "Credits below nakack.", s.gms {}, s.stable {}, s.unicast {},
         s.nakack {}, s.mfc {}, s.verify_suspect {}, s.fd_all {}, s.ping {}, s.udp {} }
@@ -20,12 +20,12 @@ describe("mfc", function()
     assert.truthy(text:find("mfc requires 'mcast_reliable'", 1, true), text)
   end)
 
-  it("goes as fast as the slowest member, and never starves another sender", function()
+  it("limits a sender to the slowest member without blocking other senders", function()
     local g = credits.members "mfc"
     local release = credits.hold(g, "bob")
     credits.fill(g, nil)
     assert.equal(0, credits.fill(g, nil))
-    -- cho has credits of its own.
+    -- Credits are per sender, so cho can still send.
     assert.is_true(g.cho:send(credits.body, { block = false }))
     release()
     g.sim:settle()

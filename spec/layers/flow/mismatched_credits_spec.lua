@@ -1,10 +1,10 @@
--- flow: members whose `max_credits` differ, as after a set at one of them.
+-- Tests flow control between members with different values of max_credits.
 
 local group = require "support.group"
 
-describe("a sender with fewer credits than its receivers think", function()
+describe("a sender with a lower max_credits than its receivers", function()
   for _, layer in ipairs { "mfc", "ufc" } do
-    it("waits for max_block_time once, not each time: " .. layer, group.seeds(function()
+    it("stalls for max_block_time only once: " .. layer, group.seeds(function()
       local g = group.new {}
       g.ann[layer].max_credits = "10kB"
       g.sim:spawn(function()
@@ -14,7 +14,7 @@ describe("a sender with fewer credits than its receivers think", function()
       assert.equal(100, #g.bodies.bob)
     end))
 
-    it("is not given them in crumbs once it has more again: " .. layer, function()
+    it("stops getting small replenishments after raising max_credits: " .. layer, function()
       local g = group.new {}
       local function replenishes_with(credits)
         local before, to = g.bob[layer].credit_responses_sent, layer == "ufc" and "bob" or nil

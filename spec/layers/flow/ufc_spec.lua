@@ -1,11 +1,11 @@
--- ufc: who sends to one member waits for that member; the stories it shares with mfc are credits'.
+-- Tests unicast flow control. The cases shared with mfc are in spec/support/credits.lua.
 
 local credits = require "support.credits"
 
 describe("ufc", function()
   for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
 
-  it("lets a slow member hold back only those who send to it", function()
+  it("blocks only the sends addressed to a slow member", function()
     local g = credits.members "ufc"
     credits.hold(g, "bob")
     credits.fill(g, "bob")

@@ -1,24 +1,24 @@
--- When a member answers: not before it has what was asked for, and as soon as it has.
+-- Tests that an rsvp receiver acks as soon as the ack condition is met, and never earlier.
 
 local group = require "support.group"
 local neap = require "neap"
 
-local PATIENT = { timeout = "1000s" } -- of fd_all: nobody is suspected
+local SLOW_FD = { timeout = "1000s" } -- fd_all settings under which no member is suspected.
 local MODES = { "nak", "ack" }
 
+-- Sends from ann. Returns the elapsed milliseconds, then the results of the send.
 local function timed_send(g, body, options)
-  local took, ok, code, detail
+  local elapsed, ok, code, detail
   g:call(function()
-    local began = neap.now()
+    local started = neap.now()
     ok, code, detail = g.ann:send(body, options)
-    took = (neap.now() - began) / 1e6
+    elapsed = (neap.now() - started) / 1e6
   end)
-  return took, ok, code, detail
+  return elapsed, ok, code, detail
 end
 
-describe("rsvp, answers", function()
-  -- Issue 3, performance: one round trip plus delivery, to four others.
-  it("come after one round trip, and what the callback takes, from four members", function()
+describe("an rsvp receiver", function()
+  it("acks within one round trip, plus the callback time for delivery", function()
     for _, mode in ipairs(MODES) do
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
         local g = group.new { names = { "ann", "bob", "cho", "dee", "eve" },
@@ -35,25 +35,23 @@ describe("rsvp, answers", function()
     end
   end)
 
-  -- G18
-  it("come on delivery when the callback has returned, or raised", group.seeds(function()
+  it("acks delivery even if the callback raises an error", group.seeds(function()
     for _, mode in ipairs(MODES) do
       local g = group.new { with = { nakack = { retransmission = mode } },
         message = function(_, name, msg)
           if name == "bob" then neap.sleep "100ms" end
-          if msg.body == "bad" then error "no good" end
+          if msg.body == "callback failed" then error "no good" end
         end }
       for _, name in ipairs(g.names) do g[name]:on("error", function() end) end
-      local took, ok = timed_send(g, "bad", { rsvp = "delivery" })
+      local elapsed, ok = timed_send(g, "bad", { rsvp = "delivery" })
       assert.is_true(ok)
-      assert.equal(102, took)
+      assert.equal(102, elapsed)
       assert.equal(2, (timed_send(g, "bad", { rsvp = "reception" })))
       g.sim:close()
     end
   end))
 
-  -- G19: not when the last of the batch is done.
-  it("come for each message of a batch when that one is done", group.modes(function()
+  it("acks each message of a batch as soon as it is processed", group.modes(function()
     local g = group.new {
       message = function(_, name) if name == "bob" then neap.sleep "10ms" end end,
     }
@@ -66,7 +64,7 @@ describe("rsvp, answers", function()
     end
   end))
 
-  it("come once all are done that a batch handler got together", group.modes(function()
+  it("acks all messages of a batch when the batch handler returns", group.modes(function()
     local g = group.new {}
     g.cho:on("message", nil)
     g.cho:on("batch", function(list) neap.sleep(("%dms"):format(10 * #list)) end)
@@ -76,8 +74,7 @@ describe("rsvp, answers", function()
     for n = 1, 5 do assert.equal(52, handles[n].acked.cho.ns / 1e6) end
   end))
 
-  -- G22
-  it("say nothing of earlier messages out of band, except on completion", function()
+  it("acks an OOB message behind a gap unless ack_on is completion", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed,
         with = { nakack = { retransmission = MODES[seed % 2 + 1] } } }
@@ -100,35 +97,35 @@ describe("rsvp, answers", function()
     end)
   end)
 
-  it("come on reception when the last fragment is stored, on completion behind no gap", function()
+  it("acks reception once all fragments are stored, and completion once no gap remains", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = { frag = { frag_size = "1KB" },
         nakack = { retransmission = MODES[seed % 2 + 1] } } }
       local base = tonumber(g.ann.stack.nakack.current_seqno)
       local first = g.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = base + 1 }
-      local piece = g.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = base + 3 }
+      local fragment = g.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = base + 3 }
       g.ann:send "1"
       local stored = g.ann:send(("x"):rep(3000), { rsvp = "reception", wait = false })
-      local whole = g.ann:send(("y"):rep(3000), { rsvp = "completion", wait = false })
+      local complete = g.ann:send(("y"):rep(3000), { rsvp = "completion", wait = false })
       g.sim:run "50ms"
       assert.same({ "cho" }, stored.missing)
-      g.sim:clear(piece)
+      g.sim:clear(fragment)
       g.sim:run "1s"
       assert.same({}, stored.missing)
-      assert.same({ "cho" }, whole.missing)
+      assert.same({ "cho" }, complete.missing)
       assert.equal(0, #g.bodies.cho)
       g.sim:clear(first)
       g.sim:run "2s"
-      assert.same({}, whole.missing)
+      assert.same({}, complete.missing)
       assert.equal(3, #g.bodies.cho)
       g.sim:close()
     end)
   end)
 
-  it("are remembered no longer than it takes, large messages out of band included", function()
+  it("frees all ack records, including those of fragmented OOB messages", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, jitter = "3ms", reorder = 0.3, loss = 0.1,
-        with = { frag = { frag_size = "1KB" }, fd_all = PATIENT,
+        with = { frag = { frag_size = "1KB" }, fd_all = SLOW_FD,
           nakack = { retransmission = MODES[seed % 2 + 1] } } }
       for n = 1, 24 do
         g.ann:send(("x"):rep(n % 2 == 0 and 4000 or 10), { oob = n % 3 > 0, wait = false,
@@ -145,26 +142,25 @@ describe("rsvp, answers", function()
     end)
   end)
 
-  -- G21: a Neap receiver answers a beacon.
-  it("come to a beacon as soon as the request is fulfilled, and not before", function()
+  it("does not ack beacons before the request's ack condition is met", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, stack = "spec/fixtures/checked.lua",
-        with = { fd_all = PATIENT, rsvp = { resend = "beacon", resend_interval = "50ms" },
+        with = { fd_all = SLOW_FD, rsvp = { resend = "beacon", resend_interval = "50ms" },
           nakack = { retransmission = MODES[seed % 2 + 1] } },
         message = function(_, name) if name == "cho" then neap.sleep "500ms" end end }
       local to = seed % 3 == 0 and "cho" or nil
-      local took, ok = timed_send(g, "x", { rsvp = "delivery", to = to })
+      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery", to = to })
       assert.is_true(ok)
-      assert.equal(502, took)
+      assert.equal(502, elapsed)
       assert(g.ann.stack.rsvp.beacons_sent >= 9)
       assert.same({}, g.sim:violations())
       g.sim:close()
     end)
   end)
 
-  it("do not come early from a member whose view the sender left meanwhile", function()
+  it("does not ack early when the sender leaves its view and returns", function()
     for _, to in ipairs { false, "cho" } do
-      local g = group.new { with = { fd_all = PATIENT, rsvp = { resend = "beacon",
+      local g = group.new { with = { fd_all = SLOW_FD, rsvp = { resend = "beacon",
         resend_interval = "100ms", timeout = "60s" } },
         message = function(_, name) if name == "cho" then neap.sleep "3s" end end }
       local handle = g.ann:send("x", { rsvp = "delivery", wait = false, to = to or nil })
@@ -181,8 +177,9 @@ describe("rsvp, answers", function()
     end
   end)
 
-  -- cho takes the state of ann for a second; what bob has sent comes to it meanwhile.
-  local function while_taking(seed, ack_on, ends)
+  -- Checks that cho withholds its acks to bob during a slow state transfer from ann, and sends them
+  -- once `end_transfer(g)` has completed or aborted the transfer.
+  local function check_deferred_acks(seed, ack_on, end_transfer)
     local mode = MODES[seed % 2 + 1]
     local g = group.new { seed = seed, stack = "state", with = {
       fd_all = { timeout = "4s", interval = "500ms" }, nakack = { retransmission = mode },
@@ -206,26 +203,27 @@ describe("rsvp, answers", function()
     handles[2] = g.bob:send("y", { rsvp = ack_on, wait = false })
     g.sim:run "600ms"
     for _, handle in ipairs(handles) do assert.same({ "cho" }, handle.missing) end
-    ends(g)
+    end_transfer(g)
     for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
     assert.equal(0, g.cho.stack.rsvp.pending_acks)
     g.sim:close()
   end
 
-  it("wait while a state is being taken, and come when it is there", function()
+  it("defers acks until a state transfer completes", function()
     group.each_seed(20, function(seed)
-      while_taking(seed, ({ "reception", "completion", "delivery" })[seed % 3 + 1], function(g)
+      local ack_on = ({ "reception", "completion", "delivery" })[seed % 3 + 1]
+      check_deferred_acks(seed, ack_on, function(g)
         assert.is_nil(g.state)
         g.sim:run "200ms"
         assert.equal("state", g.state)
-        assert.equal("y", g:got "cho") -- The others are in the state.
+        assert.equal("y", g:got "cho") -- The state already covers "gap" and "x".
       end)
     end)
   end)
 
-  it("come in the usual way when there will be no state", function()
+  it("acks normally after a state transfer is aborted", function()
     group.each_seed(20, function(seed)
-      while_taking(seed, ({ "completion", "delivery" })[seed % 2 + 1], function(g)
+      check_deferred_acks(seed, ({ "completion", "delivery" })[seed % 2 + 1], function(g)
         g.sim:kill "ann"
         g.sim:run "20s"
         assert.is_nil(g.result[1])
@@ -235,7 +233,7 @@ describe("rsvp, answers", function()
     end)
   end)
 
-  it("are forgotten with what will never rise", function()
+  it("frees the ack records of a departed sender's undeliverable messages", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = { fd_all = { timeout = "4s", interval = "500ms" },
         nakack = { retransmission = MODES[seed % 2 + 1] } } }
@@ -255,7 +253,7 @@ describe("rsvp, answers", function()
     end)
   end)
 
-  it("owes nothing for what comes in pieces, out of band, all at once", function()
+  it("leaks no ack records for a burst of fragmented OOB messages", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, loss = 0.2, jitter = "3ms", reorder = 0.3,
         with = { frag = { frag_size = "1KB" } } }

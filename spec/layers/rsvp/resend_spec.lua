@@ -1,43 +1,45 @@
--- What is sent again while a request waits: by four policies, over both kinds of repair.
+-- Tests the four values of rsvp's `resend` attribute over ack mode and nak mode.
 
 local group = require "support.group"
 local neap = require "neap"
 
-local PATIENT = { timeout = "1000s" } -- of fd_all: nobody is suspected
+local SLOW_FD = { timeout = "1000s" } -- fd_all settings under which no member is suspected.
 local MODES = { "nak", "ack" }
 
--- A group in which only rsvp can show a loss at the tail: no announcements, no rounds.
-local function silent(seed, rsvp, more)
+-- Returns a group in which only rsvp can reveal a tail loss: nakack's last-seqno announcements are
+-- postponed and periodic stability rounds are off.
+local function quiet_group(seed, rsvp, overrides)
   rsvp.resend_interval = rsvp.resend_interval or "200ms"
-  local with = { rsvp = rsvp, fd_all = PATIENT,
+  local with = { rsvp = rsvp, fd_all = SLOW_FD,
     nakack = { announce_delay = "60s", xmit_interval = "60s" },
     stable = { interval = 0, max_bytes = "2MB" } }
-  for layer, settings in pairs(more or {}) do with[layer] = settings end
+  for layer, settings in pairs(overrides or {}) do with[layer] = settings end
   return group.new { seed = seed, with = with }
 end
 
-local function lose(g, body)
+local function drop_once(g, body)
   g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = body, times = 1 }
 end
 
+-- Sends from ann. Returns the elapsed milliseconds, then the send's result and error code.
 local function timed_send(g, body, options)
-  local took, ok, code
+  local elapsed, ok, code
   g:call(function()
-    local began = neap.now()
+    local started = neap.now()
     ok, code = g.ann:send(body, options)
-    took = (neap.now() - began) / 1e6
+    elapsed = (neap.now() - started) / 1e6
   end)
-  return took, ok, code
+  return elapsed, ok, code
 end
 
-describe("rsvp, resend = payload", function()
-  it("sends the tagged message again, which shows the gap and is delivered once", function()
+describe("rsvp with resend = payload", function()
+  it("reveals a tail loss by resending the payload, which is delivered only once", function()
     group.each_seed(20, function(seed)
-      local g = silent(seed, { resend = "payload" })
-      lose(g, "x")
-      local took, ok = timed_send(g, "x", { rsvp = "delivery" })
+      local g = quiet_group(seed, { resend = "payload" })
+      drop_once(g, "x")
+      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery" })
       assert.is_true(ok)
-      assert(took >= 200 and took < 220, took)
+      assert(elapsed >= 200 and elapsed < 220, elapsed)
       assert.equal(1, g.ann.stack.rsvp.payloads_sent)
       assert.equal(0, g.ann.stack.rsvp.beacons_sent)
       g.sim:run "1s"
@@ -46,11 +48,11 @@ describe("rsvp, resend = payload", function()
     end)
   end)
 
-  it("does so for each kind of message, large ones too, over seeds with loss", function()
+  it("handles unicast, multicast, OOB and fragmented messages under loss", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, stack = "spec/fixtures/checked.lua", loss = 0.3,
         reorder = 0.1,
-        with = { fd_all = PATIENT, frag = { frag_size = "1KB" },
+        with = { fd_all = SLOW_FD, frag = { frag_size = "1KB" },
           rsvp = { resend = "payload", resend_interval = "20ms", timeout = "60s" },
           nakack = { retransmission = MODES[seed % 2 + 1] } } }
       local handles = {}
@@ -73,9 +75,9 @@ describe("rsvp, resend = payload", function()
     end)
   end)
 
-  it("skips it while there is no room", function()
+  it("skips resends while the send window is full", function()
     for _, mode in ipairs(MODES) do
-      local g = group.new { with = { fd_all = PATIENT, mfc = { max_credits = "20KB" },
+      local g = group.new { with = { fd_all = SLOW_FD, mfc = { max_credits = "20KB" },
         nakack = { retransmission = mode, window_bytes = "20KB" },
         rsvp = { resend = "payload", resend_interval = "100ms" } } }
       g.sim:pause "cho"
@@ -91,8 +93,8 @@ describe("rsvp, resend = payload", function()
     end
   end)
 
-  it("counts for sends after it was set; those before go on with beacons", function()
-    local g = silent(1, { resend = "beacon" })
+  it("keeps using empty beacons for sends that predate the setting", function()
+    local g = quiet_group(1, { resend = "beacon" })
     local rsvp = g.ann.stack.rsvp
     g.sim:pause "cho"
     g.ann:send("before", { rsvp = true, wait = false, timeout = "100s" })
@@ -112,21 +114,21 @@ describe("rsvp, resend = payload", function()
   end)
 end)
 
-describe("rsvp, resends", function()
-  it("decide alone whether a loss at the tail is found when nobody else looks", function()
+describe("rsvp beacons", function()
+  it("reveal a tail loss under every resend policy except off", function()
     for _, case in ipairs {
       { "auto", "delivery" }, { "beacon", "completion" }, { "payload", "reception" }, { "off" },
     } do
-      local g = silent(1, { resend = case[1], timeout = "2s" })
-      lose(g, "x")
-      local took, ok, code = timed_send(g, "x", { rsvp = case[2] or true })
+      local g = quiet_group(1, { resend = case[1], timeout = "2s" })
+      drop_once(g, "x")
+      local elapsed, ok, code = timed_send(g, "x", { rsvp = case[2] or true })
       if case[1] == "off" then
         assert.equal("timeout", code)
-        assert.equal(2000, took)
+        assert.equal(2000, elapsed)
         assert.equal("", g:got "cho")
       else
         assert.is_true(ok)
-        assert(took >= 200 and took < 220, took)
+        assert(elapsed >= 200 and elapsed < 220, elapsed)
         g.sim:run "10ms"
         assert.equal("x", g:got "cho")
       end
@@ -134,34 +136,34 @@ describe("rsvp, resends", function()
     end
   end)
 
-  it("go once after each view, toggle or reset, and rarely otherwise, over ack", function()
-    local g = group.new { with = { fd_all = PATIENT, nakack = { retransmission = "ack" } } }
+  it("back off in ack mode, but follow each view, mode change or reset immediately", function()
+    local g = group.new { with = { fd_all = SLOW_FD, nakack = { retransmission = "ack" } } }
     local rsvp = g.ann.stack.rsvp
     g.sim:pause "cho"
     g.ann:send("x", { rsvp = "delivery", wait = false, timeout = "1000s" })
-    g.ann:send("unreported", { to = "cho" })
+    g.ann:send("unacked", { to = "cho" })
     g.sim:run "100ms"
-    local function beacons_of(happens)
+    local function beacons_after(action)
       local before = rsvp.beacons_sent
-      happens()
+      action()
       g.sim:run "100ms"
       return rsvp.beacons_sent - before
     end
-    assert.equal(0, beacons_of(function() g.sim:run "1s" end))
-    assert.equal(1, beacons_of(function() g.ann.stack.unicast:close "cho" end))
-    assert.equal(1, beacons_of(function() g.ann.stack.nakack.retransmission = "nak" end))
-    assert.equal(1, beacons_of(function() g.ann.stack.nakack.retransmission = "ack" end))
-    assert.equal(1, beacons_of(function() g.sim:inject_view("ann", { "ann", "bob", "cho" }) end))
-    assert.equal(0, beacons_of(function() g.sim:run "1s" end))
-    assert.equal(1, beacons_of(function() g.sim:run "3s" end)) -- 4 s after the last one
-    assert.equal(0, beacons_of(function() g.sim:run "7s" end)) -- 8 s
-    assert.equal(1, beacons_of(function() g.sim:run "1s" end))
+    assert.equal(0, beacons_after(function() g.sim:run "1s" end))
+    assert.equal(1, beacons_after(function() g.ann.stack.unicast:close "cho" end))
+    assert.equal(1, beacons_after(function() g.ann.stack.nakack.retransmission = "nak" end))
+    assert.equal(1, beacons_after(function() g.ann.stack.nakack.retransmission = "ack" end))
+    assert.equal(1, beacons_after(function() g.sim:inject_view("ann", { "ann", "bob", "cho" }) end))
+    assert.equal(0, beacons_after(function() g.sim:run "1s" end))
+    assert.equal(1, beacons_after(function() g.sim:run "3s" end)) -- The interval is now 4 s.
+    assert.equal(0, beacons_after(function() g.sim:run "7s" end)) -- The next interval is 8 s.
+    assert.equal(1, beacons_after(function() g.sim:run "1s" end))
   end)
 
-  it("are asked for by a member whose answers died with its connection", function()
+  it("are requested by a member that lost its acks in a connection reset", function()
     group.each_seed(20, function(seed)
       local mode = MODES[seed % 2 + 1]
-      local g = group.new { seed = seed, with = { fd_all = PATIENT,
+      local g = group.new { seed = seed, with = { fd_all = SLOW_FD,
         nakack = { retransmission = mode } } }
       local lost = g.sim:drop { from = "cho", to = "ann", layer = "rsvp", type = "response" }
       local handles = {}
@@ -174,7 +176,7 @@ describe("rsvp, resends", function()
       for _, handle in ipairs(handles) do assert.same({ "cho" }, handle.missing) end
       g.cho.stack.unicast:close "ann"
       g.sim:clear(lost)
-      g.sim:run "50ms" -- Long before the first beacon.
+      g.sim:run "50ms" -- Well before the first periodic beacon.
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
       assert.equal(1, g.ann.stack.rsvp.ack_loss_notices)
       assert.equal(6, #g.bodies.cho)
@@ -182,33 +184,33 @@ describe("rsvp, resends", function()
     end)
   end)
 
-  it("follow the mode of a connection and its toggles, for what is sent to one member", function()
+  it("for a unicast follow the current mode of its connection", function()
     group.each_seed(20, function(seed)
       local mode = MODES[seed % 2 + 1]
-      local g = group.new { seed = seed, with = { fd_all = PATIENT,
+      local g = group.new { seed = seed, with = { fd_all = SLOW_FD,
         unicast = { retransmission = mode, stable_interval = "60s" },
         rsvp = { resend_interval = "200ms", timeout = "60s" } } }
       timed_send(g, "warm", { rsvp = true, to = "cho" })
       g.sim:run "1s"
       g.sim:drop { from = "ann", to = "cho", layer = "unicast", body = "x", times = 1 }
-      local took, ok = timed_send(g, "x", { rsvp = "delivery", to = "cho" })
+      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery", to = "cho" })
       assert.is_true(ok)
       local beacons = g.ann.stack.rsvp.beacons_sent
-      if mode == "nak" then -- The beacon shows the gap: nobody else would for a minute.
+      if mode == "nak" then -- Without the beacon, repair would take stable_interval (60 s).
         assert.equal(1, beacons)
-        assert(took >= 200 and took < 250, took)
+        assert(elapsed >= 200 and elapsed < 250, elapsed)
       else
         assert.equal(0, beacons)
-        assert(took < 100, took)
+        assert(elapsed < 100, elapsed)
       end
-      -- A toggle while one waits: one beacon at once, then as the new mode says.
+      -- A mode change triggers one beacon immediately; later ones use the new mode's interval.
       g.sim:pause "cho"
       g.ann:send("y", { rsvp = true, to = "cho", wait = false })
       g.sim:run "10ms"
       g.ann.stack.unicast.retransmission = mode == "nak" and "ack" or "nak"
       g.sim:run "1050ms"
-      local since = g.ann.stack.rsvp.beacons_sent - beacons
-      assert.equal(mode == "nak" and 1 or 6, since)
+      local new_beacons = g.ann.stack.rsvp.beacons_sent - beacons
+      assert.equal(mode == "nak" and 1 or 6, new_beacons)
       g.sim:resume "cho"
       g.sim:run "5s"
       assert.equal("warm x y", g:got "cho")
@@ -216,10 +218,9 @@ describe("rsvp, resends", function()
     end)
   end)
 
-  -- G20, and where the reference never ends or never begins.
-  it("are off with resend_interval = 0, and then nothing is sent but the message",
+  it("are disabled by resend_interval = 0, even for a send without a timeout",
     group.modes(function()
-    local g = silent(1, { resend_interval = 0, timeout = 0 })
+    local g = quiet_group(1, { resend_interval = 0, timeout = 0 })
     g.sim:pause "cho"
     local seqno = tonumber(g.ann.stack.nakack.current_seqno)
     local handle = g.ann:send("x", { rsvp = true, wait = false })
@@ -232,11 +233,11 @@ describe("rsvp, resends", function()
     assert.same({}, handle.missing)
   end))
 
-  it("lose nothing and return always: each policy, both modes, switched while they wait", function()
+  it("let every send complete while policies and modes change under loss", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, stack = "spec/fixtures/checked.lua", loss = 0.2,
         duplicate = 0.1, jitter = "3ms",
-        with = { fd_all = PATIENT, rsvp = { timeout = "60s", resend_interval = "30ms" } } }
+        with = { fd_all = SLOW_FD, rsvp = { timeout = "60s", resend_interval = "30ms" } } }
       local returned = 0
       for n = 1, 40 do
         g.sim:spawn(function()

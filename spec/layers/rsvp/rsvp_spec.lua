@@ -1,11 +1,11 @@
--- Synchronous sends: when they return, what they say, and what they put on the wire meanwhile.
+-- Tests synchronous sends end to end: completion times, results and beacons.
 
 local group = require "support.group"
 local neap = require "neap"
 
 local function ms(ns) return ns / 1e6 end
 
--- Sends from ann and tells what came of it and how long it took, in milliseconds.
+-- Sends from ann. Returns the elapsed milliseconds, then the results of the send.
 local function timed_send(g, body, options)
   local started, ended, ok, code, detail
   g:call(function()
@@ -17,12 +17,12 @@ local function timed_send(g, body, options)
 end
 
 describe("rsvp", function()
-  it("returns after one round trip when nothing is lost, whatever it waits for", function()
+  it("completes in one round trip for every ack_on when nothing is lost", function()
     local g = group.new { with = { rsvp = { timeout = "3s" } } }
     for _, ack_on in ipairs { "reception", "completion", "delivery" } do
-      local took, ok, detail = timed_send(g, ack_on, { rsvp = ack_on })
+      local elapsed, ok, detail = timed_send(g, ack_on, { rsvp = ack_on })
       assert.is_true(ok)
-      assert.equal(2, took)
+      assert.equal(2, elapsed)
       assert.same({}, detail.left)
     end
     assert.equal("reception completion delivery", g:got "cho")
@@ -32,7 +32,7 @@ describe("rsvp", function()
     for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
   end)
 
-  it("says who answered and when, and who is missing, while it waits", function()
+  it("exposes ack times and missing members while a send is pending", function()
     local g = group.new {}
     g.sim:pause "cho"
     local handle = g.ann:send("x", { rsvp = true, wait = false })
@@ -45,20 +45,20 @@ describe("rsvp", function()
     assert.same({}, handle.missing)
   end)
 
-  it("waits on delivery for a callback that waits, and on completion does not", function()
+  it("waits for a yielding callback with delivery but not with completion", function()
     local g = group.new {
       message = function(g, name) if name == "bob" then neap.sleep "1s" end; g.slept = true end,
     }
-    local took, ok = timed_send(g, "completion", { rsvp = "completion" })
+    local elapsed, ok = timed_send(g, "completion", { rsvp = "completion" })
     assert.is_true(ok)
-    assert.equal(2, took)
+    assert.equal(2, elapsed)
     g.sim:run "2s"
-    took, ok = timed_send(g, "delivery", { rsvp = "delivery" })
+    elapsed, ok = timed_send(g, "delivery", { rsvp = "delivery" })
     assert.is_true(ok)
-    assert.equal(1002, took)
+    assert.equal(1002, elapsed)
   end)
 
-  it("goes by the ack_on of the stack where a message has none, from the next send on",
+  it("defaults to the ack_on attribute as it was at the time of the send",
     group.modes(function()
       local g = group.new {
         message = function(_, name) if name == "bob" then neap.sleep "1s" end end,
@@ -66,33 +66,33 @@ describe("rsvp", function()
       local rsvp = g.ann.stack.rsvp
       rsvp.ack_on = "reception"
       assert.equal(2, (timed_send(g, "x", { rsvp = true })))
-      local took = timed_send(g, "y", { rsvp = "delivery" }) -- Behind x, and then y.
-      assert(took > 1800 and took <= 2002, took)
+      -- Waits for the callbacks of x and y.
+      local elapsed = timed_send(g, "y", { rsvp = "delivery" })
+      assert(elapsed > 1800 and elapsed <= 2002, elapsed)
       rsvp.ack_on = "delivery"
       local before = g.ann:send("z", { rsvp = true, wait = false })
-      g.sim:run "1us" -- It has left.
+      g.sim:run "1us" -- Let the message pass down the stack.
       rsvp.ack_on = "reception"
       assert.equal(2, (timed_send(g, "then", { rsvp = true })))
-      assert.same({ "bob" }, before.missing) -- It was sent under the one before.
+      assert.same({ "bob" }, before.missing) -- z still uses ack_on = delivery.
       g.sim:run "1s"
       assert.same({}, before.missing)
     end))
 
-  it("waits on delivery for the callbacks of earlier messages too", function()
+  it("waits for the callbacks of earlier messages with ack_on = delivery", function()
     local g = group.new {
       message = function(_, name, msg)
         if name == "bob" and msg.body == "slow" then neap.sleep "1s" end
       end,
     }
     g.ann:send "slow"
-    local took, ok = timed_send(g, "fast", { rsvp = "delivery" })
+    local elapsed, ok = timed_send(g, "fast", { rsvp = "delivery" })
     assert.is_true(ok)
-    assert.equal(1002, took)
+    assert.equal(1002, elapsed)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    -- H07
-    it("waits for the losses before it, over " .. mode, function()
+    it("waits for the repair of earlier losses in " .. mode .. " mode", function()
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
         local g = group.new { with = {
           nakack = { retransmission = mode }, rsvp = { resend_interval = "200ms", timeout = "5s" },
@@ -102,10 +102,10 @@ describe("rsvp", function()
         end
         for i = 1, 4 do g.ann:send(tostring(i)) end
         local at_return
-        local took, ok = timed_send(g, "5", { rsvp = ack_on })
+        local elapsed, ok = timed_send(g, "5", { rsvp = ack_on })
         at_return = g:got "cho"
         assert.is_true(ok)
-        assert(took < 1000, took)
+        assert(elapsed < 1000, elapsed)
         if ack_on ~= "reception" then assert.equal("1 2 3 4 5", at_return) end
         g.sim:settle()
         assert.equal("1 2 3 4 5", g:got "cho")
@@ -114,50 +114,50 @@ describe("rsvp", function()
     end)
   end
 
-  it("may return on reception while an earlier message is missing still", function()
+  it("completes despite a missing earlier message with ack_on = reception", function()
     local g = group.new {}
     local lost = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "1" }
     g.ann:send "1"
     local handle = g.ann:send("2", { rsvp = "reception", wait = false })
-    local whole = g.ann:send("3", { rsvp = "completion", wait = false })
+    local complete = g.ann:send("3", { rsvp = "completion", wait = false })
     g.sim:run "100ms"
     assert.same({}, handle.missing)
-    assert.same({ "cho" }, whole.missing)
+    assert.same({ "cho" }, complete.missing)
     assert.equal("", g:got "cho")
     g.sim:clear(lost)
     g.sim:run "2s"
-    assert.same({}, whole.missing)
+    assert.same({}, complete.missing)
     assert.equal("1 2 3", g:got "cho")
   end)
 
-  it("ends when time is up and names exactly those that are missing", group.modes(function()
+  it("times out and lists exactly the members that have not acked", group.modes(function()
     local g = group.new { with = { rsvp = { timeout = "3s" } } }
     g.sim:pause "cho"
-    local took, ok, code, detail = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok, code, detail = timed_send(g, "x", { rsvp = true })
     assert.is_nil(ok)
     assert.equal("timeout", code)
     assert.same({ "cho" }, detail.missing)
-    assert.equal(3000, took)
+    assert.equal(3000, elapsed)
     g.sim:resume "cho"
     g.sim:run "5s"
     assert.equal(1, g.ann.stack.rsvp.timeouts)
     assert.equal(1, g.ann.stack.rsvp.completed)
-    -- A late answer is nobody else's.
+    -- The late ack does not affect the next send.
     assert.is_true((select(2, timed_send(g, "y", { rsvp = true }))))
     assert.equal("x y", g:got "cho")
   end))
 
-  it("does not wait for members that leave, and says that they left", group.modes(function()
+  it("stops waiting for members that leave and lists them", group.modes(function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
     g.sim:kill "cho"
-    local took, ok, detail = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok, detail = timed_send(g, "x", { rsvp = true })
     assert.is_true(ok)
     assert.same({ "cho" }, detail.left)
-    assert(took < 6000, took)
+    assert(elapsed < 6000, elapsed)
   end))
 
-  it("fails a send to one member that left", function()
+  it("fails a unicast whose destination leaves", function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
     g.sim:kill "cho"
@@ -167,17 +167,17 @@ describe("rsvp", function()
     assert.equal(0, g.ann.stack.rsvp.pending)
   end)
 
-  it("counts oneself as a target unless the message is not looped back", function()
+  it("includes the sender as a target unless loopback is disabled", function()
     local g = group.new { names = { "ann" } }
-    local took, ok = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok = timed_send(g, "x", { rsvp = true })
     assert.is_true(ok)
-    assert.equal(0, took)
-    took, ok = timed_send(g, "y", { rsvp = true, loopback = false })
+    assert.equal(0, elapsed)
+    elapsed, ok = timed_send(g, "y", { rsvp = true, loopback = false })
     assert.is_true(ok)
-    assert.equal(0, took)
-    took, ok = timed_send(g, "z", { rsvp = true, to = "ann" })
+    assert.equal(0, elapsed)
+    elapsed, ok = timed_send(g, "z", { rsvp = true, to = "ann" })
     assert.is_true(ok)
-    assert.equal(0, took)
+    assert.equal(0, elapsed)
     assert.equal("x z", g:got "ann")
   end)
 
@@ -194,7 +194,7 @@ describe("rsvp", function()
     assert.is_nil(handle.acked.cho)
   end))
 
-  it("waits for ever with a timeout of 0", group.modes(function()
+  it("waits indefinitely with a timeout of 0", group.modes(function()
     local g = group.new { with = { fd_all = { timeout = "1000s" } } }
     g.sim:pause "cho"
     local handle = g.ann:send("x", { rsvp = true, wait = false, timeout = 0 })
@@ -205,7 +205,7 @@ describe("rsvp", function()
     assert.same({}, handle.missing)
   end))
 
-  it("sends beacons over nak, rarely over ack, and none when told so", group.seeds(function()
+  it("sends beacons at a rate set by the mode and the resend policy", group.seeds(function()
     local function beacons(mode, rsvp)
       local g = group.new { with = { nakack = { retransmission = mode }, rsvp = rsvp,
         fd_all = { timeout = "1000s" } } }
@@ -221,7 +221,7 @@ describe("rsvp", function()
     assert.equal(0, beacons("nak", { resend_interval = 0 }))
   end))
 
-  it("follows a change of resend_interval at once, from and to 0", function()
+  it("applies a change of resend_interval to pending sends, including from and to 0", function()
     local g = group.new { with = { fd_all = { timeout = "1000s" } } }
     local rsvp = g.ann.stack.rsvp
     rsvp.resend_interval = 0
@@ -237,17 +237,17 @@ describe("rsvp", function()
     assert.equal(10, rsvp.beacons_sent)
   end)
 
-  it("makes a loss at the tail visible by a beacon when nobody else does", function()
+  it("reveals a tail loss with a beacon when nakack's announcements are lost", function()
     local g = group.new { with = { rsvp = { resend_interval = "300ms" } } }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "highest" }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = "x", times = 1 }
-    local took, ok = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok = timed_send(g, "x", { rsvp = true })
     assert.is_true(ok)
-    assert(took > 300 and took < 700, took)
+    assert(elapsed > 300 and elapsed < 700, elapsed)
     assert.equal("x", g:got "cho")
   end)
 
-  it("is answered again when a response was lost for good", function()
+  it("completes after acks were temporarily lost", function()
     local g = group.new { with = { rsvp = { resend_interval = "300ms" } } }
     local lost = g.sim:drop { from = "cho", to = "ann", layer = "rsvp", type = "response" }
     local handle = g.ann:send("x", { rsvp = "completion", wait = false })
@@ -260,18 +260,18 @@ describe("rsvp", function()
     assert.equal("x", g:got "cho")
   end)
 
-  it("does not answer a beacon while the callback has not returned", function()
+  it("does not ack a beacon while the message callback is running", function()
     local g = group.new {
       with = { rsvp = { resend_interval = "100ms" } },
       message = function(_, name) if name == "cho" then neap.sleep "1s" end end,
     }
-    local took, ok = timed_send(g, "x", { rsvp = "delivery" })
+    local elapsed, ok = timed_send(g, "x", { rsvp = "delivery" })
     assert.is_true(ok)
-    assert.equal(1002, took)
+    assert.equal(1002, elapsed)
     assert(g.ann.stack.rsvp.beacons_sent >= 9)
   end)
 
-  it("goes on over a toggle in either direction", function()
+  it("completes across a mode change in either direction", function()
     for _, modes in ipairs { { "nak", "ack" }, { "ack", "nak" } } do
       local g = group.new { with = { nakack = { retransmission = modes[1] } } }
       local lost = g.sim:drop { from = "cho", to = "ann", layer = "rsvp", type = "response" }
@@ -279,12 +279,12 @@ describe("rsvp", function()
       g.sim:run "50ms"
       g.sim:clear(lost)
       g.ann.stack.nakack.retransmission = modes[2]
-      g.sim:run "1500ms" -- Less than the first pause: it is the toggle that sends the beacon.
+      g.sim:run "1500ms" -- Shorter than resend_interval, so only the mode change sends a beacon.
       assert.same({}, handle.missing)
     end
   end)
 
-  it("never says too early that all have it, over seeds with loss and reordering", function()
+  it("never completes before delivery at all targets, despite loss and reordering", function()
     group.each_seed(20, function(seed)
       local done = {}
       local g = group.new {
@@ -303,7 +303,7 @@ describe("rsvp", function()
           local to = i % 5 == 0 and "bob" or nil
           assert(g.ann:send(tostring(i), { rsvp = "delivery", to = to }))
           for _, name in ipairs(to and { to } or g.names) do
-            assert(done[name .. i], name .. " has not done " .. i)
+            assert(done[name .. i], name .. " has not processed message " .. i)
           end
           returned = returned + 1
         end)
@@ -317,7 +317,7 @@ describe("rsvp", function()
     end)
   end)
 
-  it("credits a late answer to nobody", function()
+  it("counts a late ack as stale", function()
     local g = group.new { names = { "ann", "bob" }, with = { rsvp = { timeout = "1s" } } }
     local late = g.sim:delay { from = "bob", to = "ann", layer = "rsvp", type = "response",
       by = "30s" }
@@ -330,7 +330,7 @@ describe("rsvp", function()
     assert.equal(0, g.ann.stack.rsvp.pending)
   end)
 
-  it("ends what waits when the channel closes", function()
+  it("fails pending sends when the channel closes", function()
     local g = group.new {}
     g.sim:pause "cho"
     local handle = g.ann:send("x", { rsvp = true, wait = false })

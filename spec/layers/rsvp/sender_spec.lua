@@ -1,57 +1,56 @@
--- Who is waited for, how it ends, and how many there may be.
+-- Tests the rsvp sender: target selection, failure results, request limits and flush_sent.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
-local PATIENT = { timeout = "1000s" } -- of fd_all: nobody is suspected
+local SLOW_FD = { timeout = "1000s" } -- fd_all settings under which no member is suspected.
 
--- What f returned, and after how many milliseconds.
+-- Calls f in a coroutine. Returns the elapsed milliseconds, then the results of f.
 local function timed(g, f)
-  local took
+  local elapsed
   local results = { g:call(function()
-    local began = neap.now()
+    local started = neap.now()
     local inner = { f() }
-    took = (neap.now() - began) / 1e6
+    elapsed = (neap.now() - started) / 1e6
     return unpack(inner, 1, 4)
   end) }
-  return took, unpack(results, 1, 4)
+  return elapsed, unpack(results, 1, 4)
 end
 
-local function inside(g, name) return g[name][PRIVATE] end
+local function internals(g, name) return g[name][PRIVATE] end
 
--- From now on this member of `who`'s group is taken for one that is not Neap's: it gets no headers
--- of our own, and answers as its own stack says.
-local function foreign(g, who, other)
-  inside(g, who).by_address[g[other].address].generation = 0
+-- Makes member `name` treat `other` as a JGroups member. `other` then gets no extension headers
+-- and acks according to its own ack_on setting.
+local function treat_as_jgroups(g, name, other)
+  internals(g, name).by_address[g[other].address].generation = 0
 end
 
-describe("rsvp, requests", function()
-  it("wait as the stack said when they were called, whatever is set right after", function()
+describe("rsvp requests", function()
+  it("keep their ack_on when the attribute changes immediately after the send", function()
     local g = group.new {
       message = function(_, name) if name == "bob" then neap.sleep "1s" end end,
     }
-    local took, ok = timed(g, function()
+    local elapsed, ok = timed(g, function()
       local handle = g.ann:send("x", { rsvp = true, wait = false })
       g.ann.stack.rsvp.ack_on = "completion"
       return handle:wait()
     end)
     assert.is_true(ok)
-    assert.equal(1002, took)
-    took = timed(g, function() return g.ann:send("y", { rsvp = true }) end)
-    assert.equal(2, took)
+    assert.equal(1002, elapsed)
+    elapsed = timed(g, function() return g.ann:send("y", { rsvp = true }) end)
+    assert.equal(2, elapsed)
     g.sim:close()
   end)
 
-  -- G17
-  it("are not released by a suspicion, unless that is asked for", group.modes(function()
+  it("wait for a suspected member unless release_on_suspect is set", group.modes(function()
     for _, release in ipairs { false, true } do
       local g = group.new { with = { fd_all = { timeout = "2s", interval = "500ms" },
         verify_suspect = { timeout = "100ms" }, rsvp = { release_on_suspect = release } } }
       g.sim:pause "cho"
       local handle = g.bob:send("x", { rsvp = true, wait = false, timeout = "100s" })
       g.sim:run "1500ms"
-      g.sim:cut { from = "ann", to = "bob" } -- The view that comes of it does not get there.
+      g.sim:cut { from = "ann", to = "bob" } -- Keep the view without cho from reaching bob.
       g.sim:run "1700ms"
       assert(g.bob.stack.verify_suspect.confirmed > 0)
       assert.equal(3, #g.bob:view().members)
@@ -66,9 +65,9 @@ describe("rsvp, requests", function()
     end
   end))
 
-  it("fail with reset when their connection ends with messages that were not reported", function()
+  it("fail with reset when their connection closes with unacked messages", function()
     group.each_seed(20, function(seed)
-      local g = group.new { seed = seed, loss = seed % 2 * 0.1, with = { fd_all = PATIENT,
+      local g = group.new { seed = seed, loss = seed % 2 * 0.1, with = { fd_all = SLOW_FD,
         unicast = { retransmission = seed % 4 < 2 and "ack" or "nak" } } }
       g.sim:pause "cho"
       local to_cho = g.ann:send("x", { rsvp = "reception", to = "cho", wait = false, timeout = 0 })
@@ -90,15 +89,16 @@ describe("rsvp, requests", function()
     end)
   end)
 
-  it("are released by a merge as split", function()
-    local g = group.new { with = { fd_all = PATIENT } }
+  it("report targets that are absent from a merge view as split", function()
+    local g = group.new { with = { fd_all = SLOW_FD } }
     g.sim:pause "cho"
     local to_all = g.ann:send("x", { rsvp = true, wait = false, timeout = "100s" })
     local to_cho = g.ann:send("x", { rsvp = true, to = "cho", wait = false, timeout = "100s" })
     g.sim:run "10ms"
     g.sim:inject_view("ann", { "ann", "bob" })
-    -- What a merging stack would say of it.
-    require("neap.base.cdef").neap_bind_layer_of(inside(g, "ann").pointer, "gms").view.merged = true
+    -- Flag the injected view as the result of a merge.
+    local gms = require("neap.base.cdef").neap_bind_layer_of(internals(g, "ann").pointer, "gms")
+    gms.view.merged = true
     g.sim:run "10ms"
     local ok, detail = g:call(function() return to_all:wait "1s" end)
     assert.is_true(ok)
@@ -110,7 +110,7 @@ describe("rsvp, requests", function()
     assert.equal("split", code)
   end)
 
-  it("may begin while members come: targets are those of the view when they leave", function()
+  it("complete when they are sent while members are joining", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, names = { "ann" }, latency = "100us" }
       local handles = {}
@@ -129,10 +129,9 @@ describe("rsvp, requests", function()
     end)
   end)
 
-  -- Issue 3, done 7: endless sends that nobody waits for.
-  it("are bounded: beyond max_pending a send would block until one has ended", function()
+  it("block further synchronous sends at max_pending", function()
     for _, mode in ipairs { "nak", "ack" } do
-      local g = group.new { with = { fd_all = PATIENT, nakack = { retransmission = mode },
+      local g = group.new { with = { fd_all = SLOW_FD, nakack = { retransmission = mode },
         rsvp = { max_pending = 100, timeout = "1000s" } } }
       local rsvp = g.ann.stack.rsvp
       g.sim:pause "cho"
@@ -147,71 +146,75 @@ describe("rsvp, requests", function()
       assert.equal(100, sent)
       g.sim:run "1s"
       assert.equal(100, rsvp.pending)
-      assert.is_true((g.ann:send "plain")) -- Only these are turned away.
-      local rest = 0
+      assert.is_true((g.ann:send "plain")) -- Asynchronous sends are not blocked.
+      local admitted = 0
       g.sim:spawn(function()
         for _ = 1, 500 do
           assert(g.ann:send("y", { rsvp = true, wait = false }))
-          rest = rest + 1
+          admitted = admitted + 1
         end
       end)
       g.sim:run "5s"
-      assert.equal(0, rest)
+      assert.equal(0, admitted)
       assert.equal(100, rsvp.pending)
       rsvp.max_pending = 150
       g.sim:run "1s"
-      assert.equal(50, rest)
+      assert.equal(50, admitted)
       assert.equal(150, rsvp.pending)
       g.sim:resume "cho"
       g.sim:run "20s"
-      assert.equal(500, rest)
+      assert.equal(500, admitted)
       assert.equal(0, rsvp.pending)
       assert.equal(601, #g.bodies.cho)
       g.sim:close()
     end
   end)
 
-  it("take their time also while there is no room, and then were not sent", function()
-    local g = group.new { with = { fd_all = PATIENT, rsvp = { max_pending = 1, timeout = "2s" } } }
+  it("count time blocked at the send gate towards their timeout", function()
+    local g = group.new { with = { fd_all = SLOW_FD, rsvp = { max_pending = 1, timeout = "2s" } } }
     g.sim:pause "cho"
     g.ann:send("x", { rsvp = true, wait = false, timeout = "5s" })
-    local took, ok, code, detail = timed(g, function() return g.ann:send("y", { rsvp = true }) end)
+    local elapsed, ok, code, detail = timed(g, function()
+      return g.ann:send("y", { rsvp = true })
+    end)
     assert.is_nil(ok)
     assert.equal("timeout", code)
     assert.is_false(detail.sent)
     assert.same({ "ann", "bob", "cho" }, detail.missing)
-    assert.equal(2000, took)
-    -- It has a place after 3 s, and time until 4.
-    took, ok, code, detail = timed(g, function()
+    assert.equal(2000, elapsed)
+    -- This send is admitted after 3 s, when x times out, and has 1 s left for its acks.
+    elapsed, ok, code, detail = timed(g, function()
       return g.ann:send("z", { rsvp = true, timeout = "4s" })
     end)
     assert.is_nil(ok)
     assert.equal("timeout", code)
     assert.is_nil(detail.sent)
     assert.same({ "cho" }, detail.missing)
-    assert.equal(4000, took)
+    assert.equal(4000, elapsed)
     g.sim:resume "cho"
     g.sim:run "5s"
     assert.equal("x z", g:got "cho")
   end)
 
-  -- JGroups members cannot be told, and their answers name an id only.
-  it("say who answered by a setting of its own, and wait with an id until all have", function()
-    local g = group.new { with = { fd_all = PATIENT, rsvp = { num_ids = 4, timeout = "1s" } },
+  -- The JGroups header has no ack_on field, and identifies a request only by its id.
+  it("to JGroups members use the receiver's ack_on and reserve their id until acked", function()
+    local g = group.new { with = { fd_all = SLOW_FD, rsvp = { num_ids = 4, timeout = "1s" } },
       message = function(g, name, msg)
         if msg.body == "slow" and name == "cho" then neap.sleep "1s" end
         table.insert(g.bodies[name], msg.body)
       end }
-    foreign(g, "ann", "cho")
-    local took, ok, detail = timed(g, function() return g.ann:send("x", { rsvp = "reception" }) end)
+    treat_as_jgroups(g, "ann", "cho")
+    local elapsed, ok, detail = timed(g, function()
+      return g.ann:send("x", { rsvp = "reception" })
+    end)
     assert.is_true(ok)
-    assert.equal(2, took)
-    assert.same({ "bob", "cho" }, detail.by_own_setting) -- bob could not be told either.
-    took, ok, detail = timed(g, function()
+    assert.equal(2, elapsed)
+    assert.same({ "bob", "cho" }, detail.by_own_setting) -- bob gets the same headers as cho.
+    elapsed, ok, detail = timed(g, function()
       return g.ann:send("slow", { rsvp = "reception", to = "cho", timeout = "5s" })
     end)
     assert.is_true(ok)
-    assert.equal(1002, took) -- Its own stack says: delivery.
+    assert.equal(1002, elapsed) -- cho applies its own setting, which is delivery.
     assert.same({ "cho" }, detail.by_own_setting)
 
     g.sim:pause "cho"
@@ -231,10 +234,10 @@ describe("rsvp, requests", function()
     assert.equal("x slow y y y y z", g:got "cho")
   end)
 
-  it("free the ids of those that left", function()
+  it("release their reserved ids when the JGroups member leaves", function()
     local g = group.new { with = { rsvp = { num_ids = 2, timeout = "1s" },
       fd_all = { timeout = "4s", interval = "500ms" } } }
-    foreign(g, "ann", "cho")
+    treat_as_jgroups(g, "ann", "cho")
     g.sim:kill "cho"
     for _ = 1, 2 do g:call(function() return g.ann:send("y", { rsvp = true }) end) end
     assert.equal(2, g.ann.stack.rsvp.lingering)
@@ -244,18 +247,18 @@ describe("rsvp, requests", function()
     assert.is_true((g:call(function() return g.ann:send("z", { rsvp = true }) end)))
   end)
 
-  it("never end by an answer to an older one of the same id", function()
+  it("ignore an ack for an older request with the same id", function()
     group.each_seed(20, function(seed)
-      local g = group.new { seed = seed, with = { fd_all = PATIENT,
+      local g = group.new { seed = seed, with = { fd_all = SLOW_FD,
         rsvp = { num_ids = 8, timeout = "200ms", resend_interval = 0 },
         nakack = { retransmission = seed % 2 == 0 and "ack" or "nak" } } }
       g.sim:delay { from = "cho", to = "ann", layer = "rsvp", type = "response", by = "3s" }
       for _ = 1, 3 do
         assert.is_nil((g:call(function() return g.ann:send("old", { rsvp = "delivery" }) end)))
       end
-      g.sim:pause "cho" -- What comes of it from now on is on its way already.
+      g.sim:pause "cho" -- Only the delayed acks can arrive from cho now.
       local handles = {}
-      for n = 1, 8 do -- One of each id.
+      for n = 1, 8 do -- Use every id once.
         handles[n] = assert(g.ann:send("new", { rsvp = "delivery", wait = false,
           timeout = "5s" }))
       end
@@ -267,30 +270,31 @@ describe("rsvp, requests", function()
   end)
 end)
 
-describe("rsvp, waits that could never end", function()
-  it("are refused: a handle in the callback in which its message was sent", function()
-    local result, late, bobs
+describe("waiting for delivery inside a message callback", function()
+  it("is refused if it could deadlock", function()
+    local result, spawned_result, bob_result
     local g
     g = group.new { message = function(_, name, msg)
       if msg.body ~= "first" then return end
       if name == "ann" then
         local handle = g.ann:send("second", { rsvp = "delivery", wait = false })
         result = { handle:wait "1s" }
-        neap.spawn(function() late = { handle:wait "1s" } end)
+        neap.spawn(function() spawned_result = { handle:wait "1s" } end)
       elseif name == "bob" then
         local handle = g.bob:send("third", { rsvp = "delivery", wait = false, timeout = 0 })
-        bobs = { handle:wait() }
+        bob_result = { handle:wait() }
       end
     end }
     g.ann:send "first"
     g.sim:run "2s"
-    assert.same({ nil, "refused", "the message callback would wait for itself; use neap.spawn or wait = false" }, result)
-    assert.is_true(late[1])
-    assert.equal("refused", bobs[2])
-    assert.matches("two members could deadlock", bobs[3])
+    local reason = "the message callback would wait for itself; use neap.spawn or wait = false"
+    assert.same({ nil, "refused", reason }, result)
+    assert.is_true(spawned_result[1])
+    assert.equal("refused", bob_result[2])
+    assert.matches("two members could deadlock", bob_result[3])
   end)
 
-  it("are not those for a message that was sent before", function()
+  it("is allowed for a message sent before the one being delivered", function()
     local result
     local g
     g = group.new { message = function(_, name, msg)
@@ -305,7 +309,7 @@ describe("rsvp, waits that could never end", function()
 end)
 
 describe("flush_sent", function()
-  it("covers what was sent to one member as well", function()
+  it("covers unicasts as well as multicasts", function()
     group.each_seed(20, function(seed)
       local mode = seed % 2 == 0 and "ack" or "nak"
       local g = group.new { seed = seed, loss = 0.2, reorder = 0.1,
@@ -316,7 +320,7 @@ describe("flush_sent", function()
           g.ann:send(tostring(n), { to = n % 3 == 0 and "cho" or nil })
         end
         assert(g.ann:flush_sent { timeout = "60s" })
-        neap.sleep "1ms" -- In the buffer with all before it, so the callbacks come.
+        neap.sleep "1ms" -- All messages have arrived; let their callbacks run.
         seen = #g.bodies.cho
       end)
       assert.equal(20, seen)
@@ -324,23 +328,23 @@ describe("flush_sent", function()
     end)
   end)
 
-  it("ends in time when there is no room, and names who is missing", function()
-    local g = group.new { with = { fd_all = PATIENT, nakack = { window_bytes = "20KB" } } }
+  it("times out and lists the missing members when the send window is full", function()
+    local g = group.new { with = { fd_all = SLOW_FD, nakack = { window_bytes = "20KB" } } }
     g.sim:pause "cho"
     g.sim:spawn(function() for _ = 1, 100 do g.ann:send(("x"):rep(1000)) end end)
     g.sim:run "100ms"
-    local took, ok, code, detail = timed(g, function()
+    local elapsed, ok, code, detail = timed(g, function()
       return g.ann:flush_sent { timeout = "500ms" }
     end)
     assert.is_nil(ok)
     assert.equal("timeout", code)
-    assert.equal(500, took)
+    assert.equal(500, elapsed)
     assert.is_truthy(table.concat(detail.missing, " "):find "cho")
   end)
 
-  it("is refused while a member could not answer it, and says so", function()
+  it("is refused if a target is a JGroups member", function()
     local g = group.new {}
-    foreign(g, "ann", "cho")
+    treat_as_jgroups(g, "ann", "cho")
     g.ann:send "x"
     local ok, code, detail = g:call(function() return g.ann:flush_sent() end)
     assert.is_nil(ok)
@@ -349,7 +353,7 @@ describe("flush_sent", function()
     assert.is_true((g:call(function() return g.ann:flush_sent { to = "bob" } end)))
   end)
 
-  it("comes before leave: what was sent arrives though its first copy was lost", function()
+  it("runs before leave, so that lost messages are still repaired", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = { gms = { leave_timeout = "1s" },
         nakack = { retransmission = seed % 2 == 0 and "ack" or "nak" } } }
@@ -362,20 +366,20 @@ describe("flush_sent", function()
         assert(g.bob:leave())
       end)
       g.sim:run "1s"
-      local got = { unpack(g.bodies.cho) }
-      table.sort(got)
-      assert.same({ "all", "one" }, got)
+      local received = { unpack(g.bodies.cho) }
+      table.sort(received)
+      assert.same({ "all", "one" }, received)
       g.sim:close()
     end)
   end)
 
-  it("never makes leave longer than it may be", function()
-    local g = group.new { with = { fd_all = PATIENT, nakack = { window_bytes = "20KB" },
+  it("delays leave by at most leave_timeout", function()
+    local g = group.new { with = { fd_all = SLOW_FD, nakack = { window_bytes = "20KB" },
       gms = { leave_timeout = "1s" } } }
     g.sim:pause "cho"
     g.sim:spawn(function() for _ = 1, 100 do g.ann:send(("x"):rep(1000)) end end)
     g.sim:run "100ms"
-    local took = timed(g, function() return g.ann:leave() end)
-    assert(took <= 2000, took) -- A leave_timeout for each of the two.
+    local elapsed = timed(g, function() return g.ann:leave() end)
+    assert(elapsed <= 2000, elapsed) -- One leave_timeout each for the flush and the leave.
   end)
 end)

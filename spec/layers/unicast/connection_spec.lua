@@ -1,56 +1,55 @@
--- Connections of unicast: ids, tables that are lost, forgetting and remembering.  Each of these
--- rules stands because something broke without it.
+-- Tests the lifecycle of unicast connections: ids, closing, expiry and loss of receive state.
 
 local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say = unicast_pair.new, unicast_pair.send
+local pair, send = unicast_pair.new, unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
-local COUNTED = group.sequence(10)
+local ONE_TO_TEN = group.sequence(10)
 
-describe("a connection of unicast", function()
-  it("is the next one when its sender loses its half, the receiver's, or both", function()
-    for _, who in ipairs { { "ann" }, { "bob" }, { "ann", "bob" } } do
+describe("a unicast connection", function()
+  it("recovers after being closed by the sender, the receiver or both", function()
+    for _, closers in ipairs { { "ann" }, { "bob" }, { "ann", "bob" } } do
       local g = pair()
-      say(g, "ann", "bob", 1, 3)
+      send(g, "ann", "bob", 1, 3)
       g.sim:settle()
-      for _, name in ipairs(who) do
+      for _, name in ipairs(closers) do
         g[name].stack.unicast:close(name == "ann" and "bob" or "ann")
       end
-      say(g, "ann", "bob", 4, 7)
+      send(g, "ann", "bob", 4, 7)
       g.sim:settle()
-      say(g, "ann", "bob", 8, 10)
+      send(g, "ann", "bob", 8, 10)
       g.sim:settle()
-      assert.equal(COUNTED, g:got "bob")
+      assert.equal(ONE_TO_TEN, g:got "bob")
       assert_drained(g)
     end
   end)
 
-  it("goes on after ids have wrapped", group.modes(function()
+  it("keeps working after connection ids wrap around", group.modes(function()
     local g = pair { with = { unicast = { first_conn_id = 32766 } } }
     for i = 1, 5 do
       g.ann.stack.unicast:close "bob"
-      say(g, "ann", "bob", 2 * i - 1, 2 * i)
+      send(g, "ann", "bob", 2 * i - 1, 2 * i)
       g.sim:settle()
     end
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert.equal(0, g.bob.stack.unicast.stale)
     assert_drained(g)
   end))
 
-  it("that is over delivers nothing any more", function()
+  it("drops late messages from a previous connection", function()
     local g = pair()
     g.ann.stack.unicast:close "bob"
     g.sim:settle()
-    -- A copy of everything of this life comes a second later.
+    -- Every message on this connection is duplicated one second later.
     local rule = g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data",
       by = "1s" }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:run "50ms"
     g.sim:clear(rule)
     g.ann.stack.unicast:close "bob"
-    say(g, "ann", "bob", 4, 6)
+    send(g, "ann", "bob", 4, 6)
     g.sim:settle()
     g.sim:run "2s"
     assert.equal("1 2 3 4 5 6", g:got "bob")
@@ -58,49 +57,49 @@ describe("a connection of unicast", function()
     assert_drained(g)
   end)
 
-  it("does not believe a report from before its receiver lost the table", function()
+  it("ignores an ack sent before the receiver lost its state", function()
     local g = pair()
-    -- bob applies and reports 1..10, but the report is slow; then it forgets that it did.
+    -- bob acks messages 1 to 10, then loses its state while the ack is still in transit.
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "ack", by = "30ms",
       times = 1 }
-    say(g, "ann", "bob", 1, 10)
+    send(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     g.bob.stack.unicast:drop_receiver "ann"
-    -- It asks where ann's window begins before the old report is there; the answer is slow too.
+    -- bob's request for the first seqno overtakes the ack. The response is delayed too.
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 3,
       by = "50ms", times = 1 }
-    say(g, "ann", "bob", 11, 15)
+    send(g, "ann", "bob", 11, 15)
     g.sim:run "20ms"
-    local unreported = g.ann.stack.unicast.unacked
+    local unacked = g.ann.stack.unicast.unacked
     g.sim:run "10ms"
     assert.equal(1, g.ann.stack.unicast.stale)
-    assert.is_true(g.ann.stack.unicast.unacked >= unreported - 1)
+    assert.is_true(g.ann.stack.unicast.unacked >= unacked - 1)
     g.sim:settle()
-    -- A receiver that lost table and memory gets what was not reported again, and misses nothing.
-    assert.equal(COUNTED .. " " .. group.sequence(15), g:got "bob")
+    -- The unacked messages are delivered twice, but none is lost.
+    assert.equal(ONE_TO_TEN .. " " .. group.sequence(15), g:got "bob")
     assert_drained(g)
   end)
 
-  it("believes it when it is there first, and is asked nothing it has purged", function()
+  it("accepts a delayed ack that arrives before the request for the first seqno", function()
     local g = pair()
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "ack", by = "20ms",
       times = 1 }
-    say(g, "ann", "bob", 1, 10)
+    send(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
     g.bob.stack.unicast:drop_receiver "ann"
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "send_first", by = "50ms",
       times = 1 }
-    say(g, "ann", "bob", 11, 15)
+    send(g, "ann", "bob", 11, 15)
     g.sim:settle()
     assert.equal(group.sequence(15), g:got "bob")
     assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
     assert_drained(g)
   end)
 
-  it("asks for its first seqno once per interval, however much comes", group.modes(function()
+  it("requests the first seqno at most once per sync_min_interval", group.modes(function()
     local g = pair { with = { unicast = { sync_min_interval = "500ms" } } }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:settle()
     g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "send_first" }
     g.bob.stack.unicast:drop_receiver "ann"
@@ -115,29 +114,29 @@ describe("a connection of unicast", function()
     assert.equal(0, g.ann.stack.unicast.first_seqno_rsps_sent)
   end))
 
-  it("is in step again one round trip after the request, with one message resent",
+  it("resynchronizes in one round trip with one retransmission",
     group.modes(function()
     local g = pair()
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:settle()
     g.bob.stack.unicast:drop_receiver "ann"
     g.bodies.bob = {}
     g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
-    say(g, "ann", "bob", 1, 10)
+    send(g, "ann", "bob", 1, 10)
     assert.is_true(await_count(g, "bob", 10) <= 4.5)
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert.equal(1, g.bob.stack.unicast.first_seqno_reqs_sent)
     assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
     g.sim:settle()
     assert_drained(g)
   end))
 
-  it("is told EMPTY when everything was reported before the table was lost", group.seeds(function()
+  it("resynchronizes with EMPTY if all messages were already acked", group.seeds(function()
     local g = pair()
     g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data", body = "3",
       by = "300ms", times = 1 }
     for i = 1, 3 do
-      say(g, "ann", "bob", i, i)
+      send(g, "ann", "bob", i, i)
       g.sim:run "1us"
     end
     g.sim:run "50ms"
@@ -146,28 +145,28 @@ describe("a connection of unicast", function()
     g.sim:run "300ms"
     assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
     assert.equal(1, g.bob.stack.unicast.receive_connections)
-    say(g, "ann", "bob", 4, 10)
-    assert.is_true(await_count(g, "bob", 10) <= 1.25) -- no further question
-    assert.equal(COUNTED, g:got "bob")
+    send(g, "ann", "bob", 4, 10)
+    assert.is_true(await_count(g, "bob", 10) <= 1.25) -- One-way latency: no further sync request.
+    assert.equal(ONE_TO_TEN, g:got "bob")
     g.sim:settle()
     assert_drained(g)
   end))
 
-  it("moves on over what was reported in an earlier life of its table", group.seeds(function()
+  it("skips messages acked before the receive state was lost", group.seeds(function()
     local g = pair()
     g.ann.stack.unicast:close "bob"
     g.sim:settle()
     g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
       by = "300ms", times = 1 }
     for i = 1, 3 do
-      say(g, "ann", "bob", i, i)
+      send(g, "ann", "bob", i, i)
       g.sim:run "1us"
     end
     g.sim:run "50ms"
     g.bob.stack.unicast:drop_receiver "ann"
-    g.sim:run "300ms" -- the late copy of the first opens a window that begins too early
+    g.sim:run "300ms" -- The late duplicate of message 1 reopens the window at seqno 1.
     assert.equal("1 2 3 1", g:got "bob")
-    say(g, "ann", "bob", 4, 6)
+    send(g, "ann", "bob", 4, 6)
     g.sim:settle()
     assert.equal("1 2 3 1 4 5 6", g:got "bob")
     assert.equal(1, g.bob.stack.unicast.window_skips)
@@ -175,37 +174,37 @@ describe("a connection of unicast", function()
     assert_drained(g)
   end))
 
-  it("is over when its sender says so, even if that has to be asked for", function()
-    -- rsvp would say it as well, in the next connection.
+  it("repeats a lost CLOSE in response to a NAK", function()
+    -- rsvp would open a new connection for its ack loss notice, which would hide the lost CLOSE.
     local g = pair { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) }
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "close", times = 1 }
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = "2" }
     for i = 1, 3 do
-      say(g, "ann", "bob", i, i)
+      send(g, "ann", "bob", i, i)
       g.sim:run "1us"
     end
     g.sim:run "500us"
     g.ann.stack.unicast:close "bob"
     g.sim:run "1500us"
-    assert.equal(1, g.bob.stack.unicast.buffered) -- 3, behind 2, which nobody has any more
+    assert.equal(1, g.bob.stack.unicast.buffered) -- Message 3 waits for 2, which ann discarded.
     g.sim:settle()
     assert.equal(0, g.bob.stack.unicast.receive_connections)
-    say(g, "ann", "bob", 4, 5)
+    send(g, "ann", "bob", 4, 5)
     g.sim:settle()
     assert.equal("1 4 5", g:got "bob")
     assert.equal(1, g.ann.stack.unicast.resets)
     assert_drained(g)
   end)
 
-  it("is told NONE when its sender knows of none, and asks no more", function()
+  it("stops sync requests when the sender responds with NONE", function()
     local g = pair { with = { unicast = { sync_min_interval = "100ms" } } }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:settle()
     g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data", body = "5",
       by = "500ms", times = 1 }
-    say(g, "ann", "bob", 4, 5)
+    send(g, "ann", "bob", 4, 5)
     g.sim:run "50ms"
     g.ann.stack.unicast:close "bob"
     g.sim:run "50ms"
@@ -218,19 +217,19 @@ describe("a connection of unicast", function()
     assert_drained(g)
   end)
 
-  it("is forgotten only when everything handed up is released, and then remembered", function()
+  it("defers closing until all delivered messages are processed", function()
     local g = pair()
-    local go = false
+    local released = false
     g.bob:on("message", function(msg)
-      while not go do require("neap").sleep "10ms" end
+      while not released do require("neap").sleep "10ms" end
       table.insert(g.bodies.bob, msg.body)
     end)
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:run "20ms"
     g.bob.stack.unicast:close "ann"
-    g.sim:run "2s" -- ann resends its tail all the while
+    g.sim:run "2s" -- Meanwhile ann keeps retransmitting the last message.
     assert.equal(0, g.bob.stack.unicast.receive_connections_closed)
-    go = true
+    released = true
     g.sim:run "2s"
     g.sim:settle()
     assert.equal(1, g.bob.stack.unicast.receive_connections_closed)
@@ -238,28 +237,28 @@ describe("a connection of unicast", function()
     assert_drained(g)
   end)
 
-  it("of a memory goes on where that ends: nothing comes twice", function()
+  it("resumes from a tombstone without delivering duplicates", function()
     local g = pair()
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "ack" }
-    say(g, "ann", "bob", 1, 5)
+    send(g, "ann", "bob", 1, 5)
     g.sim:run "30ms"
     g.bob.stack.unicast:close "ann"
     assert.equal(1, g.bob.stack.unicast.receive_connections_closed)
     g.sim:run "3s"
-    say(g, "ann", "bob", 6, 10)
+    send(g, "ann", "bob", 6, 10)
     g.sim:run "100ms"
     g.sim:clear(rule)
     g.sim:settle()
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert_drained(g)
   end)
 
-  it("is reset, and says so, when its peer is gone with messages unreported", function()
+  it("is reset when a departed peer's state expires with unacked messages", function()
     local g = pair { names = { "ann", "bob", "cho" },
       with = { unicast = { conn_close_timeout = "20s" }, fd_all = { timeout = "4s",
         interval = "1s" } } }
     g.sim:kill "cho"
-    say(g, "ann", "cho", 1, 5)
+    send(g, "ann", "cho", 1, 5)
     g.sim:run "10s"
     assert.equal(2, #g.ann:view().members)
     local resent = g.ann.stack.unicast.tail_xmits
@@ -272,51 +271,51 @@ describe("a connection of unicast", function()
     assert_drained(g, { "ann", "bob" })
   end)
 
-  it("closes when it is idle, and the next message begins another", function()
+  it("closes when idle and reopens on the next send", function()
     local g = pair {
       with = { unicast = { conn_expiry_timeout = "2s", conn_close_timeout = "1s" } },
     }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:run "10s"
     assert.equal(0, g.ann.stack.unicast.send_connections)
     assert.equal(0, g.bob.stack.unicast.receive_connections)
-    say(g, "ann", "bob", 4, 10)
+    send(g, "ann", "bob", 4, 10)
     g.sim:settle()
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert.equal(0, g.ann.stack.unicast.resets)
     assert_drained(g)
   end)
 
-  it("survives what partitions by view do to it", function()
+  it("survives the sender's temporary absence from the receiver's view", function()
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, loss = 0.1 }
-      say(g, "ann", "bob", 1, 3)
+      send(g, "ann", "bob", 1, 3)
       g.sim:inject_view("bob", { "bob" })
-      say(g, "ann", "bob", 4, 7)
+      send(g, "ann", "bob", 4, 7)
       g.sim:run "100ms"
       g.sim:inject_view("bob", { "ann", "bob" })
-      say(g, "ann", "bob", 8, 10)
+      send(g, "ann", "bob", 8, 10)
       g.sim:settle()
-      assert.equal(COUNTED, g:got "bob")
-      g.sim:run "1s" -- What layers say to each other may be lost as well; settle waits for none.
+      assert.equal(ONE_TO_TEN, g:got "bob")
+      g.sim:run "1s" -- settle() does not wait for the repair of lost background traffic.
       assert_drained(g)
       g.sim:close()
     end)
   end)
 
-  it("loses nothing when tables are lost at any moment", function()
+  it("loses no messages when the receiver closes at random times", function()
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, loss = 0.1, reorder = 0.1,
         with = { unicast = { sync_min_interval = "50ms" } } }
       local random = require("support.random").new(seed)
-      local function draw(low, high) return low + random:below(high - low + 1) end
+      local function between(low, high) return low + random:below(high - low + 1) end
       local sent = 0
       for _ = 1, 30 do
-        local many = draw(1, 8)
-        say(g, "ann", "bob", sent + 1, sent + many)
-        sent = sent + many
-        g.sim:run(draw(1, 30) .. "ms")
-        if draw(1, 3) == 1 then g.bob.stack.unicast:close "ann" end
+        local count = between(1, 8)
+        send(g, "ann", "bob", sent + 1, sent + count)
+        sent = sent + count
+        g.sim:run(between(1, 30) .. "ms")
+        if between(1, 3) == 1 then g.bob.stack.unicast:close "ann" end
       end
       g.sim:settle()
       g.sim:run "1s"

@@ -1,32 +1,32 @@
--- unicast and members that are not Neap's: asked five times, in ack mode, by timestamp.
+-- Tests that unicast uses only ack mode and timestamp resynchronization with JGroups members.
 
-local foreign = require "fixtures.jgroups_member"
+local jgroups_member = require "fixtures.jgroups_member"
 local group = require "support.group"
 
 local UNICAST3 = { protocol = 48, class = 82 }
 
-local function mixed()
+local function new_mixed_group()
   local g = group.new { names = { "ann", "bob" }, with = { unicast = {
     sync = "handshake", retransmission = "nak", sync_min_interval = "200ms",
   } } }
-  local fay = foreign.new(g.sim, "fay", "chat")
+  local fay = jgroups_member.new(g.sim, "fay", "chat")
   fay:join(g.ann.address)
   g.sim:run "3s"
   fay:listen()
   return g, fay
 end
 
--- A message in the middle of a connection that bob does not know.
-local function middle(fay, to, seqno)
+-- Sends DATA without the `first` flag on a connection that the receiver does not know.
+local function send_mid_connection(fay, to, seqno)
   fay:unreliable(to, { { protocol = UNICAST3.protocol, class = UNICAST3.class,
     fields = { type = 0, seqno = seqno, conn = 9, first = false } } }, "late")
 end
 
-describe("unicast towards a member that is not Neap's", function()
-  it("asks five times where its connection begins, then drops what came, and counts it", function()
-    local g, fay = mixed()
+describe("unicast with a JGroups member", function()
+  it("requests the first seqno five times, then drops and counts the early message", function()
+    local g, fay = new_mixed_group()
     local unicast = g.bob.stack.unicast
-    middle(fay, g.bob.address, 5)
+    send_mid_connection(fay, g.bob.address, 5)
     g.sim:run "100ms"
     assert.equal(1, unicast.buffered_early)
     g.sim:run "5s"
@@ -36,16 +36,16 @@ describe("unicast towards a member that is not Neap's", function()
     assert.equal(0, unicast.buffered_early)
     assert.equal(1, unicast.dropped_early)
     assert.equal(0, #g.bodies.bob)
-    -- The next message begins anew.
-    middle(fay, g.bob.address, 6)
+    -- Another message restarts the requests.
+    send_mid_connection(fay, g.bob.address, 6)
     g.sim:run "100ms"
     assert.equal(6, unicast.first_seqno_reqs_sent)
     assert.same({}, fay.unknown)
     fay:stop()
   end)
 
-  it("stays in ack mode, whatever is set, and finds a loss at the end", function()
-    local g, fay = mixed()
+  it("stays in ack mode regardless of the retransmission setting", function()
+    local g, fay = new_mixed_group()
     g.ann:send("to fay", { to = "fay" })
     g.sim:run "1s"
     assert.same({ "to fay" }, fay.got)

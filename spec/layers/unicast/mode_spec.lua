@@ -1,15 +1,15 @@
--- unicast, mode: from ack to nak and back in each connection, under load, lost, and not followed.
+-- Tests unicast's nak mode and live changes between ack and nak mode.
 
 local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say = unicast_pair.new, unicast_pair.send
+local pair, send = unicast_pair.new, unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
 
 local MS = 1e6
 
-local function new(mode, options)
+local function new_group(mode, options)
   options = options or {}
   options.with = options.with or {}
   options.with.unicast = options.with.unicast or {}
@@ -19,8 +19,8 @@ local function new(mode, options)
   return g
 end
 
--- Sets a mode; returns how long that took in milliseconds and what it returned.
-local function toggle(g, name, mode)
+-- Sets `retransmission` at a member. Returns the elapsed ms, then the results of stack:set.
+local function set_mode(g, name, mode)
   local started, ended, ok, code, detail
   g:call(function()
     started = neap.now()
@@ -30,20 +30,21 @@ local function toggle(g, name, mode)
   return (ended - started) / MS, ok, code, detail
 end
 
+-- Returns the modes of a member's outgoing and incoming connections with `peer`.
 local function mode_of(g, name, peer)
   local window = g[name].stack.unicast:windows():get(peer)
   return window.send and window.send.mode, window.receive and window.receive.mode
 end
 
-describe("a toggle of unicast", function()
-  it("returns when the receivers have followed, one round trip later, both ways", function()
+describe("a unicast mode change", function()
+  it("completes in one round trip, from ack to nak and from nak to ack", function()
     for _, mode in ipairs { "ack", "nak" } do
-      local g = new(mode == "ack" and "nak" or "ack")
-      say(g, "ann", "bob", 1, 3)
+      local g = new_group(mode == "ack" and "nak" or "ack")
+      send(g, "ann", "bob", 1, 3)
       g.sim:settle()
-      local took, ok = toggle(g, "ann", mode)
+      local elapsed, ok = set_mode(g, "ann", mode)
       assert.is_true(ok)
-      assert.equal(2, took)
+      assert.equal(2, elapsed)
       assert.equal(mode, (mode_of(g, "ann", "bob")))
       assert.equal(mode, select(2, mode_of(g, "bob", "ann")))
       assert.equal(mode == "ack" and "nak" or "ack", (mode_of(g, "bob", "ann")))
@@ -52,14 +53,14 @@ describe("a toggle of unicast", function()
     end
   end)
 
-  it("loses, doubles and turns round nothing under load, in both directions", function()
+  it("does not lose, duplicate or reorder messages under load", function()
     group.each_seed(20, function(seed)
-      local g = new(seed % 2 == 0 and "ack" or "nak",
+      local g = new_group(seed % 2 == 0 and "ack" or "nak",
         { seed = seed, loss = 0.1, duplicate = 0.05, reorder = 0.1, jitter = "1ms" })
       local sent = 0
       for _ = 1, 12 do
-        say(g, "ann", "bob", sent + 1, sent + 20)
-        say(g, "bob", "ann", sent + 1, sent + 20)
+        send(g, "ann", "bob", sent + 1, sent + 20)
+        send(g, "bob", "ann", sent + 1, sent + 20)
         sent = sent + 20
         g.sim:run "3ms"
         g.ann.stack.unicast.retransmission = sent % 40 == 0 and "nak" or "ack"
@@ -76,26 +77,26 @@ describe("a toggle of unicast", function()
     end)
   end)
 
-  it("is repaired when it is lost, and so is its report", function()
+  it("completes even if the MODE message or its ack is lost", function()
     for _, lost in ipairs { { from = "ann", to = "bob", type = "mode" },
       { from = "bob", to = "ann", type = "stable" } } do
-      local g = new "ack"
+      local g = new_group "ack"
       lost.layer, lost.times = "unicast", 3
       local rule = g.sim:drop(lost)
-      local took, ok = toggle(g, "ann", "nak")
+      local elapsed, ok = set_mode(g, "ann", "nak")
       assert.equal(3, g.sim:hits(rule))
       assert.is_true(ok)
-      assert.is_true(took < 200, took)
+      assert.is_true(elapsed < 200, elapsed)
       assert_drained(g)
     end
   end)
 
-  it("says who has not followed, and changes the mode all the same", function()
-    local g = new("ack", { names = { "ann", "bob", "cho" },
+  it("takes effect on timeout and lists the members that have not acked", function()
+    local g = new_group("ack", { names = { "ann", "bob", "cho" },
       with = { unicast = { mode_timeout = "300ms" } } })
     g.sim:pause "cho"
-    local took, ok, code, detail = toggle(g, "ann", "nak")
-    assert.equal(300, took)
+    local elapsed, ok, code, detail = set_mode(g, "ann", "nak")
+    assert.equal(300, elapsed)
     assert.same({ nil, "timeout", { missing = { "cho" } } }, { ok, code, detail })
     assert.equal("nak", (mode_of(g, "ann", "cho")))
     assert.equal(1, g.ann.stack.unicast.mode_pending)
@@ -105,13 +106,13 @@ describe("a toggle of unicast", function()
     assert.equal("nak", select(2, mode_of(g, "cho", "ann")))
   end)
 
-  it("does not wait for who has left, or whose connection was closed", function()
-    local g = new("ack", { names = { "ann", "bob", "cho" },
+  it("does not wait for departed members or closed connections", function()
+    local g = new_group("ack", { names = { "ann", "bob", "cho" },
       with = { fd_all = { timeout = "2s", interval = "500ms" } } })
     g.sim:kill "cho"
-    local took, ok = toggle(g, "ann", "nak")
+    local elapsed, ok = set_mode(g, "ann", "nak")
     assert.is_true(ok)
-    assert.is_true(took > 1000 and took < 6000, took)
+    assert.is_true(elapsed > 1000 and elapsed < 6000, elapsed)
     ok = nil
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "ack" }
     g.sim:spawn(function() ok = g.ann.stack:set { unicast = { retransmission = "ack" } } end)
@@ -123,40 +124,40 @@ describe("a toggle of unicast", function()
     g.sim:clear(rule)
   end)
 
-  it("is not undone by what comes from before: an older epoch changes nothing", function()
-    local g = new "nak"
+  it("is not reverted by a late message from an older epoch", function()
+    local g = new_group "nak"
     g.ann.stack.unicast:close "bob"
     g.sim:settle()
-    -- The first of the next connection says epoch 1, nak; a copy of it comes a second later.
+    -- The new connection's first message carries epoch 1 (nak) and is duplicated a second later.
     g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
       by = "1s", times = 1 }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:run "10ms"
     assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
-    assert.is_true(select(2, toggle(g, "ann", "ack")))
+    assert.is_true(select(2, set_mode(g, "ann", "ack")))
     assert.equal("ack", select(2, mode_of(g, "bob", "ann")))
-    local followed = g.bob.stack.unicast.peer_mode_changes
+    local changes = g.bob.stack.unicast.peer_mode_changes
     g.sim:run "2s"
     assert.equal("ack", select(2, mode_of(g, "bob", "ann")))
-    assert.equal(followed, g.bob.stack.unicast.peer_mode_changes)
+    assert.equal(changes, g.bob.stack.unicast.peer_mode_changes)
     assert.equal("1 2 3", g:got "bob")
   end)
 
-  it("is remembered with the table, and told by what begins a window", function()
-    for _, how in ipairs { "expire", "drop_receiver" } do
-      local g = new "ack"
-      say(g, "ann", "bob", 1, 2)
-      toggle(g, "ann", "nak")
-      say(g, "ann", "bob", 3, 4)
+  it("is restored from the tombstone or from the announced window start", function()
+    for _, operation in ipairs { "expire", "drop_receiver" } do
+      local g = new_group "ack"
+      send(g, "ann", "bob", 1, 2)
+      set_mode(g, "ann", "nak")
+      send(g, "ann", "bob", 3, 4)
       g.sim:settle()
-      g.bob.stack.unicast[how](g.bob.stack.unicast, "ann")
-      say(g, "ann", "bob", 5, 6)
+      g.bob.stack.unicast[operation](g.bob.stack.unicast, "ann")
+      send(g, "ann", "bob", 5, 6)
       g.sim:settle()
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
       assert.equal("1 2 3 4 5 6", g:got "bob")
-      -- Epochs are of one window: the next connection begins anew.
+      -- A new connection restarts the epoch count.
       g.ann.stack.unicast:close "bob"
-      say(g, "ann", "bob", 7, 8)
+      send(g, "ann", "bob", 7, 8)
       g.sim:settle()
       local receive = g.bob.stack.unicast:windows():get("ann").receive
       assert.same({ "nak", 1 }, { receive.mode, receive.epoch })
@@ -164,8 +165,8 @@ describe("a toggle of unicast", function()
     end
   end)
 
-  it("can be of one connection alone, until the attribute is set", function()
-    local g = new("ack", { names = { "ann", "bob", "cho" } })
+  it("can apply to a single peer until the attribute is next set", function()
+    local g = new_group("ack", { names = { "ann", "bob", "cho" } })
     assert.is_true(g.ann.stack.unicast:nak "cho")
     g.sim:settle()
     assert.equal("ack", (mode_of(g, "ann", "bob")))
@@ -176,8 +177,8 @@ describe("a toggle of unicast", function()
     assert.equal("ack", (mode_of(g, "ann", "cho")))
   end)
 
-  it("is refused when a receiver has not followed a thousand others", function()
-    local g = new "ack"
+  it("is refused when a receiver has 1024 unacked mode changes", function()
+    local g = new_group "ack"
     g.sim:pause "bob"
     for i = 1, 1024 do
       g.ann.stack.unicast.retransmission = i % 2 == 1 and "nak" or "ack"
@@ -192,11 +193,11 @@ describe("a toggle of unicast", function()
   end)
 end)
 
-describe("nak mode of unicast", function()
-  it("reports a stream in few words, and frees all of it", function()
+describe("unicast in nak mode", function()
+  it("purges the whole send window with fewer acks than ack mode", function()
     local counts = {}
     for _, mode in ipairs { "ack", "nak" } do
-      local g = new(mode)
+      local g = new_group(mode)
       local before = g.bob.stack.unicast.acks_sent
       g:call(function()
         for i = 1, 400 do
@@ -212,77 +213,77 @@ describe("nak mode of unicast", function()
     assert.is_true(counts.nak <= 2 and counts.ack > 20, counts.nak .. " " .. counts.ack)
   end)
 
-  it("finds a loss at the end by the receiver's report", function()
-    local g = new("nak", { with = { unicast = { stable_interval = "100ms" } } })
-    say(g, "ann", "bob", 1, 2)
+  it("detects a tail loss from the receiver's STABLE message", function()
+    local g = new_group("nak", { with = { unicast = { stable_interval = "100ms" } } })
+    send(g, "ann", "bob", 1, 2)
     g.sim:settle()
     local lost = g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "10", times = 1 }
-    for i = 3, 10 do -- One packet each.
-      say(g, "ann", "bob", i, i)
+    for i = 3, 10 do -- Send each message in its own packet.
+      send(g, "ann", "bob", i, i)
       g.sim:run "1us"
     end
-    local tails = g.ann.stack.unicast.tail_xmits
+    local tail_xmits = g.ann.stack.unicast.tail_xmits
     assert.is_true(await_count(g, "bob", 10) <= 105)
     assert.equal(1, g.sim:hits(lost))
-    assert.equal(tails + 1, g.ann.stack.unicast.tail_xmits)
+    assert.equal(tail_xmits + 1, g.ann.stack.unicast.tail_xmits)
     g.sim:settle()
     assert_drained(g)
   end)
 
-  it("finds it without a report, by the sender, with growing pauses", function()
-    local g = new("nak", { with = { unicast = { stable_interval = "100ms" } } })
-    say(g, "ann", "bob", 1, 2)
+  it("retransmits the last message with backoff if no ack arrives", function()
+    local g = new_group("nak", { with = { unicast = { stable_interval = "100ms" } } })
+    send(g, "ann", "bob", 1, 2)
     g.sim:settle()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "3", times = 3 }
-    say(g, "ann", "bob", 3, 3)
-    -- 100 ms and a little, 200, 400, and so on.
-    local took = await_count(g, "bob", 3)
-    assert.is_true(took > 650 and took < 850, took)
+    send(g, "ann", "bob", 3, 3)
+    -- Three retransmissions, at intervals of slightly over 100, 200 and 400 ms.
+    local elapsed = await_count(g, "bob", 3)
+    assert.is_true(elapsed > 650 and elapsed < 850, elapsed)
     g.sim:settle()
     assert_drained(g)
   end)
 
-  it("resends soon until the receiver was heard", function()
-    local g = new("nak", { with = { unicast = { stable_interval = "10s" } } })
+  it("uses the short retransmission timeout until the first ack", function()
+    local g = new_group("nak", { with = { unicast = { stable_interval = "10s" } } })
     g.ann.stack.unicast:close "bob"
     g.sim:settle()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", seqno = 1, type = "data", times = 2 }
-    say(g, "ann", "bob", 1, 5)
+    send(g, "ann", "bob", 1, 5)
     assert.is_true(await_count(g, "bob", 5) < 60)
     assert.equal("1 2 3 4 5", g:got "bob")
   end)
 
-  it("never waits for stable_interval with a full window", function()
-    local g = new("nak", { with = {
+  it("does not wait for stable_interval when the send window is full", function()
+    local g = new_group("nak", { with = {
       unicast = { stable_interval = "30s", window_bytes = "20KB" },
     } })
-    local began = g.sim:now()
+    local started = g.sim:now()
     g:call(function()
       for i = 1, 100 do assert(g.ann:send(i .. ("."):rep(2000), { to = "bob" })) end
     end)
-    assert.is_true(g.sim:now() - began < 2e9)
+    assert.is_true(g.sim:now() - started < 2e9)
     g.sim:settle()
     assert.equal(100, #g.bodies.bob)
     assert_drained(g)
   end)
 
-  it("never waits for it when the receiver's window is far larger", function()
-    local g = new "nak"
+  it("does not wait for stable_interval when the receiver's window is much larger", function()
+    local g = new_group "nak"
     g.ann.stack:set { unicast = { window_bytes = "10KB", stable_interval = "30s" } }
     g.bob.stack:set { unicast = { stable_interval = "30s" } }
-    local began = g.sim:now()
+    local started = g.sim:now()
     g:call(function()
       for i = 1, 50 do assert(g.ann:send(i .. ("."):rep(2000), { to = "bob" })) end
     end)
-    assert.is_true(g.sim:now() - began < 5e9)
+    assert.is_true(g.sim:now() - started < 5e9)
     g.sim:run "1s"
     assert.equal(50, #g.bodies.bob)
   end)
 
-  it("makes rsvp send beacons, ack mode makes it keep still", function()
+  it("causes rsvp to send periodic beacons, unlike ack mode", function()
     for _, mode in ipairs { "ack", "nak" } do
-      local g = new(mode, { with = { rsvp = { resend_interval = "50ms", timeout = "1s" } } })
-      say(g, "ann", "bob", 1, 2)
+      local g = new_group(mode, { with = { rsvp = { resend_interval = "50ms", timeout = "1s" } } })
+      send(g, "ann", "bob", 1, 2)
       g.sim:settle()
       g.bob:on("message", function() neap.sleep "400ms" end)
       g:call(function() assert(g.ann:send("x", { to = "bob", rsvp = "delivery" })) end)

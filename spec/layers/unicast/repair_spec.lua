@@ -1,19 +1,19 @@
--- unicast, repair: what goes again and what does not, who is told, and what a full window, a view
--- or an end does to those who wait.
+-- Tests unicast retransmission, duplicate handling, the release of blocked sends, and
+-- connection ids.
 
 local core = require "neap.core"
 local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say = unicast_pair.new, unicast_pair.send
+local pair, send = unicast_pair.new, unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
-local COUNTED = group.sequence(10)
+local ONE_TO_TEN = group.sequence(10)
 local MODES = { "ack", "nak" }
 
 local function unicast(g, name) return g[name].stack.unicast end
 
-local function new(mode, options)
+local function new_group(mode, options)
   options = options or {}
   options.with = options.with or {}
   options.with.unicast = options.with.unicast or {}
@@ -26,11 +26,11 @@ end
 
 describe("unicast", function()
   for _, mode in ipairs(MODES) do
-    it("recovers a burst that is lost as a whole, in " .. mode .. " mode", function()
+    it("recovers from the loss of an entire burst in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
-        local g = new(mode, { seed = seed })
+        local g = new_group(mode, { seed = seed })
         local rule = g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data" }
-        say(g, "ann", "bob", 1, 5)
+        send(g, "ann", "bob", 1, 5)
         g.sim:run "1ms"
         g.sim:clear(rule)
         assert.is_true(await_count(g, "bob", 5) < 70)
@@ -41,11 +41,11 @@ describe("unicast", function()
       end)
     end)
 
-    it("asks in small words for large losses, in " .. mode .. " mode", function()
+    it("repairs heavy loss with few, small NAKs in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
-        local g = new(mode, { seed = seed, loss = 0.5,
+        local g = new_group(mode, { seed = seed, loss = 0.5,
           with = { udp = { max_packet = "1400B" } } })
-        say(g, "ann", "bob", 1, 2000)
+        send(g, "ann", "bob", 1, 2000)
         g.sim:settle()
         assert.equal(group.sequence(2000), g:got "bob")
         assert.is_true(unicast(g, "bob").xmit_reqs_sent < 200)
@@ -55,8 +55,8 @@ describe("unicast", function()
       end)
     end)
 
-    it("sends nothing twice while all goes well, in " .. mode .. " mode", function()
-      local g = new(mode, { names = { "ann", "bob", "cho" } })
+    it("never retransmits on a lossless network in " .. mode .. " mode", function()
+      local g = new_group(mode, { names = { "ann", "bob", "cho" } })
       for i = 1, 300 do
         for _, from in ipairs(g.names) do
           for _, to in ipairs(g.names) do
@@ -74,22 +74,22 @@ describe("unicast", function()
     end)
   end
 
-  it("sends the highest again only when neither it nor the reports moved for a while",
+  it("retransmits the last message only after both sends and acks have stopped",
     group.modes(function(mode)
-    local g = new(mode)
+    local g = new_group(mode)
     g.bob:on("message", function(msg)
       neap.sleep "2ms"
       table.insert(g.bodies.bob, msg.body)
     end)
-    say(g, "ann", "bob", 1, 50)
-    assert.is_true(await_count(g, "bob", 50) > 100) -- Reports come every 5 ms or so.
+    send(g, "ann", "bob", 1, 50)
+    assert.is_true(await_count(g, "bob", 50) > 100) -- Acks keep arriving during this time.
     g.sim:settle()
     assert.equal(0, unicast(g, "ann").tail_xmits)
-    -- Nothing is reported, but sends go on.
+    -- Acks are now lost, but each send postpones the retransmission.
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast",
       type = mode == "ack" and "ack" or "stable" }
     for i = 1, 20 do
-      say(g, "ann", "bob", i, i)
+      send(g, "ann", "bob", i, i)
       g.sim:run "5ms"
     end
     assert.equal(0, unicast(g, "ann").tail_xmits)
@@ -98,93 +98,94 @@ describe("unicast", function()
     g.sim:clear(rule)
   end))
 
-  it("answers copies of what was reported by one report, in both modes", function()
+  it("sends a single ack for a burst of duplicates in either mode", function()
     for _, mode in ipairs(MODES) do
-      local g = new(mode)
+      local g = new_group(mode)
       core.sim_log_start(g.sim.handle, 1000)
-      say(g, "ann", "bob", 1, 3)
+      send(g, "ann", "bob", 1, 3)
       g.sim:settle()
       local copy
-      for _, row in ipairs(g.sim:log()) do
-        if row.from == "ann" and row.text:find "unicast data" then copy = row.bytes end
+      for _, packet in ipairs(g.sim:log()) do
+        if packet.from == "ann" and packet.text:find "unicast data" then copy = packet.bytes end
       end
-      local acks, twice = unicast(g, "bob").acks_sent, unicast(g, "bob").duplicates
+      local acks, duplicates = unicast(g, "bob").acks_sent, unicast(g, "bob").duplicates
       for _ = 1, 20 do
         g.sim:inject { from = "ann", to = "bob", bytes = copy }
         g.sim:run "100us"
       end
       g.sim:settle()
-      assert.is_true(unicast(g, "bob").duplicates >= twice + 20)
+      assert.is_true(unicast(g, "bob").duplicates >= duplicates + 20)
       assert.equal(acks + 1, unicast(g, "bob").acks_sent)
       assert.equal("1 2 3", g:got "bob")
     end
   end)
 
-  it("takes ten firsts of a new connection at once for one", function()
-    local g = new "ack"
+  it("delivers once when a connection's first message arrives ten times", function()
+    local g = new_group "ack"
     unicast(g, "ann"):close "bob"
     g.sim:settle()
     core.sim_log_start(g.sim.handle, 1000)
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "unicast", seqno = 1, times = 1 }
-    say(g, "ann", "bob", 1, 1)
+    send(g, "ann", "bob", 1, 1)
     g.sim:run "1us"
     assert.equal(1, g.sim:hits(rule))
-    local rows = g.sim:log()
-    assert.truthy(rows[#rows].text:find "first=1")
-    for _ = 1, 10 do g.sim:inject { from = "ann", to = "bob", bytes = rows[#rows].bytes } end
-    say(g, "ann", "bob", 2, 10)
+    local packets = g.sim:log()
+    assert.truthy(packets[#packets].text:find "first=1")
+    for _ = 1, 10 do g.sim:inject { from = "ann", to = "bob", bytes = packets[#packets].bytes } end
+    send(g, "ann", "bob", 2, 10)
     g.sim:settle()
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert_drained(g)
   end)
 
-  it("drops what came early of another connection than the one that begins", function()
-    local g = new("ack", { stack = neap.stack(function(s) -- rsvp would begin one of its own.
+  it("drops early messages that belong to a previous connection", function()
+    -- rsvp would open the next connection itself, to send an ack loss notice.
+    local g = new_group("ack", { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) })
     unicast(g, "ann"):close "bob"
     g.sim:settle()
     unicast(g, "bob"):drop_receiver "ann"
-    -- Of one life the second message comes late, of the next the first.
+    -- Message 2 of the old connection arrives just before the first message of the new one.
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", body = "2", by = "12ms", times = 1 }
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "1" }
-    say(g, "ann", "bob", 1, 1)
+    send(g, "ann", "bob", 1, 1)
     g.sim:run "1us"
-    say(g, "ann", "bob", 2, 2)
+    send(g, "ann", "bob", 2, 2)
     g.sim:run "1us"
     unicast(g, "ann"):drop_sender "bob"
     g.sim:run "11ms"
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", body = "3", by = "3ms", times = 1 }
-    say(g, "ann", "bob", 3, 3)
+    send(g, "ann", "bob", 3, 3)
     g.sim:run "1us"
-    say(g, "ann", "bob", 4, 10)
+    send(g, "ann", "bob", 4, 10)
     g.sim:settle()
     assert.equal("3 4 5 6 7 8 9 10", g:got "bob")
     assert.equal(1, unicast(g, "bob").dropped_early)
     assert_drained(g)
   end)
 
-  it("fails who waits for an answer when the connection is reset", function()
-    local g = new "ack"
-    for _, how in ipairs { "close", "drop_sender" } do
+  it("fails a synchronous send when its connection is reset", function()
+    local g = new_group "ack"
+    for _, action in ipairs { "close", "drop_sender" } do
       g.sim:cut { from = "ann", to = "bob" }
-      local began, ok, code = g.sim:now(), nil, nil
+      local started, ok, code = g.sim:now(), nil, nil
       g.sim:spawn(function()
         ok, code = g.ann:send("x", { to = "bob", rsvp = "delivery", timeout = "60s" })
       end)
       g.sim:run "10ms"
-      unicast(g, "ann")[how](unicast(g, "ann"), "bob")
+      unicast(g, "ann")[action](unicast(g, "ann"), "bob")
       g.sim:run "1us"
       assert.same({ nil, "reset" }, { ok, code })
-      assert.is_true(g.sim:now() - began < 20e6)
+      assert.is_true(g.sim:now() - started < 20e6)
       g.sim:heal()
       g.sim:settle()
     end
   end)
 
-  it("frees who waits for room when the peer leaves or the channel closes", function()
-    for _, how in ipairs { "kill", "close" } do
-      local g = new("ack", { names = { "ann", "bob", "cho" },
+  it("fails blocked sends when the peer leaves or the channel closes", function()
+    for _, action in ipairs { "kill", "close" } do
+      local g = new_group("ack", { names = { "ann", "bob", "cho" },
         with = { fd_all = { timeout = "2s", interval = "500ms" },
           unicast = { window_messages = 5 } } })
       g.sim:pause "cho"
@@ -197,18 +198,18 @@ describe("unicast", function()
       end)
       g.sim:run "100ms"
       assert.equal(5, #codes)
-      if how == "kill" then g.sim:kill "cho" else g.ann:close() end
+      if action == "kill" then g.sim:kill "cho" else g.ann:close() end
       g.sim:run "10s"
       assert.equal(10, #codes)
       for i = 6, 10 do assert(codes[i] ~= "ok", codes[i]) end
-      -- The next ones are refused at once: nothing opens a connection to who is gone.
-      if how == "kill" then
+      -- Later sends to the departed member fail immediately.
+      if action == "kill" then
         assert.equal("not a member", select(2, g.ann:send("x", { to = "cho" })))
       end
     end
   end)
 
-  it("can be talked with from inside a view callback", function()
+  it("allows sending from a view callback", function()
     local g = group.new { names = { "ann" } }
     g.ann:on("view", function(view)
       for _, name in ipairs(view.joined or {}) do
@@ -221,13 +222,13 @@ describe("unicast", function()
   end)
 end)
 
-describe("ids of connections", function()
-  it("are counted for each peer, and the counter outlives the connection", function()
-    local g = new("ack", { names = { "ann", "bob", "cho" },
+describe("unicast connection ids", function()
+  it("come from a per-peer counter that outlives the connection", function()
+    local g = new_group("ack", { names = { "ann", "bob", "cho" },
       with = { unicast = { conn_close_timeout = "100ms" } } })
     for i = 1, 5 do
       unicast(g, "ann"):close "bob"
-      say(g, "ann", "bob", i, i)
+      send(g, "ann", "bob", i, i)
       g.sim:settle()
     end
     local function conn_id(peer)
@@ -236,49 +237,49 @@ describe("ids of connections", function()
     end
     assert.equal(5, conn_id "bob")
     assert.equal(0, conn_id "cho")
-    -- Closed by age, and bob could still remember it.
+    -- The connection expires, but the id counter remains because bob may have a tombstone.
     g.sim:inject_view("ann", { "ann" })
     g.sim:run "150ms"
     assert.is_nil(conn_id "bob")
     g.sim:inject_view("ann", { "ann", "bob", "cho" })
-    g.sim:run "5ms" -- Where bob is has to be found again.
-    say(g, "ann", "bob", 6, 10)
+    g.sim:run "5ms" -- Allow time to rediscover bob's physical address.
+    send(g, "ann", "bob", 6, 10)
     g.sim:settle()
     assert.equal(6, conn_id "bob")
-    assert.equal(COUNTED, g:got "bob")
-    -- Longer than anybody remembers.
+    assert.equal(ONE_TO_TEN, g:got "bob")
+    -- After twice conn_close_timeout, the id counter expires too.
     g.sim:inject_view("ann", { "ann" })
     g.sim:inject_view("bob", { "bob" })
     g.sim:run "400ms"
     g.sim:inject_view("ann", { "ann", "bob", "cho" })
     g.sim:inject_view("bob", { "ann", "bob", "cho" })
-    g.sim:run "5ms" -- Where bob is has to be found again.
-    say(g, "ann", "bob", 11, 12)
+    g.sim:run "5ms" -- Allow time to rediscover bob's physical address.
+    send(g, "ann", "bob", 11, 12)
     g.sim:settle()
     assert.equal(0, conn_id "bob")
     assert.equal(group.sequence(12), g:got "bob")
   end)
 
-  it("keep zombies out after the table is forgotten, too", function()
-    local g = new "ack"
+  it("identify stale messages even after the receiver has closed the connection", function()
+    local g = new_group "ack"
     unicast(g, "ann"):close "bob"
     g.sim:settle()
     local rule = g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data",
       by = "1s" }
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:run "50ms"
     g.sim:clear(rule)
     unicast(g, "ann"):close "bob"
-    say(g, "ann", "bob", 4, 6)
+    send(g, "ann", "bob", 4, 6)
     g.sim:run "100ms"
-    local forgotten = unicast(g, "bob").receive_connections_closed
+    local closed = unicast(g, "bob").receive_connections_closed
     unicast(g, "bob"):expire "ann"
-    assert.equal(forgotten + 1, unicast(g, "bob").receive_connections_closed)
+    assert.equal(closed + 1, unicast(g, "bob").receive_connections_closed)
     g.sim:run "2s"
     assert.equal("1 2 3 4 5 6", g:got "bob")
     assert.is_true(unicast(g, "bob").stale >= 3)
-    say(g, "ann", "bob", 7, 10)
+    send(g, "ann", "bob", 7, 10)
     g.sim:settle()
-    assert.equal(COUNTED, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:got "bob")
   end)
 end)

@@ -1,15 +1,15 @@
--- unicast in ack mode: order, once, repair within milliseconds, reports of what is applied.
--- Members that gms has brought together have connections already; `close` begins a new one.
+-- Tests unicast in ack mode: ordering, loss repair, acks and window limits.
+-- Joining already opens connections, so tests that need a new one call `close` first.
 
 local group = require "support.group"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, say = unicast_pair.new, unicast_pair.send
+local pair, send = unicast_pair.new, unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
-local COUNTED = group.sequence(10)
+local ONE_TO_TEN = group.sequence(10)
 
 describe("unicast", function()
-  it("delivers in order and once, both ways and to oneself, whatever the network does", function()
+  it("delivers exactly once and in order despite loss, duplication and reordering", function()
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, names = { "ann", "bob", "cho" }, loss = 0.2, duplicate = 0.1,
         reorder = 0.2, jitter = "2ms" }
@@ -34,21 +34,22 @@ describe("unicast", function()
     end)
   end)
 
-  it("repairs a gap one gap_delay and a round trip later", function()
+  it("repairs a gap within gap_delay plus one round trip", function()
     local g = pair()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = "3", times = 1 }
-    say(g, "ann", "bob", 1, 2)
+    send(g, "ann", "bob", 1, 2)
     g.sim:run "1us"
-    say(g, "ann", "bob", 3, 3)
+    send(g, "ann", "bob", 3, 3)
     g.sim:run "1us"
-    say(g, "ann", "bob", 4, 10)
-    assert.is_true(await_count(g, "bob", 10) <= 4.5) -- 1 on the way, 1 gap_delay, 2 there and back
-    assert.equal(COUNTED, g:got "bob")
+    send(g, "ann", "bob", 4, 10)
+    -- 1 ms in transit, 1 ms gap_delay, and 2 ms for the NAK and the retransmission.
+    assert.is_true(await_count(g, "bob", 10) <= 4.5)
+    assert.equal(ONE_TO_TEN, g:got "bob")
     assert.equal(1, g.bob.stack.unicast.xmit_reqs_sent)
     assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
   end)
 
-  it("finds a loss at the tail by itself", function()
+  it("retransmits a lost last message without a NAK", function()
     local g = pair()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = "x10",
       times = 1 }
@@ -59,14 +60,14 @@ describe("unicast", function()
     assert_drained(g)
   end)
 
-  it("recovers a first message that is lost, alone or not", function()
+  it("recovers a connection's lost first message, with or without successors", function()
     for _, count in ipairs { 1, 10 } do
       local g = pair()
       g.ann.stack.unicast:close "bob"
       g.sim:settle()
       g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
         times = 1 }
-      say(g, "ann", "bob", 1, count)
+      send(g, "ann", "bob", 1, count)
       assert.is_true(await_count(g, "bob", count) < 25)
       assert.equal(group.sequence(count), g:got "bob")
       g.sim:settle()
@@ -74,14 +75,13 @@ describe("unicast", function()
     end
   end)
 
-  it("takes a second message that comes first for neither lost nor new", function()
+  it("delivers each message once when the second overtakes the first", function()
     for _, oob in ipairs { false, true } do
       local g = pair()
       g.ann.stack.unicast:close "bob"
       g.sim:settle()
       g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
-        by = "30ms",
-      times = 1 }
+        by = "30ms", times = 1 }
       for i = 1, 2 do g.ann:send(tostring(i), { to = "bob", oob = oob }) end
       g.sim:settle()
       g.sim:run "1s"
@@ -92,7 +92,7 @@ describe("unicast", function()
     end
   end)
 
-  it("lets an out-of-band message overtake, once, and keeps the others in order", function()
+  it("delivers an OOB message once, ahead of a gap, and keeps the others in order", function()
     for _, lost in ipairs { "1", "2", "3" } do
       local g = pair()
       g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = lost,
@@ -103,23 +103,23 @@ describe("unicast", function()
       end
       assert.is_true(await_count(g, "bob", 4) < 1000)
       g.sim:settle()
-      local regular, urgent = {}, 0
+      local regular, oob_count = {}, 0
       for _, body in ipairs(g.bodies.bob) do
-        if body == "2" then urgent = urgent + 1 else regular[#regular + 1] = body end
+        if body == "2" then oob_count = oob_count + 1 else regular[#regular + 1] = body end
       end
       assert.same({ "1", "3", "4" }, regular)
-      assert.equal(1, urgent)
+      assert.equal(1, oob_count)
       if lost == "1" then assert.equal("2", g.bodies.bob[1]) end
       assert_drained(g)
     end
   end)
 
-  it("does not resend without end when reports are lost", function()
+  it("backs off while acks are lost and stops retransmitting once one arrives", function()
     local g = pair()
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "ack" }
-    say(g, "ann", "bob", 1, 5)
+    send(g, "ann", "bob", 1, 5)
     g.sim:run "3s"
-    -- 7 ms, then twice as long each time, up to half a second.
+    -- The timeout starts at a few milliseconds and doubles up to xmit_interval (500 ms).
     assert.is_true(g.ann.stack.unicast.tail_xmits < 14)
     g.sim:clear(rule)
     g.sim:settle()
@@ -130,7 +130,7 @@ describe("unicast", function()
     assert_drained(g)
   end)
 
-  it("reports what is applied, not what was received", function()
+  it("acks a message only after the application has processed it", function()
     local g = pair()
     local sleeping
     g.bob:on("message", function(msg)
@@ -139,7 +139,7 @@ describe("unicast", function()
       sleeping = false
       table.insert(g.bodies.bob, msg.body)
     end)
-    say(g, "ann", "bob", 1, 2)
+    send(g, "ann", "bob", 1, 2)
     g.sim:run "250ms"
     assert.is_true(sleeping)
     assert.equal(2, g.ann.stack.unicast.unacked)
@@ -150,7 +150,7 @@ describe("unicast", function()
     assert.equal("1 2", g:got "bob")
   end)
 
-  it("bounds what is not reported, in messages and bytes, at the gate", function()
+  it("blocks sends at window_messages and at window_bytes", function()
     local g = pair { with = { unicast = { window_messages = 10, window_bytes = "5KB" } } }
     g.sim:pause "bob"
     local sent = 0
@@ -170,8 +170,8 @@ describe("unicast", function()
     assert_drained(g)
   end)
 
-  it("drops what is far ahead of a small window, and gets it later", function()
-    local far = 0
+  it("drops messages far ahead of a small receive window and recovers them later", function()
+    local dropped = 0
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, loss = 0.1,
         with = { unicast = { window_messages = 1000 }, udp = { max_packet = "600B" } } }
@@ -182,13 +182,13 @@ describe("unicast", function()
       end)
       g.sim:settle()
       assert.equal(group.sequence(500), g:got "bob")
-      far = far + g.bob.stack.unicast.dropped_out_of_window
+      dropped = dropped + g.bob.stack.unicast.dropped_out_of_window
       assert_drained(g)
     end)
-    assert.is_true(far > 0)
+    assert.is_true(dropped > 0)
   end)
 
-  it("lets pass, and does not repair, what is sent without reliability", function()
+  it("passes unreliable messages through without retransmitting them", function()
     local g = pair { loss = 0.5, with = { unicast = { window_bytes = "5KB" } } }
     for _ = 1, 200 do
       assert(g.ann:send(("x"):rep(1000), { to = "bob", reliable = false, block = false }))
@@ -203,29 +203,29 @@ describe("unicast", function()
     assert.equal(0, g.ann.stack.unicast.unacked)
   end)
 
-  it("keeps nothing that the application has no room for, and gets it again", function()
+  it("drops messages while the application's queue is full and recovers them later", function()
     local g = pair { with = {
       unicast = { window_bytes = "100MB" }, ufc = { max_credits = "100MB" },
     } }
-    local held, go = {}, false
+    local received, released = {}, false
     g.bob:on("message", function(msg)
-      while not go do require("neap").sleep "10ms" end
-      held[#held + 1] = msg.body:match "%d+"
+      while not released do require("neap").sleep "10ms" end
+      received[#received + 1] = msg.body:match "%d+"
     end)
     for i = 1, 30 do g.ann:send(i .. ("."):rep(1e6), { to = "bob" }) end
     g.sim:run "2s"
     assert.is_true(g.bob.stack.unicast.dropped_backpressure > 0)
-    go = true
+    released = true
     g.sim:settle()
-    assert.equal(group.sequence(30), table.concat(held, " "))
+    assert.equal(group.sequence(30), table.concat(received, " "))
     assert_drained(g)
   end)
 
-  it("counts in large numbers as in small ones", function()
+  it("handles seqnos around 2^31, 2^32, 2^53 and 2^63", function()
     for _, first in ipairs { "2147483638", "4294967286", "9007199254740982",
       "9223372036854775798" } do
       local g = pair { loss = 0.1, with = { unicast = { first_seqno = tonumber(first) } } }
-      say(g, "ann", "bob", 1, 100)
+      send(g, "ann", "bob", 1, 100)
       g.sim:settle()
       assert.equal(group.sequence(100), g:got "bob")
       assert_drained(g)
@@ -233,15 +233,15 @@ describe("unicast", function()
   end)
 end)
 
-describe("the prompt of unicast", function()
-  it("shows both halves of connections, and names the peer it does not know", function()
+describe("unicast operations", function()
+  it("list both directions of a connection and suggest a name for an unknown peer", function()
     local g = pair()
-    say(g, "ann", "bob", 1, 3)
+    send(g, "ann", "bob", 1, 3)
     g.sim:settle()
-    local send = g.ann.stack.unicast:windows():get("bob").send
-    assert.same({ 0, 0, "ack", 0 }, { send.conn_id, send.bytes, send.mode, send.epoch })
-    assert.equal(send.high, send.low)
-    assert.equal(send.high, g.bob.stack.unicast:windows():get("ann").receive.applied)
+    local out = g.ann.stack.unicast:windows():get("bob").send
+    assert.same({ 0, 0, "ack", 0 }, { out.conn_id, out.bytes, out.mode, out.epoch })
+    assert.equal(out.high, out.low)
+    assert.equal(out.high, g.bob.stack.unicast:windows():get("ann").receive.applied)
     local ok, _, detail = g.ann.stack.unicast:close "bub"
     assert.is_nil(ok)
     assert.truthy(detail:find "did you mean 'bob'")
