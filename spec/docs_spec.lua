@@ -67,7 +67,7 @@ describe("README.md #once", function()
     local text = build.run(("timeout 60 %s repl <%s"):format(build.neap, typed))
     for _, expected in ipairs { "a rule dropped nakack msg", "xmit_req",
       "waiting for bob to acknowledge ann#4", "nakack msg seqno=5", "held",
-      "nakack %- Multicasts arrive", "did you mean 'interval'", "nakack.gap_delay %- " } do
+      "nakack %- Reliable FIFO", "did you mean 'interval'", "nakack.gap_delay %- " } do
       assert(text:find(expected), ("no %q in:\n%s"):format(expected, text))
     end
   end)

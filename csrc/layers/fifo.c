@@ -1,42 +1,53 @@
-/* fifo: multicasts of one sender come out in the order they went in.
+/* FIFO ordering of multicasts, without retransmission.
  *
- * Going down, each multicast gets the next number.  Coming up, one that is early waits in a slot
- * until those before it have come.  Nobody is asked to send again: a gap that stays open longer
- * than `patience`, or that the sender is `window` past, is given up.
+ * This is a small but complete layer, meant to be read before writing one. The same layer in Lua is
+ * lua/neap/layers/fifo_lua.lua. It has no JGroups counterpart; for reliable delivery use nakack.
  *
- *     next = 4, then 7, 5 and 4 arrive:   [4][5][ ][7]   4 and 5 rise, 7 waits
+ * The sender assigns consecutive seqnos. The receiver buffers out-of-order messages per sender and
+ * delivers them when the gap is filled:
  *
- * Who joins late meets a large number first: the gap before it is given up like any other.
+ *     next_seqno is 4; 7, 5 and 4 arrive:   [4][5][ ][7]   4 and 5 are delivered, 7 is buffered
  *
- * Invariant: slot[next] is empty between turns.  What can rise has risen. */
+ * A gap is skipped when the gap timer expires, or when a message arrives that is `window` or more
+ * ahead of it. A member that joins late skips the messages before its first one in the same way.
+ *
+ * Invariants: the next expected message is never left in the buffer, and the gap timer is running
+ * whenever a message is buffered. */
 
-#include "schema/protocols.h"
 #include "core/layer.h"
+#include "schema/protocols.h"
 
-enum { SLOTS = 256 };
+/* Buffer slots per sender, which take 2 kB. This is also the upper limit of `window`. */
+enum { MAX_WINDOW = 256 };
 
+/* The header's name, protocol id and class id. Its fields are declared in schema/protocols.h. */
 static const struct neap_header fifo_headers[] = {
-  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "place in order"),
+  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno of a multicast"),
   {0},
 };
+
+/* Defines neap_fifo_hdr_put() and neap_fifo_hdr_get() for the first header of the table. */
 NEAP_HEADER_ACCESSORS(neap_fifo_hdr, 0);
 
+/* Receive state for one sender. The engine allocates it, zeroed, on first use. */
 struct peer {
-  uint64_t next;
-  struct neap_msg *slot[SLOTS];
+  uint64_t next_seqno;                /* The next seqno to deliver. */
+  struct neap_msg *slots[MAX_WINDOW]; /* Buffered messages at seqno % MAX_WINDOW; owned. */
 };
 
+/* One instance of the layer. The engine zeroes it and sets the parameters before `open`. */
 struct fifo {
-  struct neap_layer layer;
-  uint64_t window, gap_timeout;      /* params */
-  uint64_t buffered, skipped, stale; /* metrics */
-  uint64_t next_down;
-  struct neap_timer gap;
+  struct neap_layer layer;           /* Must be first: handlers cast it to struct fifo. */
+  uint64_t window, gap_timeout;      /* Parameters. */
+  uint64_t buffered, skipped, stale; /* Metrics. */
+  uint64_t send_seqno;               /* Seqno of the next outgoing multicast. */
+  struct neap_timer gap_timer;       /* Shared by all senders. */
 };
 
+/* Each attribute has a kind, name, field and unit; a parameter also has a default, min and max. */
 #define AT(member) offsetof(struct fifo, member)
 static const struct neap_attr fifo_attrs[] = {
-  {NEAP_PARAM, "window", AT(window), "messages", 64, 1, SLOTS, .live = NEAP_NOW,
+  {NEAP_PARAM, "window", AT(window), "messages", 64, 1, MAX_WINDOW, .live = NEAP_NOW,
     .doc = "Maximum distance between a missing message and newer ones from the same sender "
            "before the gap is skipped. Lowering it does not discard buffered messages."},
   {NEAP_PARAM, "gap_timeout", AT(gap_timeout), "ns", NEAP_MS(50), NEAP_MS(1), NEAP_S(60),
@@ -51,74 +62,80 @@ static const struct neap_attr fifo_attrs[] = {
   {NEAP_END},
 };
 
-static void release(struct fifo *f, struct peer *p, struct neap_batch *out)
+/* Moves the sender's buffered messages to `out`, in order, up to the next gap. */
+static void deliver_in_order(struct fifo *f, struct peer *p, struct neap_batch *out)
 {
   struct neap_msg *m;
-  while ((m = p->slot[p->next % SLOTS])) {
-    p->slot[p->next++ % SLOTS] = NULL;
+  while ((m = p->slots[p->next_seqno % MAX_WINDOW])) {
+    p->slots[p->next_seqno++ % MAX_WINDOW] = NULL;
     f->buffered--;
     neap_batch_push(out, m);
   }
 }
 
-static void store(struct fifo *f, struct peer *p, struct neap_msg *m, uint64_t seq)
+/* Buffers a message, or drops it if it is a duplicate. Takes ownership of `m`. */
+static void buffer_message(struct fifo *f, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
-  struct neap_msg **slot = &p->slot[seq % SLOTS];
+  struct neap_msg **slot = &p->slots[seqno % MAX_WINDOW];
   if (*slot) {
     f->stale++;
     neap_msg_free(m);
-  } else {
-    f->buffered++;
-    *slot = m;
+    return;
   }
+  *slot = m;
+  f->buffered++;
 }
 
-/* Whatever is missing before `seq` is given up; what waits there rises. */
-static void give_up(struct fifo *f, struct peer *p, uint64_t seq, struct neap_batch *out)
+/* Skips the missing messages before `seqno` and moves the buffered ones to `out`. */
+static void skip_to(struct fifo *f, struct peer *p, uint64_t seqno, struct neap_batch *out)
 {
-  for (unsigned s = 0; s < SLOTS && p->next != seq; s++) {
-    release(f, p, out);
-    if (p->next == seq) return;
-    p->next++;
+  for (unsigned i = 0; i < MAX_WINDOW && p->next_seqno != seqno; i++) {
+    deliver_in_order(f, p, out);
+    if (p->next_seqno == seqno) return;
+    p->next_seqno++;
     f->skipped++;
   }
-  f->skipped += seq - p->next; /* Further ahead than there are slots: nobody waits there. */
-  p->next = seq;
+  /* After one pass over the slots the buffer is empty, so skip the remainder in one step. */
+  f->skipped += seqno - p->next_seqno;
+  p->next_seqno = seqno;
 }
 
-static void skip_gaps(struct neap_layer *layer, struct neap_timer *timer)
+/* Skips the first gap of every sender that has buffered messages. */
+static void on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct fifo *f = NEAP_CONTAINER_OF(timer, struct fifo, gap);
+  struct fifo *f = NEAP_CONTAINER_OF(timer, struct fifo, gap_timer);
   struct neap_batch out = {0};
 
   struct peer *p;
   neap_each_peer (layer, p) {
     unsigned gap = 0;
-    while (gap < SLOTS && !p->slot[(p->next + gap) % SLOTS]) gap++;
-    if (gap == SLOTS) continue; /* nobody waits here */
-    give_up(f, p, p->next + gap, &out);
-    release(f, p, &out);
+    while (gap < MAX_WINDOW && !p->slots[(p->next_seqno + gap) % MAX_WINDOW]) gap++;
+    if (gap == MAX_WINDOW) continue; /* Nothing is buffered for this sender. */
+    skip_to(f, p, p->next_seqno + gap, &out);
+    deliver_in_order(f, p, &out);
   }
   neap_pass_up(layer, &out);
-  if (f->buffered) neap_timer_start(layer, &f->gap, f->gap_timeout);
+  if (f->buffered) neap_timer_start(layer, &f->gap_timer, f->gap_timeout);
 }
 
-static int fifo_open(struct neap_layer *layer, struct neap_error *trail)
+static int fifo_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fifo *f = (struct fifo *)layer;
-  (void)trail;
-  neap_timer_init(layer, &f->gap, skip_gaps);
+  (void)err;
+  neap_timer_init(layer, &f->gap_timer, on_gap_timer);
   return 0;
 }
 
+/* Adds a seqno to each outgoing multicast. Unicasts, which have a destination, pass unchanged. */
 static void fifo_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fifo *f = (struct fifo *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    if (!m->to) *neap_fifo_hdr_put(m, layer) = (struct neap_fifo_hdr){.seq = f->next_down++};
+    if (!m->to) *neap_fifo_hdr_put(m, layer) = (struct neap_fifo_hdr){.seq = f->send_seqno++};
   neap_pass_down(layer, batch);
 }
 
+/* Orders incoming multicasts. The handler owns each message and must pass, store or free it. */
 static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fifo *f = (struct fifo *)layer;
@@ -126,66 +143,69 @@ static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_msg *m;
 
   while ((m = neap_batch_pop(batch))) {
-    struct peer *p = neap_peer_state(layer, m->from); /* also for one outside the view */
-    const struct neap_fifo_hdr *head = neap_fifo_hdr_get(m, layer);
+    struct peer *p = neap_peer_state(layer, m->from); /* Also works for non-members. */
+    const struct neap_fifo_hdr *hdr = neap_fifo_hdr_get(m, layer);
 
-    if (!head) {
-      neap_batch_push(&out, m); /* not one of ours: it passes */
-    } else if (head->seq < p->next) {
+    if (!hdr) {
+      neap_batch_push(&out, m); /* A message without a fifo header passes through. */
+    } else if (hdr->seq < p->next_seqno) {
       f->stale++;
       neap_msg_free(m);
     } else {
-      if (head->seq - p->next >= f->window) give_up(f, p, head->seq - f->window + 1, &out);
-      store(f, p, m, head->seq);
-      release(f, p, &out);
+      if (hdr->seq - p->next_seqno >= f->window) skip_to(f, p, hdr->seq - f->window + 1, &out);
+      buffer_message(f, p, m, hdr->seq);
+      deliver_in_order(f, p, &out);
     }
   }
   neap_pass_up(layer, &out);
-  if (f->buffered && !f->gap.armed) neap_timer_start(layer, &f->gap, f->gap_timeout);
+  if (f->buffered && !f->gap_timer.armed) neap_timer_start(layer, &f->gap_timer, f->gap_timeout);
 }
 
 static void fifo_close(struct neap_layer *layer)
 {
   struct fifo *f = (struct fifo *)layer;
-  neap_timer_stop(&f->gap);
+  neap_timer_stop(&f->gap_timer);
 }
 
-/* A member left, or the layer closes: what waits for its gap goes with it. */
+/* Frees a sender's buffered messages when the engine discards the peer or closes the layer. */
 static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct fifo *f = (struct fifo *)layer;
   struct peer *p = state;
   (void)peer;
-  for (unsigned s = 0; s < SLOTS; s++) {
-    if (!p->slot[s]) continue;
+  for (unsigned i = 0; i < MAX_WINDOW; i++) {
+    if (!p->slots[i]) continue;
     f->buffered--;
-    neap_msg_free(p->slot[s]);
+    neap_msg_free(p->slots[i]);
   }
 }
 
+/* Asserts the invariants. In tests, the engine calls this after every turn. */
 static void fifo_check(const struct neap_layer *layer)
 {
   const struct fifo *f = (const struct fifo *)layer;
-  uint64_t held = 0;
+  uint64_t buffered = 0;
   const struct peer *p;
   neap_each_peer (layer, p) {
-    NEAP_ASSERT(!p->slot[p->next % SLOTS]);
-    for (unsigned s = 0; s < SLOTS; s++) held += p->slot[s] != NULL;
+    NEAP_ASSERT(!p->slots[p->next_seqno % MAX_WINDOW]);
+    for (unsigned i = 0; i < MAX_WINDOW; i++) buffered += p->slots[i] != NULL;
   }
-  NEAP_ASSERT(held == f->buffered);
-  NEAP_ASSERT(!held || f->gap.armed);
+  NEAP_ASSERT(buffered == f->buffered);
+  NEAP_ASSERT(!buffered || f->gap_timer.armed);
 }
 
+/* The layer's definition. `requires`, `provides` and `breaks` name guarantees, which are checked
+ * when a stack is built. JGroups does not know the fifo header, so the layer breaks "jgroups5". */
 const struct neap_class neap_fifo = {
   .name = "fifo",
-  .doc = "Multicasts of one sender come out in the order they went in.",
+  .doc = "Delivers each sender's multicasts in FIFO order, without retransmission.",
   .requires = "multicast",
   .provides = "mcast_fifo",
   .breaks = "jgroups5",
   .size = sizeof(struct fifo),
-  .peer_size = sizeof(struct peer), /* zeroed for each member, found by its slot */
+  .peer_size = sizeof(struct peer),
   .peer_gone = fifo_peer_gone,
-  .headers = fifo_headers, /* protocol id, class id, fields */
+  .headers = fifo_headers,
   .attrs = fifo_attrs,
   .open = fifo_open,
   .down = fifo_down,

@@ -1,166 +1,142 @@
-/* stable: finds out what everybody has, so that senders may free it.
+/* Message stability: finds the multicasts that all members have applied, so they can be purged.
  *
- * Each member tells the coordinator how far it has applied every sender (a vote).  When all members
- * of the view have voted, the coordinator multicasts for each sender the least that was applied and
- * the most that was received (STABILITY), and everybody passes that down as STABLE.  Its own vote
- * comes last, so it is fresh.
+ * Each member sends the coordinator a vote, which is its digest: the highest applied and received
+ * seqno for every sender. It votes every `interval` on average, after `max_bytes` of multicasts,
+ * and on request. When all others have voted, the coordinator adds its own vote and multicasts
+ * STABILITY with the minimum applied and maximum received seqnos. Every member passes the result
+ * down to nakack as a STABLE event.
  *
- *     ann (coordinator)    bob            cho
- *       |<---- vote 7 5 3 --|              |     every `interval` on the mean, after `max_bytes` of
- *       |<---------------------- vote 6 5 3|     multicasts, or when asked to
- *       |----- STABILITY 6 5 3 ----------->|     nobody needs ann's up to 6 any more
+ *     ann (coordinator)       bob            cho
+ *       |<----- VOTE 7 5 3 ----|              |     applied seqnos from ann, bob and cho
+ *       |<------------------------ VOTE 6 5 3-|
+ *       |------ STABILITY 6 5 3 ------------->|     ann can purge her messages up to 6
  *
- * A sender without room cannot wait for everybody's next vote: it tells the coordinator (WANTED),
- * which starts over and asks everybody (COLLECT).  These two are our own and go to Neap members
- * only; a JGroups coordinator is sent a vote instead.
+ * A sender whose window is filling up cannot wait for periodic votes. It sends WANTED to the
+ * coordinator, which starts a new round and requests the votes with COLLECT.
  *
- * Nothing here is reliable and all of it heals: a vote by bytes that no STABILITY follows is
- * repeated with growing pauses, a member that votes twice in a round has missed the last STABILITY
- * and gets it again, and COLLECT goes on until all have voted.  A vote never says more than the
- * digests that this member has handed out promise (HOLD, protocols 2).
+ * All of these messages are unreliable. WANTED, COLLECT and votes triggered by `max_bytes` are
+ * repeated with backoff. A member that votes twice in a round may have missed the last STABILITY
+ * and is sent it again. A view change discards the round in progress.
  *
- * Invariant: no row of the round says more than any vote in it; a round with all votes is over. */
+ * Invariants: a stable seqno is never higher than any vote of its round. A vote never exceeds a
+ * digest that this member holds for a join or state transfer.
+ *
+ * Source: STABLE of JGroups. WANTED, COLLECT and holds are Neap extensions; a JGroups coordinator
+ * is sent a vote instead of WANTED. */
 
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/seqno.h"
 #include "base/text.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
+/* Delay per rank before a vote, so that the votes do not all reach the coordinator at once. */
+#define RANK_DELAY NEAP_US(50)
+/* Minimum time between two votes, per member of the view: 4000 votes a second in total. */
+#define MEMBER_SPACING NEAP_US(250)
+/* Backoff limits for repeated votes and repeated requests for a round; both are guesses. */
+#define MAX_VOTE_BACKOFF NEAP_S(10)
+#define MAX_REQUEST_BACKOFF NEAP_S(1)
+
+/* Far more than the joins, merges and state transfers that can be in progress at once. */
+enum { HOLDS_MAX = 4096 };
+
+enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
+/* JGroups class ids of Digest and MutableDigest. */
+enum { CLASS_DIGEST = 9, CLASS_DIGEST_MUTABLE = 10 };
+/* Maximum encoded size of a view id and of a digest entry (an address and two seqnos). */
+enum { VIEW_ID_MAX = 48, ENTRY_MAX = 40 };
+
+static const struct neap_header stable_headers[] = {
+  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "stability votes and results"),
+  NEAP_HEADER_DEF("stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr,
+    "requests for an immediate stability round"),
+  {0},
+};
 NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_stable_ext_hdr, 1);
 
-/* What one digest says of one sender. */
-struct row {
-  uint64_t low, high; /* applied, received */
+/* The highest applied and highest received seqno of one sender's multicasts. */
+struct progress {
+  uint64_t applied, received;
 };
 
-/* A digest that this member has handed out: votes stay at or below it.  Or a suspension. */
+/* A hold, which caps this member's votes at a digest, or a suspension, which stops them. */
 struct hold {
   struct hold *next;
-  const struct neap_layer *origin; /* its numbers are its own; NULL: an operation */
-  uint64_t number, since, until;
-  struct neap_digest *digest; /* NULL: not known yet, no vote at all */
+  const struct neap_layer *origin; /* The requesting layer, borrowed; NULL for `suspend`. */
+  uint64_t id;                     /* Unique per origin. */
+  uint64_t since, until;           /* Creation and expiry time. */
+  struct neap_digest *digest;      /* Owned; NULL in a suspension or until the digest is known. */
   bool suspends;
-  bool timed; /* whoever began it said how long */
-  char by[NEAP_NAME_MAX];
+  bool timed; /* The requester chose the duration, so expiry is normal. */
+  char origin_name[NEAP_NAME_MAX];
 };
 
-/* What a round is asked for: any, or one that makes room for this member's stream. */
-enum want { NOTHING, ROUND, ROOM };
+/* A pending request for a round, in increasing order of strength. */
+enum request {
+  REQUEST_NONE,
+  REQUEST_ROUND, /* Satisfied by any completed round. */
+  REQUEST_SPACE, /* Repeated until a round lets this member purge, or it has nothing to purge. */
+};
 
 struct stable {
   struct neap_layer layer;
-  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time; /* params */
-  uint64_t bytes_since_vote, missing_votes, holds, suspensions;               /* gauges */
-  uint64_t votes_sent, votes_received, dropped, duplicate_votes, rounds, stability_received,
-    stability_requests; /* counters */
-  uint64_t dropped_suspended, hold_timeouts, votes_skipped;
 
-  struct neap_view *view;         /* the one that the arrays are for; counted */
-  struct row *sums, *read, *last; /* by rank: this round, a digest being read, last STABILITY */
-  uint64_t *voted;                /* by rank: when, in this round, plus 1; 0: not yet */
-  uint64_t *seen;                 /* by rank: last vote in this view */
-  uint64_t *least;                /* by rank: whose vote, by rank, has the least of it */
-  uint64_t *holder, *stuck;       /* by rank: the same in `last`, and since when that is so low */
-  uint8_t *scratch;               /* a message being written */
-  uint32_t votes;                 /* in this round */
-  bool concluded;                 /* `last` holds one */
-  bool collecting;                /* the coordinator asked for this round */
-  bool repeating;                 /* this member's vote awaits STABILITY */
-  bool asking, retried;           /* for the digest */
-  bool owed;                      /* a vote was due while a hold forbade it */
-  bool unheard;                   /* it was suspended: votes may have come in vain */
-  uint64_t voted_last, pause, want_pause;
-  uint64_t sent_high;  /* own stream, as of the last vote */
-  uint64_t own_stable; /* own stream, as of the last STABILITY */
-  enum want want;
-  struct hold *first;
-  struct neap_member_list *laggards; /* what nakack said last: whom it keeps messages for */
-  uint64_t laggards_last;            /* of so many */
-  struct neap_timer tick, vote, answer, wanted, hold; /* answer: a vote that was asked for */
-};
+  /* Parameters and metrics, described in stable_attrs. */
+  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time;
+  uint64_t bytes_since_vote, missing_votes, holds, suspensions;
+  uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
+  uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
 
-static inline uint32_t neap_stable_members(const struct stable *s)
-{
-  return s->view ? s->view->count : 0;
-}
+  /* All arrays in this struct are owned, sized for this view and indexed by rank. */
+  struct neap_view *view; /* Owned reference; NULL before the first view. */
+  struct progress *input; /* The digest being processed: received, or the local vote. */
+  uint8_t *scratch;       /* Buffer for encoding a message. */
 
-static inline bool neap_stable_coordinator(const struct stable *s)
-{
-  return s->view && s->view->members[0] == neap_self(&s->layer);
-}
+  /* The round in progress at the coordinator. */
+  struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
+  uint64_t *slowest;         /* For each sender, the rank of the voter with the minimum. */
+  uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
+  uint64_t *voted_at;        /* Time + 1 of each member's last vote, or of the view change. */
+  uint32_t votes;            /* Number of members that have voted in this round. */
+  bool collecting;           /* This round was started on request, with COLLECT. */
 
-/* ---- stable/votes.c ---- */
+  /* The last round that the coordinator completed in this view. */
+  bool has_result;
+  struct progress *result;
+  uint64_t *result_slowest; /* `slowest` at the end of the round. */
+  uint64_t *stalled_since;  /* For each sender, when its stable seqno last changed. */
 
-/* `delay`, or more if the last vote was just now. */
-uint64_t neap_stable_spaced(const struct stable *s, uint64_t delay);
-/* Asks for the digest, which is this member's next vote. */
-void neap_stable_ask(struct stable *s);
-void neap_stable_digest(struct stable *s, const struct neap_event *event);
-/* By `vote`: in the background, repeated until STABILITY comes.  By `answer`: once. */
-void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer);
-void neap_stable_tick_start(struct stable *s);
+  /* The local member's votes. */
+  bool repeating_vote;  /* A vote triggered by max_bytes is waiting for STABILITY. */
+  bool awaiting_digest; /* A GET_DIGEST query is outstanding. */
+  bool digest_retried;  /* The last digest was unusable and is being queried once more. */
+  bool vote_deferred;   /* A vote became due while a hold or suspension blocked it. */
+  uint64_t last_vote_time;
+  uint64_t vote_backoff;            /* Delay until the vote is next repeated. */
+  struct neap_timer periodic_timer; /* Votes every `interval` on average. */
+  struct neap_timer vote_timer;     /* Sends and repeats a vote triggered by max_bytes. */
+  struct neap_timer reply_timer;    /* Sends a single vote for a requested round. */
 
-/* Forgets the votes of the round. */
-void neap_stable_reset(struct stable *s);
-/* Adds the digest in `read`; the last vote ends the round. */
-void neap_stable_count(struct stable *s, uint32_t rank);
-/* What everybody has is known: `rows` by rank. */
-void neap_stable_conclude(struct stable *s, const struct row *rows);
-void neap_stable_want(struct stable *s, enum want want);
+  /* Rounds on request. */
+  enum request request;
+  uint64_t request_backoff; /* Delay until the request is next repeated. */
+  uint64_t own_sent;        /* Highest local seqno at the time of the last vote. */
+  uint64_t own_stable;      /* Highest local seqno that is stable. */
+  struct neap_timer request_timer;
 
-neap_timer_fn neap_stable_vote_due, neap_stable_tick_due, neap_stable_want_due,
-  neap_stable_hold_due;
+  struct hold *hold_list;       /* Holds and suspensions; owned. */
+  bool was_suspended;           /* Votes may have been dropped, so a new round is needed. */
+  struct neap_timer hold_timer; /* Expires holds and suspensions. */
 
-/* ---- stable/holds.c ---- */
-
-/* No votes, no rounds, no STABILITY. */
-bool neap_stable_suspended(const struct stable *s);
-/* That, or a digest was handed out that is not known yet. */
-bool neap_stable_muted(const struct stable *s);
-void neap_stable_hold(struct stable *s, const struct neap_event *event);
-void neap_stable_release(struct stable *s, const struct neap_event *event);
-/* `by` NULL: an operation.  `time` 0: max_suspend_time. */
-void neap_stable_suspend(
-  struct stable *s, const struct neap_layer *by, uint64_t number, uint64_t time);
-void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number);
-/* What was forbidden and no longer is happens now. */
-void neap_stable_speak_up(struct stable *s);
-void neap_stable_holds_close(struct stable *s);
-
-/* ---- stable/held.c ---- */
-
-/* The operation held_back_by: first nakack is asked, its answer is kept, then all is told. */
-void neap_stable_ask_others(struct neap_layer *layer);
-void neap_stable_laggards(struct stable *s, struct neap_get_laggards_event *event);
-void neap_stable_forget_laggards(struct stable *s);
-int neap_stable_held_back_by(
-  struct neap_layer *layer, const char *argument, struct neap_result *result);
-
-/* ---- stable/wire.c ---- */
-
-/* Arrays for this view, zeroed; and without one. */
-void neap_stable_arrays(struct stable *s, struct neap_view *view);
-
-/* A vote or STABILITY (rows by rank); WANTED or COLLECT.  `to` NULL: everybody else. */
-void neap_stable_send(
-  struct stable *s, struct neap_peer *to, unsigned type, const struct row *rows);
-void neap_stable_send_own(struct stable *s, struct neap_peer *to, unsigned type);
-
-/* Is it for the view that this member has? */
-bool neap_stable_my_view(const struct stable *s, struct neap_slice id);
-
-/* Reads the digest in `m` into `read`; false unless each member of the view is there. */
-bool neap_stable_read(struct stable *s, const struct neap_msg *m);
-
-static const struct neap_header stable_headers[] = {
-  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "votes and stability"),
-  NEAP_HEADER_DEF("stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "rounds asked"),
-  {0},
+  /* The answer to GET_LAGGARDS, kept until held_back_by runs. */
+  struct neap_member_list *laggards; /* Owned, or NULL. */
+  uint64_t laggards_highest_sent;
 };
 
 #define AT(member) offsetof(struct stable, member)
@@ -221,194 +197,112 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_END},
 };
 
-static int gossip_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
+/* ---- Helpers ---- */
+
+static uint32_t member_count(const struct stable *s)
 {
-  struct stable *s = (struct stable *)layer;
-  (void)argument;
-  (void)result;
-  if (!s->view) return NEAP_NOT_JOINED;
-  neap_stable_want(s, ROUND);
-  return 0;
+  return s->view ? s->view->count : 0;
 }
 
-static int suspend(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static bool is_coordinator(const struct stable *s)
 {
-  struct stable *s = (struct stable *)layer;
-  uint64_t time = 0;
-  if (*argument &&
-      neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
-    return NEAP_REFUSED;
-  neap_stable_suspend(s, NULL, 0, time);
-  return 0;
+  return s->view && s->view->members[0] == neap_self(&s->layer);
 }
 
-static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
+/* Returns true if this member takes no part in rounds. JGroups has suspensions but no holds, so a
+ * hold acts as a suspension while the view has a JGroups member. */
+static bool is_suspended(const struct stable *s)
 {
-  (void)argument;
-  (void)result;
-  neap_stable_resume((struct stable *)layer, NULL, 0);
-  return 0;
+  return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));
 }
 
-static const struct neap_op stable_ops[] = {
-  {"gossip_now", "Starts a stability round immediately.", gossip_now},
-  {"held_back_by",
-    "Lists what prevents this member from purging sent messages; at the coordinator, what prevents "
-    "any member. Each entry has a member, a reason (lagging, no_vote, suspended, "
-    "unconfirmed_digest or ask_coordinator) and, where known, an age.",
-    neap_stable_held_back_by},
-  {"suspend",
-    "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
-    "The default duration is max_suspend_time.",
-    suspend},
-  {"resume", "Ends a suspension started by `suspend` and runs any overdue round.", resume},
-  {0},
-};
-
-/* ---- what others say ---- */
-
-static void take_vote(struct stable *s, const struct neap_msg *m, int rank)
+/* Returns true if this member is suspended or has a hold whose digest is not known yet. */
+static bool is_voting_blocked(const struct stable *s)
 {
-  if (!neap_stable_coordinator(s) || rank < 1 || !neap_stable_read(s, m)) {
-    s->dropped++;
-  } else if (s->voted[rank]) {
-    s->duplicate_votes++;
-    if (s->concluded) neap_stable_send(s, m->from, NEAP_STABLE_STABILITY, s->last);
-  } else {
-    neap_stable_count(s, (uint32_t)rank);
-  }
+  for (const struct hold *h = s->hold_list; h; h = h->next)
+    if (!h->digest) return true;
+  return is_suspended(s);
 }
 
-static void take_stability(struct stable *s, const struct neap_msg *m, int rank)
+/* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Arrays of
+ * the same element type share one allocation. */
+static void set_view(struct stable *s, struct neap_view *view)
 {
-  if (m->from == neap_self(&s->layer)) return;
-  if (rank < 0 || !neap_stable_read(s, m)) {
-    s->dropped++;
-    return;
-  }
-  s->stability_received++;
-  neap_stable_conclude(s, s->read);
-}
-
-static void take(struct stable *s, const struct neap_msg *m)
-{
-  const struct neap_stable_hdr *head = neap_stable_hdr_get(m, &s->layer);
-  const struct neap_stable_ext_hdr *own = neap_stable_ext_hdr_get(m, &s->layer);
-  int rank = neap_rank(s->view, m->from);
-  if (!neap_stable_my_view(s, head ? head->view : own->view)) {
-    s->dropped++;
-  } else if (head && neap_stable_suspended(s)) {
-    s->dropped_suspended++;
-    s->unheard = true;
-  } else if (head && head->type == NEAP_STABLE_VOTE) {
-    take_vote(s, m, rank);
-  } else if (head && head->type == NEAP_STABLE_STABILITY) {
-    take_stability(s, m, rank);
-  } else if (own && own->type == NEAP_STABLE_WANTED && rank > 0 && neap_stable_coordinator(s)) {
-    neap_stable_want(s, ROUND);
-  } else if (own && own->type == NEAP_STABLE_COLLECT && rank == 0 && !neap_stable_coordinator(s)) {
-    neap_stable_vote_soon(s, &s->answer);
-  } else {
-    s->dropped++;
-  }
-}
-
-/* ---- life ---- */
-
-static void new_view(struct stable *s, struct neap_view *view)
-{
-  neap_stable_arrays(s, view);
-  s->concluded = false;
-  neap_stable_reset(s);
-  for (uint32_t i = 0; i < view->count; i++) s->seen[i] = neap_now(&s->layer) + 1;
-  bool again = s->repeating;
-  s->repeating = false;
-  neap_timer_stop(&s->vote);
-  neap_timer_stop(&s->answer);
-  if (again) neap_stable_vote_soon(s, &s->vote);
-  if (s->want != NOTHING) neap_timer_reduce(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
-  neap_stable_speak_up(s); /* A member of JGroups may have left. */
-}
-
-/* stable's messages: a vote and STABILITY carry a digest with the members of the view, in order;
- * WANTED and COLLECT only say for which view they are. */
-
-enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
-enum { CLASS_DIGEST = 9, CLASS_DIGEST_MUTABLE = 10 };
-/* Bytes that a view id, and a member with its two seqnos, take at most. */
-enum { VIEW_ID_MAX = 48, ROW_MAX = 40 };
-
-void neap_stable_arrays(struct stable *s, struct neap_view *view)
-{
-  free(s->sums);
+  free(s->combined);
   free(s->voted);
   free(s->scratch);
   neap_view_unref(s->view);
   s->view = neap_view_ref(view);
-  s->sums = NULL;
+  s->combined = NULL;
   s->voted = NULL;
   s->scratch = NULL;
   if (!view) return;
-  s->sums = calloc(3 * (size_t)view->count, sizeof *s->sums);
+  s->combined = calloc(3 * (size_t)view->count, sizeof *s->combined);
   s->voted = calloc(5 * (size_t)view->count, sizeof *s->voted);
-  s->scratch = malloc(VIEW_ID_MAX + (size_t)view->count * ROW_MAX);
-  NEAP_ASSERT(s->sums && s->voted && s->scratch);
-  s->read = s->sums + view->count;
-  s->last = s->read + view->count;
-  s->seen = s->voted + view->count;
-  s->least = s->seen + view->count;
-  s->holder = s->least + view->count;
-  s->stuck = s->holder + view->count;
+  s->scratch = malloc(VIEW_ID_MAX + (size_t)view->count * ENTRY_MAX);
+  NEAP_ASSERT(s->combined && s->voted && s->scratch);
+  s->input = s->combined + view->count;
+  s->result = s->input + view->count;
+  s->voted_at = s->voted + view->count;
+  s->slowest = s->voted_at + view->count;
+  s->result_slowest = s->slowest + view->count;
+  s->stalled_since = s->result_slowest + view->count;
 }
 
-/* A message of this layer; the view's id stands in the body's slab, before the body, so that the
- * header's slice lives as long as the message.  Rows NULL: no digest. */
-static struct neap_msg *write_msg(struct stable *s, struct neap_peer *to, unsigned flags,
-  const struct row *rows, struct neap_slice *view)
+/* ---- Encoding and decoding ---- */
+
+/* Returns a new message whose body is the digest `entries`, or empty if that is NULL. Sets *view to
+ * the encoded view id for the header. The id is stored in front of the body, in the same buffer, so
+ * that it lives as long as the message. */
+static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsigned flags,
+  const struct progress *entries, struct neap_slice *view)
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, flags);
   struct neap_writer w = {
-    s->scratch, s->scratch + VIEW_ID_MAX + neap_stable_members(s) * ROW_MAX, false};
+    s->scratch, s->scratch + VIEW_ID_MAX + member_count(s) * ENTRY_MAX, false};
   neap_write_view_id(&w, &s->view->creator, s->view->number);
   uint32_t id = (uint32_t)(w.at - s->scratch);
-  if (rows) {
-    neap_write_u8(&w, 1);
+  if (entries) {
+    neap_write_u8(&w, 1); /* JGroups object encoding: a non-null marker, then the class id. */
     neap_write_u16(&w, CLASS_DIGEST_MUTABLE);
-    neap_write_peers(&w, s->view->members, neap_stable_members(s));
-    for (uint32_t i = 0; i < neap_stable_members(s); i++)
-      neap_write_seq2(&w, rows[i].low, rows[i].high);
+    neap_write_peers(&w, s->view->members, member_count(s));
+    for (uint32_t i = 0; i < member_count(s); i++)
+      neap_write_seq2(&w, entries[i].applied, entries[i].received);
   }
   NEAP_ASSERT(!w.full);
   neap_msg_set_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
   *view = (struct neap_slice){m->body, id};
   m->body += id;
   m->len -= id;
-  m->type = rows ? NEAP_TYPE_OBJECT : NEAP_TYPE_EMPTY;
-  m->marks |= rows ? 0 : NEAP_NULL_BODY;
+  m->type = entries ? NEAP_TYPE_OBJECT : NEAP_TYPE_EMPTY;
+  m->marks |= entries ? 0 : NEAP_NULL_BODY;
   return m;
 }
 
-void neap_stable_send(struct stable *s, struct neap_peer *to, unsigned type, const struct row *rows)
+/* Sends a VOTE or STABILITY message to `to`, or to all other members if `to` is NULL. */
+static void send_digest(
+  struct stable *s, struct neap_peer *to, unsigned type, const struct progress *entries)
 {
   struct neap_slice view;
   unsigned flags = type == NEAP_STABLE_STABILITY ? VOTE_FLAGS | NEAP_NO_RELAY : VOTE_FLAGS;
-  struct neap_msg *m = write_msg(s, to, flags, rows, &view);
+  struct neap_msg *m = new_message(s, to, flags, entries, &view);
   if (!to) m->marks |= NEAP_NO_LOOPBACK;
   *neap_stable_hdr_put(m, &s->layer) = (struct neap_stable_hdr){.type = (int8_t)type, .view = view};
   neap_pass_down_msg(&s->layer, m);
 }
 
-void neap_stable_send_own(struct stable *s, struct neap_peer *to, unsigned type)
+/* Sends a WANTED or COLLECT message to `to`, or to all other members if `to` is NULL. */
+static void send_request(struct stable *s, struct neap_peer *to, unsigned type)
 {
   struct neap_slice view;
-  struct neap_msg *m = write_msg(s, to, VOTE_FLAGS, NULL, &view);
+  struct neap_msg *m = new_message(s, to, VOTE_FLAGS, NULL, &view);
   if (!to) m->marks |= NEAP_NO_LOOPBACK;
   *neap_stable_ext_hdr_put(m, &s->layer) =
     (struct neap_stable_ext_hdr){.type = (uint8_t)type, .view = view};
   neap_pass_down_msg(&s->layer, m);
 }
 
-bool neap_stable_my_view(const struct stable *s, struct neap_slice id)
+static bool is_current_view(const struct stable *s, struct neap_slice id)
 {
   if (!s->view || !id.at) return false;
   struct neap_addr creator;
@@ -417,7 +311,9 @@ bool neap_stable_my_view(const struct stable *s, struct neap_slice id)
   return !neap_view_compare(s->view, number, &creator);
 }
 
-bool neap_stable_read(struct stable *s, const struct neap_msg *m)
+/* Decodes the digest in `m` into s->input. It consists of a count, the addresses, and a seqno pair
+ * for each address. Returns false if it is malformed or omits a member of the view. */
+static bool decode_digest(struct stable *s, const struct neap_msg *m)
 {
   uint16_t class;
   struct neap_slice content;
@@ -431,302 +327,287 @@ bool neap_stable_read(struct stable *s, const struct neap_msg *m)
   for (int i = 0; i < count && !pairs.fault; i++) neap_read_addr(&pairs, &addr);
 
   uint32_t found = 0;
-  for (uint32_t i = 0; i < neap_stable_members(s); i++)
-    s->read[i] = (struct row){1, 0}; /* not there yet */
+  for (uint32_t i = 0; i < member_count(s); i++)
+    s->input[i] = (struct progress){1, 0}; /* applied > received marks an entry not yet decoded. */
   for (int i = 0; i < count && !pairs.fault && !addrs.fault; i++) {
-    uint64_t low, high;
+    uint64_t applied, received;
     neap_read_addr(&addrs, &addr);
-    neap_read_seq2(&pairs, &low, &high);
-    if (!neap_seqno_range_valid(low, high)) return false;
+    neap_read_seq2(&pairs, &applied, &received);
+    if (!neap_seqno_range_valid(applied, received)) return false;
     const struct neap_peer *peer = neap_peer_find(s->layer.stack, &addr);
     int rank = peer ? neap_rank(s->view, peer) : NEAP_NO_RANK;
     if (rank < 0) continue;
-    found += s->read[rank].low > s->read[rank].high;
-    s->read[rank] = (struct row){low, high};
+    found += s->input[rank].applied > s->input[rank].received;
+    s->input[rank] = (struct progress){applied, received};
   }
-  return !pairs.fault && !addrs.fault && !neap_reader_remaining(&pairs) &&
-         found == neap_stable_members(s);
+  return !pairs.fault && !addrs.fault && !neap_reader_remaining(&pairs) && found == member_count(s);
 }
 
-/* stable's votes: when this member votes and what it says, rounds, and rounds on demand. */
+/* ---- Rounds ---- */
 
-/* Votes by bytes are told apart by rank, so that the coordinator is not hit by all at once. */
-#define RANK_DELAY NEAP_US(50)
-/* Time between two votes for each member of the view, `spacing` at most. */
-#define MEMBER_SPACING NEAP_US(250)
-/* Pauses between repeats double from `spacing` up to these: of votes, and of requests for a round
- * while there is no room because somebody is slow. */
-#define PAUSE_MAX NEAP_S(10)
-#define WANT_PAUSE_MAX NEAP_S(1)
-
-/* ---- rounds ---- */
-
-void neap_stable_ask(struct stable *s)
+/* Starts a vote by querying the local digest. on_digest() casts it when the answer arrives. */
+static void start_vote(struct stable *s)
 {
-  if (s->asking || !s->view) return;
-  s->asking = true;
+  if (s->awaiting_digest || !s->view) return;
+  s->awaiting_digest = true;
   neap_query_down(&s->layer, &NEAP_EVENT(get_digest));
 }
 
-void neap_stable_reset(struct stable *s)
+static void reset_round(struct stable *s)
 {
-  for (uint32_t i = 0; i < neap_stable_members(s); i++) s->voted[i] = 0;
+  for (uint32_t i = 0; i < member_count(s); i++) s->voted[i] = 0;
   s->votes = 0;
   s->missing_votes = 0;
   s->collecting = false;
 }
 
-static void want_again(struct stable *s)
+static void schedule_request_retry(struct stable *s)
 {
-  neap_timer_start(&s->layer, &s->wanted, s->want_pause);
-  s->want_pause = s->want_pause * 2 < WANT_PAUSE_MAX ? s->want_pause * 2 : WANT_PAUSE_MAX;
+  neap_timer_start(&s->layer, &s->request_timer, s->request_backoff);
+  s->request_backoff = neap_min(2 * s->request_backoff, MAX_REQUEST_BACKOFF);
 }
 
-/* What everybody has is known: `rows` by rank.  Tells those below, and ends what waited for it. */
-void neap_stable_conclude(struct stable *s, const struct row *rows)
+/* Passes the result of a round down as a STABLE event, and stops the retries that it satisfies. */
+static void apply_result(struct stable *s, const struct progress *entries)
 {
-  struct neap_event stable = NEAP_EVENT(stable, .digest = neap_digest_new(neap_stable_members(s)));
-  for (uint32_t i = 0; i < neap_stable_members(s); i++)
-    neap_digest_add(stable.stable.digest,
-      (struct neap_digest_entry){
-        .peer = s->view->members[i], .delivered = rows[i].low, .received = rows[i].high});
+  struct neap_event stable = NEAP_EVENT(stable, .digest = neap_digest_new(member_count(s)));
+  for (uint32_t i = 0; i < member_count(s); i++)
+    neap_digest_add(stable.stable.digest, (struct neap_digest_entry){.peer = s->view->members[i],
+                                            .delivered = entries[i].applied,
+                                            .received = entries[i].received});
   neap_event_down(&s->layer, &stable);
 
   s->bytes_since_vote = 0;
-  s->repeating = false;
-  neap_timer_stop(&s->vote);
-  neap_timer_stop(&s->answer);
+  s->repeating_vote = false;
+  neap_timer_stop(&s->vote_timer);
+  neap_timer_stop(&s->reply_timer);
   int rank = neap_rank(s->view, neap_self(&s->layer));
-  uint64_t own = rank < 0 ? s->own_stable : rows[rank].low;
-  bool room = own != s->own_stable || !neap_seqno_after(s->sent_high, own);
+  uint64_t own = rank < 0 ? s->own_stable : entries[rank].applied;
+  bool made_space = own != s->own_stable || !neap_seqno_after(s->own_sent, own);
   s->own_stable = own;
-  if (s->want == ROUND || (s->want == ROOM && room)) {
-    s->want = NOTHING;
-    neap_timer_stop(&s->wanted);
-  } else if (s->want == ROOM) {
-    want_again(s);
+  if (s->request == REQUEST_ROUND || (s->request == REQUEST_SPACE && made_space)) {
+    s->request = REQUEST_NONE;
+    neap_timer_stop(&s->request_timer);
+  } else if (s->request == REQUEST_SPACE) {
+    schedule_request_retry(s);
   }
 }
 
-/* Adds the digest in `read`.  The coordinator's own vote is asked for when it is the last that
- * lacks; with it the round is over. */
-void neap_stable_count(struct stable *s, uint32_t rank)
+/* Counts s->input as the vote of member `rank`, and completes the round if it is the last one. The
+ * coordinator votes last, so that its own vote is as recent as possible. */
+static void count_vote(struct stable *s, uint32_t rank)
 {
-  uint32_t count = neap_stable_members(s);
+  uint32_t count = member_count(s);
   NEAP_ASSERT(!s->voted[rank]);
   for (uint32_t i = 0; i < count; i++) {
-    const struct row *read = &s->read[i];
-    if (!s->votes || neap_seqno_after(s->sums[i].low, read->low)) {
-      s->sums[i].low = read->low;
-      s->least[i] = rank;
+    const struct progress *vote = &s->input[i];
+    if (!s->votes || neap_seqno_after(s->combined[i].applied, vote->applied)) {
+      s->combined[i].applied = vote->applied;
+      s->slowest[i] = rank;
     }
-    if (!s->votes || neap_seqno_after(read->high, s->sums[i].high)) s->sums[i].high = read->high;
+    if (!s->votes || neap_seqno_after(vote->received, s->combined[i].received))
+      s->combined[i].received = vote->received;
   }
-  s->voted[rank] = s->seen[rank] = neap_now(&s->layer) + 1;
+  s->voted[rank] = s->voted_at[rank] = neap_now(&s->layer) + 1;
   s->votes++;
   s->votes_received++;
-  if (s->votes < count) { /* Its own comes last. */
+  if (s->votes < count) {
     s->missing_votes = count - 1 - s->votes;
-    if (!s->missing_votes) neap_stable_ask(s);
+    if (!s->missing_votes) start_vote(s);
     return;
   }
 
   /* Votes that are valid one by one can still be too far apart to combine. At least one of them is
    * forged, and there is no way to tell which, so the round is discarded. */
   for (uint32_t i = 0; i < count; i++) {
-    if (neap_seqno_range_valid(s->sums[i].low, s->sums[i].high)) continue;
+    if (neap_seqno_range_valid(s->combined[i].applied, s->combined[i].received)) continue;
     s->dropped++;
-    neap_stable_reset(s);
+    reset_round(s);
     return;
   }
 
   for (uint32_t i = 0; i < count; i++) {
-    if (!s->concluded || s->last[i].low != s->sums[i].low) s->stuck[i] = neap_now(&s->layer);
-    s->holder[i] = s->least[i];
-    s->last[i] = s->sums[i];
+    if (!s->has_result || s->result[i].applied != s->combined[i].applied)
+      s->stalled_since[i] = neap_now(&s->layer);
+    s->result_slowest[i] = s->slowest[i];
+    s->result[i] = s->combined[i];
   }
-  s->concluded = true;
+  s->has_result = true;
   s->rounds++;
-  neap_stable_reset(s);
-  if (count > 1) neap_stable_send(s, NULL, NEAP_STABLE_STABILITY, s->last);
-  neap_stable_conclude(s, s->last);
+  reset_round(s);
+  if (count > 1) send_digest(s, NULL, NEAP_STABLE_STABILITY, s->result);
+  apply_result(s, s->result);
 }
 
-/* Is it time for the coordinator's own vote? */
+/* Returns true if the coordinator's own vote is the only one missing. */
 static bool last_to_vote(const struct stable *s)
 {
-  return !s->voted[0] && s->votes + 1 == neap_stable_members(s);
+  return !s->voted[0] && s->votes + 1 == member_count(s);
 }
 
-/* ---- this member's votes ---- */
+/* ---- Voting ---- */
 
-/* A coordinator can take some thousands of votes a second, so few members may vote more often: at
- * 20 ms a sender whose window is 4 MB would be held to 200 MB/s. */
-uint64_t neap_stable_spaced(const struct stable *s, uint64_t delay)
+/* Returns `delay`, extended if necessary to keep a minimum distance from the previous vote. Small
+ * groups may vote more often than min_interval: one round per 20 ms would limit a sender with a
+ * 4 MB window to 200 MB/s. */
+static uint64_t rate_limited_delay(const struct stable *s, uint64_t delay)
 {
-  uint64_t few = neap_stable_members(s) * MEMBER_SPACING;
-  uint64_t ready = s->voted_last + (few < s->min_interval ? few : s->min_interval);
+  uint64_t spacing = neap_min(member_count(s) * MEMBER_SPACING, s->min_interval);
+  uint64_t ready = s->last_vote_time + spacing;
   uint64_t now = neap_now(&s->layer);
-  return s->voted_last && ready > now + delay ? ready - now : delay;
+  return s->last_vote_time && ready > now + delay ? ready - now : delay;
 }
 
-void neap_stable_vote_soon(struct stable *s, struct neap_timer *timer)
+/* Schedules a vote. vote_timer repeats it until STABILITY arrives; reply_timer sends it once. */
+static void schedule_vote(struct stable *s, struct neap_timer *timer)
 {
   int rank = neap_rank(s->view, neap_self(&s->layer));
-  if (rank < 0 || (neap_stable_coordinator(s) && !last_to_vote(s))) return;
-  if (timer == &s->vote) {
-    s->repeating = true;
-    s->pause = s->min_interval;
+  if (rank < 0 || (is_coordinator(s) && !last_to_vote(s))) return;
+  if (timer == &s->vote_timer) {
+    s->repeating_vote = true;
+    s->vote_backoff = s->min_interval;
   }
-  neap_timer_reduce(&s->layer, timer, neap_stable_spaced(s, (uint64_t)rank * RANK_DELAY));
+  neap_timer_reduce(&s->layer, timer, rate_limited_delay(s, (uint64_t)rank * RANK_DELAY));
 }
 
-void neap_stable_vote_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_vote_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = (struct stable *)layer;
-  neap_stable_ask(s);
-  if (timer != &s->vote || !s->repeating) return;
-  neap_timer_start(layer, timer, s->pause);
-  s->pause = s->pause * 2 < PAUSE_MAX ? s->pause * 2 : PAUSE_MAX;
+  start_vote(s);
+  if (timer != &s->vote_timer || !s->repeating_vote) return;
+  neap_timer_start(layer, timer, s->vote_backoff);
+  s->vote_backoff = neap_min(2 * s->vote_backoff, MAX_VOTE_BACKOFF);
 }
 
-void neap_stable_tick_start(struct stable *s)
+static void restart_periodic_timer(struct stable *s)
 {
   if (s->interval)
-    neap_timer_start(&s->layer, &s->tick, 1 + neap_layer_random(&s->layer, 2 * s->interval));
+    neap_timer_start(
+      &s->layer, &s->periodic_timer, 1 + neap_layer_random(&s->layer, 2 * s->interval));
   else
-    neap_timer_stop(&s->tick);
+    neap_timer_stop(&s->periodic_timer);
 }
 
-void neap_stable_tick_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, tick);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, periodic_timer);
   (void)layer;
-  if (s->view && (!neap_stable_coordinator(s) || last_to_vote(s))) neap_stable_ask(s);
-  neap_stable_tick_start(s);
+  if (s->view && (!is_coordinator(s) || last_to_vote(s))) start_vote(s);
+  restart_periodic_timer(s);
 }
 
-/* Fills `read` from this member's digest, within what it has promised; false: a member lacks. */
-static bool own_rows(struct stable *s, const struct neap_digest *digest)
+/* Fills s->input from the local digest, capped by all holds. Returns false if the digest omits a
+ * member of the view or yields an invalid range. */
+static bool build_vote(struct stable *s, const struct neap_digest *digest)
 {
-  for (uint32_t i = 0; i < neap_stable_members(s); i++) {
+  for (uint32_t i = 0; i < member_count(s); i++) {
     const struct neap_peer *member = s->view->members[i];
-    const struct neap_digest_entry *row = neap_digest_find(digest, member);
-    if (!row) return false;
-    s->read[i] = (struct row){row->delivered, row->received};
-    for (const struct hold *h = s->first; h; h = h->next) {
+    const struct neap_digest_entry *entry = neap_digest_find(digest, member);
+    if (!entry) return false;
+    s->input[i] = (struct progress){entry->delivered, entry->received};
+    for (const struct hold *h = s->hold_list; h; h = h->next) {
       const struct neap_digest_entry *cap = neap_digest_find(h->digest, member);
-      if (cap && neap_seqno_after(s->read[i].low, cap->delivered)) s->read[i].low = cap->delivered;
+      if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
+        s->input[i].applied = cap->delivered;
     }
     /* A forged digest can move a stream far away from a hold that was taken earlier. */
-    if (!neap_seqno_range_valid(s->read[i].low, s->read[i].high)) return false;
+    if (!neap_seqno_range_valid(s->input[i].applied, s->input[i].received)) return false;
   }
   return true;
 }
 
-void neap_stable_digest(struct stable *s, const struct neap_event *event)
+/* Handles the answer to GET_DIGEST by casting this member's vote. */
+static void on_digest(struct stable *s, const struct neap_event *event)
 {
-  s->asking = false;
+  s->awaiting_digest = false;
   int rank = neap_rank(s->view, neap_self(&s->layer));
   if (rank < 0) return;
-  s->owed = neap_stable_muted(s);
-  if (s->owed) return;
-  if (event->unhandled ||
-      !own_rows(s, event->get_digest.digest)) { /* A view is on its way: once more, then not. */
-    s->votes_skipped += s->retried;
-    s->retried = !s->retried;
-    if (s->retried) neap_timer_reduce(&s->layer, &s->vote, s->min_interval);
+  s->vote_deferred = is_voting_blocked(s);
+  if (s->vote_deferred) return;
+  if (event->unhandled || !build_vote(s, event->get_digest.digest)) {
+    /* nakack may not have the same view yet. Retry once, then skip this vote. */
+    s->votes_skipped += s->digest_retried;
+    s->digest_retried = !s->digest_retried;
+    if (s->digest_retried) neap_timer_reduce(&s->layer, &s->vote_timer, s->min_interval);
     return;
   }
-  s->retried = false;
-  if (neap_stable_coordinator(s) && !last_to_vote(s)) return;
-  s->voted_last = neap_now(&s->layer);
-  s->sent_high = s->read[rank].high;
+  s->digest_retried = false;
+  if (is_coordinator(s) && !last_to_vote(s)) return;
+  s->last_vote_time = neap_now(&s->layer);
+  s->own_sent = s->input[rank].received;
   s->bytes_since_vote = 0;
   s->votes_sent++;
-  if (neap_stable_coordinator(s))
-    neap_stable_count(s, 0);
+  if (is_coordinator(s))
+    count_vote(s, 0);
   else
-    neap_stable_send(s, s->view->members[0], NEAP_STABLE_VOTE, s->read);
+    send_digest(s, s->view->members[0], NEAP_STABLE_VOTE, s->input);
 }
 
-/* ---- on demand ---- */
+/* ---- Rounds on request ---- */
 
-/* The coordinator starts over, or asks those that have not answered. */
-static void collect(struct stable *s)
+/* Starts a new round with COLLECT, or on a retry sends COLLECT to the members yet to vote. */
+static void collect_votes(struct stable *s)
 {
-  bool again = s->collecting;
-  if (!again) neap_stable_reset(s);
+  bool is_retry = s->collecting;
+  if (!is_retry) reset_round(s);
   s->collecting = true;
-  s->missing_votes = neap_stable_members(s) - 1 - s->votes;
+  s->missing_votes = member_count(s) - 1 - s->votes;
   if (last_to_vote(s)) {
-    neap_stable_ask(s);
-  } else if (!again && neap_view_all_neap(s->view)) {
-    neap_stable_send_own(s, NULL, NEAP_STABLE_COLLECT);
+    start_vote(s);
+  } else if (!is_retry && neap_view_all_neap(s->view)) {
+    send_request(s, NULL, NEAP_STABLE_COLLECT);
   } else {
-    for (uint32_t i = 1; i < neap_stable_members(s); i++)
+    for (uint32_t i = 1; i < member_count(s); i++)
       if (!s->voted[i] && s->view->members[i]->generation)
-        neap_stable_send_own(s, s->view->members[i], NEAP_STABLE_COLLECT);
+        send_request(s, s->view->members[i], NEAP_STABLE_COLLECT);
   }
 }
 
-void neap_stable_want_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, wanted);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, request_timer);
   (void)layer;
-  (void)timer;
-  if (!s->view || s->want == NOTHING || neap_stable_suspended(s)) return;
-  want_again(s);
-  if (neap_stable_coordinator(s))
-    collect(s);
+  if (!s->view || s->request == REQUEST_NONE || is_suspended(s)) return;
+  schedule_request_retry(s);
+  if (is_coordinator(s))
+    collect_votes(s);
   else if (s->view->members[0]->generation)
-    neap_stable_send_own(s, s->view->members[0], NEAP_STABLE_WANTED);
+    send_request(s, s->view->members[0], NEAP_STABLE_WANTED);
   else
-    neap_stable_vote_soon(s, &s->answer);
+    schedule_vote(s, &s->reply_timer);
 }
 
-void neap_stable_want(struct stable *s, enum want want)
+/* Requests a round as soon as possible. A request that is already pending is only strengthened. */
+static void request_round(struct stable *s, enum request request)
 {
-  if (s->want == NOTHING) {
-    s->want_pause = s->min_interval;
+  if (s->request == REQUEST_NONE) {
+    s->request_backoff = s->min_interval;
     s->stability_requests++;
-    neap_timer_start(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
+    neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   }
-  if (want > s->want) s->want = want;
+  if (request > s->request) s->request = request;
 }
 
-/* stable's holds: what keeps this member from voting as it would.
+/* ---- Holds and suspensions ----
  *
- *     hold, digest known       it votes, but not beyond what the digest says   (protocols 2)
- *     hold, digest to follow   it does not vote at all
- *     suspension               it does not vote, and takes neither votes nor STABILITY
+ * A member that hands out a digest must keep the messages after it from becoming stable, because
+ * the recipient is going to request them.
  *
- * A hold ends by RELEASE, a suspension by RESUME or when its time is over; each ends by itself at
- * last, with trouble.  A member of JGroups does not know about holds: while it is in the view a
- * hold suspends as well.  A vote that was due meanwhile follows at once, one only. */
+ *     hold with a digest        the member's votes are capped at the digest
+ *     hold without one (yet)    the member does not vote
+ *     suspension                the member does not vote, and drops votes and STABILITY
+ *
+ * RELEASE ends a hold and RESUME_STABLE a suspension; both also expire. If any votes became due in
+ * the meantime, a single one is sent afterwards. */
 
-/* Views, merges and states that are under way; many more than there ever are. */
-enum { HOLDS_MAX = 4096 };
-
-bool neap_stable_suspended(const struct stable *s)
+/* Unlinks and frees the hold that *link points to. */
+static void hold_free(struct stable *s, struct hold **link)
 {
-  return s->suspensions || (s->first && s->view && !neap_view_all_neap(s->view));
-}
-
-bool neap_stable_muted(const struct stable *s)
-{
-  for (const struct hold *h = s->first; h; h = h->next)
-    if (!h->digest) return true;
-  return neap_stable_suspended(s);
-}
-
-static void hold_free(struct stable *s, struct hold **at)
-{
-  struct hold *h = *at;
-  *at = h->next;
+  struct hold *h = *link;
+  *link = h->next;
   if (h->suspends) {
     s->suspensions--;
-    s->unheard = true;
+    s->was_suspended = true;
   } else {
     s->holds--;
   }
@@ -734,63 +615,65 @@ static void hold_free(struct stable *s, struct hold **at)
   free(h);
 }
 
-/* What a hold forbade may be said now, and asked for. */
-void neap_stable_speak_up(struct stable *s)
+/* Sends the vote and the request that were deferred, unless voting is still blocked. */
+static void resume_voting(struct stable *s)
 {
-  if (neap_stable_muted(s)) return;
-  if (s->owed) neap_stable_ask(s);
-  if (s->want != NOTHING && s->view && !s->wanted.armed)
-    neap_timer_start(&s->layer, &s->wanted, neap_stable_spaced(s, 0));
-  if (!s->unheard) return;
-  s->unheard = false;
-  if (neap_stable_coordinator(s)) neap_stable_want(s, ROUND); /* They would vote in a while. */
+  if (is_voting_blocked(s)) return;
+  if (s->vote_deferred) start_vote(s);
+  if (s->request != REQUEST_NONE && s->view && !s->request_timer.armed)
+    neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
+  if (!s->was_suspended) return;
+  s->was_suspended = false;
+  if (is_coordinator(s)) request_round(s, REQUEST_ROUND); /* Collect the dropped votes again. */
 }
 
-/* Ends by itself: a fault of who began it, unless a time was named. */
-static void give_up(struct stable *s, const struct hold *h)
+/* Warns that a hold or suspension has expired, unless its requester chose the duration. */
+static void warn_expired(struct stable *s, const struct hold *h)
 {
   if (h->timed) return;
   s->hold_timeouts++;
   if (h->suspends)
-    neap_warn(&s->layer, NULL, "%s suspended the votes and never resumed them: they go on", h->by);
+    neap_warn(&s->layer, NULL,
+      "stability suspended by %s for longer than max_suspend_time; resumed", h->origin_name);
   else
-    neap_warn(&s->layer, NULL, "hold %llu was never ended: what its digest promised may be lost",
-      (unsigned long long)h->number);
+    neap_warn(&s->layer, NULL,
+      "hold %llu exceeded hold_timeout; the messages it protected may be purged",
+      (unsigned long long)h->id);
 }
 
-void neap_stable_hold_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, hold);
+  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, hold_timer);
   uint64_t now = neap_now(layer), next = UINT64_MAX;
-  for (struct hold **at = &s->first; *at;) {
-    if ((*at)->until <= now) {
-      give_up(s, *at);
-      hold_free(s, at);
+  for (struct hold **link = &s->hold_list; *link;) {
+    if ((*link)->until <= now) {
+      warn_expired(s, *link);
+      hold_free(s, link);
       continue;
     }
-    if ((*at)->until < next) next = (*at)->until;
-    at = &(*at)->next;
+    if ((*link)->until < next) next = (*link)->until;
+    link = &(*link)->next;
   }
-  if (s->first) neap_timer_start(layer, timer, next - now);
-  neap_stable_speak_up(s);
+  if (s->hold_list) neap_timer_start(layer, timer, next - now);
+  resume_voting(s);
 }
 
-/* The one of this number by this layer, or a new one. */
-static struct hold *hold_of(
-  struct stable *s, const struct neap_layer *by, uint64_t number, bool suspends)
+/* Returns the hold or suspension with this origin and id, creating it if necessary. */
+static struct hold *find_or_add_hold(
+  struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
 {
-  struct hold *h = s->first;
-  while (h && (h->number != number || h->origin != by || h->suspends != suspends)) h = h->next;
+  struct hold *h = s->hold_list;
+  while (h && (h->id != id || h->origin != origin || h->suspends != suspends)) h = h->next;
   if (h) return h;
   h = calloc(1, sizeof *h);
   NEAP_ASSERT(h && s->holds + s->suspensions < HOLDS_MAX);
-  *h = (struct hold){.next = s->first,
-    .origin = by,
-    .number = number,
+  *h = (struct hold){.next = s->hold_list,
+    .origin = origin,
+    .id = id,
     .since = neap_now(&s->layer),
     .suspends = suspends};
-  snprintf(h->by, sizeof h->by, "%s", by ? by->name : "somebody");
-  s->first = h;
+  snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the application");
+  s->hold_list = h;
   if (suspends)
     s->suspensions++;
   else
@@ -798,60 +681,45 @@ static struct hold *hold_of(
   return h;
 }
 
-static void ends_after(struct stable *s, struct hold *h, uint64_t time)
+static void set_expiry(struct stable *s, struct hold *h, uint64_t time)
 {
   h->until = neap_now(&s->layer) + time;
-  neap_timer_reduce(&s->layer, &s->hold, time);
+  neap_timer_reduce(&s->layer, &s->hold_timer, time);
 }
 
-static void end(struct stable *s, const struct neap_layer *by, uint64_t number, bool suspends)
+static void remove_hold(
+  struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
 {
-  for (struct hold **at = &s->first; *at;)
-    if ((*at)->number == number && (*at)->origin == by && (*at)->suspends == suspends)
-      hold_free(s, at);
+  for (struct hold **link = &s->hold_list; *link;)
+    if ((*link)->id == id && (*link)->origin == origin && (*link)->suspends == suspends)
+      hold_free(s, link);
     else
-      at = &(*at)->next;
-  if (!s->first) neap_timer_stop(&s->hold);
-  neap_stable_speak_up(s);
+      link = &(*link)->next;
+  if (!s->hold_list) neap_timer_stop(&s->hold_timer);
+  resume_voting(s);
 }
 
-/* ---- holds ---- */
-
-void neap_stable_hold(struct stable *s, const struct neap_event *event)
+/* Handles HOLD. Repeating an id replaces the digest and restarts the timeout. */
+static void on_hold(struct stable *s, const struct neap_event *event)
 {
-  struct hold *h = hold_of(s, event->origin, event->hold.hold_id, false);
+  struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);
   neap_digest_unref(h->digest);
   h->digest = neap_digest_ref(event->hold.digest);
-  ends_after(s, h, s->hold_timeout);
-  neap_stable_speak_up(s);
+  set_expiry(s, h, s->hold_timeout);
+  resume_voting(s);
 }
 
-void neap_stable_release(struct stable *s, const struct neap_event *event)
+/* Suspends stability for `time`, or for max_suspend_time if it is 0. Repeating an id restarts the
+ * suspension. `origin` is NULL for the `suspend` operation. */
+static void add_suspension(
+  struct stable *s, const struct neap_layer *origin, uint64_t id, uint64_t time)
 {
-  end(s, event->origin, event->release.hold_id, false);
-}
-
-/* ---- suspensions ---- */
-
-/* Said again with the same number, it begins anew. */
-void neap_stable_suspend(
-  struct stable *s, const struct neap_layer *by, uint64_t number, uint64_t time)
-{
-  struct hold *h = hold_of(s, by, number, true);
+  struct hold *h = find_or_add_hold(s, origin, id, true);
   h->timed = time != 0;
-  ends_after(s, h, time ? time : s->max_suspend_time);
+  set_expiry(s, h, time ? time : s->max_suspend_time);
 }
 
-void neap_stable_resume(struct stable *s, const struct neap_layer *by, uint64_t number)
-{
-  end(s, by, number, true);
-}
-
-void neap_stable_holds_close(struct stable *s)
-{
-  while (s->first) hold_free(s, &s->first);
-  neap_timer_stop(&s->hold);
-}
+/* ---- Operations ---- */
 
 /* The held_back_by operation lists, in this order:
  *
@@ -877,10 +745,10 @@ static void begin_blocker(
 static void describe_holds(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);
-  for (const struct hold *h = s->first; h; h = h->next) {
+  for (const struct hold *h = s->hold_list; h; h = h->next) {
     begin_blocker(result, neap_self(&s->layer), h->suspends ? "suspended" : "unconfirmed_digest");
     neap_result_duration(result, "age", floor_to_ms(now - h->since));
-    if (h->origin) neap_result_string(result, "layer", h->by);
+    if (h->origin) neap_result_string(result, "layer", h->origin_name);
     if (h->suspends) neap_result_duration(result, "expires_in", floor_to_ms(h->until - now));
     neap_result_end(result);
   }
@@ -902,22 +770,22 @@ static unsigned describe_laggards(const struct stable *s, struct neap_result *re
 {
   unsigned unknown = 0;
   for (uint32_t i = 0; s->laggards && i < s->laggards->count; i++) {
-    const struct neap_member_info *row = &s->laggards->entries[i];
-    if (row->is_exact)
-      describe_lag(
-        result, row->peer, row->seqno, neap_self(&s->layer), s->laggards_last, row->stalled_for);
+    const struct neap_member_info *entry = &s->laggards->entries[i];
+    if (entry->is_exact)
+      describe_lag(result, entry->peer, entry->seqno, neap_self(&s->layer),
+        s->laggards_highest_sent, entry->stalled_for);
     else
       unknown++;
   }
   return unknown;
 }
 
-/* Something was multicast, or was not applied everywhere, when the last round was over. */
-static bool something_waits(const struct stable *s)
+/* Returns true if some multicast may not be stable yet, so that a missing vote matters. */
+static bool has_unstable_messages(const struct stable *s)
 {
-  if (!s->concluded || s->bytes_since_vote) return true;
-  for (uint32_t i = 0; i < neap_stable_members(s); i++)
-    if (s->last[i].low != s->last[i].high) return true;
+  if (!s->has_result || s->bytes_since_vote) return true;
+  for (uint32_t i = 0; i < member_count(s); i++)
+    if (s->result[i].applied != s->result[i].received) return true;
   return false;
 }
 
@@ -925,40 +793,34 @@ static bool something_waits(const struct stable *s)
 static void describe_votes(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);
-  for (uint32_t i = 1; i < neap_stable_members(s); i++) {
-    if (s->voted[i] || !something_waits(s)) continue;
+  for (uint32_t i = 1; i < member_count(s); i++) {
+    if (s->voted[i] || !has_unstable_messages(s)) continue;
     begin_blocker(result, s->view->members[i], "no_vote");
-    neap_result_duration(result, "age", floor_to_ms(now + 1 - s->seen[i]));
+    neap_result_duration(result, "age", floor_to_ms(now + 1 - s->voted_at[i]));
     neap_result_end(result);
   }
-  for (uint32_t i = 0; s->concluded && i < neap_stable_members(s); i++)
-    if (s->last[i].low != s->last[i].high)
-      describe_lag(result, s->view->members[s->holder[i]], s->last[i].low, s->view->members[i],
-        s->last[i].high, now - s->stuck[i]);
+  for (uint32_t i = 0; s->has_result && i < member_count(s); i++)
+    if (s->result[i].applied != s->result[i].received)
+      describe_lag(result, s->view->members[s->result_slowest[i]], s->result[i].applied,
+        s->view->members[i], s->result[i].received, now - s->stalled_since[i]);
 }
 
-void neap_stable_forget_laggards(struct stable *s)
+static void free_laggards(struct stable *s)
 {
   neap_member_list_unref(s->laggards);
   s->laggards = NULL;
 }
 
-/* The answer came. */
-void neap_stable_laggards(struct stable *s, struct neap_get_laggards_event *event)
+/* Takes the member list out of the answer to GET_LAGGARDS. */
+static void on_laggards(struct stable *s, struct neap_get_laggards_event *event)
 {
-  neap_stable_forget_laggards(s);
+  free_laggards(s);
   s->laggards = event->members;
   event->members = NULL;
-  s->laggards_last = event->highest_sent;
+  s->laggards_highest_sent = event->highest_sent;
 }
 
-void neap_stable_ask_others(struct neap_layer *layer)
-{
-  neap_query_down(layer, &NEAP_EVENT(get_laggards));
-}
-
-int neap_stable_held_back_by(
-  struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int held_back_by(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
   (void)argument;
@@ -966,8 +828,8 @@ int neap_stable_held_back_by(
   neap_result_list(result, NULL);
   describe_holds(s, result);
   unsigned unknown = describe_laggards(s, result);
-  neap_stable_forget_laggards(s);
-  if (neap_stable_coordinator(s)) {
+  free_laggards(s);
+  if (is_coordinator(s)) {
     describe_votes(s, result);
   } else if (unknown) {
     begin_blocker(result, s->view->members[0], "ask_coordinator");
@@ -976,24 +838,137 @@ int neap_stable_held_back_by(
   return 0;
 }
 
-static int stable_open(struct neap_layer *layer, struct neap_error *trail)
+static int gossip_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
-  (void)trail;
-  neap_timer_init_background(layer, &s->tick, neap_stable_tick_due);
-  neap_timer_init_background(layer, &s->vote, neap_stable_vote_due);
-  neap_timer_init_background(layer, &s->hold, neap_stable_hold_due);
-  neap_timer_init(layer, &s->answer, neap_stable_vote_due); /* Somebody waits for it. */
-  neap_timer_init(layer, &s->wanted, neap_stable_want_due);
-  neap_stable_tick_start(s);
+  (void)argument;
+  (void)result;
+  if (!s->view) return NEAP_NOT_JOINED;
+  request_round(s, REQUEST_ROUND);
   return 0;
 }
 
+static int suspend(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  struct stable *s = (struct stable *)layer;
+  uint64_t time = 0;
+  if (*argument &&
+      neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
+    return NEAP_REFUSED;
+  add_suspension(s, NULL, 0, time);
+  return 0;
+}
+
+static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  (void)argument;
+  (void)result;
+  remove_hold((struct stable *)layer, NULL, 0, true);
+  return 0;
+}
+
+static const struct neap_op stable_ops[] = {
+  {"gossip_now", "Starts a stability round immediately.", gossip_now},
+  {"held_back_by",
+    "Lists what prevents this member from purging sent messages; at the coordinator, what prevents "
+    "any member. Each entry has a member, a reason (lagging, no_vote, suspended, "
+    "unconfirmed_digest or ask_coordinator) and, where known, an age.",
+    held_back_by},
+  {"suspend",
+    "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
+    "The default duration is max_suspend_time.",
+    suspend},
+  {"resume", "Ends a suspension started by `suspend` and runs any overdue round.", resume},
+  {0},
+};
+
+/* ---- Message and event handlers ---- */
+
+/* Counts a vote at the coordinator. A repeated vote is answered with the last result. */
+static void on_vote(struct stable *s, const struct neap_msg *m, int rank)
+{
+  if (!is_coordinator(s) || rank < 1 || !decode_digest(s, m)) {
+    s->dropped++;
+  } else if (s->voted[rank]) {
+    s->duplicate_votes++;
+    if (s->has_result) send_digest(s, m->from, NEAP_STABLE_STABILITY, s->result);
+  } else {
+    count_vote(s, (uint32_t)rank);
+  }
+}
+
+static void on_stability(struct stable *s, const struct neap_msg *m, int rank)
+{
+  if (m->from == neap_self(&s->layer)) return;
+  if (rank < 0 || !decode_digest(s, m)) {
+    s->dropped++;
+    return;
+  }
+  s->stability_received++;
+  apply_result(s, s->input);
+}
+
+/* Handles a message that has one of this layer's headers. The caller frees it. */
+static void on_message(struct stable *s, const struct neap_msg *m)
+{
+  const struct neap_stable_hdr *hdr = neap_stable_hdr_get(m, &s->layer);
+  const struct neap_stable_ext_hdr *ext = neap_stable_ext_hdr_get(m, &s->layer);
+  int rank = neap_rank(s->view, m->from);
+  if (!is_current_view(s, hdr ? hdr->view : ext->view)) {
+    s->dropped++;
+  } else if (hdr && is_suspended(s)) {
+    s->dropped_suspended++;
+    s->was_suspended = true;
+  } else if (hdr && hdr->type == NEAP_STABLE_VOTE) {
+    on_vote(s, m, rank);
+  } else if (hdr && hdr->type == NEAP_STABLE_STABILITY) {
+    on_stability(s, m, rank);
+  } else if (ext && ext->type == NEAP_STABLE_WANTED && rank > 0 && is_coordinator(s)) {
+    request_round(s, REQUEST_ROUND);
+  } else if (ext && ext->type == NEAP_STABLE_COLLECT && rank == 0 && !is_coordinator(s)) {
+    schedule_vote(s, &s->reply_timer);
+  } else {
+    s->dropped++;
+  }
+}
+
+/* Discards the round in progress, and repeats any pending vote or request in the new view. */
+static void on_view(struct stable *s, struct neap_view *view)
+{
+  set_view(s, view);
+  s->has_result = false;
+  reset_round(s);
+  for (uint32_t i = 0; i < view->count; i++) s->voted_at[i] = neap_now(&s->layer) + 1;
+  bool was_repeating = s->repeating_vote;
+  s->repeating_vote = false;
+  neap_timer_stop(&s->vote_timer);
+  neap_timer_stop(&s->reply_timer);
+  if (was_repeating) schedule_vote(s, &s->vote_timer);
+  if (s->request != REQUEST_NONE)
+    neap_timer_reduce(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
+  resume_voting(s); /* Holds stop acting as suspensions once no JGroups member is left. */
+}
+
+static int stable_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct stable *s = (struct stable *)layer;
+  (void)err;
+  neap_timer_init_background(layer, &s->periodic_timer, on_periodic_timer);
+  neap_timer_init_background(layer, &s->vote_timer, on_vote_timer);
+  neap_timer_init_background(layer, &s->hold_timer, on_hold_timer);
+  /* A requested round is pending work, so these two are not background timers. */
+  neap_timer_init(layer, &s->reply_timer, on_vote_timer);
+  neap_timer_init(layer, &s->request_timer, on_request_timer);
+  restart_periodic_timer(s);
+  return 0;
+}
+
+/* Counts multicast bytes and schedules a vote once they reach max_bytes. */
 static void count_bytes(struct stable *s, uint64_t bytes)
 {
   s->bytes_since_vote += bytes;
-  if (s->max_bytes && s->bytes_since_vote >= s->max_bytes && !s->repeating)
-    neap_stable_vote_soon(s, &s->vote);
+  if (s->max_bytes && s->bytes_since_vote >= s->max_bytes && !s->repeating_vote)
+    schedule_vote(s, &s->vote_timer);
 }
 
 static void stable_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -1001,7 +976,7 @@ static void stable_down(struct neap_layer *layer, struct neap_batch *batch)
   struct stable *s = (struct stable *)layer;
   uint64_t bytes = 0;
   for (const struct neap_msg *m = batch->first->to ? NULL : batch->first; m; m = m->next)
-    if (m->marks & NEAP_NO_LOOPBACK) bytes += m->len; /* These do not come up again. */
+    if (m->marks & NEAP_NO_LOOPBACK) bytes += m->len; /* stable_up() counts all other multicasts. */
   neap_pass_down(layer, batch);
   if (bytes) count_bytes(s, bytes);
 }
@@ -1012,17 +987,17 @@ static void stable_up(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   uint64_t bytes = batch->first && !batch->first->to ? batch->bytes : 0;
-  bool ours = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
+  bool has_control = neap_batch_has(batch, layer, 0) || neap_batch_has(batch, layer, 1);
 
-  while (ours && (m = neap_batch_pop(batch))) {
+  while (has_control && (m = neap_batch_pop(batch))) {
     if (!neap_stable_hdr_get(m, layer) && !neap_stable_ext_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;
     }
-    take(s, m);
+    on_message(s, m);
     neap_msg_free(m);
   }
-  neap_pass_up(layer, ours ? &out : batch);
+  neap_pass_up(layer, has_control ? &out : batch);
   if (bytes) count_bytes(s, bytes);
 }
 
@@ -1032,31 +1007,31 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   (void)up;
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
-    if (s->view != event->view.view) new_view(s, event->view.view);
+    if (s->view != event->view.view) on_view(s, event->view.view);
     return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
-    if (!event->answered) return NEAP_PASS; /* Somebody else's. */
-    neap_stable_digest(s, event);
+    if (!event->answered) return NEAP_PASS; /* A query from a higher layer. */
+    on_digest(s, event);
     return NEAP_STOP;
   case NEAP_EVENT_REQUEST_STABLE:
-    neap_stable_want(s, ROOM);
+    request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    neap_stable_hold(s, event);
+    on_hold(s, event);
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
-    neap_stable_release(s, event);
+    remove_hold(s, event->origin, event->release.hold_id, false);
     return NEAP_PASS;
   case NEAP_EVENT_SUSPEND_STABLE:
-    neap_stable_suspend(
+    add_suspension(
       s, event->origin, event->suspend_stable.suspension_id, event->suspend_stable.timeout);
     return NEAP_STOP;
   case NEAP_EVENT_RESUME_STABLE:
-    neap_stable_resume(s, event->origin, event->resume_stable.suspension_id);
+    remove_hold(s, event->origin, event->resume_stable.suspension_id, true);
     return NEAP_STOP;
   case NEAP_EVENT_GET_LAGGARDS:
     if (!event->answered) return NEAP_PASS;
-    neap_stable_laggards(s, &event->get_laggards);
+    on_laggards(s, &event->get_laggards);
     return NEAP_STOP;
   default:
     return NEAP_PASS;
@@ -1066,51 +1041,52 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
 static void stable_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct stable *s = (struct stable *)layer;
-  if (attr->at == AT(interval)) neap_stable_tick_start(s);
+  if (attr->at == AT(interval)) restart_periodic_timer(s);
   if (attr->at == AT(max_bytes)) count_bytes(s, 0);
-  if (s->max_bytes || !s->repeating) return;
-  s->repeating = false; /* Off: nor is the vote repeated that bytes brought about. */
-  neap_timer_stop(&s->vote);
+  if (s->max_bytes || !s->repeating_vote) return;
+  s->repeating_vote = false; /* max_bytes is now 0, so stop repeating the vote that it triggered. */
+  neap_timer_stop(&s->vote_timer);
 }
 
-/* Before held_back_by. */
-static void stable_ask(struct neap_layer *layer, const struct neap_op *op)
+/* Queries nakack before held_back_by runs, because an operation cannot wait for an answer. */
+static void stable_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
-  if (op->run == neap_stable_held_back_by) neap_stable_ask_others(layer);
+  if (op->run == held_back_by) neap_query_down(layer, &NEAP_EVENT(get_laggards));
 }
 
 static void stable_close(struct neap_layer *layer)
 {
   struct stable *s = (struct stable *)layer;
-  neap_timer_stop(&s->tick);
-  neap_timer_stop(&s->vote);
-  neap_timer_stop(&s->answer);
-  neap_timer_stop(&s->wanted);
-  neap_stable_holds_close(s);
-  neap_stable_forget_laggards(s);
-  neap_stable_arrays(s, NULL);
+  neap_timer_stop(&s->periodic_timer);
+  neap_timer_stop(&s->vote_timer);
+  neap_timer_stop(&s->reply_timer);
+  neap_timer_stop(&s->request_timer);
+  neap_timer_stop(&s->hold_timer);
+  while (s->hold_list) hold_free(s, &s->hold_list);
+  free_laggards(s);
+  set_view(s, NULL);
 }
 
 static void stable_check(const struct neap_layer *layer)
 {
   const struct stable *s = (const struct stable *)layer;
-  uint32_t votes = 0, holds = 0, suspensions = 0, count = neap_stable_members(s);
+  uint32_t votes = 0, holds = 0, suspensions = 0, count = member_count(s);
   for (uint32_t i = 0; i < count; i++) votes += s->voted[i] != 0;
-  for (const struct hold *h = s->first; h; h = h->next) {
+  for (const struct hold *h = s->hold_list; h; h = h->next) {
     holds += !h->suspends;
     suspensions += h->suspends;
   }
   NEAP_ASSERT(votes == s->votes && holds == s->holds && suspensions == s->suspensions);
-  NEAP_ASSERT(!count || votes < count); /* With all votes it is over. */
+  NEAP_ASSERT(!count || votes < count); /* The last vote completes and resets the round. */
   NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing_votes == count - 1 - votes));
-  NEAP_ASSERT(!s->repeating || s->vote.armed);
-  NEAP_ASSERT(s->want == NOTHING || !s->view || s->wanted.armed || neap_stable_suspended(s));
-  NEAP_ASSERT(!s->first || s->hold.armed);
+  NEAP_ASSERT(!s->repeating_vote || s->vote_timer.armed);
+  NEAP_ASSERT(s->request == REQUEST_NONE || !s->view || s->request_timer.armed || is_suspended(s));
+  NEAP_ASSERT(!s->hold_list || s->hold_timer.armed);
 }
 
 const struct neap_class neap_stable = {
   .name = "stable",
-  .doc = "Finds out what everybody has, so that senders may free it.",
+  .doc = "Finds the multicasts that all members have applied, so that senders can purge them.",
   .requires = "multicast unicast digest",
   .requires_above = "view",
   .provides = "stable(interval!=0) stable(max_bytes!=0)",
@@ -1124,7 +1100,7 @@ const struct neap_class neap_stable = {
   .up = stable_up,
   .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = stable_event,
-  .prepare_op = stable_ask,
+  .prepare_op = stable_prepare_op,
   .changed = stable_changed,
   .close = stable_close,
   .check = stable_check,

@@ -1,368 +1,367 @@
-/* digest: how far every stream is, said and set; and holds on what was said.
+/* Digests, holds and state transfer support for nakack.
  *
- *     GET        applied, received and (epoch, mode) of each member; never less than said before
- *     SET        a window where there is none
- *     MERGE      also: a foreign window that is lower starts again there
- *     OVERWRITE  every window starts again there; of the own stream what lies above rises again
+ * A digest lists, for each sender, the highest applied and received seqnos and the mode. Joins,
+ * merges and state transfers use it to tell a member where to start each stream. The events
+ * correspond to those of JGroups' NAKACK2:
  *
- * An OVERWRITE may announce a state that is still to come.  Then streams go on where they are; who
- * waits above leaves out what the digest covers, and what had risen beyond it rises again beside
- * them (replay.c).
+ *     GET_DIGEST        returns the local digest
+ *     SET_DIGEST        opens the streams that do not exist yet
+ *     MERGE_DIGEST      also restarts the remote streams that are behind the digest
+ *     OVERWRITE_DIGEST  restarts every listed stream, and redelivers later local messages
  *
- * Until the state is there, or will not come, whatever has risen counts as stored and is reported
- * as such: it waits above.  Once all has come that has to rise again, that is said; no sooner may
- * the state count as taken, for only the hold of who gave it keeps senders from freeing that.
+ * OVERWRITE_DIGEST with `replay` starts a state transfer and leaves the streams where they are. A
+ * higher layer queues messages until COMMIT_DIGEST or ABORT_DIGEST and omits those that the state
+ * covers. Messages already delivered that the state does not cover are replayed. The transfer must
+ * not complete before REPLAY_CAUGHT_UP, because only the state provider's hold keeps the senders
+ * from purging those messages.
  *
- * Whoever hands out a digest holds what it reports, and the purge of its own stream, at or below
- * it until the hold is released: somebody may begin there. Several holds: the lowest counts.  A
- * hold without a digest stands where the streams are now, until its digest follows. */
+ * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
 #include <stdlib.h>
 
 #include "layers/nakack/nakack.h"
 
-/* What was reported once is true for good, whatever is applied again since: a digest with less
- * would promise what senders may have freed. */
-static void add_row(struct nakack *n, struct neap_digest *digest, struct neap_peer *peer)
-{
-  struct stream *s = neap_peer_state_find(&n->layer, peer);
-  if (!s || !s->known) return;
-  bool own = s == n->own;
-  s->said = neap_max(s->said, nakack_reached(n, s));
-  neap_digest_add(digest, (struct neap_digest_entry){
-                            .peer = peer,
-                            .delivered = s->said,
-                            .received = neap_max(s->said, s->win.high),
-                            .epoch = own ? n->epoch : s->epoch,
-                            .mode = own ? n->mode : s->mode,
-                          });
-}
-
-/* Of the view, in its order; before the first one of all there are; or of one member. */
-struct neap_digest *nakack_digest(struct nakack *n, struct neap_peer *one)
-{
-  const struct neap_view *view = n->layer.view;
-  uint32_t count = 1;
-  struct stream *s;
-  neap_each_peer (&n->layer, s) count += s->known;
-  struct neap_digest *digest = neap_digest_new(count);
-  if (one) {
-    add_row(n, digest, one);
-  } else if (view) {
-    for (uint32_t i = 0; i < view->count; i++) add_row(n, digest, view->members[i]);
-  } else {
-    neap_each_peer (&n->layer, s)
-      if (s->known) add_row(n, digest, s->peer);
-  }
-  return digest;
-}
-
-/* May this member give its state away?  Not while it lacks what it once reported. */
-bool nakack_whole(const struct nakack *n)
-{
-  const struct stream *s;
-  if (n->awaits) return false;
-  neap_each_peer (&n->layer, s)
-    if (s->known && neap_seqno_after(s->said, nakack_done(s))) return false;
-  return true;
-}
-
-/* ---- setting ---- */
-
-/* What it says about our stream, what was said of it and its mode stay true. */
-static struct stream *restart(struct nakack *n, struct stream *s, uint64_t at)
-{
-  struct neap_peer *peer = s->peer;
-  struct stream old = *s;
-  nakack_forget(n, s);
-  s = nakack_start(n, peer, at);
-  s->member = old.member;
-  s->heard = old.heard;
-  s->have = old.have;
-  s->have_at = old.have_at;
-  s->got = old.got;
-  s->window = old.window;
-  s->mute = old.mute;
-  s->said = neap_max(s->said, old.said);
-  s->epoch = old.epoch;
-  s->mode = old.mode;
-  return s;
-}
-
-/* The own stream is taken up again after `at`: what is still kept rises a second time. */
-static void rewind_own(struct nakack *n, uint64_t at)
-{
-  struct stream *s = n->own;
-  struct neap_batch again = {0};
-  if (!neap_seqno_after(at, s->win.low)) at = s->win.low;
-  if (!neap_seqno_after(s->win.high, at)) return;
-  neap_receipts_close(s->run);
-  s->run = neap_receipts_new(&n->layer, s->peer, at);
-  for (uint64_t seqno = at + 1; !neap_seqno_after(seqno, s->win.high); seqno++) {
-    struct neap_msg *m = neap_window_get(&s->win, seqno);
-    if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
-      neap_receipt_done(s->run, seqno);
-      continue;
-    }
-    struct neap_msg *copy = neap_msg_clone(m);
-    copy->marks |= NEAP_REPLAYED;
-    neap_receipt_attach(s->run, copy, seqno);
-    neap_batch_push(&again, copy);
-  }
-  neap_pass_up(&n->layer, &again);
-}
-
-static void set_row(
-  struct nakack *n, const struct neap_digest_entry *row, unsigned kind, bool state)
-{
-  struct stream *s = neap_peer_state(&n->layer, row->peer);
-  bool overwrite = kind == NEAP_EVENT_OVERWRITE_DIGEST;
-  if (state && s->known) nakack_replay(n, s, row->delivered);
-  if (s == n->own) {
-    if (overwrite && !state) rewind_own(n, row->delivered);
-    return;
-  }
-  if (!s->known)
-    nakack_start(n, row->peer, row->delivered);
-  else if ((overwrite && !state) ||
-           (kind == NEAP_EVENT_MERGE_DIGEST && neap_seqno_after(row->delivered, s->win.hd)))
-    restart(n, s, row->delivered);
-  if ((int32_t)(row->epoch - s->epoch) > 0) {
-    s->epoch = row->epoch;
-    s->mode = row->mode;
-    nakack_applied(n, s);
-  }
-  s->stopped = false;
-  nakack_notice(n, s, neap_max(row->received, s->win.hd), false);
-}
-
-void nakack_digest_set(
-  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool state)
-{
-  if (state) neap_event_up(&n->layer, &NEAP_EVENT(replay_begin));
-  for (uint32_t i = 0; i < digest->count; i++) set_row(n, &digest->entries[i], kind, state);
-  if (!state) return;
-  n->awaits = true;
-  n->caught = false;
-  struct stream *s;
-  neap_each_peer (&n->layer, s)
-    if (s->known) nakack_applied(n, s); /* What has risen may be reported now. */
-  nakack_catch(n);
-}
-
-/* ---- a state that is awaited ---- */
-
-void nakack_catch(struct nakack *n)
-{
-  struct stream *s;
-  if (!n->awaits || n->caught) return;
-  neap_each_peer (&n->layer, s)
-    if (s->known && s->replay && nakack_lacks(s->replay)) return;
-  n->caught = true;
-  neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up));
-}
-
-/* Something rose while a state is awaited: it is reported as stored. */
-void nakack_risen(struct nakack *n)
-{
-  struct stream *s;
-  neap_each_peer (&n->layer, s)
-    if (s->known && s != n->own) nakack_applied(n, s);
-  nakack_catch(n);
-}
-
-/* The state is set, or aborted: there is none.  What had stopped because of what is gone at its
- * sender is looked after again. */
-void nakack_await_over(struct nakack *n, bool aborted)
-{
-  struct stream *s;
-  if (!n->awaits) return;
-  n->awaits = false;
-  neap_each_peer (&n->layer, s) {
-    if (!s->known) continue;
-    nakack_replay_over(n, s, aborted);
-    s->stopped = false;
-    if (s != n->own) nakack_watch(n, s, false);
-    nakack_applied(n, s);
-  }
-  neap_event_up(&n->layer, &NEAP_EVENT(replay_end));
-}
-
-/* ---- holds ---- */
-
-uint64_t nakack_cap(const struct nakack *n, const struct neap_peer *peer)
-{
-  uint64_t cap = UINT64_MAX;
-  for (unsigned i = 0; i < NAKACK_HOLDS; i++) {
-    if (!n->holds[i].digest) continue;
-    const struct neap_digest_entry *row = neap_digest_find(n->holds[i].digest, peer);
-    if (row && row->delivered < cap) cap = row->delivered;
-  }
-  return cap;
-}
-
-/* Holds came or went: what may be said is another now. */
-static void recap(struct nakack *n)
-{
-  struct stream *s;
-  n->holds_count = 0;
-  for (unsigned i = 0; i < NAKACK_HOLDS; i++) n->holds_count += n->holds[i].digest != NULL;
-  neap_each_peer (&n->layer, s) {
-    if (!s->known) continue;
-    s->cap = nakack_cap(n, s->peer);
-    nakack_applied(n, s);
-  }
-}
-
-/* Takes over the digest.  When all places are taken the newest hold stands for two: it keeps the
- * lower digest and ends with the later of their releases. */
-void nakack_hold(struct nakack *n, uint64_t number, struct neap_digest *digest)
-{
-  struct hold *place = NULL;
-  for (unsigned i = 0; i < NAKACK_HOLDS; i++) {
-    struct hold *h = &n->holds[i];
-    if (h->digest && h->number == number) {
-      neap_digest_unref(h->digest);
-      h->digest = NULL;
-    }
-    if (!h->digest && !place) place = h;
-  }
-  if (place) {
-    *place = (struct hold){number, digest};
-  } else {
-    n->holds[NAKACK_HOLDS - 1].number = number;
-    neap_digest_unref(digest);
-  }
-  recap(n);
-}
-
-void nakack_release(struct nakack *n, uint64_t number)
-{
-  for (unsigned i = 0; i < NAKACK_HOLDS; i++) {
-    struct hold *h = &n->holds[i];
-    if (!h->digest || h->number != number) continue;
-    neap_digest_unref(h->digest);
-    *h = (struct hold){0};
-  }
-  recap(n);
-}
-
-/* replay: what has to be applied a second time, on top of a state.
+/* ---- Replay ----
  *
- * A state takes the place of all that was applied, so what it lacks has to come again.  The stream
- * itself is not set back: what has risen beyond the digest is asked for, and rises once more beside
- * it, marked, with the receipts of a run of its own:
+ * A transferred state replaces everything that the application has applied, so messages delivered
+ * beyond the state's digest must be applied again. A temporary second stream fetches them with NAKs
+ * and passes them up, marked NEAP_REPLAYED and with separate receipts:
  *
- *                 d          hd   9
- *     ------------|==========|---[]----    the stream goes on, whatever becomes of the state
- *                 [ ][6][7][ ]   []        again: 9 had overtaken, and a copy of it is still here
+ *                 digest       win.hd
+ *     stream   ... 4 | 5   6   7 | [ ]  9     continues as usual; 9 is OOB and was delivered
+ *     replay         | 5   6   7        9     5 to 7 are requested; 9 is cloned from the window
  *
- *     the state is set    until the application is done with it a second time, this member is where
- *                         the lower of both runs is
- *     there is none       it is given up, and the stream never knew
+ * If the state is installed, the stream's progress is the lower of the two until the replay has
+ * been applied. If the transfer is aborted, the replay is discarded.
  *
- * Were the stream set back instead, what had risen and was not applied (with callbacks, in pieces,
- * behind a barrier) would have to go on its way and come again; and when there is no state in the
- * end, nobody could say how much of it the application has got.
+ * Rewinding the stream itself would not survive an abort. Some delivered messages are still in
+ * callbacks, in reassembly or behind a barrier, so the position to return to would be unknown.
  *
- * Invariant: what rises again had risen when the replay began, all of it and nothing else. */
+ * Invariant: a replay covers exactly the messages beyond the digest that had been passed up when
+ * it started. */
 
-/* What of the stream has risen, at most: some may have overtaken. */
-static uint64_t last_risen(const struct nakack *n, const struct stream *s)
+/* Returns the highest seqno passed up so far, including OOB messages beyond a gap. */
+static uint64_t highest_passed_up(const struct nakack *n, const struct stream *s)
 {
   uint64_t last = s->win.high;
-  while (neap_seqno_after(last, s->win.hd) && !nakack_overtook(n, &s->win, last)) last--;
+  while (neap_seqno_after(last, s->win.hd) && !nakack_is_placeholder(n, &s->win, last)) last--;
   return last;
 }
 
-static void rise(struct stream *r, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
+static void redeliver(
+  struct stream *replay, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   m->marks |= NEAP_REPLAYED;
-  neap_receipt_attach(r->run, m, seqno);
+  neap_receipt_attach(replay->receipts, m, seqno);
   neap_batch_push(out, m);
 }
 
-/* Of what is beyond `from` a copy is here, or it has not risen. */
-static void rise_copies(struct nakack *n, struct stream *s, uint64_t from)
+/* Replays the messages after `from` that need no NAK: local multicasts and OOB placeholders. Other
+ * seqnos in that range were never passed up and are marked as done. */
+static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
 {
-  struct stream *r = s->replay;
+  struct stream *replay = s->replay;
   struct neap_batch out = {0};
-  for (uint64_t seqno = from + 1; !neap_seqno_after(seqno, r->top); seqno++) {
+  for (uint64_t seqno = from + 1; !neap_seqno_after(seqno, replay->replay_last); seqno++) {
     const struct neap_msg *m = neap_window_get(&s->win, seqno);
-    bool again = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
-                             : nakack_overtook(n, &s->win, seqno);
-    if (!again) {
-      neap_receipt_done(r->run, seqno);
+    bool delivered = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
+                                 : nakack_is_placeholder(n, &s->win, seqno);
+    if (!delivered) {
+      neap_receipt_done(replay->receipts, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);
-    neap_nak_hdr_put_variant(copy, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
-      NEAP_NAK_MSG;
-    rise(r, copy, seqno, &out);
+    nakack_set_type(n, copy, NEAP_NAK_MSG);
+    redeliver(replay, copy, seqno, &out);
   }
   neap_pass_up(&n->layer, &out);
 }
 
-void nakack_replay(struct nakack *n, struct stream *s, uint64_t from)
+/* Starts replaying the delivered messages after seqno `from`, replacing any earlier replay. */
+static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
 {
   bool own = s == n->own;
-  uint64_t top = last_risen(n, s);
-  nakack_replay_over(n, s, true);
-  if (own) from = neap_max(from, s->win.low); /* Nobody's digest is below what all have. */
+  uint64_t last = highest_passed_up(n, s);
+  nakack_end_replay(n, s, true);
+  if (own) from = neap_max(from, s->win.low); /* Every state includes the purged messages. */
   /* `from` comes from the network and may be too distant for comparison by signed difference. */
-  if (from >= top) return;
-  if (top - from >= NEAP_RECEIPTS_SPAN) {
+  if (from >= last) return;
+  if (last - from >= NEAP_RECEIPTS_SPAN) {
     /* No sender retains this much. It will answer the NAK with PURGED, which ends the replay. */
-    n->malformed++;
-    from = top - (NEAP_RECEIPTS_SPAN - 1);
+    n->stats.malformed++;
+    from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
-  struct stream *r = s->replay = calloc(1, sizeof *r);
-  NEAP_ASSERT(r);
-  nakack_begin(n, r, s->peer, from);
-  r->top = top;
-  r->mode = s->mode;
-  r->rtt = s->rtt;
-  rise_copies(n, s, own ? from : neap_max(from, s->win.hd));
-  if (!own && neap_seqno_after(s->win.hd, from)) nakack_notice(n, r, s->win.hd, true);
+  struct stream *replay = s->replay = calloc(1, sizeof *replay);
+  NEAP_ASSERT(replay);
+  nakack_stream_open(n, replay, s->peer, from);
+  replay->replay_last = last;
+  replay->mode = s->mode;
+  replay->nak.rtt = s->nak.rtt;
+  replay_stored(n, s, own ? from : neap_max(from, s->win.hd));
+  if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(n, replay, s->win.hd, true);
 }
 
-bool nakack_replayed(
-  struct nakack *n, struct stream *s, struct neap_msg *m, bool again, struct neap_batch *out)
+bool nakack_replay_accept(
+  struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
-  struct stream *r = s->replay;
-  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = r ? r->win.hd : 0;
-  if (!r || !neap_seqno_after(seqno, before) || neap_seqno_after(seqno, r->told)) return false;
-  if (neap_window_get(&r->win, seqno)) return false;
-  enum neap_add_result added = neap_window_add(&r->win, seqno, m);
+  struct stream *replay = s->replay;
+  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = replay ? replay->win.hd : 0;
+  if (!replay || !neap_seqno_after(seqno, before) ||
+      neap_seqno_after(seqno, replay->nak.highest_known))
+    return false;
+  if (neap_window_get(&replay->win, seqno)) return false;
+  enum neap_add_result added = neap_window_add(&replay->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
-  n->buffered++;
-  if (r->open && !neap_seqno_after(seqno, r->asked)) r->open--;
-  if (again) nakack_mended(n, r, seqno);
-  while ((m = neap_window_pop(&r->win))) {
-    n->buffered--;
-    if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A toggle is no news. */
-      neap_receipt_done(r->run, r->win.hd);
+  n->stats.buffered++;
+  if (replay->nak.outstanding && !neap_seqno_after(seqno, replay->nak.highest_requested))
+    replay->nak.outstanding--;
+  if (is_xmit) nakack_on_repaired(n, replay, seqno);
+  while ((m = neap_window_pop(&replay->win))) {
+    n->stats.buffered--;
+    if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A MODE message has already taken effect. */
+      neap_receipt_done(replay->receipts, replay->win.hd);
       neap_msg_free(m);
     } else {
-      rise(r, m, r->win.hd, out);
+      redeliver(replay, m, replay->win.hd, out);
     }
   }
-  neap_window_end_pop(&r->win, r->win.hd - before);
-  nakack_moved(n, r);
+  neap_window_end_pop(&replay->win, replay->win.hd - before);
+  nakack_on_window_advanced(n, replay);
   return true;
 }
 
-void nakack_replay_over(struct nakack *n, struct stream *s, bool aborted)
+void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
 {
-  struct stream *r = s->replay;
-  if (!r) return;
+  struct stream *replay = s->replay;
+  if (!replay) return;
   s->replay = NULL;
   if (!aborted) {
-    if (s->redone) neap_receipts_close(s->redone); /* Of a state that is none any more. */
-    s->redone = r->run;
-    s->top = r->top;
-    r->run = NULL;
+    if (s->replay_receipts) neap_receipts_close(s->replay_receipts); /* From a superseded state. */
+    s->replay_receipts = replay->receipts;
+    s->replay_last = replay->replay_last;
+    replay->receipts = NULL;
   }
-  nakack_forget(n, r);
-  free(r);
+  nakack_stream_close(n, replay);
+  free(replay);
+}
+
+/* ---- Reading the digest ---- */
+
+/* Adds the entry for `peer`. Its seqno does not go back during a replay, because senders may have
+ * purged everything that this member confirmed earlier. */
+static void add_entry(struct nakack *n, struct neap_digest *digest, struct neap_peer *peer)
+{
+  struct stream *s = neap_peer_state_find(&n->layer, peer);
+  if (!s || !s->is_open) return;
+  bool own = s == n->own;
+  s->highest_published = neap_max(s->highest_published, nakack_progress(n, s));
+  neap_digest_add(digest, (struct neap_digest_entry){
+                            .peer = peer,
+                            .delivered = s->highest_published,
+                            .received = neap_max(s->highest_published, s->win.high),
+                            .epoch = own ? n->sender.epoch : s->epoch,
+                            .mode = own ? n->sender.mode : s->mode,
+                          });
+}
+
+struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member)
+{
+  const struct neap_view *view = n->layer.view;
+  uint32_t count = 1;
+  struct stream *s;
+  neap_each_peer (&n->layer, s) count += s->is_open;
+  struct neap_digest *digest = neap_digest_new(count);
+  if (member) {
+    add_entry(n, digest, member);
+  } else if (view) {
+    for (uint32_t i = 0; i < view->count; i++) add_entry(n, digest, view->members[i]);
+  } else {
+    neap_each_peer (&n->layer, s)
+      if (s->is_open) add_entry(n, digest, s->peer);
+  }
+  return digest;
+}
+
+bool nakack_can_provide_state(const struct nakack *n)
+{
+  const struct stream *s;
+  if (n->awaiting_state) return false;
+  neap_each_peer (&n->layer, s)
+    if (s->is_open && neap_seqno_after(s->highest_published, nakack_highest_applied(s)))
+      return false;
+  return true;
+}
+
+/* ---- Installing a digest ---- */
+
+/* Reopens a remote stream at seqno `at`, keeping the state that does not depend on the window. */
+static void restart_stream(struct nakack *n, struct stream *s, uint64_t at)
+{
+  struct neap_peer *peer = s->peer;
+  struct stream old = *s;
+  nakack_stream_close(n, s);
+  nakack_stream_open(n, s, peer, at);
+  s->remote = old.remote;
+  s->highest_published = neap_max(s->highest_published, old.highest_published);
+  s->epoch = old.epoch;
+  s->mode = old.mode;
+}
+
+/* Redelivers the local member's multicasts after seqno `at` that are still in the send window. */
+static void rewind_own(struct nakack *n, uint64_t at)
+{
+  struct stream *s = n->own;
+  struct neap_batch out = {0};
+  if (!neap_seqno_after(at, s->win.low)) at = s->win.low;
+  if (!neap_seqno_after(s->win.high, at)) return;
+  neap_receipts_close(s->receipts);
+  s->receipts = neap_receipts_new(&n->layer, s->peer, at);
+  for (uint64_t seqno = at + 1; !neap_seqno_after(seqno, s->win.high); seqno++) {
+    struct neap_msg *m = neap_window_get(&s->win, seqno);
+    if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
+      neap_receipt_done(s->receipts, seqno);
+      continue;
+    }
+    struct neap_msg *copy = neap_msg_clone(m);
+    copy->marks |= NEAP_REPLAYED;
+    neap_receipt_attach(s->receipts, copy, seqno);
+    neap_batch_push(&out, copy);
+  }
+  neap_pass_up(&n->layer, &out);
+}
+
+static void install_entry(
+  struct nakack *n, const struct neap_digest_entry *entry, unsigned kind, bool for_state)
+{
+  struct stream *s = neap_peer_state(&n->layer, entry->peer);
+  bool overwrite = kind == NEAP_EVENT_OVERWRITE_DIGEST;
+  if (for_state && s->is_open) start_replay(n, s, entry->delivered);
+  if (s == n->own) {
+    if (overwrite && !for_state) rewind_own(n, entry->delivered);
+    return;
+  }
+  if (!s->is_open)
+    nakack_stream_open(n, s, entry->peer, entry->delivered);
+  else if ((overwrite && !for_state) ||
+           (kind == NEAP_EVENT_MERGE_DIGEST && neap_seqno_after(entry->delivered, s->win.hd)))
+    restart_stream(n, s, entry->delivered);
+  if ((int32_t)(entry->epoch - s->epoch) > 0) {
+    s->epoch = entry->epoch;
+    s->mode = entry->mode;
+    nakack_on_progress(n, s);
+  }
+  s->nak.unrecoverable = false;
+  nakack_learn_seqno(n, s, neap_max(entry->received, s->win.hd), false);
+}
+
+void nakack_set_digest(
+  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state)
+{
+  if (for_state) neap_event_up(&n->layer, &NEAP_EVENT(replay_begin));
+  for (uint32_t i = 0; i < digest->count; i++)
+    install_entry(n, &digest->entries[i], kind, for_state);
+  if (!for_state) return;
+  n->awaiting_state = true;
+  n->replay_caught_up = false;
+  struct stream *s;
+  neap_each_peer (&n->layer, s)
+    if (s->is_open) nakack_on_progress(n, s); /* Everything passed up can now be acked. */
+  nakack_notify_if_caught_up(n);
+}
+
+/* ---- State transfer ---- */
+
+void nakack_notify_if_caught_up(struct nakack *n)
+{
+  struct stream *s;
+  if (!n->awaiting_state || n->replay_caught_up) return;
+  neap_each_peer (&n->layer, s)
+    if (s->is_open && s->replay && nakack_has_gap(s->replay)) return;
+  n->replay_caught_up = true;
+  neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up));
+}
+
+void nakack_on_transfer_progress(struct nakack *n)
+{
+  struct stream *s;
+  neap_each_peer (&n->layer, s)
+    if (s->is_open && s != n->own) nakack_on_progress(n, s);
+  nakack_notify_if_caught_up(n);
+}
+
+void nakack_end_state_transfer(struct nakack *n, bool aborted)
+{
+  struct stream *s;
+  if (!n->awaiting_state) return;
+  n->awaiting_state = false;
+  neap_each_peer (&n->layer, s) {
+    if (!s->is_open) continue;
+    nakack_end_replay(n, s, aborted);
+    s->nak.unrecoverable = false;
+    if (s != n->own) nakack_schedule_nak(n, s, false);
+    nakack_on_progress(n, s);
+  }
+  neap_event_up(&n->layer, &NEAP_EVENT(replay_end));
+}
+
+/* ---- Holds ----
+ *
+ * The recipient of a digest will request the messages that follow it. To keep them from being
+ * purged, the member that hands out the digest does not ack, or purge its own stream, beyond it
+ * until the hold is released. With several holds, the lowest seqno of each stream applies. */
+
+uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
+{
+  uint64_t limit = UINT64_MAX;
+  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+    if (!n->holds[i].digest) continue;
+    const struct neap_digest_entry *entry = neap_digest_find(n->holds[i].digest, peer);
+    if (entry && entry->delivered < limit) limit = entry->delivered;
+  }
+  return limit;
+}
+
+/* Recomputes the hold limit of every stream after a hold was added or released. */
+static void update_hold_limits(struct nakack *n)
+{
+  struct stream *s;
+  n->stats.holds = 0;
+  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) n->stats.holds += n->holds[i].digest != NULL;
+  neap_each_peer (&n->layer, s) {
+    if (!s->is_open) continue;
+    s->hold_limit = nakack_hold_limit(n, s->peer);
+    nakack_on_progress(n, s);
+  }
+}
+
+void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest)
+{
+  struct hold *slot = NULL;
+  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+    struct hold *h = &n->holds[i];
+    if (h->digest && h->id == id) {
+      neap_digest_unref(h->digest);
+      h->digest = NULL;
+    }
+    if (!h->digest && !slot) slot = h;
+  }
+  if (slot) {
+    *slot = (struct hold){id, digest};
+  } else {
+    /* The table is full. The last slot keeps its older, lower digest and now ends with this id. */
+    n->holds[NAKACK_MAX_HOLDS - 1].id = id;
+    neap_digest_unref(digest);
+  }
+  update_hold_limits(n);
+}
+
+void nakack_release(struct nakack *n, uint64_t id)
+{
+  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+    struct hold *h = &n->holds[i];
+    if (!h->digest || h->id != id) continue;
+    neap_digest_unref(h->digest);
+    *h = (struct hold){0};
+  }
+  update_hold_limits(n);
 }

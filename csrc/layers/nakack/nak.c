@@ -1,96 +1,112 @@
-/* gaps: what is missing is asked for, not too early, not too often.
+/* Gap detection and NAK timing for nakack. Each [ ] below is a missing message:
  *
- *          hd      asked        seen            told
- *     ------|--[ ]--[ ]--|---[ ]--[ ]--|---[ ][ ]|
- *              `again`:       `gap`:       wait for the next `gap`
- *              asked before   first time
+ *        win.hd     highest_requested    highest_scheduled     highest_known
+ *     -----|---[ ]---[ ]---|-----[ ]---[ ]-----|------[ ][ ]------|
+ *           requested again   first requested     scheduled after
+ *           by retry_timer    by gap_timer        gap_timer fires
  *
- * A hole may be a message that was overtaken: the first request waits for gap_delay and a random
- * part that grows with the group.  The next ones wait for two round trips at least, then longer and
- * longer; what was asked for at one time is a round, which is repeated for itself.  In a crowd
- * requests go to all: what another asks for counts as asked for.
- * gap_delay = "tick" is the rule of the reference instead: each xmit_interval everything that was
- * missing at the tick before is asked for.
+ * A missing message may only be reordered, so the first NAK waits for gap_delay plus random jitter.
+ * The seqnos requested together form a round. Each round is retried after two round trips, and then
+ * with exponential backoff up to xmit_interval. Both delays grow when duplicates show that they
+ * were too short. In large groups NAKs are multicast, and a member that overhears a NAK for its own
+ * gap suppresses its NAK (RFC 5401).
  *
- * A request lists seqnos (wire/seqno_list.h); it goes to the sender, which answers (resend.c) or says
- * that they are gone.  A hole that cannot be filled stops its stream: skipping is not ours to
- * decide.
+ * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval,
+ * request the messages that were already missing at the previous tick.
  *
- * Invariant: while something is missing one of the two timers runs, or the stream waits for room
- * or is stopped, or nothing is to be asked for (xmit_interval = 0). */
+ * If the sender has purged a missing message, the stream stalls with a warning. Skipping the
+ * message would silently break reliability.
+ *
+ * Invariant: while a stream has a gap, one of the two timers is running, unless the stream is
+ * backpressured or unrecoverable, or xmit_interval is 0. */
 
 #include "layers/nakack/nakack.h"
 
-#define TICK UINT64_MAX
+/* The value of gap_delay = "tick". */
+#define GAP_DELAY_TICK UINT64_MAX
 
-/* 10 ms: more than any local network takes; 2 ms: less is lost in the noise of busy machines. */
-#define REPEAT_UNKNOWN NEAP_MS(10)
-#define REPEAT_LEAST NEAP_MS(2)
-#define SPREAD_MOST NEAP_MS(10)
-#define SPREAD_TRIPS 10
-/* 64 times gap_delay, and back by half after 8 answers that were needed: guesses. */
-enum { PATIENCE_MOST = 6, USEFUL = 8 };
+/* Retry interval until the RTT is measured; longer than a round trip on any LAN. */
+#define DEFAULT_RETRY_INTERVAL NEAP_MS(10)
+/* Shorter retry intervals would be exceeded by scheduling delays on a busy host. */
+#define MIN_RETRY_INTERVAL NEAP_MS(2)
+/* Bounds the part of the NAK jitter that grows with the group size; a guess. */
+#define MAX_JITTER NEAP_MS(10)
 
-/* ---- requests ---- */
+/* Failure detection treats a retransmission by a third member as traffic from the original sender.
+ * Stop asking third members once the stream has not advanced for this long; otherwise a crashed
+ * sender would never be suspected. */
+#define THIRD_PARTY_XMIT_TIMEOUT NEAP_S(5)
 
-/* All members hear it, and whoever lacks the same need not ask. */
-static bool ask_all(const struct nakack *n)
+/* These tuning values are guesses. */
+enum {
+  JITTER_RTTS = 10,          /* Multicast NAKs are spread over this many round trips. */
+  MAX_BACKOFF = 6,           /* NAK delays are doubled at most this many times. */
+  BACKOFF_DECAY_REPAIRS = 8, /* This many successful repairs undo one doubling. */
+  MAX_NAKS_PER_ROUND = 2,    /* NAK messages sent at once; further gaps wait for a later round. */
+  LARGE_GROUP = 32,          /* View size from which use_mcast_xmit_req = "auto" multicasts. */
+};
+
+/* ---- Sending NAKs ---- */
+
+static bool use_multicast_naks(const struct nakack *n)
 {
   if (!n->layer.view) return false;
-  if (n->use_mcast_xmit_req != NAKACK_ASK_AUTO) return n->use_mcast_xmit_req == NAKACK_ASK_ALL;
-  return n->all_ours && n->layer.view->count >= NAKACK_CROWD;
+  if (n->config.use_mcast_xmit_req != NAKACK_MCAST_NAK_AUTO)
+    return n->config.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
+  return n->all_neap && n->layer.view->count >= LARGE_GROUP;
 }
 
-/* A copy passes for a sign of life of its sender, so who asks others for ever keeps a dead one in
- * the view.  They are asked for so long after a stream was last seen to grow. */
-#define COPIES_FOR NEAP_S(5)
-
-static bool grows(struct nakack *n, struct neap_peer *sender)
+/* Returns true if the sender's stream was seen to grow within THIRD_PARTY_XMIT_TIMEOUT. */
+static bool recently_advanced(struct nakack *n, struct neap_peer *sender)
 {
-  struct stream *s = neap_peer_state(&n->layer, sender); /* Itself, also where a replay asks. */
-  uint64_t end = neap_max(s->told, s->win.high), now = neap_now(&n->layer);
-  if (end != s->grown_to) s->grown_at = now;
-  s->grown_to = end;
-  return now - s->grown_at < COPIES_FOR;
+  struct stream *s = neap_peer_state(&n->layer, sender); /* The main stream, even for a replay. */
+  uint64_t end = neap_max(s->nak.highest_known, s->win.high), now = neap_now(&n->layer);
+  if (end != s->nak.advanced_to) s->nak.advanced_at = now;
+  s->nak.advanced_to = end;
+  return now - s->nak.advanced_at < THIRD_PARTY_XMIT_TIMEOUT;
 }
 
-/* The sender, or any member, which may have a copy.  Each request goes to another one. */
-static struct neap_peer *whom(struct nakack *n, const struct stream *s)
+/* Returns the destination of a unicast NAK: the sender, or a random member that keeps copies. */
+static struct neap_peer *nak_destination(struct nakack *n, const struct stream *s)
 {
   const struct neap_view *view = n->layer.view;
-  if (!n->xmit_from_random_member || !view || !grows(n, s->peer)) return s->peer;
-  struct neap_peer *any = view->members[neap_layer_random(&n->layer, view->count)];
-  return any->self || !any->generation ? s->peer : any;
+  if (!n->config.xmit_from_random_member || !view || !recently_advanced(n, s->peer)) return s->peer;
+  struct neap_peer *member = view->members[neap_layer_random(&n->layer, view->count)];
+  return member->self || !member->generation ? s->peer : member;
 }
 
-static uint64_t request(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
+/* Sends one NAK for the missing seqnos in [from, to]. Returns the last seqno that it covers, which
+ * can be before `to` because of max_xmit_req_size. */
+static uint64_t send_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  struct neap_peer *to_whom = ask_all(n) ? NULL : whom(n, s);
-  struct neap_msg *m = neap_msg_new_internal(&n->layer, to_whom, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_hdr_put_variant(m, &n->layer, nakack_form(s->mode)) =
+  struct neap_peer *destination = use_multicast_naks(n) ? NULL : nak_destination(n, s);
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, destination, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(s->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
-  uint64_t last = neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->list_max);
+  uint64_t last =
+    neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->config.max_xmit_req_size);
   struct neap_seqnos it;
   uint64_t seqno;
   uint32_t count = 0;
   if (neap_seqnos_of(&it, m))
     while (neap_seqnos_next(&it, &seqno)) count++;
-  n->xmit_seqnos_requested += count;
-  s->open += count;
-  n->xmit_reqs_sent++;
+  n->stats.xmit_seqnos_requested += count;
+  s->nak.outstanding += count;
+  n->stats.xmit_reqs_sent++;
   neap_pass_down_msg(&n->layer, m);
   return last;
 }
 
-/* How many are missing in from .. to, `most` at most; *end: the last of these, or `to`. */
-static uint32_t missing_in(const struct stream *s, uint64_t from, uint64_t *end, uint32_t most)
+/* Counts the missing seqnos in [from, *end], up to `max`. If there are more, lowers *end to the
+ * last one counted. */
+static uint32_t count_missing(const struct stream *s, uint64_t from, uint64_t *end, uint32_t max)
 {
   uint64_t to = *end, last = from - 1;
   uint32_t count = 0;
   for (; !neap_seqno_after(from, to); from = last + 1) {
     uint64_t next = neap_window_missing(&s->win, from, to);
     if (!next) return count;
-    if (count == most) break;
+    if (count == max) break;
     last = next;
     count++;
   }
@@ -98,81 +114,86 @@ static uint32_t missing_in(const struct stream *s, uint64_t from, uint64_t *end,
   return count;
 }
 
-/* Asks for what is missing in from .. to, oldest first; returns how far it came. */
-static uint64_t ask(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
+/* Requests the missing seqnos in [from, to], oldest first, within the limits on outstanding seqnos
+ * and NAKs per round. Returns the seqno up to which the range was covered. */
+static uint64_t request_range(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  missing_in(s, from, &to, s->most > s->open ? s->most - s->open : 0);
-  for (unsigned round = 0; round < NAKACK_ROUND; round++) {
+  uint32_t allowed =
+    s->nak.max_outstanding > s->nak.outstanding ? s->nak.max_outstanding - s->nak.outstanding : 0;
+  count_missing(s, from, &to, allowed);
+  for (unsigned i = 0; i < MAX_NAKS_PER_ROUND; i++) {
     if (neap_seqno_after(from, to) || !neap_window_missing(&s->win, from, to)) return to;
-    from = request(n, s, from, to) + 1;
+    from = send_nak(n, s, from, to) + 1;
   }
   return from - 1;
 }
 
-/* ---- when ---- */
+/* ---- Scheduling ---- */
 
-/* The random part.  Where all hear who asks, one is enough, so the others should still be waiting
- * a round trip later: each of as many slots as the group has binary digits is twice as likely as
- * the one before it, so that the first is drawn by about one member (RFC 5401, 3.2.3.1).  A group
- * that is far apart spreads over several round trips, once it knows them. */
-static uint64_t spread_of(struct nakack *n, const struct stream *s)
+/* Returns a random delay for a NAK. For unicast NAKs it is uniformly distributed.
+ *
+ * One multicast NAK serves the whole group, so ideally one member sends early and the rest overhear
+ * it. The interval is divided into about log2(members) slots, each twice as likely as the previous
+ * one, so that about one member picks the first (RFC 5401, section 3.2.3.1). */
+static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
 {
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
-  uint64_t most = neap_min(n->gap_delay / 8 * members, SPREAD_MOST);
-  if (!ask_all(n)) return neap_layer_random(&n->layer, most);
-  most = neap_max(most, neap_min(SPREAD_TRIPS * s->rtt, n->xmit_interval));
+  uint64_t max = neap_min(n->config.gap_delay / 8 * members, MAX_JITTER);
+  if (!use_multicast_naks(n)) return neap_layer_random(&n->layer, max);
+  max = neap_max(max, neap_min(JITTER_RTTS * s->nak.rtt, n->config.xmit_interval));
   while (members >> slots) slots++;
-  uint64_t late = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
-  while (late >> (slot + 1)) slot++;
-  return most * slot / slots + neap_layer_random(&n->layer, most / slots + 1);
+  uint64_t sample = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
+  while (sample >> (slot + 1)) slot++;
+  return max * slot / slots + neap_layer_random(&n->layer, max / slots + 1);
 }
 
-static uint64_t first_delay(struct nakack *n, const struct stream *s, bool soon)
+static uint64_t first_nak_delay(struct nakack *n, const struct stream *s, bool urgent)
 {
-  uint64_t delay = neap_min(n->gap_delay << s->patience, neap_max(n->gap_delay, n->xmit_interval));
-  return (soon ? 0 : delay) + spread_of(n, s);
+  uint64_t delay = neap_min(n->config.gap_delay << s->nak.gap_backoff,
+    neap_max(n->config.gap_delay, n->config.xmit_interval));
+  return (urgent ? 0 : delay) + nak_jitter(n, s);
 }
 
-static uint64_t repeat_delay(const struct nakack *n, const struct stream *s)
+static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
-  uint64_t delay = s->rtt ? neap_max(2 * s->rtt, REPEAT_LEAST) : REPEAT_UNKNOWN;
-  return neap_min(delay << s->eager, n->xmit_interval);
+  uint64_t delay =
+    s->nak.rtt ? neap_max(2 * s->nak.rtt, MIN_RETRY_INTERVAL) : DEFAULT_RETRY_INTERVAL;
+  return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
 }
 
-/* Holes in from .. to are asked for now.  Where there are too many rounds it joins the last one. */
-static void round_add(struct nakack *n, struct stream *s, struct round r)
+/* Adds a round and sets its retry time. If the table is full, merges it with the last entry. */
+static void add_round(struct nakack *n, struct stream *s, struct nak_round r)
 {
-  r.due = neap_now(&n->layer) + r.pause + (ask_all(n) ? spread_of(n, s) : 0);
-  if (s->round_count == NAKACK_ROUNDS) {
-    const struct round *last = &s->rounds[--s->round_count];
+  r.due = neap_now(&n->layer) + r.interval + (use_multicast_naks(n) ? nak_jitter(n, s) : 0);
+  if (s->nak.round_count == NAKACK_MAX_ROUNDS) {
+    const struct nak_round *last = &s->nak.rounds[--s->nak.round_count];
     if (neap_seqno_after(r.from, last->from)) r.from = last->from;
     r.to = neap_max(r.to, last->to);
     r.due = neap_min(r.due, last->due);
     r.count += last->count;
   }
-  s->rounds[s->round_count++] = r;
+  s->nak.rounds[s->nak.round_count++] = r;
 }
 
-/* Answers are lost like anything else where there is not enough room on the way.  Asked for all at
- * once they would take it from each other for good: half as many next time if less than half of
- * them came, twice as many if all did. */
-static void adapt(struct stream *s, uint32_t hoped, uint32_t came)
+/* Congestion control for retransmissions, which on a slow link would otherwise keep displacing each
+ * other. Halves max_outstanding if less than half of a round arrived; doubles it if all did. */
+static void adapt_max_outstanding(struct stream *s, uint32_t requested, uint32_t arrived)
 {
-  if (came < hoped / 2)
-    s->most = s->most > 1 ? s->most / 2 : 1;
-  else if (came >= hoped && s->most < NAKACK_OPEN)
-    s->most *= 2;
+  if (arrived < requested / 2)
+    s->nak.max_outstanding = s->nak.max_outstanding > 1 ? s->nak.max_outstanding / 2 : 1;
+  else if (arrived >= requested && s->nak.max_outstanding < NAKACK_MAX_OUTSTANDING)
+    s->nak.max_outstanding *= 2;
 }
 
-/* The round that is due first; those of which everything has come are over. */
-static struct round *round_next(struct stream *s)
+/* Removes the completed rounds. Returns the remaining round that is due first, or NULL. */
+static struct nak_round *next_round(struct stream *s)
 {
-  struct round *first = NULL;
-  for (uint32_t i = 0; i < s->round_count; i++) {
-    struct round *r = &s->rounds[i];
+  struct nak_round *first = NULL;
+  for (uint32_t i = 0; i < s->nak.round_count; i++) {
+    struct nak_round *r = &s->nak.rounds[i];
     if (!neap_window_missing(&s->win, r->from, r->to)) {
-      if (r->count) adapt(s, r->count, r->count);
-      s->rounds[i--] = s->rounds[--s->round_count];
+      if (r->count) adapt_max_outstanding(s, r->count, r->count);
+      s->nak.rounds[i--] = s->nak.rounds[--s->nak.round_count];
     } else if (!first || r->due < first->due) {
       first = r;
     }
@@ -180,296 +201,323 @@ static struct round *round_next(struct stream *s)
   return first;
 }
 
-static void repeat_later(struct nakack *n, struct stream *s)
+static void schedule_retry(struct nakack *n, struct stream *s)
 {
   uint64_t now = neap_now(&n->layer);
-  const struct round *r = round_next(s);
-  if (r) neap_timer_start(&n->layer, &s->again, r->due > now ? r->due - now : 0);
+  const struct nak_round *r = next_round(s);
+  if (r) neap_timer_start(&n->layer, &s->nak.retry_timer, r->due > now ? r->due - now : 0);
 }
 
-static void rounds_end(struct stream *s)
+static void clear_rounds(struct stream *s)
 {
-  s->round_count = s->open = 0;
-  neap_timer_stop(&s->again);
+  s->nak.round_count = s->nak.outstanding = 0;
+  neap_timer_stop(&s->nak.retry_timer);
 }
 
-/* Of what is missing, the part that there would be room for. */
-static uint64_t in_reach(const struct nakack *n, const struct stream *s)
+/* Returns the highest seqno worth requesting. Later ones would be dropped as out of window. */
+static uint64_t highest_requestable(const struct nakack *n, const struct stream *s)
 {
-  uint64_t most = s->win.hd + 2 * n->window_messages;
-  return neap_seqno_after(s->told, most) ? most : s->told;
+  uint64_t max = s->win.hd + 2 * n->config.window_messages;
+  return neap_seqno_after(s->nak.highest_known, max) ? max : s->nak.highest_known;
 }
 
-/* Sees to it that what is missing is asked for. */
-void nakack_watch(struct nakack *n, struct stream *s, bool soon)
+void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
 {
-  uint64_t reach = in_reach(n, s);
-  if (!nakack_lacks(s) || s->stopped || s->full || !n->xmit_interval) return;
-  if (n->gap_delay == TICK) {
-    if (!s->gap.armed) neap_timer_start(&n->layer, &s->gap, n->xmit_interval);
-  } else if (neap_seqno_after(reach, s->asked) && s->open < s->most) {
-    if (s->gap.armed && !soon) return; /* What is new waits for the next round. */
-    s->seen = reach;
-    neap_timer_reduce(&n->layer, &s->gap, first_delay(n, s, soon));
-  } else if (!s->again.armed && !s->gap.armed) {
-    struct round r = {s->win.hd + 1, neap_max(s->asked, s->win.hd + 1), repeat_delay(n, s), 0, 0};
-    if (!round_next(s)) round_add(n, s, r);
-    repeat_later(n, s);
+  uint64_t limit = highest_requestable(n, s);
+  if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured || !n->config.xmit_interval)
+    return;
+  if (n->config.gap_delay == GAP_DELAY_TICK) {
+    if (!s->nak.gap_timer.armed)
+      neap_timer_start(&n->layer, &s->nak.gap_timer, n->config.xmit_interval);
+  } else if (neap_seqno_after(limit, s->nak.highest_requested) &&
+             s->nak.outstanding < s->nak.max_outstanding) {
+    if (s->nak.gap_timer.armed && !urgent)
+      return; /* New gaps are scheduled after the timer fires. */
+    s->nak.highest_scheduled = limit;
+    neap_timer_reduce(&n->layer, &s->nak.gap_timer, first_nak_delay(n, s, urgent));
+  } else if (!s->nak.retry_timer.armed && !s->nak.gap_timer.armed) {
+    struct nak_round r = {.from = s->win.hd + 1,
+      .to = neap_max(s->nak.highest_requested, s->win.hd + 1),
+      .interval = retry_interval(n, s)};
+    if (!next_round(s)) add_round(n, s, r);
+    schedule_retry(n, s);
   }
 }
 
-/* One hole at a time is measured, from its being noticed to its being filled. */
-static void measure(struct nakack *n, struct stream *s, uint64_t seqno)
+/* Starts timing a newly detected gap for the repair_time gauge, unless one is being timed. */
+static void start_repair_sample(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  uint64_t from = neap_seqno_after(s->told, s->win.hd) ? s->told : s->win.hd;
-  if (s->hole_at || !neap_seqno_after(seqno, from)) return;
-  s->hole = neap_window_missing(&s->win, from + 1, seqno);
-  if (s->hole) s->hole_at = neap_now(&n->layer);
+  uint64_t from =
+    neap_seqno_after(s->nak.highest_known, s->win.hd) ? s->nak.highest_known : s->win.hd;
+  if (s->nak.repair_start || !neap_seqno_after(seqno, from)) return;
+  s->nak.repair_seqno = neap_window_missing(&s->win, from + 1, seqno);
+  if (s->nak.repair_seqno) s->nak.repair_start = neap_now(&n->layer);
 }
 
-void nakack_filled(struct nakack *n, struct stream *s)
+void nakack_sample_repair_time(struct nakack *n, struct stream *s)
 {
-  if (neap_seqno_after(s->hole, s->win.hd) && !neap_window_get(&s->win, s->hole)) return;
-  uint64_t took = neap_now(&n->layer) - s->hole_at;
-  n->repair_time = n->repair_time ? (7 * n->repair_time + took) / 8 : took;
-  s->hole_at = 0;
+  if (neap_seqno_after(s->nak.repair_seqno, s->win.hd) &&
+      !neap_window_get(&s->win, s->nak.repair_seqno))
+    return;
+  uint64_t elapsed = neap_now(&n->layer) - s->nak.repair_start;
+  n->stats.repair_time = n->stats.repair_time ? (7 * n->stats.repair_time + elapsed) / 8 : elapsed;
+  s->nak.repair_start = 0;
 }
 
-void nakack_notice(struct nakack *n, struct stream *s, uint64_t seqno, bool soon)
+void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent)
 {
-  uint64_t most = s->win.low + NAKACK_WINDOW_MAX; /* Nobody can have more out. */
-  if (neap_seqno_after(seqno, most)) seqno = most;
-  measure(n, s, seqno);
-  if (neap_seqno_after(seqno, s->told)) s->told = seqno;
-  /* The rule of the reference asks for the announced seqno at once; the holes before it show
-   * then. */
-  bool may = !s->stopped && !s->full && n->xmit_interval;
-  if (soon && n->gap_delay == TICK && neap_seqno_after(seqno, s->win.high) && may)
-    request(n, s, seqno, seqno);
-  nakack_watch(n, s, soon);
+  uint64_t max = s->win.low + NAKACK_MAX_WINDOW_SPAN; /* No valid sender is further ahead. */
+  if (neap_seqno_after(seqno, max)) seqno = max;
+  start_repair_sample(n, s, seqno);
+  if (neap_seqno_after(seqno, s->nak.highest_known)) s->nak.highest_known = seqno;
+  /* In tick mode, request an announced seqno immediately, as JGroups does. Earlier gaps are left to
+   * the following ticks. */
+  bool can_request = !s->nak.unrecoverable && !s->backpressured && n->config.xmit_interval;
+  if (urgent && n->config.gap_delay == GAP_DELAY_TICK && neap_seqno_after(seqno, s->win.high) &&
+      can_request)
+    send_nak(n, s, seqno, seqno);
+  nakack_schedule_nak(n, s, urgent);
 }
 
-void nakack_moved(struct nakack *n, struct stream *s)
+void nakack_on_window_advanced(struct nakack *n, struct stream *s)
 {
-  if (nakack_lacks(s)) {
-    nakack_watch(n, s, false);
+  if (nakack_has_gap(s)) {
+    nakack_schedule_nak(n, s, false);
     return;
   }
-  neap_timer_stop(&s->gap);
-  rounds_end(s);
+  neap_timer_stop(&s->nak.gap_timer);
+  clear_rounds(s);
 }
 
-/* ---- rounds ---- */
+/* ---- Rounds and retries ---- */
 
-/* Measures a round trip by the first seqno of a request that is not a repeat; half of one, from
- * hearing it to getting the answer, by another's. */
-static void probe(struct nakack *n, struct stream *s, uint64_t seqno, bool overheard)
+/* Starts timing the first request for `seqno`, unless a probe is in progress. The time from an
+ * overheard NAK to the retransmission is taken to be half a round trip. */
+static void start_rtt_probe(struct nakack *n, struct stream *s, uint64_t seqno, bool overheard)
 {
-  if (s->probe_at) return;
-  s->probe = seqno;
-  s->probe_half = overheard;
-  s->probe_at = neap_now(&n->layer);
+  if (s->nak.probe_start) return;
+  s->nak.probe_seqno = seqno;
+  s->nak.probe_overheard = overheard;
+  s->nak.probe_start = neap_now(&n->layer);
 }
 
-static void tick(struct nakack *n, struct stream *s)
+/* Tick mode: requests all messages that were already missing at the previous tick. */
+static void run_tick(struct nakack *n, struct stream *s)
 {
-  rounds_end(s); /* Each tick asks for all anew. */
-  if (neap_seqno_after(s->seen, s->win.hd)) ask(n, s, s->win.hd + 1, s->seen);
-  s->seen = in_reach(n, s);
+  clear_rounds(s);
+  if (neap_seqno_after(s->nak.highest_scheduled, s->win.hd))
+    request_range(n, s, s->win.hd + 1, s->nak.highest_scheduled);
+  s->nak.highest_scheduled = highest_requestable(n, s);
 }
 
-static void first_round(struct nakack *n, struct stream *s)
+/* Sends the first NAKs for the scheduled gaps and starts a round to retry them. */
+static void start_round(struct nakack *n, struct stream *s)
 {
-  uint64_t from = neap_seqno_after(s->asked, s->win.hd) ? s->asked + 1 : s->win.hd + 1;
-  if (neap_seqno_after(from, s->seen)) return;
-  uint64_t first = neap_window_missing(&s->win, from, s->seen);
-  if (!s->again.armed) rounds_end(s);
-  uint32_t before = s->open;
-  s->asked = ask(n, s, from, s->seen);
+  uint64_t from = neap_seqno_after(s->nak.highest_requested, s->win.hd)
+                    ? s->nak.highest_requested + 1
+                    : s->win.hd + 1;
+  if (neap_seqno_after(from, s->nak.highest_scheduled)) return;
+  uint64_t first = neap_window_missing(&s->win, from, s->nak.highest_scheduled);
+  if (!s->nak.retry_timer.armed) clear_rounds(s);
+  uint32_t before = s->nak.outstanding;
+  s->nak.highest_requested = request_range(n, s, from, s->nak.highest_scheduled);
   if (!first) return;
-  probe(n, s, first, false);
-  round_add(n, s, (struct round){from, s->asked, repeat_delay(n, s), 0, s->open - before});
-  repeat_later(n, s);
+  start_rtt_probe(n, s, first, false);
+  struct nak_round r = {.from = from,
+    .to = s->nak.highest_requested,
+    .interval = retry_interval(n, s),
+    .count = s->nak.outstanding - before};
+  add_round(n, s, r);
+  schedule_retry(n, s);
 }
 
-void nakack_gap_fire(struct neap_layer *layer, struct neap_timer *timer)
+void nakack_on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, gap);
-  if (n->gap_delay == TICK)
-    tick(n, s);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.gap_timer);
+  if (n->config.gap_delay == GAP_DELAY_TICK)
+    run_tick(n, s);
   else
-    first_round(n, s);
-  nakack_watch(n, s, false);
+    start_round(n, s);
+  nakack_schedule_nak(n, s, false);
 }
 
-/* The round trip is known: what would have waited longer waits for two of them. */
-static void hurry(struct nakack *n, struct stream *s)
+/* After the first RTT sample, brings forward retries that used the default interval. */
+static void expedite_retries(struct nakack *n, struct stream *s)
 {
-  uint64_t pause = repeat_delay(n, s);
-  for (uint32_t i = 0; i < s->round_count; i++)
-    s->rounds[i].due = neap_min(s->rounds[i].due, neap_now(&n->layer) + pause);
-  repeat_later(n, s);
+  uint64_t interval = retry_interval(n, s);
+  for (uint32_t i = 0; i < s->nak.round_count; i++)
+    s->nak.rounds[i].due = neap_min(s->nak.rounds[i].due, neap_now(&n->layer) + interval);
+  schedule_retry(n, s);
 }
 
-/* What is missing of a round is asked for again, as a round of its own; what that does not cover
- * waits for another.  Longer and longer while nothing comes. */
-static void repeat(struct nakack *n, struct stream *s, struct round r)
+/* Requests the messages of a round that are still missing, and doubles its interval if none has
+ * arrived. Any part that exceeds the request limits becomes a separate round. */
+static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
 {
   uint64_t end = r.to;
   r.from = neap_max(r.from, s->win.hd + 1);
-  uint32_t missing = missing_in(s, r.from, &end, NAKACK_OPEN);
-  uint32_t came = r.count > missing ? r.count - missing : 0;
-  if (r.count) adapt(s, r.count, came);
-  r.pause = r.count && !came ? neap_min(2 * r.pause, n->xmit_interval) : repeat_delay(n, s);
-  s->open -= s->open < missing ? s->open : missing;
-  /* An answer could be to either request. */
-  if (!neap_seqno_after(s->probe, r.to) && !neap_seqno_after(r.from, s->probe)) s->probe_at = 0;
-  uint32_t before = s->open;
-  uint64_t last = ask(n, s, r.from, r.to);
-  if (neap_seqno_after(r.to, last)) round_add(n, s, (struct round){last + 1, r.to, r.pause, 0, 0});
+  uint32_t missing = count_missing(s, r.from, &end, NAKACK_MAX_OUTSTANDING);
+  uint32_t arrived = r.count > missing ? r.count - missing : 0;
+  if (r.count) adapt_max_outstanding(s, r.count, arrived);
+  r.interval =
+    r.count && !arrived ? neap_min(2 * r.interval, n->config.xmit_interval) : retry_interval(n, s);
+  s->nak.outstanding -= s->nak.outstanding < missing ? s->nak.outstanding : missing;
+  /* Cancel the RTT probe, since a response could belong to either request (Karn's algorithm). */
+  if (!neap_seqno_after(s->nak.probe_seqno, r.to) && !neap_seqno_after(r.from, s->nak.probe_seqno))
+    s->nak.probe_start = 0;
+  uint32_t before = s->nak.outstanding;
+  uint64_t last = request_range(n, s, r.from, r.to);
+  if (neap_seqno_after(r.to, last))
+    add_round(n, s, (struct nak_round){.from = last + 1, .to = r.to, .interval = r.interval});
   r.to = last;
-  r.count = s->open - before;
-  if (r.count) round_add(n, s, r);
+  r.count = s->nak.outstanding - before;
+  if (r.count) add_round(n, s, r);
 }
 
-void nakack_again_fire(struct neap_layer *layer, struct neap_timer *timer)
+void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, again);
-  if (!n->xmit_interval) return;
-  struct round *next = round_next(s);
-  if (n->gap_delay != TICK && next) { /* It could be set meanwhile, and has its own rounds. */
-    struct round r = *next;
-    *next = s->rounds[--s->round_count];
-    s->twice = false;
-    repeat(n, s, r);
-    repeat_later(n, s);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.retry_timer);
+  if (!n->config.xmit_interval) return;
+  struct nak_round *next = next_round(s);
+  /* gap_delay may have been changed to "tick", which does not use rounds, while the timer ran. */
+  if (n->config.gap_delay != GAP_DELAY_TICK && next) {
+    struct nak_round r = *next;
+    *next = s->nak.rounds[--s->nak.round_count];
+    s->nak.retry_backed_off = false;
+    retry_round(n, s, r);
+    schedule_retry(n, s);
   }
-  nakack_watch(n, s, false);
+  nakack_schedule_nak(n, s, false);
 }
 
-/* Everything that is missing, by the rules of a round but now. */
-void nakack_ask_now(struct nakack *n, struct stream *s)
+void nakack_send_naks_now(struct nakack *n, struct stream *s)
 {
-  if (!nakack_lacks(s) || s->stopped || s->full) return;
-  if (n->gap_delay == TICK) {
-    tick(n, s);
+  if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured) return;
+  if (n->config.gap_delay == GAP_DELAY_TICK) {
+    run_tick(n, s);
   } else {
-    rounds_end(s);
-    s->asked = s->win.hd;
-    s->most = NAKACK_OPEN;
-    s->seen = in_reach(n, s);
-    s->probe_at = 0;
-    first_round(n, s);
+    clear_rounds(s);
+    s->nak.highest_requested = s->win.hd;
+    s->nak.max_outstanding = NAKACK_MAX_OUTSTANDING;
+    s->nak.highest_scheduled = highest_requestable(n, s);
+    s->nak.probe_start = 0;
+    start_round(n, s);
   }
-  nakack_watch(n, s, false);
+  nakack_schedule_nak(n, s, false);
 }
 
-static void resume(struct nakack *n, struct stream *s)
+static void apply_xmit_interval(struct nakack *n, struct stream *s)
 {
-  if (n->xmit_interval) {
-    nakack_watch(n, s, false);
+  if (n->config.xmit_interval) {
+    nakack_schedule_nak(n, s, false);
     return;
   }
-  neap_timer_stop(&s->gap);
-  neap_timer_stop(&s->again);
+  neap_timer_stop(&s->nak.gap_timer);
+  neap_timer_stop(&s->nak.retry_timer);
 }
 
-void nakack_resume(struct nakack *n)
+void nakack_on_xmit_interval_changed(struct nakack *n)
 {
   struct stream *s;
   neap_each_peer (&n->layer, s) {
-    if (!s->known || s == n->own) continue;
-    resume(n, s);
-    if (s->replay) resume(n, s->replay);
+    if (!s->is_open || s == n->own) continue;
+    apply_xmit_interval(n, s);
+    if (s->replay) apply_xmit_interval(n, s->replay);
   }
-  nakack_tail_anew(n);
+  nakack_restart_announcements(n);
 }
 
-/* ---- what comes of it ---- */
+/* ---- Responses to NAKs ---- */
 
-void nakack_mended(struct nakack *n, struct stream *s, uint64_t seqno)
+void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  n->repaired++;
-  s->mended[seqno % NAKACK_MENDED] = seqno;
-  if (s->patience && ++s->useful >= USEFUL) {
-    s->patience--;
-    s->useful = 0;
+  n->stats.repaired++;
+  s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] = seqno;
+  if (s->nak.gap_backoff && ++s->nak.gap_successes >= BACKOFF_DECAY_REPAIRS) {
+    s->nak.gap_backoff--;
+    s->nak.gap_successes = 0;
   }
-  if (s->eager && ++s->calm >= USEFUL) {
-    s->eager--;
-    s->calm = 0;
+  if (s->nak.retry_backoff && ++s->nak.retry_successes >= BACKOFF_DECAY_REPAIRS) {
+    s->nak.retry_backoff--;
+    s->nak.retry_successes = 0;
   }
 }
 
-/* An answer to all looks like any message: that it was asked for of all has to do. */
-void nakack_timed(struct nakack *n, struct stream *s, uint64_t seqno, bool again)
+/* A multicast retransmission looks like the original, so after a multicast NAK either counts. */
+void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
-  if (!s->probe_at || s->probe != seqno || !(again || ask_all(n))) return;
-  uint64_t took = (neap_now(&n->layer) - s->probe_at) * (s->probe_half ? 2 : 1);
-  bool first = !s->rtt;
+  if (!s->nak.probe_start || s->nak.probe_seqno != seqno || !(is_xmit || use_multicast_naks(n)))
+    return;
+  uint64_t elapsed = (neap_now(&n->layer) - s->nak.probe_start) * (s->nak.probe_overheard ? 2 : 1);
+  bool first = !s->nak.rtt;
   if (first)
-    s->rtt = neap_max(took, 1);
-  else /* Better too patient than too early. */
-    s->rtt = took > s->rtt ? (s->rtt + took) / 2 : (7 * s->rtt + took) / 8;
-  s->probe_at = 0;
-  if (first) hurry(n, s);
+    s->nak.rtt = neap_max(elapsed, 1);
+  else /* Rise quickly and fall slowly, because an underestimate causes spurious retries. */
+    s->nak.rtt = elapsed > s->nak.rtt ? (s->nak.rtt + elapsed) / 2 : (7 * s->nak.rtt + elapsed) / 8;
+  s->nak.probe_start = 0;
+  if (first) expedite_retries(n, s);
 }
 
-/* The answer was needless if the original came as well, before it or after. */
-void nakack_twice(struct nakack *n, struct stream *s, uint64_t seqno, bool again)
+void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
-  bool mended = s->mended[seqno % NAKACK_MENDED] == seqno;
-  n->duplicates++;
-  if (again && mended && !s->twice) { /* Asked for again while the answer was on its way. */
-    s->twice = true;
-    s->calm = 0;
-    if (s->eager < PATIENCE_MOST) s->eager++;
+  bool was_repaired = s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] == seqno;
+  n->stats.duplicates++;
+  /* A second retransmission means that the NAK was retried while the first was in flight. */
+  if (is_xmit && was_repaired && !s->nak.retry_backed_off) {
+    s->nak.retry_backed_off = true;
+    s->nak.retry_successes = 0;
+    if (s->nak.retry_backoff < MAX_BACKOFF) s->nak.retry_backoff++;
   }
-  if (again == mended) return; /* Not both ways: two answers, or the wire doubled it. */
-  n->spurious_xmits++;
-  s->useful = 0;
-  if (s->patience < PATIENCE_MOST) s->patience++;
+  /* The NAK itself was spurious only if both the original and a retransmission arrived. */
+  if (is_xmit == was_repaired) return;
+  n->stats.spurious_xmits++;
+  s->nak.gap_successes = 0;
+  if (s->nak.gap_backoff < MAX_BACKOFF) s->nak.gap_backoff++;
 }
 
-/* Whoever asked from everybody asked for us too: ours counts as sent, as far as it goes. */
-void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
+void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  if (n->gap_delay == TICK) return;
-  uint64_t next = neap_max(s->asked, s->win.hd) + 1;
-  uint64_t first = s->gap.armed ? neap_window_missing(&s->win, next, s->seen) : 0;
+  if (n->config.gap_delay == GAP_DELAY_TICK) return;
+  uint64_t next = neap_max(s->nak.highest_requested, s->win.hd) + 1;
+  uint64_t first =
+    s->nak.gap_timer.armed ? neap_window_missing(&s->win, next, s->nak.highest_scheduled) : 0;
   if (!first || neap_seqno_after(from, first) || neap_seqno_after(first, to)) return;
-  if (neap_seqno_after(to, s->seen) || !neap_window_missing(&s->win, to + 1, s->seen)) to = s->seen;
-  probe(n, s, first, true);
-  round_add(n, s, (struct round){first, to, repeat_delay(n, s), 0, 0});
-  s->asked = to;
-  if (to == s->seen) {
-    neap_timer_stop(&s->gap);
-    n->xmit_suppressed++;
+  if (neap_seqno_after(to, s->nak.highest_scheduled) ||
+      !neap_window_missing(&s->win, to + 1, s->nak.highest_scheduled))
+    to = s->nak.highest_scheduled;
+  start_rtt_probe(n, s, first, true);
+  add_round(n, s, (struct nak_round){.from = first, .to = to, .interval = retry_interval(n, s)});
+  s->nak.highest_requested = to;
+  if (to == s->nak.highest_scheduled) {
+    neap_timer_stop(&s->nak.gap_timer);
+    n->stats.xmit_suppressed++;
   }
-  repeat_later(n, s);
-  nakack_watch(n, s, false);
+  schedule_retry(n, s);
+  nakack_schedule_nak(n, s, false);
 }
 
-/* True if it lacks some of that. */
-static bool stop(struct stream *s, uint64_t low)
+/* Stops NAKs if a seqno up to `low` is missing. Returns true if this call stopped them. */
+static bool mark_unrecoverable(struct stream *s, uint64_t low)
 {
-  if (s->stopped || !neap_seqno_after(low, s->win.hd)) return false;
-  s->stopped = true;
-  neap_timer_stop(&s->gap);
-  neap_timer_stop(&s->again);
+  if (s->nak.unrecoverable || !neap_seqno_after(low, s->win.hd)) return false;
+  s->nak.unrecoverable = true;
+  neap_timer_stop(&s->nak.gap_timer);
+  neap_timer_stop(&s->nak.retry_timer);
   return true;
 }
 
-void nakack_gone(struct nakack *n, struct stream *s, uint64_t low)
+void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
-  n->purge_notices_received++;
-  if (s->replay && nakack_lacks(s->replay) && stop(s->replay, low)) /* Not held any more. */
+  n->stats.purge_notices_received++;
+  /* The state provider's hold has ended too early for the replay, so the transfer must restart. */
+  if (s->replay && nakack_has_gap(s->replay) && mark_unrecoverable(s->replay, low))
     neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up, .code = NEAP_RESET));
-  if (!stop(s, low)) return;
-  if (n->awaits) return; /* Another state may bring it. */
+  if (!mark_unrecoverable(s, low)) return;
+  if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
   char name[NEAP_ADDR_TEXT];
-  neap_warn(&n->layer, s->peer, "%.32s no longer has %llu..%llu of its stream",
+  neap_warn(&n->layer, s->peer,
+    "cannot recover multicasts: %.32s has already purged seqnos %llu..%llu",
     neap_peer_text(s->peer, name), (unsigned long long)(s->win.hd + 1), (unsigned long long)low);
 }

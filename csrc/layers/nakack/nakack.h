@@ -1,15 +1,13 @@
-/* nakack, private: what the parts of the layer share.
+/* Private state and interfaces of the nakack layer. The protocol is described in nakack.c.
  *
- *   send.c     numbers own multicasts, keeps them, purges them, publishes the room
- *   receive.c  puts what arrives in order and hands it up
- *   pace.c     how much may be on its way
- *   gaps.c     asks for what is missing          resend.c  answers those who ask
- *   tail.c     announces the last seqno          report.c  says and hears who has what
- *   mode.c     the toggle                        digest.c  digests and holds
- *   replay.c   what rises again, for a state     views.c   streams come and go
- *   show.c     what the prompt shows
+ *     nakack.c     attributes, views, mode changes, operations, invariants, layer callbacks
+ *     sender.c     send window, pacing, announcements, incoming acks, retransmission
+ *     receiver.c   ordering, delivery, outgoing acks
+ *     nak.c        gap detection and NAK timing
+ *     digest.c     digests, holds, replay during a state transfer
  *
- * "Bound" is the window's limit in bytes and messages; a "share" is an eighth of it. */
+ * Times are in nanoseconds. Seqno ranges include both ends. Pointer arguments are borrowed unless
+ * a function is documented to take ownership. */
 
 #ifndef NEAP_LAYERS_NAKACK_H
 #define NEAP_LAYERS_NAKACK_H
@@ -21,347 +19,460 @@
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
+/* Values of the `retransmission` parameter. */
 enum {
-  NAKACK_NAK, /* receivers find a loss at the tail by announcements, `stable` frees */
-  NAKACK_ACK, /* the sender announces until all have reported, reports free */
+  NAKACK_NAK, /* Stability rounds purge the send window. */
+  NAKACK_ACK, /* Receivers send acks, which purge the send window. */
 };
 
+/* Values of the `use_mcast_xmit_req` parameter. */
+enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
+
+/* Values of `votes` in a WINDOW header: whether the member takes part in stability rounds. */
+enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
+
 enum {
-  NAKACK_BOUND_MAX = 1 << 18,  /* messages; a ring of that size takes two megabytes */
-  NAKACK_WINDOW_MAX = 1 << 20, /* seqnos in a window: twice the bound, and layers' own */
-  NAKACK_HOLDS = 32,           /* digests given out and not yet installed by all */
-  NAKACK_RECENT = 1024,        /* answered seqnos that are remembered for their hold-off */
-  NAKACK_MENDED = 64,          /* answers that are remembered of each stream */
-  NAKACK_ROUND = 2,            /* requests to one sender at once; the rest at the next round */
-  NAKACK_OPEN = 2048,          /* seqnos of a stream that may be asked for and not here */
-  NAKACK_MARKS = 16,           /* announcements that not all have answered, of the last ones */
-  NAKACK_ROUNDS = 32,          /* of requests of one stream, each repeated for itself */
-  NAKACK_CROWD = 32,           /* members from which on requests go to all, if not told otherwise */
+  NAKACK_MAX_WINDOW_BYTES = 1 << 30,    /* Upper limit of the parameters that are sizes. */
+  NAKACK_MAX_WINDOW_MESSAGES = 1 << 18, /* A ring for this many messages takes 2 MB. */
+  /* Seqnos that a window can span: twice the largest send window, plus internal messages. */
+  NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
 
-/* use_mcast_xmit_req */
-enum { NAKACK_ASK_ONE, NAKACK_ASK_ALL, NAKACK_ASK_AUTO };
+/* Table sizes and limits, all of them guesses. */
+enum {
+  NAKACK_MAX_HOLDS = 32,         /* Holds that are tracked separately. */
+  NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
+  NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
+  NAKACK_MAX_OUTSTANDING = 2048, /* Seqnos per stream that are requested but not received. */
+  NAKACK_MAX_CHECKPOINTS = 16,   /* Announcements tracked for pacing. */
+  NAKACK_MAX_ROUNDS = 32,        /* NAK rounds in progress per stream. */
+};
 
-/* What was asked for at one time: holes in from .. to. */
-struct round {
+/* Indexes of the JGroups header and of Neap's extension header. */
+enum { NAKACK_HDR, NAKACK_EXT_HDR };
+NEAP_HEADER_ACCESSORS(neap_nak_hdr, NAKACK_HDR);
+NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
+
+/* ---- Per-member state ---- */
+
+/* A seqno range whose missing messages were requested together and are retried together. */
+struct nak_round {
   uint64_t from, to;
-  uint64_t pause, due; /* before it is asked for again, and when that is */
-  uint32_t count;      /* so many holes; 0: somebody else asked, or nobody yet */
+  uint64_t interval; /* Current retry interval. */
+  uint64_t due;      /* Time of the next retry. */
+  uint32_t count;    /* Seqnos that this member requested; 0 if it has sent no NAK for the range. */
 };
 
-/* One member: its stream as it comes in, and what it has of ours. */
-struct stream {
-  struct neap_peer *peer;
-  bool known; /* its window is there */
-  struct neap_window win;
-  struct neap_receipts *run;
-  uint64_t cap;    /* holds: what may be reported at most */
-  uint64_t said;   /* the most that was ever told of it, in a report or a digest */
-  uint64_t behind; /* bytes that wait for what is missing, as told to those above */
-  uint64_t kept;   /* bytes of bodies that are kept for others though they have risen */
-  uint32_t epoch;  /* of its mode, as consumed */
-  uint8_t mode;
+/* Gap detection and NAK timing for one stream. nak.c has a diagram of the first three fields. */
+struct nak_state {
+  uint64_t highest_requested;    /* Gaps up to this seqno were requested at least once. */
+  uint64_t highest_scheduled;    /* gap_timer will request the gaps up to this seqno. */
+  uint64_t highest_known;        /* Highest seqno known to exist; meaningful if after win.hd. */
+  uint64_t stability_high;       /* Highest seqno at any member, according to stability rounds. */
+  bool unrecoverable;            /* The sender purged a missing message; no NAKs are sent. */
+  struct neap_timer gap_timer;   /* Sends the first NAK for new gaps. */
+  struct neap_timer retry_timer; /* Retries the round that is due first. */
 
-  /* for a state: replay.c */
-  struct stream *replay;        /* what rises again while the state is awaited; NULL: nothing */
-  struct neap_receipts *redone; /* its run, once the state is set and until all of it is applied */
-  uint64_t top;                 /* the last seqno of `redone`; in a replay, of its run */
-
-  /* what is missing */
-  uint64_t hearsay;                   /* what `stable` says somebody has; believed a little later */
-  uint64_t told;                      /* the highest seqno somebody said there is */
-  uint64_t grown_to, grown_at;        /* its end when copies were last wanted, and since when */
-  uint64_t seen;                      /* what `gap` will ask for when it is due */
-  uint64_t asked;                     /* holes up to here were asked for once at least */
-  struct round rounds[NAKACK_ROUNDS]; /* `again` is for the one that is due first */
+  struct nak_round rounds[NAKACK_MAX_ROUNDS];
   uint32_t round_count;
-  uint32_t open, most;            /* asked for and not here; so many may be */
-  uint64_t hole, hole_at;         /* one that is measured: noticed then; 0: none is */
-  uint64_t rtt;                   /* from asking to getting; 0 unknown */
-  uint64_t probe, probe_at;       /* the seqno that measures it, and when it was asked for */
-  bool probe_half;                /* by another, which was overheard */
-  uint64_t mended[NAKACK_MENDED]; /* what answers brought, by seqno: the original may come too */
-  uint8_t patience;               /* gap_delay is doubled so often: answers were needless */
-  uint8_t useful;                 /* answers since the last needless one */
-  uint8_t eager, calm;            /* repeats are doubled so often: there were two answers; since */
-  bool twice;                     /* there were, since `again` was started */
-  bool stopped; /* what is missing is gone at its sender: a view or digest helps */
-  bool full;    /* something was dropped because the application is behind */
-  struct neap_timer gap, again;
+  uint32_t outstanding;     /* Number of seqnos requested and not yet received. */
+  uint32_t max_outstanding; /* Limit on `outstanding`; shrinks when retransmissions are lost. */
 
-  /* what we say */
-  uint64_t reported;  /* the last position that was reported */
-  uint64_t report_at; /* report at once when this is reached; 0: nowhere */
-  uint64_t fresh;     /* bytes handed up since the last report */
-  bool asked_report;  /* the next report is wanted even if it says nothing new */
-  struct neap_timer report;
+  uint64_t rtt;          /* Smoothed time from NAK to retransmission; 0 if unknown. */
+  uint64_t probe_seqno;  /* The requested message that is being timed for `rtt`. */
+  uint64_t probe_start;  /* When probe_seqno was requested; 0 if no message is being timed. */
+  bool probe_overheard;  /* The RTT probe started with another member's multicast NAK. */
+  uint64_t repair_seqno; /* The missing message that is being timed for repair_time. */
+  uint64_t repair_start; /* When repair_seqno was found missing; 0 if none is being timed. */
+  uint64_t advanced_to;  /* Highest known seqno at the last NAK (xmit_from_random_member). */
+  uint64_t advanced_at;  /* When advanced_to last changed. */
 
-  /* what it says about our stream */
-  bool member; /* it is in the view: what it has counts */
-  bool heard;  /* it has reported since it came */
-  uint64_t have;
-  uint64_t have_at; /* when that moved last */
-  uint64_t got;     /* the highest that came to it, whatever it lacks below */
-  uint64_t window;  /* bytes that it can take of one stream; 0: it has not said */
-  bool mute;        /* it takes no part in stability rounds, it said */
+  uint64_t repaired[NAKACK_RECENT_REPAIRS]; /* Seqnos recently received as retransmissions. */
+  uint8_t gap_backoff;                      /* gap_delay is scaled by 2^gap_backoff. */
+  uint8_t gap_successes;                    /* Repairs counted towards lowering gap_backoff. */
+  uint8_t retry_backoff;                    /* The retry interval is scaled by 2^retry_backoff. */
+  uint8_t retry_successes;                  /* Repairs counted towards lowering retry_backoff. */
+  bool retry_backed_off; /* retry_backoff was already raised since the last retry. */
 };
 
-/* An answered seqno, for the hold-off. */
-struct answer {
-  uint64_t seqno, at;
-  uint32_t stream;        /* slot + 1 of its sender */
-  uint32_t first, second; /* slots + 1 of those who got it to themselves */
-  bool all;               /* it went to everybody */
+/* The acks that this member sends for one stream. */
+struct ack_state {
+  uint64_t last_seqno;    /* Seqno in the last ack sent. */
+  uint64_t due_seqno;     /* Ack without delay once this seqno is applied; 0 if none. */
+  uint64_t unacked_bytes; /* Body bytes passed up since the last ack. */
+  bool solicited;         /* The sender asked for an ack; send one even without progress. */
+  struct neap_timer timer;
 };
 
+/* What is known about another member as a receiver of this member's multicasts. */
+struct remote_receiver {
+  bool in_view;              /* The member is in the current view, so its acks count. */
+  bool has_acked;            /* An ack or a stability round has covered it since it joined. */
+  bool lacks_stable;         /* The member declared that it takes no part in stability rounds. */
+  uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
+  uint64_t acked_at;         /* When highest_acked last advanced. */
+  uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
+  uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
+};
+
+/* The multicasts of one member. For the local member, `win` is the send window. */
+struct stream {
+  struct neap_peer *peer; /* The sender; borrowed. */
+  bool is_open;           /* The window, receipts and timers are initialized. */
+  bool backpressured;     /* A message was dropped because the application is behind. */
+  uint8_t mode;           /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch;         /* Number of the mode change that set `mode`. */
+  struct neap_window win;
+  struct neap_receipts *receipts; /* Tracks the highest applied seqno; owned. */
+  uint64_t hold_limit;            /* Highest seqno that holds allow to be acked or purged. */
+  uint64_t highest_published;     /* Highest seqno ever confirmed in an ack or a digest. */
+  uint64_t backlog_bytes;         /* Value sent in the last BACKLOG event. */
+  uint64_t copy_bytes;            /* Delivered bytes retained for xmit_from_random_member. */
+
+  struct stream *replay; /* Messages to redeliver on top of a state; owned, or NULL. */
+  struct neap_receipts *replay_receipts; /* Of a committed replay until it is applied; owned. */
+  uint64_t replay_last;                  /* Last seqno of the replay. */
+
+  struct ack_state ack;
+  struct remote_receiver remote;
+  struct nak_state nak;
+};
+
+/* ---- Layer state ---- */
+
+/* Parameters, described in the attribute table in nakack.c. */
+struct nakack_config {
+  uint64_t retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay, ack_delay;
+  uint64_t window_bytes, window_messages, max_in_flight_bytes;
+  uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
+  uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
+  bool use_mcast_xmit, xmit_from_random_member, resend_last_seqno, force;
+};
+
+/* Gauges and counters, described in the attribute table in nakack.c. */
+struct nakack_stats {
+  uint64_t current_seqno, highest_purged, buffered, buffered_early, third_party_copies, holds;
+  uint64_t received, purged, duplicates, repaired, repair_time, spurious_xmits;
+  uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
+  uint64_t announcements_sent, announcements_received, stability_requests;
+  uint64_t acks_sent, acks_received, acks_non_member;
+  uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested;
+  uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast, xmit_rsps_third_party;
+  uint64_t xmit_suppressed, xmit_not_found, purge_notices_sent, purge_notices_received;
+  uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member;
+  uint64_t malformed;
+};
+
+/* Mode and accounting of the send window. Bytes are counted as charged by the send gate. */
+struct nakack_sender {
+  uint8_t mode;                       /* NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch;                     /* Incremented by each mode change. */
+  uint64_t sent;                      /* Number of seqnos assigned so far. */
+  uint64_t retained, retained_bytes;  /* Messages and bytes in the send window. */
+  uint64_t max_bytes;                 /* window_bytes with `auto` resolved. */
+  struct neap_gate_position released; /* Total gate charges of messages no longer retained. */
+  uint64_t min_acked;                 /* Lowest ack of the other members; UINT64_MAX if alone. */
+  uint32_t unacked_joiners;           /* Neap members that have not acked since they joined. */
+};
+
+/* The total bytes and messages that had been sent when `seqno` was announced. */
+struct checkpoint {
+  uint64_t seqno, bytes, messages;
+};
+
+/* Limits the data in flight, which is sent but not yet received by every member. */
+struct nakack_pacing {
+  uint64_t max_bytes; /* max_in_flight_bytes with `auto` resolved; includes headers. */
+  uint64_t limit;     /* max_bytes, capped at the size of the send window. */
+  struct neap_gate_position budget; /* max_bytes converted to body bytes and messages. */
+  uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
+  uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
+  struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS]; /* Ring of unconfirmed announcements. */
+  uint32_t first, count;                                 /* Start and length of the ring. */
+};
+
+/* Timing of the announcements of the highest sent seqno. */
+struct nakack_announce {
+  uint64_t count; /* Timer-driven announcements since the last send. */
+  uint64_t last_send_time;
+  uint64_t mean_send_gap; /* Smoothed time between sends; 0 at the start of a burst. */
+  uint64_t unacked_since; /* Since when some multicast has been unacked; 0 if none is. */
+  uint64_t bytes_sent;    /* Bytes counted towards resend_last_seqno_bytes. */
+  uint64_t poll_seqno; /* Highest seqno when acks were last polled for space; 0 if not polling. */
+  uint64_t poll_bytes; /* Total bytes sent up to poll_seqno. */
+  struct neap_timer timer;
+};
+
+/* A local change of `retransmission` that is in progress. */
+struct nakack_mode_change {
+  bool unsent;             /* The MODE message waits for a view that has only Neap members. */
+  bool awaited;            /* A RECONFIG_DONE event has yet to be sent. */
+  uint64_t seqno;          /* Seqno of the latest MODE message; 0 once all have acked it. */
+  struct neap_timer timer; /* Expires after mode_timeout. */
+};
+
+/* Receive state that is shared by all streams. */
+struct nakack_receiver {
+  uint64_t capacity;         /* Receive window advertised to each sender, in bytes. */
+  uint64_t turn, turn_bytes; /* An engine turn and the bytes passed up during it. */
+  uint8_t votes;             /* Cached NAKACK_VOTES_* value of the local stack. */
+  uint64_t votes_checked_at;
+  struct neap_batch early;              /* Messages received before the first view; owned. */
+  struct neap_timer backpressure_timer; /* Polls until the application has caught up. */
+  struct neap_timer stability_timer;    /* Delays NAKs for gaps revealed by a stability round. */
+};
+
+/* A recent retransmission. Members are stored as peer slot + 1, so that 0 means none. */
+struct recent_xmit {
+  uint64_t seqno, time;
+  uint32_t stream;        /* The original sender. */
+  uint32_t first, second; /* The requesters that were answered by unicast. */
+  bool multicast;         /* The message was retransmitted to all members. */
+};
+
+/* A digest handed to another member. Acks and purging do not pass it until it is released. */
 struct hold {
-  uint64_t number;
-  struct neap_digest *digest; /* NULL: the place is free */
-};
-
-/* An announcement: what was sent up to `seqno` took so many bytes at the gate. */
-struct mark {
-  uint64_t seqno, at;
-  uint64_t sent; /* messages up to there */
+  uint64_t id;
+  struct neap_digest *digest; /* Owned; NULL if the slot is free. */
 };
 
 struct nakack {
   struct neap_layer layer;
-  /* params */
-  uint64_t retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay, ack_delay;
-  uint64_t window_bytes, max_in_flight_bytes, window_messages;
-  uint64_t max_times, announce_bytes, list_max, early_max;
-  uint64_t use_mcast_xmit_req, first_seqno;
-  bool use_mcast_xmit, xmit_from_random_member, resend_last_seqno, force;
-  /* gauges */
-  uint64_t current_seqno, highest_purged, mode_pending, retained_bytes, retained, buffered,
-    repair_time;
-  uint64_t buffered_early, holds_count, third_party_copies;
-  /* counters */
-  uint64_t sent, received, purged, announcements_received, announcements_sent, mode_changes,
-    peer_mode_changes, mode_changes_completed;
-  uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested, xmit_rsps_sent,
-    xmit_rsps_received, xmit_rsps_multicast, xmit_rsps_third_party, xmit_suppressed, xmit_not_found;
-  uint64_t repaired, duplicates, spurious_xmits, purge_notices_sent, purge_notices_received;
-  uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member,
-    malformed;
-  uint64_t acks_sent, acks_received, acks_non_member, stability_requests;
+  struct nakack_config config;
+  struct nakack_stats stats;
 
-  struct stream *own;
-  uint64_t effective_window_bytes; /* window_bytes, or what `auto` means: a gauge, too */
-  uint64_t pace_most;              /* max_in_flight_bytes, or what `auto` means, heads included */
-  uint64_t in_flight_limit;        /* so much of it may be on its way: a gauge, too */
-  uint64_t buffer;                 /* what this member can take of one stream */
-  uint64_t votes_at; /* when it looked whether its stack votes in rounds of `stable` */
-  uint8_t votes;     /* as in the header WINDOW */
-  uint8_t mode;      /* of the own stream */
-  uint32_t epoch;
-  bool mode_due; /* the others have not been told: there was nobody to follow */
+  struct stream *own;    /* The local member's stream; borrowed from the peer table. */
+  bool all_neap;         /* The view has only Neap members, so extensions can be used. */
+  bool awaiting_state;   /* A state transfer to this member is in progress. */
+  bool replay_caught_up; /* REPLAY_CAUGHT_UP was sent for the current state transfer. */
 
-  bool awaits; /* a state: what has risen counts as stored, and is reported as such */
-  bool caught; /* it was said that all is stored which was reported before */
-
-  /* who has what of the own stream */
-  uint64_t others;                 /* the least that any other member has; UINT64_MAX when alone */
-  uint32_t unheard;                /* members of ours that have not reported since they came */
-  bool all_ours;                   /* every member of the view is Neap's */
-  struct neap_gate_position freed; /* charges given back since the channel began */
-
-  /* what is on its way */
-  uint64_t paced;      /* bytes at the gate up to which all is there, as far as marks tell */
-  uint64_t paced_sent; /* messages that had been sent then */
-  struct mark marks[NAKACK_MARKS];
-  uint32_t mark_first, mark_count;
-  uint64_t mean_len; /* of bodies, as last seen; 0: nothing was sent, or nothing but heads */
-  struct neap_gate_position pace_room; /* what may be on its way, bodies of that size */
-
-  /* toggle */
-  uint64_t turn; /* seqno of the newest MODE that not all have reached; 0: none */
-  bool waited;   /* somebody waits for SETTLED */
-  struct neap_timer mode_timer;
-
-  /* tail */
-  uint64_t owing_at;            /* since then not everybody has everything; 0: all have */
-  uint64_t last_sent, mean_gap; /* when; smoothed, 0 at the beginning of a burst */
-  uint64_t rounds;              /* announcements since the last send */
-  uint64_t bytes_since;         /* sent since bytes last brought about an announcement */
-  uint64_t pressed_at;          /* seqno at which room was last asked for */
-  uint64_t pressed_bytes;       /* the same place in bytes at the gate */
-  struct neap_timer tail;
-  struct neap_timer hearsay;
-
-  struct neap_batch early;      /* arrived before the first view */
-  struct neap_timer room;       /* looks whether the application has caught up */
-  uint64_t handed, handed_turn; /* bytes handed up in this turn: not in the inboxes yet */
-  struct hold holds[NAKACK_HOLDS];
-  struct answer recent[NAKACK_RECENT];
+  struct nakack_sender sender;
+  struct nakack_pacing pacing;
+  struct nakack_announce announce;
+  struct nakack_mode_change mode_change;
+  struct nakack_receiver receiver;
+  struct hold holds[NAKACK_MAX_HOLDS];
+  struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
-NEAP_HEADER_ACCESSORS(neap_nak_hdr, 0);
-NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, 1);
-
-/* The form that data, requests and reports of a stream in this mode have. */
-static inline uint8_t nakack_form(uint8_t mode)
+/* Returns the header variant (NAKACK2 or NAKACK4) for data and NAKs of a stream in `mode`. */
+static inline uint8_t nakack_variant(uint8_t mode)
 {
   return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
 }
 
-/* So far the application has applied it: on top of a state a second time, too. */
-static inline uint64_t nakack_done(const struct stream *s)
+/* Changes the type in the nakack header of `m`, keeping the header's variant and seqno. */
+static inline void nakack_set_type(struct nakack *n, struct neap_msg *m, int8_t type)
 {
-  uint64_t done = s->run->applied;
-  return s->redone ? neap_min(done, s->redone->applied) : done;
+  neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type = type;
 }
 
-/* Where this member is in a stream: what it has applied.  One that waits for a state applies
- * nothing; what has risen is kept above until the state is there, so it counts (protocols 1). */
-static inline uint64_t nakack_reached(const struct nakack *n, const struct stream *s)
+/* Returns the seqno up to which the stream is applied, including any committed replay. */
+static inline uint64_t nakack_highest_applied(const struct stream *s)
 {
-  return n->awaits && s != n->own ? s->win.hd : nakack_done(s);
+  uint64_t applied = s->receipts->applied;
+  return s->replay_receipts ? neap_min(applied, s->replay_receipts->applied) : applied;
 }
 
-/* What may be said of it: not beyond what a digest promised. */
-static inline uint64_t nakack_position(const struct nakack *n, const struct stream *s)
+/* Returns the seqno up to which this member needs no retransmission, normally the highest applied.
+ * During a state transfer a higher layer queues all messages, so passing them up is enough. */
+static inline uint64_t nakack_progress(const struct nakack *n, const struct stream *s)
 {
-  return neap_min(nakack_reached(n, s), s->cap);
+  return n->awaiting_state && s != n->own ? s->win.hd : nakack_highest_applied(s);
 }
 
-/* Something is missing of this stream. */
-static inline bool nakack_lacks(const struct stream *s)
+/* Returns the highest seqno that may be acked: nakack_progress(), limited by holds. */
+static inline uint64_t nakack_ackable(const struct nakack *n, const struct stream *s)
 {
-  return neap_seqno_after(s->told, s->win.hd);
+  return neap_min(nakack_progress(n, s), s->hold_limit);
 }
 
-/* send.c */
+/* Returns true if a message of the stream is known to be missing. */
+static inline bool nakack_has_gap(const struct stream *s)
+{
+  return neap_seqno_after(s->nak.highest_known, s->win.hd);
+}
+
+/* Returns `step` times this member's rank. Delaying by it keeps members from sending at once. */
+static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
+{
+  int rank = neap_rank(n->layer.view, neap_self(&n->layer));
+  return rank > 0 ? step * (uint64_t)rank : 0;
+}
+
+/* ---- nakack.c ---- */
+
+/* Initializes the zeroed stream `s` for messages from `peer`, expecting seqno at + 1 next. */
+void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
+
+/* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
+void nakack_stream_close(struct nakack *n, struct stream *s);
+
+/* Counts the members that have not acked the local mode change; completes it if there are none. */
+void nakack_update_mode_change(struct nakack *n);
+
+/* Applies another member's MODE message when it is next in order. Takes ownership of `m`. */
+void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
+
+/* ---- sender.c ---- */
+
+/* Assigns seqnos to a batch of multicasts, retains them and passes them down. Takes ownership. */
 void nakack_send(struct nakack *n, struct neap_batch *batch);
-void nakack_number(struct nakack *n, struct neap_msg *m, struct neap_batch *loop);
+
+/* Multicasts one internal message reliably, without local delivery. Takes ownership of `m`. */
+void nakack_send_internal(struct nakack *n, struct neap_msg *m);
+
+/* Frees the sent messages that every member, including this one, has applied. */
 void nakack_purge(struct nakack *n);
-void nakack_publish(struct nakack *n);
-/* The window's bound may be another one now. */
-void nakack_size(struct nakack *n);
-bool nakack_full(const struct nakack *n);
-bool nakack_pressed(const struct nakack *n);
-/* Says of a tagged message that it was SENT or is STORED. */
+
+/* Recomputes the window and in-flight limits from the parameters and the view. */
+void nakack_update_limits(struct nakack *n);
+
+/* Updates the limits and purges the send window after the set of receivers has changed. */
+void nakack_sender_on_view(struct nakack *n);
+
+/* Returns true if announcements currently ask the receivers for an ack. */
+bool nakack_solicits_acks(const struct nakack *n);
+
+/* Returns true if another member has not acked all multicasts and xmit_interval is not 0. */
+bool nakack_announcement_needed(const struct nakack *n);
+
+/* Multicasts the highest sent seqno. In nak mode, also requests a stability round if the send
+ * window is more than half full. */
+void nakack_announce(struct nakack *n);
+
+/* Schedules an announcement after a view with new members, to tell them where the stream ends and
+ * to obtain their first ack. */
+void nakack_announce_to_joiners(struct nakack *n);
+
+/* Restarts the series of announcements, as after a send. */
+void nakack_restart_announcements(struct nakack *n);
+
+/* Stops the announcement timer if everything is acked, or starts it if acks must be solicited. */
+void nakack_update_announce_timer(struct nakack *n);
+
+/* Timer callback that sends the next announcement. */
+neap_timer_fn nakack_on_announce_timer;
+
+/* Handles the ack `m` for `seqno`. `s` is the acking member's stream, or NULL if it has none. */
+void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno);
+
+/* Treats a stable seqno of the local stream as an ack from every member. */
+void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno);
+
+/* Handles the NAK `m`: retransmits, or suppresses a local NAK for the same messages. */
+void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr);
+
+/* ---- receiver.c ---- */
+
+/* Processes a batch of messages from one sender. Takes ownership of the messages. */
+void nakack_receive(struct nakack *n, struct neap_batch *batch);
+
+/* Processes the messages that were queued before the first view. */
+void nakack_receive_early(struct nakack *n);
+
+/* Sends a STORED event for an RSVP message. `in_order` is true if no earlier message is missing,
+ * and `is_new` if this is the first such event for the message. */
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
 
-/* pace.c */
-/* Bytes that are on their way to somebody, and how far the gate may open for their sake. */
-uint64_t nakack_flight(const struct nakack *n);
-struct neap_gate_position nakack_pace_horizon(struct nakack *n);
-/* Bodies have become so much larger or smaller that the gate has to stand elsewhere. */
-bool nakack_pace_moved(const struct nakack *n);
-/* A good part of what may be on its way is: time to learn what has come. */
-bool nakack_pace_pressed(const struct nakack *n);
-/* The end of the stream is announced now. */
-void nakack_mark(struct nakack *n);
-/* Of our stream something has come to member `s`, up to `seqno`. */
-void nakack_got(struct nakack *n, struct stream *s, uint64_t seqno);
-/* More has come to somebody, or somebody is no longer waited for. */
-void nakack_pace(struct nakack *n);
+/* Returns true if the window entry at `seqno` stands for an OOB message already passed up. */
+bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
 
-/* receive.c */
-void nakack_receive(struct nakack *n, struct neap_batch *batch);
-void nakack_early(struct nakack *n);     /* the first view is there */
-void nakack_caught_up(struct nakack *n); /* the application has taken something */
-/* Is what stands there a copy of one that overtook? */
-bool nakack_overtook(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
-/* Copies up to `to` are needed no more. */
+/* Frees the messages up to seqno `to` that were retained for xmit_from_random_member. */
 void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to);
-neap_timer_fn nakack_room_fire;
 
-/* gaps.c */
-/* There is a message of this seqno at least; `soon`: its delay is over, only the spread remains. */
-void nakack_notice(struct nakack *n, struct stream *s, uint64_t seqno, bool soon);
-void nakack_watch(struct nakack *n, struct stream *s, bool soon);
-/* Less is missing than before, perhaps nothing. */
-void nakack_moved(struct nakack *n, struct stream *s);
-/* Something came: perhaps the hole that is measured. */
-void nakack_filled(struct nakack *n, struct stream *s);
-void nakack_ask_now(struct nakack *n, struct stream *s);
-/* An answer came and was new. */
-void nakack_mended(struct nakack *n, struct stream *s, uint64_t seqno);
-/* A message came; the round trip is known if it was the measured one. */
-void nakack_timed(struct nakack *n, struct stream *s, uint64_t seqno, bool again);
-/* A message came that was there; `again`: as an answer. */
-void nakack_twice(struct nakack *n, struct stream *s, uint64_t seqno, bool again);
-/* Another member asked for from .. to of this stream. */
-void nakack_overheard(struct nakack *n, struct stream *s, uint64_t from, uint64_t to);
-/* Everything up to `low` is gone at its sender. */
-void nakack_gone(struct nakack *n, struct stream *s, uint64_t low);
-/* xmit_interval was set: repair stops, or goes on. */
-void nakack_resume(struct nakack *n);
-neap_timer_fn nakack_gap_fire, nakack_again_fire;
+/* Reacts to a possible change of nakack_ackable(): purges the local stream, or sends or schedules
+ * an ack for a remote one. */
+void nakack_on_progress(struct nakack *n, struct stream *s);
 
-/* resend.c */
-void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *head);
+/* Handles the result of a stability round. In each entry, `delivered` is the minimum over all
+ * members and `received` is the maximum. */
+void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
-/* tail.c */
-void nakack_tail_sent(struct nakack *n, uint64_t bytes);
-void nakack_tail_view(struct nakack *n);
-void nakack_tail_anew(struct nakack *n);
-void nakack_tail_check(struct nakack *n);
-bool nakack_wants_report(const struct nakack *n);
-void nakack_announce(struct nakack *n);
-void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool wants);
-bool nakack_tail_due(const struct nakack *n);
-neap_timer_fn nakack_tail_fire;
+/* Callbacks of ack.timer, receiver.backpressure_timer and receiver.stability_timer. */
+neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stability_timer;
 
-/* report.c */
-void nakack_applied(struct nakack *n, struct stream *s);
-void nakack_report(struct nakack *n, struct stream *s);
-void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *own);
-/* Member `s` has our stream up to `seqno`. */
-void nakack_heard(struct nakack *n, struct stream *s, uint64_t seqno);
-void nakack_stable(struct nakack *n, const struct neap_digest *digest);
-/* The least that the others have, and who has not spoken. */
-void nakack_survey(struct nakack *n);
-neap_timer_fn nakack_report_fire, nakack_hearsay_fire;
+/* ---- nak.c ---- */
 
-/* mode.c */
-void nakack_toggle(struct nakack *n);
-void nakack_mode_due(struct nakack *n);
-/* Who has not followed yet; tells who waits when all have. */
-void nakack_follow(struct nakack *n);
-/* A MODE was reached in order. */
-void nakack_consume(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
-neap_timer_fn nakack_mode_fire;
+/* Starts the appropriate NAK timer if the stream has a gap. With `urgent`, a first NAK waits only
+ * for its random jitter and not for gap_delay. */
+void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
 
-/* digest.c */
-struct neap_digest *nakack_digest(struct nakack *n, struct neap_peer *one);
-void nakack_digest_set(
-  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool state);
-/* Is everything applied that was reported? */
-bool nakack_whole(const struct nakack *n);
-void nakack_hold(struct nakack *n, uint64_t number, struct neap_digest *digest);
-void nakack_release(struct nakack *n, uint64_t number);
-/* Of a member that waits for a state: is there what it had reported before?  And: it waits no more,
- * because the state is there or will not come. */
-void nakack_catch(struct nakack *n);
-void nakack_risen(struct nakack *n);
-void nakack_await_over(struct nakack *n, bool aborted);
-uint64_t nakack_cap(const struct nakack *n, const struct neap_peer *peer);
+/* Records that the stream extends at least to `seqno`, then calls nakack_schedule_nak(). */
+void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent);
 
-/* replay.c */
-/* A state follows, whose digest is at `from`: what has risen beyond it is to rise again. */
-void nakack_replay(struct nakack *n, struct stream *s, uint64_t from);
-/* Takes over a message that is here already if it has to rise again; `again`: sent because this
- * member asked. */
-bool nakack_replayed(
-  struct nakack *n, struct stream *s, struct neap_msg *m, bool again, struct neap_batch *out);
-void nakack_replay_over(struct nakack *n, struct stream *s, bool aborted);
+/* Updates the NAK timers after win.hd has advanced, and stops them if no gap remains. */
+void nakack_on_window_advanced(struct nakack *n, struct stream *s);
 
-/* views.c */
-void nakack_view(struct nakack *n, const struct neap_view *view);
-struct stream *nakack_start(struct nakack *n, struct neap_peer *peer, uint64_t at);
-/* Of a zeroed stream: its first message is at + 1. */
-void nakack_begin(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
-void nakack_forget(struct nakack *n, struct stream *s);
+/* Requests the stream's missing messages without waiting for a timer. */
+void nakack_send_naks_now(struct nakack *n, struct stream *s);
 
-/* show.c */
-int nakack_windows(struct neap_layer *layer, const char *argument, struct neap_result *result);
-/* Answers HELD_BACK: who does not have all of our stream, as far as we know. */
-void nakack_held_back(const struct nakack *n, struct neap_get_laggards_event *event);
-void nakack_check(const struct neap_layer *layer);
+/* Stops or restarts NAKs and announcements after a change of xmit_interval. */
+void nakack_on_xmit_interval_changed(struct nakack *n);
+
+/* Updates repair_time if the message being timed has arrived. nak.repair_start must be set. */
+void nakack_sample_repair_time(struct nakack *n, struct stream *s);
+
+/* Updates the RTT estimate if `seqno`, which has just arrived, is being timed. Here and below,
+ * `is_xmit` is true if the message arrived as a unicast retransmission. */
+void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
+
+/* Counts a retransmission that filled a gap, and gradually lowers the NAK backoff. */
+void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
+
+/* Counts a duplicate and increases the NAK backoff if it shows that a NAK was sent too early. */
+void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
+
+/* Treats another member's multicast NAK for [from, to] as if this member had sent it. */
+void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to);
+
+/* Handles a notice that the sender has purged all messages up to `low`. If one of them is missing
+ * here, stops sending NAKs for the stream until the next view or digest. */
+void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low);
+
+/* Callbacks of nak.gap_timer and nak.retry_timer. */
+neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
+
+/* ---- digest.c ---- */
+
+/* Returns a new digest, owned by the caller, for `member`. If `member` is NULL, it covers the view
+ * in rank order, or all open streams before the first view. */
+struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
+
+/* Installs a digest. `kind` is NEAP_EVENT_SET_DIGEST, _MERGE_DIGEST or _OVERWRITE_DIGEST. With
+ * `for_state`, the digest describes a state that is about to arrive, and a replay starts. */
+void nakack_set_digest(
+  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state);
+
+/* Returns true if no state is awaited and every seqno in past acks and digests has been applied. */
+bool nakack_can_provide_state(const struct nakack *n);
+
+/* Creates or replaces the hold `id`. Takes ownership of `digest`. */
+void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest);
+
+/* Ends the hold `id`, if it exists. */
+void nakack_release(struct nakack *n, uint64_t id);
+
+/* Returns the lowest seqno that any hold has for the stream of `peer`, or UINT64_MAX. */
+uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer);
+
+/* Offers a duplicate to the stream's replay. If the replay needs it, takes ownership of `m`,
+ * appends the messages that became deliverable to `out` and returns true. */
+bool nakack_replay_accept(
+  struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
+
+/* Frees the stream's replay, if any. Unless `aborted`, its receipts limit the stream's progress
+ * until the replayed messages are applied. */
+void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
+
+/* Sends REPLAY_CAUGHT_UP, once per state transfer, when no replay is missing a message. */
+void nakack_notify_if_caught_up(struct nakack *n);
+
+/* Updates acks and the replay status after messages were passed up during a state transfer. */
+void nakack_on_transfer_progress(struct nakack *n);
+
+/* Returns to normal operation after the awaited state was installed or its transfer `aborted`. */
+void nakack_end_state_transfer(struct nakack *n, bool aborted);
 
 #endif

@@ -1,19 +1,26 @@
-/* receive: what arrives is put in order, once, and handed up with a receipt.
+/* The receiving side of nakack: ordering, duplicate removal, delivery and acks.
  *
- *     hd = 4; 5 6 7 arrive:           they pass as they are
- *     hd = 4; 6 7 arrive, then 5:     6 7 wait in the window, 5 takes them along
- *     an out-of-band 7 while hd = 4:  rises at once; a copy without effect keeps its place
+ * If the highest delivered seqno of a stream (win.hd) is 4:
  *
- * Nothing is stored that the application has no room for: it is dropped and counted, and asked for
- * again when there is room.  What comes before the first view waits, bounded.
+ *     5, 6, 7 arrive         they are passed up without being stored
+ *     6, 7 arrive, then 5    6 and 7 are buffered in the window and passed up after 5
+ *     OOB message 7 arrives  it is passed up at once; a placeholder fills its slot in the window
  *
- * Invariant: between turns nothing is stored at hd + 1. */
+ * Each message is passed up with a receipt, through which the layer learns when it is applied. If
+ * the application's queue is full, new messages are dropped and requested again later.
+ *
+ * Invariant: between turns, no message is stored at win.hd + 1. */
 
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
-/* In the header of a copy whose original has risen already. */
-enum { RISEN = 0 };
+/* Header type of the window entry for an OOB message that was already passed up. Never sent. */
+enum { TYPE_PLACEHOLDER = 0 };
+
+/* Delay per rank before a solicited ack, so that the acks do not all reach the sender at once. */
+#define ACK_STAGGER NEAP_US(50)
+/* How long to cache whether the stack provides stability; finding out inspects every layer. */
+#define VOTES_CACHE_TIME NEAP_MS(100)
 
 static struct stream *stream_of(struct nakack *n, const struct neap_peer *peer)
 {
@@ -25,89 +32,99 @@ static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigne
   return m->present >> n->layer.slots[header] & 1;
 }
 
-bool nakack_overtook(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
+bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
 {
   const struct neap_msg *m = neap_window_get(w, seqno);
-  return m && neap_nak_hdr_get(m, &n->layer)->type == RISEN;
+  return m && neap_nak_hdr_get(m, &n->layer)->type == TYPE_PLACEHOLDER;
 }
 
-/* ---- room ---- */
+/* ---- Backpressure ---- */
 
-/* Bytes that went up in this turn are not in the inboxes yet. */
-static bool room_for(struct nakack *n, uint64_t waiting)
+/* Returns true if the application's queue has more than `bytes` free. Messages passed up during
+ * this turn have not reached the queue yet and are counted separately. */
+static bool has_rx_space(struct nakack *n, uint64_t bytes)
 {
   uint64_t turn = n->layer.stack->turns;
-  if (turn != n->handed_turn) {
-    n->handed_turn = turn;
-    n->handed = 0;
+  if (turn != n->receiver.turn) {
+    n->receiver.turn = turn;
+    n->receiver.turn_bytes = 0;
   }
-  return neap_rx_space(&n->layer) > n->handed + waiting;
+  return neap_rx_space(&n->layer) > n->receiver.turn_bytes + bytes;
 }
 
-static void no_room(struct nakack *n, struct stream *s, uint64_t seqno)
+/* Records a message dropped for lack of space, and suspends NAKs for its stream. */
+static void begin_backpressure(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  n->dropped_backpressure++;
-  s->full = true;
-  nakack_notice(n, s, seqno, false);
-  if (!n->room.armed) neap_timer_start(&n->layer, &n->room, n->xmit_interval + NEAP_MS(1));
+  n->stats.dropped_backpressure++;
+  s->backpressured = true;
+  nakack_learn_seqno(n, s, seqno, false);
+  if (!n->receiver.backpressure_timer.armed)
+    neap_timer_start(
+      &n->layer, &n->receiver.backpressure_timer, n->config.xmit_interval + NEAP_MS(1));
 }
 
-void nakack_room_fire(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct nakack *n = (struct nakack *)layer;
-  neap_timer_start(layer, timer, n->xmit_interval + NEAP_MS(1));
-  nakack_caught_up(n);
-}
-
-/* Whoever was held back for want of room asks again at once. */
-void nakack_caught_up(struct nakack *n)
+/* If the application has caught up, requests the messages that were dropped for lack of space. */
+static void end_backpressure(struct nakack *n)
 {
   struct stream *s;
-  if (!n->room.armed || !room_for(n, 0)) return;
-  neap_timer_stop(&n->room);
+  if (!n->receiver.backpressure_timer.armed || !has_rx_space(n, 0)) return;
+  neap_timer_stop(&n->receiver.backpressure_timer);
   neap_each_peer (&n->layer, s) {
-    if (!s->full) continue;
-    s->full = false;
-    if (n->xmit_interval) nakack_ask_now(n, s);
+    if (!s->backpressured) continue;
+    s->backpressured = false;
+    if (n->config.xmit_interval) nakack_send_naks_now(n, s);
   }
 }
 
-/* ---- in order ---- */
-
-/* A tagged message is here, early or (`whole`) with everything before it. */
-static void stored(struct nakack *n, struct neap_msg *m, bool whole, bool fresh)
+void nakack_on_backpressure_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  if (!(m->flags & NEAP_RSVP)) return;
-  nakack_notify_stored(n, m, neap_nak_hdr_get(m, &n->layer)->seqno, whole, fresh);
+  struct nakack *n = (struct nakack *)layer;
+  neap_timer_start(layer, timer, n->config.xmit_interval + NEAP_MS(1));
+  end_backpressure(n);
 }
 
-/* Hands up what is next; the receipt comes back when everything made from it is done. */
+/* ---- Ordering and delivery ---- */
+
+void nakack_notify_stored(
+  struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
+{
+  m->refs++;
+  neap_event_up(&n->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(m->from),
+                             .seqno = seqno, .in_order = in_order, .is_new = is_new));
+}
+
+static void notify_if_rsvp(struct nakack *n, struct neap_msg *m, bool in_order, bool is_new)
+{
+  if (!(m->flags & NEAP_RSVP)) return;
+  nakack_notify_stored(n, m, neap_nak_hdr_get(m, &n->layer)->seqno, in_order, is_new);
+}
+
+/* Appends the next in-order message to `out`, or consumes it if it is a placeholder or MODE. */
 static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, struct neap_batch *out)
 {
-  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
-  uint64_t seqno = head->seqno;
-  if (head->type == RISEN) {
+  const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
+  uint64_t seqno = hdr->seqno;
+  if (hdr->type == TYPE_PLACEHOLDER) {
     neap_msg_free(m);
     return;
   }
-  if (has_header(n, m, 1)) {
-    nakack_consume(n, s, m, seqno);
+  if (has_header(n, m, NAKACK_EXT_HDR)) {
+    nakack_on_mode(n, s, m, seqno);
     return;
   }
-  neap_receipt_attach(s->run, m, seqno);
-  s->fresh += m->len;
-  n->handed += m->len;
+  neap_receipt_attach(s->receipts, m, seqno);
+  s->ack.unacked_bytes += m->len;
+  n->receiver.turn_bytes += m->len;
   neap_batch_push(out, m);
 }
 
-/* It stays for others who ask; what rises is another descriptor of it. */
-static struct neap_msg *copied(struct nakack *n, struct stream *s, struct neap_msg *m)
+/* Accounts for `m` staying in the window for other members' NAKs. Returns a clone to deliver. */
+static struct neap_msg *retain_copy(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   struct neap_msg *up = neap_msg_clone(m);
-  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
-  neap_nak_hdr_put_variant(m, &n->layer, form)->type = NEAP_NAK_MSG; /* It may have risen before. */
-  s->kept += m->len;
-  n->third_party_copies++;
+  nakack_set_type(n, m, NEAP_NAK_MSG); /* `m` may be an OOB placeholder. */
+  s->copy_bytes += m->len;
+  n->stats.third_party_copies++;
   return up;
 }
 
@@ -116,244 +133,246 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
   struct neap_window *w = &s->win;
   uint64_t low = w->low, bytes = w->bytes;
   neap_window_purge(w, neap_min(to, w->hd), false);
-  n->third_party_copies -= w->low - low;
-  s->kept -= bytes - w->bytes;
+  n->stats.third_party_copies -= w->low - low;
+  s->copy_bytes -= bytes - w->bytes;
 }
 
-/* More than a window of copies is more than anybody can lack. */
-static void trim(struct nakack *n, struct stream *s)
+/* Limits the retained copies to one send window, since no member can be further behind. */
+static void trim_copies(struct nakack *n, struct stream *s)
 {
   const struct neap_window *w = &s->win;
-  while (s->kept > n->effective_window_bytes || w->hd - w->low > n->window_messages)
+  while (s->copy_bytes > n->sender.max_bytes || w->hd - w->low > n->config.window_messages)
     nakack_drop_copies(n, s, w->low + 1);
 }
 
-/* What has just come, and what waited for it, rises. */
-static void run_on(struct nakack *n, struct stream *s, struct neap_batch *out)
+/* Delivers the buffered messages from win.hd + 1 up to the next gap. */
+static void deliver_buffered(struct nakack *n, struct stream *s, struct neap_batch *out)
 {
   struct neap_window *w = &s->win;
   struct neap_msg *m;
-  bool keep = n->xmit_from_random_member;
+  bool keep = n->config.xmit_from_random_member;
   uint64_t before = w->hd;
   while ((m = keep ? neap_window_next(w, true) : neap_window_pop(w))) {
-    n->buffered--;
-    if (keep) m = copied(n, s, m);
-    stored(n, m, true, w->hd == before + 1);
+    n->stats.buffered--;
+    if (keep) m = retain_copy(n, s, m);
+    notify_if_rsvp(n, m, true, w->hd == before + 1);
     deliver(n, s, m, out);
   }
-  if (keep) trim(n, s);
+  if (keep) trim_copies(n, s);
   if (!keep) neap_window_end_pop(w, w->hd - before);
-  if (s->gap.armed || s->again.armed) nakack_moved(n, s);
+  if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
 }
 
-/* Keeps it until it is its turn. */
-static void keep(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
+/* Stores `m` in the receive window. Takes ownership of `m`. */
+static void buffer_message(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
 {
   enum neap_add_result added = neap_window_add(&s->win, seqno, m);
-  NEAP_ASSERT(added == NEAP_ADDED); /* The caller has looked. */
-  n->buffered++;
+  NEAP_ASSERT(added == NEAP_ADDED); /* on_data() has excluded duplicates and distant seqnos. */
+  n->stats.buffered++;
 }
 
-/* Out of band: rises at once, and a copy keeps its place in the order. */
-static void overtake(
+/* Delivers an OOB message immediately and buffers a placeholder under its seqno. */
+static void deliver_oob(
   struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
-  neap_nak_hdr_put_variant(copy, &n->layer, form)->type = RISEN;
-  keep(n, s, copy, seqno);
-  if (seqno != s->win.hd + 1) stored(n, m, false, true);
-  neap_receipt_attach(s->run, m, seqno);
-  s->fresh += m->len;
-  n->handed += m->len;
+  nakack_set_type(n, copy, TYPE_PLACEHOLDER);
+  buffer_message(n, s, copy, seqno);
+  if (seqno != s->win.hd + 1) notify_if_rsvp(n, m, false, true);
+  neap_receipt_attach(s->receipts, m, seqno);
+  s->ack.unacked_bytes += m->len;
+  n->receiver.turn_bytes += m->len;
   neap_batch_push(out, m);
 }
 
-/* Bytes of bodies that wait for their turn. */
-static uint64_t waits(const struct stream *s)
+/* Returns the body bytes that are buffered behind a gap. */
+static uint64_t buffered_bytes(const struct stream *s)
 {
-  return s->win.bytes - s->kept;
+  return s->win.bytes - s->copy_bytes;
 }
 
-/* What waits for a message that lacks is not the application's to be done with: who counts credits
- * for that has to know. */
-static void tell_behind(struct nakack *n, struct stream *s)
+/* Tells flow control how many bytes are buffered behind a gap. The sender has spent credits on
+ * them, but higher layers have not seen them yet. */
+static void notify_backlog(struct nakack *n, struct stream *s)
 {
-  uint64_t now = waits(s);
-  if (now == s->behind) return;
-  s->behind = now;
-  neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = now));
+  uint64_t bytes = buffered_bytes(s);
+  if (bytes == s->backlog_bytes) return;
+  s->backlog_bytes = bytes;
+  neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
 }
 
-/* Far beyond what its sender may have out: twice the bound.  The next in order never is. */
-static bool too_far(const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
+/* Returns true if a message is too far ahead to accept: beyond the range of the receipts, or out of
+ * order by more than twice the send window. */
+static bool is_out_of_window(
+  const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
 {
-  if (!neap_receipts_can_track(s->run, seqno)) return true;
+  if (!neap_receipts_can_track(s->receipts, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
-  return seqno - s->win.hd > 2 * n->window_messages ||
-         waits(s) + len > 2 * n->effective_window_bytes;
+  return seqno - s->win.hd > 2 * n->config.window_messages ||
+         buffered_bytes(s) + len > 2 * n->sender.max_bytes;
 }
 
-/* A numbered message of a known stream; `again`: sent to this member because it asked. */
-static void data(
-  struct nakack *n, struct stream *s, struct neap_msg *m, bool again, struct neap_batch *out)
+/* Handles a data message, which is a unicast retransmission if `is_xmit`. Takes ownership. */
+static void on_data(
+  struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
   uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno;
   struct neap_window *w = &s->win;
 
   if (!neap_seqno_after(seqno, w->hd) || neap_window_get(w, seqno)) {
-    if (nakack_replayed(n, s, m, again, out)) return;
-    nakack_twice(n, s, seqno, again);
+    if (nakack_replay_accept(n, s, m, is_xmit, out)) return;
+    nakack_on_duplicate(n, s, seqno, is_xmit);
     neap_msg_free(m);
-  } else if (too_far(n, s, seqno, m->len)) {
-    n->dropped_out_of_window++;
-    nakack_notice(n, s, seqno, false);
+  } else if (is_out_of_window(n, s, seqno, m->len)) {
+    n->stats.dropped_out_of_window++;
+    nakack_learn_seqno(n, s, seqno, false);
     neap_msg_free(m);
-  } else if (!room_for(n, seqno == w->hd + 1 ? 0 : waits(s))) {
-    no_room(n, s, seqno);
+  } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : buffered_bytes(s))) {
+    begin_backpressure(n, s, seqno);
     neap_msg_free(m);
   } else {
-    n->received++;
-    if (s->open && !neap_seqno_after(seqno, s->asked)) s->open--;
-    if (again) nakack_mended(n, s, seqno);
-    if (s->probe_at) nakack_timed(n, s, seqno, again);
-    if (neap_oob(m) && !has_header(n, m, 1)) {
-      overtake(n, s, m, seqno, out);
+    n->stats.received++;
+    if (s->nak.outstanding && !neap_seqno_after(seqno, s->nak.highest_requested))
+      s->nak.outstanding--;
+    if (is_xmit) nakack_on_repaired(n, s, seqno);
+    if (s->nak.probe_start) nakack_sample_rtt(n, s, seqno, is_xmit);
+    if (neap_oob(m) && !has_header(n, m, NAKACK_EXT_HDR)) {
+      deliver_oob(n, s, m, seqno, out);
     } else {
-      keep(n, s, m, seqno);
-      if (seqno != w->hd + 1) stored(n, m, false, true);
+      buffer_message(n, s, m, seqno);
+      if (seqno != w->hd + 1) notify_if_rsvp(n, m, false, true);
     }
     if (seqno == w->hd + 1)
-      run_on(n, s, out);
+      deliver_buffered(n, s, out);
     else
-      nakack_notice(n, s, seqno, false);
-    if (s->hole_at) nakack_filled(n, s);
+      nakack_learn_seqno(n, s, seqno, false);
+    if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   }
 }
 
-/* ---- what else arrives ---- */
+/* ---- Dispatch by message type ---- */
 
-/* Nobody knows its sender: before the first view it waits, afterwards it is a stranger's. */
-static void unknown(struct nakack *n, struct neap_msg *m)
+/* Queues a message that arrives before the first view, or drops one from a non-member. */
+static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
 {
   if (n->layer.view) {
-    n->dropped_non_member++;
+    n->stats.dropped_non_member++;
     neap_msg_free(m);
-  } else if (n->early.count >= n->early_max) {
-    n->dropped_early++;
+  } else if (n->receiver.early.count >= n->config.become_server_queue_size) {
+    n->stats.dropped_early++;
     neap_msg_free(m);
   } else {
-    neap_batch_push(&n->early, m);
-    n->buffered_early = n->early.count;
+    neap_batch_push(&n->receiver.early, m);
+    n->stats.buffered_early = n->receiver.early.count;
   }
 }
 
-/* A header of our own alone: PURGED. */
-static void own_word(struct nakack *n, struct stream *s, struct neap_msg *m)
+/* Handles and frees a message with only the extension header, which must be a PURGED notice. */
+static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
-  const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
-  if (own->type != NEAP_NAK_PURGED || !neap_addr_equal(&own->sender, &m->from->addr))
-    n->malformed++;
-  else if (s && s->known)
-    nakack_gone(n, s, own->low);
+  const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
+  if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr))
+    n->stats.malformed++;
+  else if (s && s->is_open)
+    nakack_on_purged(n, s, ext->low);
   neap_msg_free(m);
 }
 
-static void reported(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
+/* Handles an announcement of the sender's highest seqno. A solicited ack is sent promptly, and
+ * another one follows when the announced seqno has been applied. */
+static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, bool solicits_ack)
 {
-  const struct neap_nak_ext_hdr *own = neap_nak_ext_hdr_get(m, &n->layer);
-  n->acks_received++;
-  if (!s || !s->member) {
-    n->acks_non_member++;
-    return;
-  }
-  if (own && own->type == NEAP_NAK_WINDOW) {
-    nakack_windowed(n, s, own);
-    nakack_got(n, s, own->received);
-  }
-  nakack_heard(n, s, seqno);
-  nakack_pace(n);
+  n->stats.announcements_received++;
+  end_backpressure(n);
+  nakack_learn_seqno(n, s, seqno, true);
+  if (!solicits_ack) return;
+  s->ack.solicited = true;
+  if (neap_seqno_after(seqno, nakack_ackable(n, s)))
+    s->ack.due_seqno = neap_max(s->ack.due_seqno, neap_min(seqno, s->nak.highest_known));
+  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
 }
 
-/* A request, an announcement or a report. */
-static void word(
-  struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_hdr *head)
+/* Handles and frees a NAK, an announcement or an ack. `s` is NULL for an unknown sender. */
+static void on_control(
+  struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_hdr *hdr)
 {
-  bool known = s && s->known && s != n->own;
-  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
-  if (head->type == NEAP_NAK_XMIT_REQ) {
-    nakack_requested(n, m, head);
-  } else if (head->type == NEAP_NAK_HIGHEST) {
-    if (known) nakack_announced(n, s, head->seqno, form != NEAP_NAK_VARIANT_2);
-  } else if (head->type == NEAP_NAK_ACK) {
-    reported(n, s, m, head->seqno);
+  bool is_remote = s && s->is_open && s != n->own;
+  uint8_t variant = neap_nak_hdr_variant(m, &n->layer);
+  if (hdr->type == NEAP_NAK_XMIT_REQ) {
+    nakack_on_nak(n, m, hdr);
+  } else if (hdr->type == NEAP_NAK_HIGHEST) {
+    if (is_remote) on_announcement(n, s, hdr->seqno, variant != NEAP_NAK_VARIANT_2);
+  } else if (hdr->type == NEAP_NAK_ACK) {
+    nakack_on_ack(n, s, m, hdr->seqno);
   } else {
-    n->malformed++;
+    n->stats.malformed++;
   }
   neap_msg_free(m);
 }
 
-static void sort(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
+/* Handles one message of any type, appending deliverable messages to `out`. Takes ownership. */
+static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
 {
   struct stream *s = stream_of(n, m->from);
-  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
+  const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
 
-  if (!head && has_header(n, m, 1)) {
-    own_word(n, s, m);
-  } else if (!head) {
-    neap_batch_push(out, m); /* Nobody numbered it: it passes. */
-  } else if (head->type != NEAP_NAK_MSG && head->type != NEAP_NAK_XMIT_RSP) {
-    word(n, s, m, head);
+  if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
+    on_purge_notice(n, s, m);
+  } else if (!hdr) {
+    neap_batch_push(out, m); /* Unicasts and unreliable multicasts pass through. */
+  } else if (hdr->type != NEAP_NAK_MSG && hdr->type != NEAP_NAK_XMIT_RSP) {
+    on_control(n, s, m, hdr);
   } else if (m->from->self) {
-    n->duplicates++; /* The wire brought back what went up at once. */
+    n->stats.duplicates++; /* Local multicasts were delivered when they were sent. */
     neap_msg_free(m);
-  } else if (!s || !s->known || !n->layer.view) {
-    unknown(n, m);
+  } else if (!s || !s->is_open || !n->layer.view) {
+    on_unknown_sender(n, m);
   } else {
-    bool again = head->type == NEAP_NAK_XMIT_RSP;
-    if (again) { /* It was a multicast, and is one again. */
+    bool is_xmit = hdr->type == NEAP_NAK_XMIT_RSP;
+    if (is_xmit) { /* Higher layers must see the original multicast. */
       neap_msg_set_to(m, NULL);
-      neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
-        NEAP_NAK_MSG;
-      n->xmit_rsps_received++;
+      nakack_set_type(n, m, NEAP_NAK_MSG);
+      n->stats.xmit_rsps_received++;
     }
-    data(n, s, m, again, out);
+    on_data(n, s, m, is_xmit, out);
   }
 }
 
-/* A member that is not Neap's has one mode for good: the one its form says. */
-static void adopt_form(struct nakack *n, struct stream *s, const struct neap_msg *m)
+/* JGroups members send no MODE message; their header variant shows which mode they use. */
+static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
-  if (m->from->generation || !has_header(n, m, 0)) return;
+  if (m->from->generation || !has_header(n, m, NAKACK_HDR)) return;
   uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_2 ? NAKACK_NAK : NAKACK_ACK;
   if (mode == s->mode) return;
   s->mode = mode;
-  nakack_applied(n, s);
+  nakack_on_progress(n, s);
 }
 
-/* ---- runs ---- */
+/* ---- Fast path for runs of consecutive seqnos ---- */
 
-/* Which headers a message of a run carries: ours as `want` says. */
-struct kind {
-  uint64_t mask, want;
+/* Matches the messages for which (present & mask) == expected. */
+struct header_filter {
+  uint64_t mask, expected;
 };
 
-static inline bool goes_on(
-  const struct nakack *n, struct kind kind, const struct neap_msg *m, uint64_t seqno)
+/* Returns true if `m` is a plain data message with the given seqno. */
+static inline bool continues_run(
+  const struct nakack *n, struct header_filter filter, const struct neap_msg *m, uint64_t seqno)
 {
-  const struct neap_nak_hdr *head = neap_nak_hdr_get(m, &n->layer);
-  return (m->present & kind.mask) == kind.want && head->type == NEAP_NAK_MSG &&
-         head->seqno == seqno && !(m->flags & NEAP_RSVP);
+  const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
+  return (m->present & filter.mask) == filter.expected && hdr->type == NEAP_NAK_MSG &&
+         hdr->seqno == seqno && !(m->flags & NEAP_RSVP);
 }
 
-/* Hands up the run that is next.  Most batches are such a run from end to end. */
-static bool in_order(struct nakack *n, struct stream *s, struct kind kind, struct neap_batch *batch,
-  struct neap_batch *out)
+/* Moves the leading run of `batch` that starts at win.hd + 1 to `out`, bypassing the window.
+ * Returns false if the run is empty. Without loss, it is usually the whole batch. */
+static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter filter,
+  struct neap_batch *batch, struct neap_batch *out)
 {
   uint64_t seqno = s->win.hd, bytes = 0;
   struct neap_msg *m = batch->first, *last = NULL;
-  for (; m && goes_on(n, kind, m, seqno + 1); m = m->next) {
-    neap_receipt_attach(s->run, m, ++seqno);
+  for (; m && continues_run(n, filter, m, seqno + 1); m = m->next) {
+    neap_receipt_attach(s->receipts, m, ++seqno);
     bytes += m->len;
     last = m;
   }
@@ -361,49 +380,53 @@ static bool in_order(struct nakack *n, struct stream *s, struct kind kind, struc
   uint32_t count = (uint32_t)(seqno - s->win.hd);
   neap_batch_move_first(batch, last, count, (uint32_t)bytes, out);
   neap_window_skip(&s->win, count);
-  s->fresh += bytes;
-  n->handed += bytes;
-  n->received += count;
-  if (s->gap.armed || s->again.armed) nakack_moved(n, s);
-  if (s->hole_at) nakack_filled(n, s);
+  s->ack.unacked_bytes += bytes;
+  n->receiver.turn_bytes += bytes;
+  n->stats.received += count;
+  if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
+  if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
 }
 
-/* Keeps the run that is beyond everything else. Most batches behind a gap are one. */
-static bool behind_gap(
-  struct nakack *n, struct stream *s, struct kind kind, struct neap_batch *batch, uint64_t first)
+/* Buffers the leading run of `batch`, which starts beyond win.high. Returns false if empty. */
+static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter filter,
+  struct neap_batch *batch, uint64_t first)
 {
   uint64_t seqno = first;
   neap_window_extend(&s->win, first + batch->count - 1);
-  while (batch->first && goes_on(n, kind, batch->first, seqno))
+  while (batch->first && continues_run(n, filter, batch->first, seqno))
     neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
-  n->buffered += seqno - first;
-  n->received += seqno - first;
-  nakack_notice(n, s, seqno - 1, false);
-  if (s->hole_at) nakack_filled(n, s);
+  n->stats.buffered += seqno - first;
+  n->stats.received += seqno - first;
+  nakack_learn_seqno(n, s, seqno - 1, false);
+  if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
 }
 
-/* Takes the run that a batch begins with, if it is one that needs no look at each message: nothing
- * of it is kept for others, rises for a second time, was asked for, or lacks room. */
-static bool take_run(
+/* Delivers or buffers the leading run of `batch` in one step. Returns false if the first message
+ * needs the general path, for example because it is OOB, fills a gap or exceeds a limit. */
+static bool try_fast_path(
   struct nakack *n, struct stream *s, struct neap_batch *batch, struct neap_batch *out)
 {
   const struct neap_msg *m = batch->first;
-  const struct neap_nak_hdr *head = m ? neap_nak_hdr_get(m, &n->layer) : NULL;
+  const struct neap_nak_hdr *hdr = m ? neap_nak_hdr_get(m, &n->layer) : NULL;
   const struct neap_window *w = &s->win;
-  if (!head || m->to || neap_oob(m) || n->xmit_from_random_member || n->awaits) return false;
+  if (!hdr || m->to || neap_oob(m) || n->config.xmit_from_random_member || n->awaiting_state)
+    return false;
 
-  uint64_t want = (uint64_t)1 << n->layer.slots[0], seqno = head->seqno;
-  struct kind kind = {want | (uint64_t)1 << n->layer.slots[1], want};
-  if (!neap_receipts_can_track(s->run, seqno + batch->count)) return false;
+  uint64_t seqno = hdr->seqno;
+  uint64_t hdr_bit = (uint64_t)1 << n->layer.slots[NAKACK_HDR];
+  uint64_t ext_bit = (uint64_t)1 << n->layer.slots[NAKACK_EXT_HDR];
+  struct header_filter filter = {.mask = hdr_bit | ext_bit, .expected = hdr_bit};
+  if (!neap_receipts_can_track(s->receipts, seqno + batch->count)) return false;
   if (seqno == w->hd + 1)
-    return !w->stored && room_for(n, batch->bytes) && in_order(n, s, kind, batch, out);
-  if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->asked)) return false;
-  uint64_t most = seqno + batch->count - 1, bytes = waits(s) + batch->bytes;
-  if (most - w->hd > 2 * n->window_messages || bytes > 2 * n->effective_window_bytes) return false;
-  return room_for(n, bytes) && behind_gap(n, s, kind, batch, seqno);
+    return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
+  if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->nak.highest_requested))
+    return false;
+  uint64_t last = seqno + batch->count - 1, bytes = buffered_bytes(s) + batch->bytes;
+  if (last - w->hd > 2 * n->config.window_messages || bytes > 2 * n->sender.max_bytes) return false;
+  return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
 
 void nakack_receive(struct nakack *n, struct neap_batch *batch)
@@ -411,210 +434,145 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch)
   struct neap_msg *m = batch->first;
   struct stream *s = m ? stream_of(n, m->from) : NULL;
   struct neap_batch out = {0};
-  bool known = s && s->known && s != n->own;
+  bool is_remote = s && s->is_open && s != n->own;
 
-  if (known && n->layer.view && !m->to) adopt_form(n, s, m);
+  if (is_remote && n->layer.view && !m->to) infer_jgroups_mode(n, s, m);
   for (;;) {
-    if (known && n->layer.view && take_run(n, s, batch, &out)) continue;
+    if (is_remote && n->layer.view && try_fast_path(n, s, batch, &out)) continue;
     if (!(m = neap_batch_pop(batch))) break;
-    sort(n, m, &out);
+    dispatch(n, m, &out);
   }
   neap_pass_up(&n->layer, &out);
-  if (s && s->known && s != n->own) tell_behind(n, s);
-  if (n->awaits) nakack_risen(n);
+  if (s && s->is_open && s != n->own) notify_backlog(n, s);
+  if (n->awaiting_state) nakack_on_transfer_progress(n);
 }
 
-void nakack_early(struct nakack *n)
+void nakack_receive_early(struct nakack *n)
 {
-  struct neap_batch early = n->early, out = {0};
+  struct neap_batch early = n->receiver.early, out = {0};
   struct neap_msg *m;
-  n->early = (struct neap_batch){0};
-  n->buffered_early = 0;
-  while ((m = neap_batch_pop(&early))) sort(n, m, &out);
+  n->receiver.early = (struct neap_batch){0};
+  n->stats.buffered_early = 0;
+  while ((m = neap_batch_pop(&early))) dispatch(n, m, &out);
   neap_pass_up(&n->layer, &out);
-  if (n->awaits) nakack_risen(n);
+  if (n->awaiting_state) nakack_on_transfer_progress(n);
 }
 
-/* report: who has what.
+/* ---- Sending acks ----
  *
- * Out: this member says how far it has applied somebody's stream.  In ack mode after each share of
- * the window, or ack_delay after the first that was not reported; in any mode when asked by an
- * announcement, and at once when the position reaches what was asked for or a toggle.
- *
- * In: have[m] is the most that m ever said, by an ack or through `stable`, whichever mode.  The
- * least of the others, and this member's own live position, is what everybody has.
- *
- *     others = min over the view without us of have        a joiner has 0 until it reports
- *
- * A report is a fact and has no mode; one from outside the view says nothing about the group. */
+ * Acks are cumulative. In ack mode, one is sent within ack_delay of applying a message, or at once
+ * when it covers an eighth of window_messages or a quarter of the in-flight limit. In either mode,
+ * one is sent when an announcement solicits it and when a MODE message has been applied. */
 
-#define VOTES_KNOWN NEAP_MS(100)
-
-/* Whether what others send in nak mode can be freed because of this member.  It takes a look at
- * the whole stack, so not each time. */
-static uint8_t votes(struct nakack *n)
+/* Returns NAKACK_VOTES_YES if this member takes part in stability rounds, else NAKACK_VOTES_NO. */
+static uint8_t local_votes(struct nakack *n)
 {
   uint64_t now = neap_now(&n->layer);
-  if (n->votes && now - n->votes_at < VOTES_KNOWN) return n->votes;
-  n->votes_at = now;
-  return n->votes = neap_stack_provides(n->layer.stack, "stable") ? 1 : 2;
+  if (n->receiver.votes && now - n->receiver.votes_checked_at < VOTES_CACHE_TIME)
+    return n->receiver.votes;
+  n->receiver.votes_checked_at = now;
+  n->receiver.votes =
+    neap_stack_provides(n->layer.stack, "stable") ? NAKACK_VOTES_YES : NAKACK_VOTES_NO;
+  return n->receiver.votes;
 }
 
-/* Beside what was applied: what has come, and how much this member can take. */
-static void add_window(struct nakack *n, const struct stream *s, struct neap_msg *m)
+/* Adds the receive window and the highest received seqno to an ack for a Neap member. */
+static void add_window_header(struct nakack *n, const struct stream *s, struct neap_msg *m)
 {
   if (!s->peer->generation) return;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_WINDOW,
-    .bytes = n->buffer,
+    .bytes = n->receiver.capacity,
     .received = s->win.high,
-    .votes = s->asked_report ? votes(n) : 0,
+    .votes = s->ack.solicited ? local_votes(n) : NAKACK_VOTES_UNKNOWN,
   };
 }
 
-/* What a member says it can take bounds this member's window. */
-void nakack_windowed(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *own)
+static void send_ack(struct nakack *n, struct stream *s)
 {
-  uint64_t bytes = neap_min(own->bytes, 1u << 30); /* As window_bytes could be. */
-  if (own->votes) s->mute = own->votes == 2;
-  if (s->window == bytes) return;
-  s->window = bytes;
-  nakack_size(n);
-}
-
-void nakack_report(struct nakack *n, struct stream *s)
-{
-  uint64_t position = nakack_position(n, s);
+  uint64_t ackable = nakack_ackable(n, s);
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
-    (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = position};
-  add_window(n, s, m);
-  s->reported = position;
-  s->said = neap_max(s->said, position);
-  s->fresh = 0;
-  s->asked_report = false;
-  if (!neap_seqno_after(s->report_at, position)) s->report_at = 0;
-  neap_timer_stop(&s->report);
-  n->acks_sent++;
+    (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
+  add_window_header(n, s, m);
+  s->ack.last_seqno = ackable;
+  s->highest_published = neap_max(s->highest_published, ackable);
+  s->ack.unacked_bytes = 0;
+  s->ack.solicited = false;
+  if (!neap_seqno_after(s->ack.due_seqno, ackable)) s->ack.due_seqno = 0;
+  neap_timer_stop(&s->ack.timer);
+  n->stats.acks_sent++;
   neap_pass_down_msg(&n->layer, m);
 }
 
-void nakack_report_fire(struct neap_layer *layer, struct neap_timer *timer)
+void nakack_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, report);
-  if (s->asked_report || neap_seqno_after(nakack_position(n, s), s->reported)) nakack_report(n, s);
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, ack.timer);
+  if (s->ack.solicited || neap_seqno_after(nakack_ackable(n, s), s->ack.last_seqno)) send_ack(n, s);
 }
 
-/* Between half and the whole of ack_delay, by rank: reports of many do not meet. */
-static uint64_t report_delay(const struct nakack *n)
+/* Returns between half and all of ack_delay, by rank, to spread out the acks of a large group. */
+static uint64_t staggered_ack_delay(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
   int rank = neap_rank(view, neap_self(&n->layer));
-  if (rank < 0) return n->ack_delay;
-  return n->ack_delay / 2 + n->ack_delay / 2 * (uint64_t)rank / view->count;
+  if (rank < 0) return n->config.ack_delay;
+  return n->config.ack_delay / 2 + n->config.ack_delay / 2 * (uint64_t)rank / view->count;
 }
 
-/* The position of a stream moved. */
-void nakack_applied(struct nakack *n, struct stream *s)
+void nakack_on_progress(struct nakack *n, struct stream *s)
 {
-  if (s->redone && !neap_seqno_after(s->top, s->redone->applied)) {
-    neap_receipts_close(s->redone);
-    s->redone = NULL;
+  if (s->replay_receipts && !neap_seqno_after(s->replay_last, s->replay_receipts->applied)) {
+    neap_receipts_close(s->replay_receipts);
+    s->replay_receipts = NULL;
   }
-  uint64_t position = nakack_position(n, s);
-  bool part = s->fresh >= n->in_flight_limit / 4; /* The sender may be waiting for it. */
-  nakack_caught_up(n);
+  uint64_t ackable = nakack_ackable(n, s);
+  bool sender_may_block = s->ack.unacked_bytes >= n->pacing.limit / 4;
+  end_backpressure(n);
   if (s == n->own) {
-    s->have_at = neap_now(&n->layer);
+    s->remote.acked_at = neap_now(&n->layer);
     nakack_purge(n);
-  } else if (s->report_at && (!neap_seqno_after(s->report_at, position) || part)) {
-    nakack_report(n, s);
-  } else if (s->mode == NAKACK_ACK && neap_seqno_after(position, s->reported)) {
-    if (position - s->reported >= n->window_messages / 8 || part)
-      nakack_report(n, s);
+  } else if (s->ack.due_seqno &&
+             (!neap_seqno_after(s->ack.due_seqno, ackable) || sender_may_block)) {
+    send_ack(n, s);
+  } else if (s->mode == NAKACK_ACK && neap_seqno_after(ackable, s->ack.last_seqno)) {
+    if (ackable - s->ack.last_seqno >= n->config.window_messages / 8 || sender_may_block)
+      send_ack(n, s);
     else
-      neap_timer_reduce(&n->layer, &s->report, report_delay(n));
+      neap_timer_reduce(&n->layer, &s->ack.timer, staggered_ack_delay(n));
   }
 }
 
-/* ---- what the others have ---- */
+/* ---- Stability ---- */
 
-void nakack_survey(struct nakack *n)
-{
-  const struct neap_view *view = n->layer.view;
-  n->others = UINT64_MAX;
-  n->unheard = 0;
-  for (uint32_t i = 0; view && i < view->count; i++) {
-    if (view->members[i]->self) continue;
-    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (s->have < n->others) n->others = s->have;
-    if (!s->heard && view->members[i]->generation) n->unheard++;
-  }
-}
-
-static void settled_down(struct nakack *n)
-{
-  nakack_survey(n);
-  nakack_purge(n);
-  nakack_pace(n);
-  if (n->turn) nakack_follow(n);
-  nakack_tail_check(n);
-}
-
-/* It never has less. */
-static void has(struct nakack *n, struct stream *s, uint64_t seqno)
-{
-  if (!neap_seqno_after(seqno, s->have)) return;
-  s->have = seqno;
-  s->have_at = neap_now(&n->layer);
-}
-
-void nakack_heard(struct nakack *n, struct stream *s, uint64_t seqno)
-{
-  if (neap_seqno_after(seqno, n->own->win.high)) {
-    n->malformed++;
-    return;
-  }
-  bool first = !s->heard, least = s->have == n->others;
-  s->heard = true;
-  if (!first && !neap_seqno_after(seqno, s->have)) return;
-  has(n, s, seqno);
-  if (first || least || n->turn) settled_down(n);
-}
-
-/* What somebody had then is missing only if it has not come meanwhile: a member that reads slower
- * than others would ask for everything that waits in its socket. */
-void nakack_hearsay_fire(struct neap_layer *layer, struct neap_timer *timer)
+/* Schedules NAKs for messages that a stability round revealed and that have still not arrived.
+ * Without the delay, a slow reader would request messages that are waiting in its socket buffer. */
+void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
   (void)timer;
   neap_each_peer (layer, s)
-    if (s->known && neap_seqno_after(s->hearsay, s->win.hd)) nakack_notice(n, s, s->hearsay, false);
+    if (s->is_open && neap_seqno_after(s->nak.stability_high, s->win.hd))
+      nakack_learn_seqno(n, s, s->nak.stability_high, false);
 }
 
-/* Everybody has applied `delivered` of each stream, and somebody has received `received`. */
-void nakack_stable(struct nakack *n, const struct neap_digest *digest)
+void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
-    const struct neap_digest_entry *row = &digest->entries[i];
-    struct stream *s = neap_peer_state_find(&n->layer, row->peer);
-    if (!s || !s->known) continue;
-    if (s != n->own) {
-      nakack_drop_copies(n, s, row->delivered);
-      if (neap_seqno_after(row->received, s->hearsay)) s->hearsay = row->received;
-      if (neap_seqno_after(s->hearsay, s->win.hd) && !n->hearsay.armed)
-        neap_timer_start(&n->layer, &n->hearsay, n->xmit_interval + NEAP_MS(1));
+    const struct neap_digest_entry *entry = &digest->entries[i];
+    struct stream *s = neap_peer_state_find(&n->layer, entry->peer);
+    if (!s || !s->is_open) continue;
+    if (s == n->own) {
+      nakack_on_acked_by_all(n, entry->delivered);
       continue;
     }
-    if (neap_seqno_after(row->delivered, s->win.high)) continue;
-    struct stream *m;
-    neap_each_peer (&n->layer, m) {
-      if (!m->member) continue;
-      m->heard = true;
-      has(n, m, row->delivered);
-    }
-    settled_down(n);
+    nakack_drop_copies(n, s, entry->delivered);
+    if (neap_seqno_after(entry->received, s->nak.stability_high))
+      s->nak.stability_high = entry->received;
+    if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
+      neap_timer_start(
+        &n->layer, &n->receiver.stability_timer, n->config.xmit_interval + NEAP_MS(1));
   }
 }

@@ -1,603 +1,720 @@
-/* send: own multicasts get a number and stay until everybody has applied them.
+/* The sending side of nakack: send window, pacing, announcements, acks and retransmission.
  *
- *     freed ------------ low ============ high      charge: what the gate counted for a message
- *     charges given back  |  charges kept           horizon = charges given back + bound
+ * Each multicast gets the next seqno and stays in the send window until all members have applied
+ * it. The window and the transport share the message; a clone is delivered locally.
  *
- * What is kept goes down as it is: window and transport share the descriptor. A clone goes back up
- * at once, for this member is a receiver like the others. What needs no repair passes, and its
- * charge is given back on the spot.
+ * The layer never refuses a message. Instead it sets a limit on the send gate (core/gate.h), which
+ * keeps a running total of the bytes and messages that it has admitted, called charges:
  *
- * Invariant: retained_bytes is the sum of the charges of what is kept. */
+ *                  win.low           win.high
+ *     --- released ---|=== retained ===|--- free ---|  gate limit = released + window size
+ *
+ * Invariant: sender.retained_bytes is the sum of the charges of the messages in the window. */
 
 #include "layers/nakack/nakack.h"
 
-/* A packet at least, whatever somebody says.  On its way 2 MB at most: more gains nothing, and each
- * repair waits for all of it.  Kept 12 MB: what a loopback carries in the time of two repairs. */
-enum { WINDOW_LEAST = 64000, PACE_MOST = 2000000, KEPT_AUTO = 12000000 };
+enum {
+  /* An advertised receive window is rounded up to about one datagram, to guarantee progress. */
+  MIN_RECEIVE_WINDOW = 64000,
+  /* More data in flight does not raise throughput, and retransmissions would queue behind it. */
+  MAX_AUTO_IN_FLIGHT = 2000000,
+  /* About the amount that a loopback interface carries in the time needed to repair two losses. */
+  AUTO_WINDOW_BYTES = 12000000,
+};
 
-void nakack_publish(struct nakack *n)
-{
-  struct neap_gate_position pace = nakack_pace_horizon(n);
-  neap_gate_set_limit(&n->layer, NULL,
-    neap_min(n->freed.bytes + n->effective_window_bytes, pace.bytes),
-    neap_min(n->freed.messages + n->window_messages, pace.messages));
-}
-
-/* On its way, and where not all are ours kept as well: what the least of the others can take.  Who
- * has not said is taken to be like this member, and nobody is believed to take next to nothing. */
-void nakack_size(struct nakack *n)
-{
-  const struct neap_view *view = n->layer.view;
-  uint64_t least = UINT64_MAX;
-  n->buffer = neap_window_auto(&n->layer);
-  for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (!s || s == n->own) continue;
-    least = neap_min(least, s->window ? neap_max(s->window, WINDOW_LEAST) : n->buffer);
-  }
-  if (least == UINT64_MAX) least = n->buffer;
-  n->effective_window_bytes = n->window_bytes ? n->window_bytes : n->all_ours ? KEPT_AUTO : least;
-  least = neap_min(least, PACE_MOST);
-  n->pace_most = n->max_in_flight_bytes ? n->max_in_flight_bytes : least;
-  n->in_flight_limit = neap_min(n->effective_window_bytes, n->pace_most);
-  nakack_publish(n);
-}
-
-/* Half of the bound is in use: time to learn what may go. */
-bool nakack_full(const struct nakack *n)
-{
-  return n->retained_bytes > n->effective_window_bytes / 2 || n->retained > n->window_messages / 2;
-}
-
-bool nakack_pressed(const struct nakack *n)
-{
-  return nakack_full(n) || nakack_pace_pressed(n);
-}
-
-void nakack_notify_stored(
-  struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
-{
-  m->refs++;
-  neap_event_up(&n->layer, &NEAP_EVENT(stored, .msg = m, .peer = neap_peer_ref(m->from),
-                             .seqno = seqno, .in_order = in_order, .is_new = is_new));
-}
-
-/* The clone that goes back up, or the receipt of one that does not. */
-static inline __attribute__((always_inline)) void loop_back(
-  struct nakack *n, struct neap_msg *m, uint64_t seqno, struct neap_batch *loop)
-{
-  if (!loop || m->marks & NEAP_NO_LOOPBACK) {
-    neap_receipt_done(n->own->run, seqno);
-    return;
-  }
-  struct neap_msg *copy = neap_msg_clone(m);
-  neap_receipt_attach(n->own->run, copy, seqno);
-  if (m->flags & NEAP_RSVP) nakack_notify_stored(n, copy, seqno, true, true);
-  neap_batch_push(loop, copy);
-}
-
-static inline __attribute__((always_inline)) void number(
-  struct nakack *n, struct neap_msg *m, struct neap_batch *loop)
-{
-  struct neap_window *w = &n->own->win;
-  uint64_t seqno = w->high + 1;
-  struct neap_nak_hdr *head = neap_nak_hdr_put_variant(m, &n->layer, nakack_form(n->mode));
-  head->type = NEAP_NAK_MSG;
-  head->seqno = seqno;
-
-  neap_window_append(w, m); /* The gate bounds what comes; layers' own are few. */
-  m->refs++;
-  n->retained_bytes += m->charge;
-  n->retained++;
-  n->sent++;
-  if (m->flags & NEAP_RSVP) {
-    m->refs++;
-    neap_event_up(&n->layer, &NEAP_EVENT(sent, .msg = m, .seqno = seqno));
-  }
-  loop_back(n, m, seqno, loop);
-}
-
-/* Numbers it and keeps it; the caller passes it down.  `loop` NULL: nobody here wants it. */
-void nakack_number(struct nakack *n, struct neap_msg *m, struct neap_batch *loop)
-{
-  number(n, m, loop);
-}
-
-/* Not kept: it is lost or not, and takes no room. */
-static void let_pass(struct nakack *n, struct neap_msg *m, struct neap_batch *loop)
-{
-  n->freed.bytes += m->charge;
-  n->freed.messages += m->charges;
-  if (!(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))) neap_batch_push(loop, neap_msg_clone(m));
-}
-
-/* The window fills: asks the others how far they are, at most once per share. */
-static void press(struct nakack *n)
-{
-  uint64_t high = n->own->win.high;
-  if (!nakack_pressed(n)) {
-    n->pressed_at = 0;
-    return;
-  }
-  uint64_t sent = high - n->pressed_at, bytes = n->freed.bytes + n->retained_bytes;
-  uint64_t share = bytes - n->pressed_bytes;
-  if (n->pressed_at && sent < neap_min(n->window_messages / 2, n->pace_room.messages) / 4 &&
-      share < neap_min(n->in_flight_limit, n->pace_room.bytes) / 4)
-    return;
-  n->pressed_at = high;
-  n->pressed_bytes = bytes;
-  if (nakack_tail_due(n)) nakack_announce(n);
-}
-
-void nakack_send(struct nakack *n, struct neap_batch *batch)
-{
-  struct neap_batch loop = {0};
-  uint64_t bytes = 0;
-  bool passed = false, numbered = false;
-
-  for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->flags & NEAP_NO_RELIABILITY) {
-      let_pass(n, m, &loop);
-      passed = true;
-    } else {
-      number(n, m, &loop);
-      bytes += m->len;
-      numbered = true;
-    }
-  }
-  neap_pass_down(&n->layer, batch);
-  neap_pass_up(&n->layer, &loop);
-  n->current_seqno = n->own->win.high;
-  if (passed || nakack_pace_moved(n)) nakack_publish(n);
-  if (!numbered) return;
-  nakack_tail_sent(n, bytes);
-  press(n);
-}
-
-/* ---- purge ---- */
-
-/* Frees what everybody has: the others by what they reported, this member by what it has applied
- * now, which can fall when a digest rewinds it; low does not. */
-void nakack_purge(struct nakack *n)
-{
-  struct neap_window *w = &n->own->win;
-  if (!n->layer.view) return;
-  uint64_t to = neap_min(n->others, nakack_position(n, n->own));
-  if (neap_seqno_after(to, w->hd)) to = w->hd;
-  if (!neap_seqno_after(to, w->low)) return;
-
-  uint64_t bytes = 0, messages = 0;
-  n->purged += to - w->low;
-  n->retained -= to - w->low;
-  neap_window_release(w, to, &bytes, &messages);
-  n->retained_bytes -= bytes;
-  n->freed.bytes += bytes;
-  n->freed.messages += messages;
-  n->highest_purged = w->low;
-  if (nakack_pressed(n)) n->rounds = 0; /* It moves: who waits for room asks soon again. */
-  if (messages) nakack_publish(n);
-}
-
-/* pace: no more is on its way than the smallest receive buffer takes, however much is kept.
+/* ---- Pacing ----
  *
- *                 paced              now = charges of all that has come by here
- *     --- mark ---- mark ---- mark ----|      horizon = paced + pace
- *              all have        |
- *              received it     asked for by an announcement, not answered by all
+ * Pacing keeps the data in flight below the smallest socket receive buffer in the group, however
+ * large the send window is. Each announcement records a checkpoint. Acks carry the highest seqno
+ * received; once every member has reached a checkpoint, the data before it is no longer in flight.
  *
- * A member that waits for a lost message has what came behind it: that has left its receive buffer,
- * so the sender may go on, within what it may keep.  Paced by what was reported instead, a stream
- * of which each receiver loses a little would stand still for each repair; with more on its way,
- * every repair would queue behind it.
+ *     --- received by all ---|=========== in flight ===========|
+ *                        checkpoint       checkpoint        win.high
  *
- * Each announcement is a mark in the stream.  Reports say the highest seqno that was received; once
- * all members have received a mark, what was sent up to it is no longer on its way.  Members that
- * are not Neap's do not say so: with one of them in the view the window is as small as the buffer.
+ * Pacing uses received rather than applied seqnos. Messages buffered behind a gap have already left
+ * the socket buffer, and waiting for them to be applied would stall the sender on every loss.
  *
- * Invariant: marks rise; paced never passes what has come by here. */
+ * JGroups members do not report received seqnos. With one in the view, pacing is off and the
+ * automatic send window shrinks to the receive window instead.
+ *
+ * Invariant: checkpoints are in increasing seqno order and never beyond win.high. */
 
-/* Bytes of headers of a message, about, on the wire; of messages of unknown size one in so many. */
-enum { HEADS = 80, FEW = 256 };
+/* Estimated wire bytes of a message's headers, and of a whole message whose size is unknown. */
+enum { HEADER_OVERHEAD = 80, ASSUMED_MESSAGE_SIZE = 256 };
 
-static uint64_t now_at(const struct nakack *n)
+/* Returns the total bytes that the gate has charged for the multicasts sent so far. */
+static uint64_t total_bytes_sent(const struct nakack *n)
 {
-  return n->freed.bytes + n->retained_bytes;
+  return n->sender.released.bytes + n->sender.retained_bytes;
 }
 
-static bool paces(const struct nakack *n)
+static bool pacing_enabled(const struct nakack *n)
 {
-  return n->all_ours && n->others != UINT64_MAX;
+  return n->all_neap && n->sender.min_acked != UINT64_MAX;
 }
 
-uint64_t nakack_flight(const struct nakack *n)
+static uint64_t bytes_in_flight(const struct nakack *n)
 {
-  return paces(n) ? neap_min(now_at(n) - n->paced, n->retained_bytes) : 0;
+  if (!pacing_enabled(n)) return 0;
+  return neap_min(total_bytes_sent(n) - n->pacing.received_bytes, n->sender.retained_bytes);
 }
 
 static uint64_t messages_in_flight(const struct nakack *n)
 {
-  return paces(n) ? neap_min(n->sent - n->paced_sent, n->retained) : 0;
+  if (!pacing_enabled(n)) return 0;
+  return neap_min(n->sender.sent - n->pacing.received_messages, n->sender.retained);
 }
 
-/* 0: not known.  What is there already says nothing about what comes next: a large message behind
- * many small ones would wait for room that they alone could never leave. */
+/* Returns the mean body length of the retained messages, or 0 (unknown) if nothing is in flight.
+ * A stale mean from small messages could leave a budget that a large message never fits into. */
 static uint64_t mean_len(const struct nakack *n)
 {
-  if (!nakack_flight(n) && !messages_in_flight(n)) return 0;
-  return n->retained ? n->retained_bytes / n->retained : n->mean_len;
+  if (!bytes_in_flight(n) && !messages_in_flight(n)) return 0;
+  return n->sender.retained ? n->sender.retained_bytes / n->sender.retained : n->pacing.mean_len;
 }
 
-/* The gate counts bodies; a buffer is filled by heads as well, which outweigh small ones.  As long
- * as it is not known how large they are, there may not be many. */
-struct neap_gate_position nakack_pace_horizon(struct nakack *n)
+/* Recomputes pacing.budget and returns the gate limit that follows from it. The gate counts only
+ * bodies, but headers fill a socket buffer too, so the byte budget is reduced by their share. While
+ * the mean body length is unknown, the number of messages is limited instead. */
+static struct neap_gate_position compute_pacing_limit(struct nakack *n)
 {
-  struct neap_gate_position free = {UINT64_MAX, UINT64_MAX};
-  uint64_t mean = mean_len(n), room = n->pace_most;
-  n->pace_room = free;
-  n->mean_len = mean;
-  if (!paces(n)) return free;
-  if (!mean)
-    n->pace_room = (struct neap_gate_position){room, neap_max(room / FEW, 1)};
-  else
-    n->pace_room.bytes = neap_max(room / (mean + HEADS) * mean, mean);
-  free.bytes = now_at(n) - nakack_flight(n) + n->pace_room.bytes;
-  if (!mean)
-    free.messages = n->freed.messages + n->retained - messages_in_flight(n) + n->pace_room.messages;
-  return free;
+  struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
+  uint64_t mean = mean_len(n), max_bytes = n->pacing.max_bytes;
+  n->pacing.budget = limit;
+  n->pacing.mean_len = mean;
+  if (!pacing_enabled(n)) return limit;
+  struct neap_gate_position *budget = &n->pacing.budget;
+  if (mean) {
+    budget->bytes = neap_max(max_bytes / (mean + HEADER_OVERHEAD) * mean, mean);
+  } else {
+    budget->bytes = max_bytes;
+    budget->messages = neap_max(max_bytes / ASSUMED_MESSAGE_SIZE, 1);
+    uint64_t total_messages = n->sender.released.messages + n->sender.retained;
+    limit.messages = total_messages - messages_in_flight(n) + budget->messages;
+  }
+  limit.bytes = total_bytes_sent(n) - bytes_in_flight(n) + budget->bytes;
+  return limit;
 }
 
-bool nakack_pace_moved(const struct nakack *n)
+/* Returns true if the mean body length is over 25 % away from the one used for the budget. */
+static bool mean_len_changed(const struct nakack *n)
 {
-  uint64_t mean = mean_len(n), known = n->mean_len;
-  return mean > known + known / 4 || mean + known / 4 < known;
+  uint64_t mean = mean_len(n), previous = n->pacing.mean_len;
+  return mean > previous + previous / 4 || mean + previous / 4 < previous;
 }
 
-bool nakack_pace_pressed(const struct nakack *n)
+/* Returns true if more than a quarter of the in-flight budget is in use. */
+static bool in_flight_above_high_water(const struct nakack *n)
 {
-  return nakack_flight(n) > neap_min(n->in_flight_limit, n->pace_room.bytes) / 4 ||
-         messages_in_flight(n) > n->pace_room.messages / 4;
+  return bytes_in_flight(n) > neap_min(n->pacing.limit, n->pacing.budget.bytes) / 4 ||
+         messages_in_flight(n) > n->pacing.budget.messages / 4;
 }
 
-void nakack_mark(struct nakack *n)
+/* Limits the send gate to the lower of the send window limit and the pacing limit. */
+static void update_gate(struct nakack *n)
 {
+  struct neap_gate_position pace = compute_pacing_limit(n);
+  neap_gate_set_limit(&n->layer, NULL,
+    neap_min(n->sender.released.bytes + n->sender.max_bytes, pace.bytes),
+    neap_min(n->sender.released.messages + n->config.window_messages, pace.messages));
+}
+
+/* Records a checkpoint at the highest sent seqno. In a full ring it replaces the newest one. */
+static void add_checkpoint(struct nakack *n)
+{
+  struct nakack_pacing *p = &n->pacing;
   uint64_t high = n->own->win.high;
-  struct mark *last = &n->marks[(n->mark_first + n->mark_count - 1) % NAKACK_MARKS];
-  if (n->mark_count && (last->seqno == high || n->mark_count == NAKACK_MARKS)) n->mark_count--;
-  n->marks[(n->mark_first + n->mark_count++) % NAKACK_MARKS] =
-    (struct mark){high, now_at(n), n->sent};
+  struct checkpoint *last = &p->checkpoints[(p->first + p->count - 1) % NAKACK_MAX_CHECKPOINTS];
+  if (p->count && (last->seqno == high || p->count == NAKACK_MAX_CHECKPOINTS)) p->count--;
+  p->checkpoints[(p->first + p->count++) % NAKACK_MAX_CHECKPOINTS] =
+    (struct checkpoint){high, total_bytes_sent(n), n->sender.sent};
 }
 
+/* Returns the highest seqno that has reached all other members, ignoring gaps below it. */
 static uint64_t received_by_all(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
-  uint64_t got = UINT64_MAX;
+  uint64_t received = UINT64_MAX;
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (s != n->own) got = neap_min(got, neap_max(s->got, s->have));
+    if (s != n->own)
+      received = neap_min(received, neap_max(s->remote.highest_received, s->remote.highest_acked));
   }
-  return got;
+  return received;
 }
 
-void nakack_pace(struct nakack *n)
+/* Removes the checkpoints that all members have reached, and opens the gate accordingly. */
+static void advance_checkpoints(struct nakack *n)
 {
-  uint64_t got = received_by_all(n), before = n->paced_sent;
-  while (n->mark_count && !neap_seqno_after(n->marks[n->mark_first].seqno, got)) {
-    n->paced = n->marks[n->mark_first].at;
-    n->paced_sent = n->marks[n->mark_first].sent;
-    n->mark_first = (n->mark_first + 1) % NAKACK_MARKS;
-    n->mark_count--;
+  struct nakack_pacing *p = &n->pacing;
+  uint64_t received = received_by_all(n), before = p->received_messages;
+  while (p->count && !neap_seqno_after(p->checkpoints[p->first].seqno, received)) {
+    p->received_bytes = p->checkpoints[p->first].bytes;
+    p->received_messages = p->checkpoints[p->first].messages;
+    p->first = (p->first + 1) % NAKACK_MAX_CHECKPOINTS;
+    p->count--;
   }
-  if (!neap_seqno_after(n->own->win.high, got)) {
-    n->paced = now_at(n);
-    n->paced_sent = n->sent;
+  if (!neap_seqno_after(n->own->win.high, received)) {
+    p->received_bytes = total_bytes_sent(n);
+    p->received_messages = n->sender.sent;
   }
-  if (n->paced_sent != before) nakack_publish(n);
+  if (p->received_messages != before) update_gate(n);
 }
 
-void nakack_got(struct nakack *n, struct stream *s, uint64_t seqno)
+/* The automatic limits follow the smallest receive window among the other members. A member that
+ * has not advertised one is assumed to have the same as this member. */
+void nakack_update_limits(struct nakack *n)
 {
-  if (neap_seqno_after(seqno, n->own->win.high)) {
-    n->malformed++;
-    return;
+  const struct neap_view *view = n->layer.view;
+  uint64_t min_capacity = UINT64_MAX;
+  n->receiver.capacity = neap_window_auto(&n->layer);
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
+    if (!s || s == n->own) continue;
+    min_capacity = neap_min(min_capacity,
+      s->remote.capacity ? neap_max(s->remote.capacity, MIN_RECEIVE_WINDOW) : n->receiver.capacity);
   }
-  if (neap_seqno_after(seqno, s->got)) s->got = seqno;
+  if (min_capacity == UINT64_MAX) min_capacity = n->receiver.capacity;
+  uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
+  n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
+  min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
+  n->pacing.max_bytes =
+    n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;
+  n->pacing.limit = neap_min(n->sender.max_bytes, n->pacing.max_bytes);
+  update_gate(n);
 }
 
-/* tail: a loss at the end of a stream leaves no gap, so the end is announced.
+/* Returns true if the send window is more than half full, in bytes or in messages. */
+static bool window_above_high_water(const struct nakack *n)
+{
+  return n->sender.retained_bytes > n->sender.max_bytes / 2 ||
+         n->sender.retained > n->config.window_messages / 2;
+}
+
+/* Returns true if sends may soon block on the window or the in-flight limit unless acks arrive. */
+static bool near_send_limit(const struct nakack *n)
+{
+  return window_above_high_water(n) || in_flight_above_high_water(n);
+}
+
+/* ---- Announcements ----
  *
- *     send  send  send      !               !       silence (nak), or on, with growing pauses,
- *                     delay   xmit_interval         until all have reported (ack)
+ * Receivers cannot detect the loss of the last message, so the sender announces its highest seqno
+ * when it becomes idle (JGRP-1904). Announcements stop once all members have acked everything.
  *
- * The delay is announce_delay, or twice the mean gap between sends: while messages flow they tell
- * themselves.  An announcement in the form of NAKACK4 wants a report, in any mode: besides ack mode
- * that is so after a toggle, while a joiner has not spoken, and while the window is more than half
- * full. Nothing is announced to whom has everything.
+ * An announcement with a NAKACK2 header is repeated every xmit_interval, a limited number of times.
+ * One with a NAKACK4 header solicits an ack and is repeated with exponential backoff. Acks are
+ * solicited in ack mode, and in nak mode during a mode change, until a joiner's first ack, near a
+ * send limit, or if resend_last_seqno_max_times is 0.
  *
- * Invariant: while a report is wanted and due, the timer runs. */
+ * Invariant: the timer is running while a solicited ack is missing, unless xmit_interval is 0. */
 
-/* 100 us a rank: after a view all senders announce, and a switch has room for some packets only. */
-#define SPREAD NEAP_US(100)
-#define PRESSED_PAUSE NEAP_MS(1)
-enum { DOUBLINGS = 20, PAUSE_MOST = 16 };
+/* Delay per rank after a view change, when simultaneous announcements could overflow a switch. */
+#define ANNOUNCE_STAGGER NEAP_US(100)
+/* Initial announcement interval when sends are about to block; roughly a LAN round trip. */
+#define URGENT_INTERVAL NEAP_MS(1)
+enum {
+  MAX_DOUBLINGS = 20,       /* Keeps the backoff shift from overflowing. */
+  MAX_INTERVAL_FACTOR = 16, /* Longest backoff, as a multiple of xmit_interval; a guess. */
+};
 
-bool nakack_wants_report(const struct nakack *n)
+bool nakack_solicits_acks(const struct nakack *n)
 {
-  if (n->mode == NAKACK_ACK) return true;
-  if (!n->all_ours) return false; /* They would not understand. */
-  return n->turn || n->unheard || !n->max_times || nakack_pressed(n);
+  if (n->sender.mode == NAKACK_ACK) return true;
+  if (!n->all_neap) return false; /* JGroups' NAKACK2 does not send acks. */
+  return n->mode_change.seqno || n->sender.unacked_joiners ||
+         !n->config.resend_last_seqno_max_times || near_send_limit(n);
 }
 
-/* Somebody is there who does not have everything, as far as we know. */
-bool nakack_tail_due(const struct nakack *n)
+bool nakack_announcement_needed(const struct nakack *n)
 {
-  if (!n->layer.view || n->others == UINT64_MAX || !n->xmit_interval) return false;
-  return neap_seqno_after(n->own->win.high, n->others);
+  if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->config.xmit_interval) return false;
+  return neap_seqno_after(n->own->win.high, n->sender.min_acked);
 }
 
-/* There is reason for one more announcement. */
-static bool goes_on(const struct nakack *n)
+/* Returns true if the current series of announcements is not finished. */
+static bool should_announce(const struct nakack *n)
 {
-  if (nakack_wants_report(n) || nakack_pressed(n)) return true;
-  return n->resend_last_seqno && (n->rounds < n->max_times || !n->max_times);
+  if (nakack_solicits_acks(n) || near_send_limit(n)) return true;
+  return n->config.resend_last_seqno &&
+         (n->announce.count < n->config.resend_last_seqno_max_times ||
+           !n->config.resend_last_seqno_max_times);
 }
 
-/* From the last send to the first announcement.  Sooner where it may be want of room that ended the
- * sending: what was asked for, or its answer, may be lost. */
-static uint64_t first_pause(const struct nakack *n)
+/* Returns the delay from the last send to the first announcement. It exceeds the usual time between
+ * sends, because the next message would reveal a gap anyway. Near a send limit the delay is short:
+ * the sender may be idle only because it is blocked and an ack was lost. */
+static uint64_t first_announce_delay(const struct nakack *n)
 {
-  uint64_t pause = neap_min(neap_max(n->announce_delay, 2 * n->mean_gap), n->xmit_interval);
-  return nakack_pressed(n) ? neap_min(pause, PRESSED_PAUSE) : pause;
+  uint64_t delay = neap_min(
+    neap_max(n->config.announce_delay, 2 * n->announce.mean_send_gap), n->config.xmit_interval);
+  return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
 }
 
-/* Where a report is wanted the pauses grow from small ones: an answer was lost, mostly.  Whoever
- * waits for room does not wait longer than xmit_interval. */
-static uint64_t next_pause(const struct nakack *n)
+/* Returns the delay until the next announcement. A missing ack is usually a single lost packet, so
+ * the delay starts small and doubles. Near a send limit it does not exceed xmit_interval. */
+static uint64_t next_announce_delay(const struct nakack *n)
 {
-  uint64_t least = nakack_pressed(n) ? PRESSED_PAUSE : neap_max(n->announce_delay, NEAP_MS(1));
-  uint64_t pause = least << neap_min(n->rounds, DOUBLINGS);
-  uint64_t most = nakack_pressed(n) ? n->xmit_interval : PAUSE_MOST * n->xmit_interval;
-  return nakack_wants_report(n) || nakack_pressed(n) ? neap_min(pause, most) : n->xmit_interval;
+  uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
+  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->config.xmit_interval);
+  if (!nakack_solicits_acks(n)) return n->config.xmit_interval;
+  uint64_t initial = neap_max(n->config.announce_delay, NEAP_MS(1));
+  return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->config.xmit_interval);
 }
 
 void nakack_announce(struct nakack *n)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  uint8_t form = nakack_wants_report(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
-  *neap_nak_hdr_put_variant(m, &n->layer, form) =
+  uint8_t variant = nakack_solicits_acks(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
-  nakack_mark(n);
-  n->announcements_sent++;
+  add_checkpoint(n);
+  n->stats.announcements_sent++;
   neap_pass_down_msg(&n->layer, m);
-  if (n->mode == NAKACK_ACK || !nakack_full(n)) return;
-  n->stability_requests++;
+  if (n->sender.mode == NAKACK_ACK || !window_above_high_water(n)) return;
+  n->stats.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
 }
 
-void nakack_tail_fire(struct neap_layer *layer, struct neap_timer *timer)
+void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  uint64_t since = neap_now(layer) - n->last_sent;
-  if (!nakack_tail_due(n)) return;
-  if (!n->rounds && since < first_pause(n)) { /* There were sends meanwhile. */
-    neap_timer_start(layer, timer, first_pause(n) - since);
+  uint64_t idle = neap_now(layer) - n->announce.last_send_time;
+  if (!nakack_announcement_needed(n)) return;
+  /* Sends do not postpone the timer, so it can fire before the sender has been idle long enough. */
+  if (!n->announce.count && idle < first_announce_delay(n)) {
+    neap_timer_start(layer, timer, first_announce_delay(n) - idle);
     return;
   }
-  if (!goes_on(n)) return;
+  if (!should_announce(n)) return;
   nakack_announce(n);
-  n->rounds++;
-  if (goes_on(n)) neap_timer_start(layer, timer, next_pause(n));
+  n->announce.count++;
+  if (should_announce(n)) neap_timer_start(layer, timer, next_announce_delay(n));
 }
 
-/* Messages were sent: the announcements begin anew. */
-void nakack_tail_sent(struct nakack *n, uint64_t bytes)
+/* Starts a new series of announcements after multicasts of `bytes` in total were sent. */
+static void announce_after_send(struct nakack *n, uint64_t bytes)
 {
-  uint64_t now = neap_now(&n->layer), gap = now - n->last_sent;
-  if (!n->last_sent || gap >= n->xmit_interval)
-    n->mean_gap = 0; /* A new burst knows no rhythm yet. */
+  struct nakack_announce *a = &n->announce;
+  uint64_t now = neap_now(&n->layer), gap = now - a->last_send_time;
+  if (!a->last_send_time || gap >= n->config.xmit_interval)
+    a->mean_send_gap = 0; /* A new burst starts; its send rate is unknown. */
   else
-    n->mean_gap = n->mean_gap ? (7 * n->mean_gap + gap) / 8 : gap;
-  n->last_sent = now;
-  n->rounds = 0;
-  if (!nakack_tail_due(n)) return;
-  if (!n->owing_at) n->owing_at = now;
-  neap_timer_reduce(&n->layer, &n->tail, first_pause(n));
+    a->mean_send_gap = a->mean_send_gap ? (7 * a->mean_send_gap + gap) / 8 : gap;
+  a->last_send_time = now;
+  a->count = 0;
+  if (!nakack_announcement_needed(n)) return;
+  if (!a->unacked_since) a->unacked_since = now;
+  neap_timer_reduce(&n->layer, &a->timer, first_announce_delay(n));
 
-  n->bytes_since += bytes;
-  if (!n->announce_bytes || n->bytes_since < n->announce_bytes) return;
-  n->bytes_since = 0;
+  a->bytes_sent += bytes;
+  if (!n->config.resend_last_seqno_bytes || a->bytes_sent < n->config.resend_last_seqno_bytes)
+    return;
+  a->bytes_sent = 0;
   nakack_announce(n);
 }
 
-/* Joiners do not know how far we are, nor we how far they are: announced once, and on until
- * those who can have reported. */
-void nakack_tail_view(struct nakack *n)
+void nakack_announce_to_joiners(struct nakack *n)
 {
-  int rank = neap_rank(n->layer.view, neap_self(&n->layer));
-  if (!nakack_tail_due(n)) return;
-  if (!n->tail.armed) n->rounds = n->max_times > 1 ? n->max_times - 1 : 0;
+  if (!nakack_announcement_needed(n)) return;
+  /* If the series had already ended, extend it by a single announcement. */
+  uint64_t max_times = n->config.resend_last_seqno_max_times;
+  if (!n->announce.timer.armed) n->announce.count = max_times > 1 ? max_times - 1 : 0;
   neap_timer_reduce(
-    &n->layer, &n->tail, n->announce_delay + SPREAD * (uint64_t)(rank > 0 ? rank : 0));
+    &n->layer, &n->announce.timer, n->config.announce_delay + nakack_stagger(n, ANNOUNCE_STAGGER));
 }
 
-/* As if something had been sent just now. */
-void nakack_tail_anew(struct nakack *n)
+void nakack_restart_announcements(struct nakack *n)
 {
-  n->rounds = 0;
-  if (nakack_tail_due(n)) neap_timer_reduce(&n->layer, &n->tail, first_pause(n));
+  n->announce.count = 0;
+  if (nakack_announcement_needed(n))
+    neap_timer_reduce(&n->layer, &n->announce.timer, first_announce_delay(n));
 }
 
-/* Stops when all have everything; begins when somebody has to be asked now. */
-void nakack_tail_check(struct nakack *n)
+void nakack_update_announce_timer(struct nakack *n)
 {
-  if (!nakack_tail_due(n)) {
-    neap_timer_stop(&n->tail);
-    n->owing_at = 0;
-  } else if (!n->tail.armed && nakack_wants_report(n)) {
-    neap_timer_start(&n->layer, &n->tail, first_pause(n));
+  if (!nakack_announcement_needed(n)) {
+    neap_timer_stop(&n->announce.timer);
+    n->announce.unacked_since = 0;
+  } else if (!n->announce.timer.armed && nakack_solicits_acks(n)) {
+    neap_timer_start(&n->layer, &n->announce.timer, first_announce_delay(n));
   }
 }
 
-/* Somebody says how far its stream goes. */
-void nakack_announced(struct nakack *n, struct stream *s, uint64_t seqno, bool wants)
+/* ---- Sending ---- */
+
+/* Appends a clone of `m` to `loopback` for local delivery. If `loopback` is NULL or the message is
+ * not delivered locally, it counts as applied immediately. */
+static inline __attribute__((always_inline)) void loop_back(
+  struct nakack *n, struct neap_msg *m, uint64_t seqno, struct neap_batch *loopback)
 {
-  int rank = neap_rank(n->layer.view, neap_self(&n->layer));
-  n->announcements_received++;
-  nakack_caught_up(n);
-  nakack_notice(n, s, seqno, true);
-  if (!wants) return;
-  s->asked_report = true;
-  if (neap_seqno_after(seqno, nakack_position(n, s)))
-    s->report_at = neap_max(s->report_at, neap_min(seqno, s->told));
-  neap_timer_reduce(&n->layer, &s->report, SPREAD / 2 * (uint64_t)(rank > 0 ? rank : 0));
+  if (!loopback || m->marks & NEAP_NO_LOOPBACK) {
+    neap_receipt_done(n->own->receipts, seqno);
+    return;
+  }
+  struct neap_msg *copy = neap_msg_clone(m);
+  neap_receipt_attach(n->own->receipts, copy, seqno);
+  if (m->flags & NEAP_RSVP) nakack_notify_stored(n, copy, seqno, true, true);
+  neap_batch_push(loopback, copy);
 }
 
-/* resend: whoever asks for what we sent gets it, once per hold-off.
+/* Assigns the next seqno to `m` and stores a reference in the send window. */
+static inline __attribute__((always_inline)) void sequence_message(
+  struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
+{
+  struct neap_window *w = &n->own->win;
+  uint64_t seqno = w->high + 1;
+  struct neap_nak_hdr *hdr = neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n->sender.mode));
+  hdr->type = NEAP_NAK_MSG;
+  hdr->seqno = seqno;
+
+  /* The window cannot overflow: the gate limits application messages, and internal ones are few. */
+  neap_window_append(w, m);
+  m->refs++;
+  n->sender.retained_bytes += m->charge;
+  n->sender.retained++;
+  n->sender.sent++;
+  if (m->flags & NEAP_RSVP) {
+    m->refs++;
+    neap_event_up(&n->layer, &NEAP_EVENT(sent, .msg = m, .seqno = seqno));
+  }
+  loop_back(n, m, seqno, loopback);
+}
+
+void nakack_send_internal(struct nakack *n, struct neap_msg *m)
+{
+  sequence_message(n, m, NULL);
+  n->stats.current_seqno = n->own->win.high;
+  neap_pass_down_msg(&n->layer, m);
+  announce_after_send(n, 0);
+}
+
+/* An unreliable multicast is not retained, so its gate charge is released immediately. */
+static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
+{
+  n->sender.released.bytes += m->charge;
+  n->sender.released.messages += m->charges;
+  if (!(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))
+    neap_batch_push(loopback, neap_msg_clone(m));
+}
+
+/* Near a send limit, announces each time another quarter of the in-flight budget is used. */
+static void poll_for_acks(struct nakack *n)
+{
+  uint64_t high = n->own->win.high;
+  if (!near_send_limit(n)) {
+    n->announce.poll_seqno = 0;
+    return;
+  }
+  uint64_t bytes = total_bytes_sent(n);
+  uint64_t message_step = neap_min(n->config.window_messages / 2, n->pacing.budget.messages) / 4;
+  uint64_t byte_step = neap_min(n->pacing.limit, n->pacing.budget.bytes) / 4;
+  if (n->announce.poll_seqno && high - n->announce.poll_seqno < message_step &&
+      bytes - n->announce.poll_bytes < byte_step)
+    return;
+  n->announce.poll_seqno = high;
+  n->announce.poll_bytes = bytes;
+  if (nakack_announcement_needed(n)) nakack_announce(n);
+}
+
+void nakack_send(struct nakack *n, struct neap_batch *batch)
+{
+  struct neap_batch loopback = {0};
+  uint64_t bytes = 0;
+  bool any_unreliable = false, any_reliable = false;
+
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
+    if (m->flags & NEAP_NO_RELIABILITY) {
+      release_unreliable(n, m, &loopback);
+      any_unreliable = true;
+    } else {
+      sequence_message(n, m, &loopback);
+      bytes += m->len;
+      any_reliable = true;
+    }
+  }
+  neap_pass_down(&n->layer, batch);
+  neap_pass_up(&n->layer, &loopback);
+  n->stats.current_seqno = n->own->win.high;
+  if (any_unreliable || mean_len_changed(n)) update_gate(n);
+  if (!any_reliable) return;
+  announce_after_send(n, bytes);
+  poll_for_acks(n);
+}
+
+/* ---- Acks and purging ----
  *
- *     within a hold-off of one seqno:   1st and 2nd member who ask   a copy each, at once
- *                                       3rd                          a multicast, for everybody
- *                                       from then on, or again       nothing
+ * Acks and stability rounds both raise a member's highest_acked, whatever the current mode. The
+ * window is purged up to the minimum over the view. Acks from non-members are ignored (JGRP-2904).
+ * The local member counts with its current progress, which a digest can move backwards. */
+
+void nakack_purge(struct nakack *n)
+{
+  struct neap_window *w = &n->own->win;
+  if (!n->layer.view) return;
+  uint64_t to = neap_min(n->sender.min_acked, nakack_ackable(n, n->own));
+  if (neap_seqno_after(to, w->hd)) to = w->hd;
+  if (!neap_seqno_after(to, w->low)) return;
+
+  uint64_t bytes = 0, messages = 0;
+  n->stats.purged += to - w->low;
+  n->sender.retained -= to - w->low;
+  neap_window_release(w, to, &bytes, &messages);
+  n->sender.retained_bytes -= bytes;
+  n->sender.released.bytes += bytes;
+  n->sender.released.messages += messages;
+  n->stats.highest_purged = w->low;
+  /* Receivers are making progress and space is still short, so reset the announcement backoff. */
+  if (near_send_limit(n)) n->announce.count = 0;
+  if (messages) update_gate(n);
+}
+
+/* Recomputes sender.min_acked and sender.unacked_joiners from the members of the view. */
+static void update_min_acked(struct nakack *n)
+{
+  const struct neap_view *view = n->layer.view;
+  n->sender.min_acked = UINT64_MAX;
+  n->sender.unacked_joiners = 0;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    if (view->members[i]->self) continue;
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
+    n->sender.min_acked = neap_min(n->sender.min_acked, s->remote.highest_acked);
+    if (!s->remote.has_acked && view->members[i]->generation) n->sender.unacked_joiners++;
+  }
+}
+
+void nakack_sender_on_view(struct nakack *n)
+{
+  nakack_update_limits(n);
+  update_min_acked(n);
+  nakack_purge(n);
+  advance_checkpoints(n);
+  update_gate(n);
+}
+
+/* Updates everything that depends on how far the other members have acked. */
+static void on_acks_changed(struct nakack *n)
+{
+  update_min_acked(n);
+  nakack_purge(n);
+  advance_checkpoints(n);
+  if (n->mode_change.seqno) nakack_update_mode_change(n);
+  nakack_update_announce_timer(n);
+}
+
+/* Raises a member's highest acked seqno. A lower value comes from a stale ack and is ignored. */
+static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
+{
+  if (!neap_seqno_after(seqno, s->remote.highest_acked)) return;
+  s->remote.highest_acked = seqno;
+  s->remote.acked_at = neap_now(&n->layer);
+}
+
+/* Records a member's ack. The view is rescanned only if the ack can change the outcome. */
+static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
+{
+  if (neap_seqno_after(seqno, n->own->win.high)) {
+    n->stats.malformed++;
+    return;
+  }
+  bool first = !s->remote.has_acked, was_slowest = s->remote.highest_acked == n->sender.min_acked;
+  s->remote.has_acked = true;
+  if (!first && !neap_seqno_after(seqno, s->remote.highest_acked)) return;
+  raise_acked(n, s, seqno);
+  if (first || was_slowest || n->mode_change.seqno) on_acks_changed(n);
+}
+
+/* Records the highest local seqno that a member has received. */
+static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
+{
+  if (neap_seqno_after(seqno, n->own->win.high)) {
+    n->stats.malformed++;
+    return;
+  }
+  if (neap_seqno_after(seqno, s->remote.highest_received)) s->remote.highest_received = seqno;
+}
+
+/* Records the receive window that a member advertises and whether it votes for stability. */
+static void record_window(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
+{
+  uint64_t bytes = neap_min(ext->bytes, NAKACK_MAX_WINDOW_BYTES);
+  if (ext->votes != NAKACK_VOTES_UNKNOWN) s->remote.lacks_stable = ext->votes == NAKACK_VOTES_NO;
+  if (s->remote.capacity == bytes) return;
+  s->remote.capacity = bytes;
+  nakack_update_limits(n);
+}
+
+void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
+{
+  const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
+  n->stats.acks_received++;
+  if (!s || !s->remote.in_view) {
+    n->stats.acks_non_member++;
+    return;
+  }
+  if (ext && ext->type == NEAP_NAK_WINDOW) {
+    record_window(n, s, ext);
+    record_received(n, s, ext->received);
+  }
+  record_ack(n, s, seqno);
+  advance_checkpoints(n);
+}
+
+void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
+{
+  struct stream *s;
+  if (neap_seqno_after(seqno, n->own->win.high)) return;
+  neap_each_peer (&n->layer, s) {
+    if (!s->remote.in_view) continue;
+    s->remote.has_acked = true;
+    raise_acked(n, s, seqno);
+  }
+  on_acks_changed(n);
+}
+
+/* ---- Retransmission ----
  *
- * A request that everybody heard is answered to everybody.  The hold-off is a round trip, 1 ms at
- * least: whoever asks again sooner has an answer on the way.  A message goes out in the form it
- * first had.  What was purged is answered by PURGED(low) to Neap's members, and not at all to
- * others, who would not understand it.
+ * Several members often miss the same message. Within a hold-off period of one round trip, the NAKs
+ * for a seqno are answered as follows (with use_mcast_xmit):
  *
- * Where members keep copies (xmit_from_random_member) a request may come to one that is not the
- * sender; it answers in the sender's name as far as it can, and is silent about the rest. */
+ *     first and second requester              one unicast each
+ *     third requester, or a multicast NAK     one multicast
+ *     later or repeated requests              nothing; a retransmission is already in flight
+ *
+ * A retransmission keeps the header variant of the original. With xmit_from_random_member, a member
+ * also retransmits other senders' messages, under the original sender's address. */
 
-#define HOLD_OFF_LEAST NEAP_MS(1)
-/* Streams of others share the table: a prime, so that equal seqnos stand apart. */
-enum { STREAMS_APART = 97 };
+/* Hold-off used when the round-trip time is unknown or shorter; roughly a LAN round trip. */
+#define MIN_HOLD_OFF NEAP_MS(1)
+/* All streams share recent_xmits. A prime offset per stream keeps equal seqnos from colliding. */
+enum { STREAM_STRIDE = 97 };
 
-/* ---- hold-off ---- */
+enum xmit_method { XMIT_SUPPRESS, XMIT_UNICAST, XMIT_MULTICAST };
 
-enum verdict { NOBODY, ASKER, EVERYBODY };
-
-/* Who asks; `heard`: by everybody. */
-struct asker {
-  struct neap_peer *peer;
-  bool heard;
+/* The origin of a NAK. */
+struct requester {
+  struct neap_peer *peer; /* The member that sent the NAK; borrowed. */
+  bool by_multicast;
 };
 
-/* Who gets it this time. */
-static enum verdict judge(
-  struct nakack *n, const struct stream *of, uint64_t seqno, struct asker asker)
+/* Decides how to answer a request for `seqno`, and records the decision for the hold-off period. */
+static enum xmit_method choose_xmit_method(
+  struct nakack *n, const struct stream *stream, uint64_t seqno, struct requester requester)
 {
-  uint32_t stream = of->peer->slot + 1;
-  struct answer *a = &n->recent[(seqno + (uint64_t)STREAMS_APART * stream) % NAKACK_RECENT];
-  const struct stream *s = neap_peer_state_find(&n->layer, asker.peer);
+  uint32_t sender = stream->peer->slot + 1;
+  struct recent_xmit *recent =
+    &n->recent_xmits[(seqno + (uint64_t)STREAM_STRIDE * sender) % NAKACK_RECENT_XMITS];
+  const struct stream *s = neap_peer_state_find(&n->layer, requester.peer);
   uint64_t now = neap_now(&n->layer);
-  uint64_t hold_off = neap_max(s ? s->rtt : 0, HOLD_OFF_LEAST);
-  uint32_t slot = asker.peer->slot + 1;
-  bool all = asker.heard && n->use_mcast_xmit;
+  uint64_t hold_off = neap_max(s ? s->nak.rtt : 0, MIN_HOLD_OFF);
+  uint32_t slot = requester.peer->slot + 1;
+  bool multicast = requester.by_multicast && n->config.use_mcast_xmit;
 
-  if (a->seqno != seqno || a->stream != stream || now - a->at >= hold_off) {
-    *a = (struct answer){.seqno = seqno, .at = now, .stream = stream, .first = slot, .all = all};
-    return all ? EVERYBODY : ASKER;
+  if (recent->seqno != seqno || recent->stream != sender || now - recent->time >= hold_off) {
+    *recent = (struct recent_xmit){
+      .seqno = seqno, .time = now, .stream = sender, .first = slot, .multicast = multicast};
+    return multicast ? XMIT_MULTICAST : XMIT_UNICAST;
   }
-  if (a->all || a->first == slot || a->second == slot) return NOBODY;
-  if (!all && (!a->second || !n->use_mcast_xmit)) {
-    a->second = slot;
-    return ASKER;
+  if (recent->multicast || recent->first == slot || recent->second == slot) return XMIT_SUPPRESS;
+  if (!multicast && (!recent->second || !n->config.use_mcast_xmit)) {
+    recent->second = slot;
+    return XMIT_UNICAST;
   }
-  a->all = true;
-  return EVERYBODY;
+  recent->multicast = true;
+  return XMIT_MULTICAST;
 }
 
-/* ---- answers ---- */
-
-static void send_to(struct nakack *n, struct neap_msg *m, struct neap_peer *asker)
+static void xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_peer *requester)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  uint8_t form = neap_nak_hdr_variant(m, &n->layer);
-  neap_nak_hdr_put_variant(copy, &n->layer, form)->type = NEAP_NAK_XMIT_RSP;
-  neap_msg_set_to(copy, asker);
+  nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
+  neap_msg_set_to(copy, requester);
   copy->marks |= NEAP_SENT;
-  n->xmit_rsps_sent++;
+  n->stats.xmit_rsps_sent++;
   neap_pass_down_msg(&n->layer, copy);
 }
 
-static void send_to_all(struct nakack *n, struct neap_msg *m)
+static void xmit_multicast(struct nakack *n, struct neap_msg *m)
 {
   bool own = m->from->self;
-  struct neap_msg *again = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
-  if (!own) /* Here it may have risen before its turn. */
-    neap_nak_hdr_put_variant(again, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type =
-      NEAP_NAK_MSG;
-  again->marks |= NEAP_SENT;
-  n->xmit_rsps_sent++;
-  n->xmit_rsps_multicast++;
-  neap_pass_down_msg(&n->layer, again);
+  struct neap_msg *copy = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
+  if (!own) nakack_set_type(n, copy, NEAP_NAK_MSG); /* `m` may be an OOB placeholder. */
+  copy->marks |= NEAP_SENT;
+  n->stats.xmit_rsps_sent++;
+  n->stats.xmit_rsps_multicast++;
+  neap_pass_down_msg(&n->layer, copy);
 }
 
-static void purged(struct nakack *n, struct neap_peer *asker)
+/* Tells the requester how far the send window is purged. JGroups has no such message. */
+static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 {
-  if (!asker->generation) return;
-  struct neap_msg *m = neap_msg_new_internal(&n->layer, asker, NEAP_OOB | NEAP_NO_FC);
+  if (!requester->generation) return;
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, requester, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_PURGED, .sender = neap_self(&n->layer)->addr, .low = n->own->win.low};
-  n->purge_notices_sent++;
+  n->stats.purge_notices_sent++;
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* One message that is asked for; returns the bytes that went out for it. */
-static uint64_t resend(struct nakack *n, struct stream *of, uint64_t seqno, struct asker asker)
+/* Retransmits one stored message. Returns its cost in bytes (at least 1), or 0 if suppressed. */
+static uint64_t retransmit(
+  struct nakack *n, struct stream *stream, uint64_t seqno, struct requester requester)
 {
-  struct neap_msg *m = neap_window_get(&of->win, seqno);
-  switch (judge(n, of, seqno, asker)) {
-  case NOBODY:
-    n->xmit_suppressed++;
+  struct neap_msg *m = neap_window_get(&stream->win, seqno);
+  switch (choose_xmit_method(n, stream, seqno, requester)) {
+  case XMIT_SUPPRESS:
+    n->stats.xmit_suppressed++;
     return 0;
-  case ASKER:
-    send_to(n, m, asker.peer);
+  case XMIT_UNICAST:
+    xmit_unicast(n, m, requester.peer);
     break;
-  case EVERYBODY:
-    send_to_all(n, m);
+  case XMIT_MULTICAST:
+    xmit_multicast(n, m);
     break;
   }
-  if (of != n->own) n->xmit_rsps_third_party++;
+  if (stream != n->own) n->stats.xmit_rsps_third_party++;
   return m->len + 1u;
 }
 
-/* What can be sent again as it was: with a header that was not understood here it cannot. */
-static bool has(const struct stream *of, uint64_t seqno)
+/* Returns true if the message is stored and had no unknown header, which a copy would lack. */
+static bool can_retransmit(const struct stream *stream, uint64_t seqno)
 {
-  const struct neap_msg *m = neap_window_get(&of->win, seqno);
+  const struct neap_msg *m = neap_window_get(&stream->win, seqno);
   return m && !(m->marks & NEAP_STRAY);
 }
 
-/* A share of what may be on its way at most: what is left out is asked for again, when this has
- * arrived.  Where a copy lacks, others are asked next, and the sender at last, who says what is
- * gone. */
-static void answer(struct nakack *n, struct stream *of, struct neap_seqnos *it, struct asker asker)
+/* Retransmits the requested seqnos, stopping after an eighth of the in-flight limit so that the
+ * burst does not cause new loss. The requester asks for the rest when it retries. */
+static void answer_nak(
+  struct nakack *n, struct stream *stream, struct neap_seqnos *seqnos, struct requester requester)
 {
-  uint64_t budget = n->in_flight_limit / 8, spent = 0, seqno;
-  bool own = of == n->own, gone = false, unknown = false;
-  while (spent <= budget && neap_seqnos_next(it, &seqno)) {
-    if (has(of, seqno))
-      spent += resend(n, of, seqno, asker);
-    else if (own && !neap_seqno_after(seqno, of->win.low))
-      gone = true;
+  uint64_t budget = n->pacing.limit / 8, spent = 0, seqno;
+  bool own = stream == n->own, any_purged = false, any_unknown = false;
+  while (spent <= budget && neap_seqnos_next(seqnos, &seqno)) {
+    if (can_retransmit(stream, seqno))
+      spent += retransmit(n, stream, seqno, requester);
+    else if (own && !neap_seqno_after(seqno, stream->win.low))
+      any_purged = true;
     else
-      unknown = true;
+      any_unknown = true;
   }
-  if (gone) purged(n, asker.peer);
-  n->xmit_not_found += unknown;
+  if (any_purged) send_purge_notice(n, requester.peer);
+  n->stats.xmit_not_found += any_unknown;
 }
 
-void nakack_requested(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *head)
+void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr)
 {
-  struct neap_peer *sender = neap_peer_find(n->layer.stack, &head->sender);
-  struct stream *of = sender ? neap_peer_state_find(&n->layer, sender) : NULL;
-  struct asker asker = {m->from, !m->to};
-  struct neap_seqnos it;
-  if (!of || !of->known || m->from->self) return;
-  if (!neap_seqnos_of(&it, m) || !it.bits) {
-    n->malformed++;
-  } else if (of == n->own || (!asker.heard && n->xmit_from_random_member)) {
-    n->xmit_reqs_received++;
-    answer(n, of, &it, asker);
-  } else if (asker.heard) {
-    nakack_overheard(n, of, it.first, it.first + it.bits - 1);
+  struct neap_peer *sender = neap_peer_find(n->layer.stack, &hdr->sender);
+  struct stream *stream = sender ? neap_peer_state_find(&n->layer, sender) : NULL;
+  struct requester requester = {m->from, !m->to};
+  struct neap_seqnos seqnos;
+  if (!stream || !stream->is_open || m->from->self) return;
+  if (!neap_seqnos_of(&seqnos, m) || !seqnos.bits) {
+    n->stats.malformed++;
+  } else if (stream == n->own || (!requester.by_multicast && n->config.xmit_from_random_member)) {
+    n->stats.xmit_reqs_received++;
+    answer_nak(n, stream, &seqnos, requester);
+  } else if (requester.by_multicast) {
+    nakack_on_overheard_nak(n, stream, seqnos.first, seqnos.first + seqnos.bits - 1);
   }
 }

@@ -1,75 +1,93 @@
--- fifo, in Lua.  Same promise, header and attributes as csrc/layers/fifo.c, same functions in the
--- same order; spec/layers/fifo_spec.lua runs against both.
+-- FIFO ordering of multicasts, without retransmission: the Lua version of csrc/layers/fifo.c.
+--
+-- The sender assigns consecutive seqnos. The receiver buffers out-of-order messages per sender and
+-- delivers them when the gap is filled. A gap is skipped when the gap timer expires, or when a
+-- message arrives that is `window` or more ahead of it.
+--
+-- Both versions have the same attributes and helper functions, and spec/layers/fifo_spec.lua checks
+-- that they behave identically.
+--
+-- Invariants: the next expected message is never left in the buffer, and the gap timer is running
+-- whenever a message is buffered.
 
 local neap = require "neap"
 local param, gauge, counter = neap.param, neap.gauge, neap.counter
 
-local SLOTS = 256
+-- Upper limit of the `window` parameter.
+local MAX_WINDOW = 256
 
-local function release(self, p)
-  while p.slot[p.next] do
-    self:pass_up(p.slot[p.next])
-    p.slot[p.next] = nil
-    p.next = p.next + 1
-    p.held, self.buffered = p.held - 1, self.buffered - 1
+-- Passes up the sender's buffered messages, in order, up to the next gap.
+local function deliver_in_order(self, p)
+  while p.slots[p.next_seqno] do
+    self:pass_up(p.slots[p.next_seqno])
+    p.slots[p.next_seqno] = nil
+    p.next_seqno = p.next_seqno + 1
+    p.buffered, self.buffered = p.buffered - 1, self.buffered - 1
   end
 end
 
-local function store(self, p, m, seq)
-  if p.slot[seq] then
+-- Buffers a message, or drops it if it is a duplicate. Unlike in C, a message that a handler
+-- neither passes on nor holds is freed automatically.
+local function buffer_message(self, p, m, seqno)
+  if p.slots[seqno] then
     self.stale = self.stale + 1
-  else
-    p.held, self.buffered = p.held + 1, self.buffered + 1
-    p.slot[seq] = self:hold(m)
+    return
   end
+  p.slots[seqno] = self:hold(m)
+  p.buffered, self.buffered = p.buffered + 1, self.buffered + 1
 end
 
--- Whatever is missing before `seq` is given up; what waits there rises.
-local function give_up(self, p, seq)
-  for _ = 1, SLOTS do
-    if p.next == seq then return end
-    release(self, p)
-    if p.next == seq then return end
-    p.next = p.next + 1
+-- Skips the missing messages before `seqno` and passes up the buffered ones.
+local function skip_to(self, p, seqno)
+  for _ = 1, MAX_WINDOW do
+    if p.next_seqno == seqno then return end
+    deliver_in_order(self, p)
+    if p.next_seqno == seqno then return end
+    p.next_seqno = p.next_seqno + 1
     self.skipped = self.skipped + 1
   end
-  self.skipped = self.skipped + seq - p.next -- Further ahead than there are slots.
-  p.next = seq
+  -- After MAX_WINDOW steps the buffer is empty, so skip the remainder in one step.
+  self.skipped = self.skipped + seqno - p.next_seqno
+  p.next_seqno = seqno
 end
 
-local function skip_gaps(self)
+-- Skips the first gap of every sender that has buffered messages.
+local function on_gap_timer(self)
   for p in self:peers() do
     local gap = 0
-    while gap < SLOTS and not p.slot[p.next + gap] do gap = gap + 1 end
-    if gap < SLOTS then
-      give_up(self, p, p.next + gap)
-      release(self, p)
+    while gap < MAX_WINDOW and not p.slots[p.next_seqno + gap] do gap = gap + 1 end
+    if gap < MAX_WINDOW then
+      skip_to(self, p, p.next_seqno + gap)
+      deliver_in_order(self, p)
     end
   end
-  if self.buffered > 0 then self:after(self.gap_timeout, skip_gaps) end
+  if self.buffered > 0 then self:after(self.gap_timeout, on_gap_timer) end
 end
 
 return neap.layer "fifo_lua" {
-  doc = "Multicasts of one sender come out in the order they went in.",
+  doc = "Delivers each sender's multicasts in FIFO order, without retransmission.",
   requires = "multicast",
   provides = "mcast_fifo",
   breaks = "jgroups5",
 
-  peer = function() return { next = 0, slot = {}, held = 0 } end,
+  -- Creates the receive state for one sender. `slots` maps seqnos to buffered messages.
+  peer = function() return { next_seqno = 0, slots = {}, buffered = 0 } end,
+
+  -- Frees a sender's buffered messages when the engine discards the peer or closes the layer.
   peer_gone = function(self, p)
-    for seq = p.next, p.next + SLOTS do
-      if p.slot[seq] then self:free(p.slot[seq]) end
+    for seqno = p.next_seqno, p.next_seqno + MAX_WINDOW do
+      if p.slots[seqno] then self:free(p.slots[seqno]) end
     end
-    self.buffered = self.buffered - p.held
+    self.buffered = self.buffered - p.buffered
   end,
 
   headers = {
     id = require("neap.base.cdef").NEAP_EXT_FIFO_LUA, -- Your own layers use a number >= 2048.
-    { "seq", "clong", "place in the sender's sequence" },
+    { "seq", "clong", "seqno of the multicast, counted per sender" },
   },
 
   attrs = {
-    param { "window", unit = "messages", default = 64, min = 1, max = SLOTS, live = "now",
+    param { "window", unit = "messages", default = 64, min = 1, max = MAX_WINDOW, live = "now",
       doc = "Maximum distance between a missing message and newer ones from the same sender "
         .. "before the gap is skipped. Lowering it does not discard buffered messages." },
     param { "gap_timeout", unit = "ns", default = "50ms", min = "1ms", max = "60s", live = "now",
@@ -83,44 +101,47 @@ return neap.layer "fifo_lua" {
       doc = "Messages dropped because they were duplicates or had already been skipped." },
   },
 
-  open = function(self) self.next_down = 0 end,
+  open = function(self) self.send_seqno = 0 end,
 
+  -- Adds a seqno to each outgoing multicast. Unicasts, which have a destination, pass unchanged.
   down = function(self, batch)
     for m in batch:each() do
       if not m.to then
-        self:put(m, { seq = self.next_down })
-        self.next_down = self.next_down + 1
+        self:put(m, { seq = self.send_seqno })
+        self.send_seqno = self.send_seqno + 1
       end
       self:pass_down(m)
     end
   end,
 
+  -- Orders incoming multicasts. A message without this layer's header passes through.
   up = function(self, batch)
     for m in batch:each() do
       local p = self:peer_of(m)
-      local head = self:get(m)
+      local hdr = self:get(m)
 
-      if not head then
+      if not hdr then
         self:pass_up(m)
-      elseif head.seq < p.next then
+      elseif hdr.seq < p.next_seqno then
         self.stale = self.stale + 1
       else
-        local seq = head.seq
-        if seq - p.next >= self.window then give_up(self, p, seq - self.window + 1) end
-        store(self, p, m, seq)
-        release(self, p)
+        local seqno = hdr.seq
+        if seqno - p.next_seqno >= self.window then skip_to(self, p, seqno - self.window + 1) end
+        buffer_message(self, p, m, seqno)
+        deliver_in_order(self, p)
       end
     end
-    if self.buffered > 0 and not self:waiting(skip_gaps) then
-      self:after(self.gap_timeout, skip_gaps)
+    if self.buffered > 0 and not self:waiting(on_gap_timer) then
+      self:after(self.gap_timeout, on_gap_timer)
     end
   end,
 
+  -- Asserts the invariants. In tests, the engine calls this after every turn.
   check = function(self)
     for p in self:peers() do
-      assert(not p.slot[p.next], "a message that could rise is waiting")
+      assert(not p.slots[p.next_seqno], "the next expected message was buffered but not delivered")
     end
-    assert(self.buffered == 0 or self:waiting(skip_gaps),
-      "messages wait behind a gap nobody watches")
+    assert(self.buffered == 0 or self:waiting(on_gap_timer),
+      "messages are buffered but the gap timer is not running")
   end,
 }

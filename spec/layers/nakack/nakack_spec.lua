@@ -237,7 +237,7 @@ describe("nakack", function()
     g.sim:run "1s"
     assert.equal("1", g:got "bob")
     assert.equal(1, #troubles)
-    assert(tostring(troubles[1].text or troubles[1]):find "ann no longer has")
+    assert(tostring(troubles[1].text or troubles[1]):find "ann has already purged seqnos")
     assert.equal(1, nakack(g, "bob").purge_notices_received)
     assert.is_true(nakack(g, "bob"):windows():get("ann").unrecoverable)
     local asked = nakack(g, "bob").xmit_reqs_sent

@@ -140,7 +140,7 @@ describe("stable", function()
       assert.is_true(nothing(g), mode)
       assert.equal(mode == "timed" and 0 or 3, total(g, "hold_timeouts"))
       if mode == "untimed" then
-        assert.matches("suspender suspended the votes and never resumed them", troubles[1])
+        assert.matches("suspended by suspender for longer than max_suspend_time", troubles[1])
       end
     end
   end))
