@@ -154,7 +154,7 @@ static int parse_choice(
   const struct neap_attr *attr, const char *text, uint64_t *number, char *reason, size_t size)
 {
   struct neap_suggestion nearest = neap_suggestion_for(text);
-  char candidates[16][24]; /* NUL-terminated copies of the choices, for the suggestion. */
+  char candidate[NEAP_WORD_MAX + 1], best[NEAP_WORD_MAX + 1];
   const char *list = attr->choices, *word;
   size_t len, count = 0;
   while ((word = next_token(&list, &len))) {
@@ -162,10 +162,11 @@ static int parse_choice(
       *number = count;
       return 0;
     }
-    NEAP_ASSERT(count < 16 && len < sizeof candidates[0]);
-    memcpy(candidates[count], word, len);
-    candidates[count][len] = 0;
-    neap_suggestion_consider(&nearest, candidates[count++]);
+    count++;
+    snprintf(candidate, sizeof candidate, "%.*s", (int)len, word);
+    neap_suggestion_consider(&nearest, candidate);
+    /* The suggestion borrows its word, and `candidate` is reused for the next choice. */
+    if (nearest.word == candidate) nearest.word = strcpy(best, candidate);
   }
   struct neap_text message = neap_text_of(reason, size);
   neap_text_add(&message, "\"%.40s\" is not one of: %s", text, attr->choices);

@@ -55,16 +55,34 @@ struct condition {
   bool negated; /* The operator is != instead of =. */
 };
 
+/* Returns the end of `(attr=value,attr!=value)` at `at`, or NULL if it is malformed. */
+static const char *skip_conditions(const char *at)
+{
+  do {
+    size_t attr_len = strcspn(++at, "!=,)");
+    if (!attr_len || attr_len > NEAP_WORD_MAX) return NULL;
+    at += attr_len;
+    if (*at == '!') at++;
+    if (*at != '=') return NULL;
+    at += strcspn(at, ",()");
+  } while (*at == ',');
+  return *at == ')' ? at + 1 : NULL;
+}
+
+/* Parses the next term and advances `*list`. Returns false at the end of the list or at a malformed
+ * term; in the latter case `*list` points to that term. */
 static bool next_term(const char **list, struct term *t)
 {
   if (!*list) return false;
-  const char *at = *list + strspn(*list, " ");
+  *list += strspn(*list, " ");
+  const char *at = *list;
   if (!*at) return false;
   *t = (struct term){.guarantee = at, .name_len = strcspn(at, " (")};
   at += t->name_len;
   if (*at == '(') {
     t->conditions = at + 1;
-    at += strcspn(at, ")") + 1;
+    at = skip_conditions(at);
+    if (!at) return false;
   }
   *list = at;
   return true;
@@ -261,7 +279,7 @@ static void check_requires_above(struct checker *checker, unsigned at)
   }
 }
 
-/* Reports each name in `list` that is not a guarantee, which is an error in the layer's class. */
+/* Reports unknown names and syntax errors in a list of guarantees of the layer's class. */
 static void check_names(struct checker *checker, unsigned at, const char *verb, const char *list)
 {
   const struct neap_layer_config *layer = &checker->layers[at];
@@ -280,6 +298,12 @@ static void check_names(struct checker *checker, unsigned at, const char *verb, 
     neap_suggestion_append(&text, &nearest);
     report_problem(checker, &text);
   }
+  if (!list || !*list) return;
+  char buffer[PROBLEM_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  begin_problem(&text, layer, verb, &(struct term){.guarantee = list, .name_len = strlen(list)});
+  neap_text_add(&text, ", which is malformed: expected name or name(param=value,param!=value)");
+  report_problem(checker, &text);
 }
 
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
