@@ -59,9 +59,12 @@ function embed.join(id, group, stack, name)
   members[id] = channel
   -- Report "closed" when the channel closes, whatever the cause.
   world:spawn(function()
-    local private, waiter = channel[PRIVATE], world:waiter()
-    table.insert(private.leavers, waiter)
-    world:wait(waiter)
+    local private = channel[PRIVATE]
+    if not private.closed then -- It may have closed before this coroutine first runs.
+      local waiter = world:waiter()
+      table.insert(private.leavers, waiter)
+      world:wait(waiter)
+    end
     notify(id, "closed", private.failure and private.failure[2] or "left")
     members[id] = nil
   end)
