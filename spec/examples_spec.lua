@@ -168,7 +168,7 @@ describe("examples", function()
 
   it("17 finds a bug by random steps and tells it in few", function()
     local text = example "17-scenario.lua"
-    has(text, "came to be: bob skips one")
+    has(text, "'never' condition became true: bob skips one")
     has(text, "shrunk to 5 of 60 steps, in %d+ runs")
     has(text, '{ "delay", { by = "30ms", layer = "impatient", times = 1, to = "bob" } }')
     os.remove(text:match "neap replay (%S+)")

@@ -34,9 +34,8 @@ for _, id in ipairs(MUTANT_IDS) do
   if built then output = run_scenario(dir) end
   local seed, steps = output:match "\nseed (%d+) steps (%d+)\n$"
   mutator.run("rm -rf " .. dir)
-  for path in output:gmatch "/tmp/[%w_]+%.%a+" do os.remove(path) end -- files saved on failure
   report(("%d (seed %s, %s steps): %s"):format(id, seed or "none", steps or "no", by_id[id].doc),
     steps and tonumber(steps) <= MAX_STEPS, output)
-  if steps then print((output:match "shrunk to.-\n(.-)\n +ms ")) end
+  if steps then print((output:gsub("\n[^\n]*\n$", ""))) end -- the schedule, without the last line
 end
 os.exit(failures == 0 and 0 or 1)

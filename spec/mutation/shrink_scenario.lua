@@ -85,7 +85,7 @@ local failed = scenario.try {
   seeds = tonumber(arg[1]) or 20, members = NAMES, stack = "state", within = "20s",
   shrink = tonumber(arg[2]) or 600,
   with = { stable = { interval = "50ms" }, nakack = { xmit_interval = "50ms" } },
-  on = application,
+  on = application, report = false,
   schedule = function(draw)
     local list = {}
     for index = 1, STEPS do
@@ -97,5 +97,9 @@ local failed = scenario.try {
   eventually = { ["all states are equal"] = states_equal },
 }
 
-if failed then print(failed.text) end
+if failed then
+  os.remove(failed.recording)
+  print(failed.summary)
+  print(require("neap.sim.schedule").text(failed.case.steps, "  "))
+end
 print(failed and ("seed %d steps %d"):format(failed.seed, #failed.case.steps) or "no seed failed")

@@ -50,7 +50,7 @@ describe("everything traced while a prompt looks at others (H47) #once", functio
 
     assert.same({ SECONDS, 0, SECONDS }, { env.answers, env.plain.shown, env.named.shown })
     assert.equal(202, #lines)
-    assert.matches("200 rows; others are only counted", lines[201])
+    assert.matches("200 events; the rest are only counted", lines[201])
     assert.matches(("%d more suppressed"):format(env.everything.more), lines[202])
     assert.is_true(env.everything.more > RATE * SECONDS * 5)
     assert.is_true(memory(g) < half + 1e6) -- The rows of 30 s would be many times that.

@@ -223,6 +223,6 @@ describe("the simulated network", function()
     assert.matches("loss: 1.5 is outside 0 .. 1", why { loss = 1.5 }, 1, true)
     assert.matches("did you mean 'latency'", why { latencie = "1ms" }, 1, true)
     assert.matches("latency", why { latency = 5 }, 1, true) -- A time has a unit.
-    assert.matches("both ends", why { from = "ann", loss = 1 }, 1, true)
+    assert.matches("must be given together", why { from = "ann", loss = 1 }, 1, true)
   end)
 end)

@@ -89,7 +89,7 @@ local function end_delivery(self, worker, token, ok, text)
   if token then recorder:callback_returned(token) end
   C.neap_bind_in_flight_release(worker.hand)
   finished(worker)
-  if player then player:late(self.private, delivery) end
+  if player then player:after_delivery(self.private, delivery) end
   if not ok then self:report(text) end
   if token then recorder:end_delivery(token) end
   return true
@@ -98,7 +98,7 @@ end
 -- Handles an RPC request or reply, which message callbacks never see.
 local function deliver_rpc(self, m)
   local player = self.world.player
-  if player then player:called(self.private) else self.rpc:take(m) end
+  if player then player:on_delivery(self.private) else self.rpc:take(m) end
 end
 
 -- Delivers the sender's next message. Returns false if there is none.

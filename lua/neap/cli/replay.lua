@@ -36,17 +36,17 @@ local function describe_outcome(player, result)
   local at = quantity.short(quantity.time(sim:now()))
   if result == "stop" then return tostring(sim:stopped() or at) end
   if result == "time" then return ("paused at %s; use run to continue the replay"):format(at) end
-  if not player.wanted and player.raised then
+  if not player.recorded_hash and player.raised then
     return ("replay ends at %s with an error"):format(at)
   end
-  if not player.wanted then
+  if not player.recorded_hash then
     return ("replay ends at %s; the recording is incomplete"):format(at)
   end
   if player.same then
     return ("replay ends at %s with the same hash, %s"):format(at, player.hash)
   end
   return ("replay ends at %s with hash %s, but the recording has %s")
-    :format(at, player.hash, player.wanted)
+    :format(at, player.hash, player.recorded_hash)
 end
 
 -- The application is not part of a recording, so its error can be printed but not raised again.

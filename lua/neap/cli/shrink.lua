@@ -3,8 +3,8 @@
 -- A recording without a final entry was cut short, usually by a failed C assertion. Because an
 -- assertion aborts the process, each candidate scenario then runs in a child process.
 
-local loose = require "neap.scenario.from_recording"
 local errors = require "neap.base.errors"
+local from_recording = require "neap.scenario.from_recording"
 local fs = require "neap.base.fs"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
@@ -18,22 +18,35 @@ local function write(path, text)
   if not ok then errors.raise("shrink: cannot write %s", err) end
 end
 
--- Runs a scenario's source in a child process. Returns the failure message, or nil if it passes.
-local function run_in_child(text)
+-- The script for a child process. It writes the summary of a failure to a result file.
+local CHILD_SCRIPT = [[
+local spec = assert(loadstring(%q, "=scenario"))()
+spec.report = false
+local failure = require("neap.scenario").try(spec)
+if failure then
+  os.remove(failure.recording)
+  assert(require("neap.base.fs").write_file(%q, failure.summary))
+end
+]]
+
+-- Runs a case in a child process. Returns the failure message, or nil if it passes.
+local function run_in_child(case, title)
   -- Use an empty directory, because `neap run` adds the script's directory to the module path.
   local directory = os.tmpname()
   os.remove(directory)
   assert(fs.make_directory(directory))
-  local path = directory .. "/scenario.lua"
-  write(path, text)
+  local path, result_path = directory .. "/scenario.lua", directory .. "/result"
+  write(path, CHILD_SCRIPT:format(from_recording.definition(case, title), result_path))
   local pipe = assert(io.popen(("luajit %q run %q 2>&1"):format(
     (os.getenv "NEAP_ROOT" or ".") .. "/lua/neap/cli/main.lua", path)))
   local output = pipe:read "*a"
   pipe:close()
+  local summary = fs.read_file(result_path)
+  os.remove(result_path)
   os.remove(path)
   os.remove(directory)
-  return output:match "(csrc/[^\n]*assertion failed[^\n]*)"
-    or output:match "(a checker: [^\n]*)" or output:match "(an error: [^\n]*)"
+  -- A failed assertion aborts the child, so its message is only available on standard error.
+  return output:match "(csrc/[^\n]*assertion failed[^\n]*)" or summary
 end
 
 -- Two failures count as the same if their messages differ only in numbers.
@@ -41,10 +54,10 @@ local function mask_numbers(text) return (text:gsub("%d+", "0")) end
 
 -- Returns the minimized case and its failure message, or nil if the original case passes.
 local function shrink_in_children(case, title, tries)
-  local first = run_in_child(loose.text(case, title))
+  local first = run_in_child(case, title)
   if not first then return nil end
   local small = shrink.case(case, function(other)
-    local failure = run_in_child(loose.text(other, title))
+    local failure = run_in_child(other, title)
     return failure ~= nil and mask_numbers(failure) == mask_numbers(first)
   end, tries)
   return small, first
@@ -52,21 +65,21 @@ end
 
 -- Like shrink_in_children, but runs the candidates in this process.
 local function shrink_in_process(case, title, tries)
-  local spec = loadstring((loose.text(case, title):gsub("\nscenario {", "\nreturn {", 1)))()
+  local spec = assert(loadstring(from_recording.definition(case, title)))()
   spec.shrink = tries
-  local failed = scenario.try(spec)
-  if not failed then return nil end
-  for _, name in ipairs { "stacks", "holds", "left", "direct" } do
-    failed.case[name] = case[name]
+  local failure = scenario.try(spec)
+  if not failure then return nil end
+  for _, name in ipairs { "stacks", "delays", "direct" } do
+    failure.case[name] = case[name]
   end
-  return failed.case, (failed.text:gsub("\nagain: [^\n]*$", ""))
+  return failure.case, failure.diagnosis
 end
 
 -- Explains why the scenario passes although the recorded run may have failed.
 local function explain_no_failure(path, case, player)
   local text = ("%s: no failure occurs when the recorded steps run as a scenario, without the "
     .. "application%s"):format(path,
-    case.left > 0 and "; changes made to messages at breakpoints were omitted" or "")
+    case.omitted > 0 and "; changes made to messages at breakpoints were omitted" or "")
   if case.reloaded then
     text = ("%s\na scenario cannot reload %q; record a run that starts with the new code")
       :format(text, case.reloaded)
@@ -85,7 +98,7 @@ end
 function command.main(options)
   local title = ("reproduces the failure in %s"):format(options.file:match "[^/]*$")
   local entries = replay.read(options.file)
-  local case, player = loose.read(entries)
+  local case, player = from_recording.read(entries)
   local aborted = entries[#entries][1] ~= "end" and entries[#entries][1] ~= "raised"
   player.sim:close()
   local minimize = aborted and shrink_in_children or shrink_in_process
@@ -95,9 +108,9 @@ function command.main(options)
     return 1
   end
   local out = options.out or options.file:gsub("%.run$", "") .. "_small.lua"
-  write(out, loose.text(small, title))
+  write(out, from_recording.script(small, title))
   io.write(("%s\nreduced to %d of %d steps in %d runs; to reproduce: neap run %s\n")
-    :format(failure, #small.steps, small.whole, small.tries, out))
+    :format(failure, #small.steps, small.original_steps, small.tries, out))
   return 0
 end
 

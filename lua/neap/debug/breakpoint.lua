@@ -1,15 +1,16 @@
--- stopping: the time of a simulation stands still, goes on by one thing, and what lies where it
--- stands is looked at and changed.
+-- The debugger methods of a simulation: breakpoints, single-stepping and editing held messages.
 --
 --     sim:stop_when { member = "bob", layer = "nakack", type = "msg", seqno = 5 }
---     sim:run "1s"              -> nil, "stopped", where: the batch is still in the mailbox
---     sim:held()                -> its messages, headers decoded
---     sim:held_drop(1); sim:run "1s"
+--     sim:run "1s"          -- returns nil, "stopped", where; the batch is still in the mailbox
+--     print(sim:held())     -- the messages of that batch, with decoded headers
+--     sim:held_drop(1)
+--     sim:run "1s"
 --
--- Stops and steps only look: however often time stood still, the run and its hash are the same.
--- Every act of a member's step or on what is held is an input and part of the hash, as sim:drop is;
--- its arguments are plain, so that it can be written down and done again at the same place:
--- sim:position() says which that is, and sim:run_to(place) goes there in another run.
+-- The engine evaluates breakpoints (csrc/debug/breakpoint.h). This module validates arguments and
+-- formats results.
+--
+-- Invariant: halting and stepping do not change the run or its hash. Editing a held message and
+-- stepping a paused member do change it, so they count as inputs, like sim:drop, and are recorded.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -23,26 +24,30 @@ local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
 
-local stopping = {}
+local breakpoint = {}
 
-local OWN = keys.set { "above", "below", "violation", "counter", "times", "where" }
-local STEP_ROWS = 10000
-local STEPS_MAX = 1000000 -- things to wait for until a member has had its turn
-local LIMIT = "1h"
+-- Options of stop_when that are not terms of the trace filter.
+local NON_FILTER_OPTIONS = keys.set { "above", "below", "violation", "counter", "times", "where" }
 
--- ---- stops --------------------------------------------------------------------------------------
+-- Arbitrary, generous limits that keep sim:step and sim:run_until from running forever.
+local MAX_STEP_EVENTS = 10000
+local MAX_STEPS_UNTIL_TURN = 1000000
+local TIME_LIMIT = "1h"
+
+-- ---- Breakpoints --------------------------------------------------------------------------------
 
 local function name_of(member)
   return type(member) == "table" and member.name or member
 end
 
--- "bob.nakack.missing", or member, layer and counter by themselves.
-local function counter_of(options)
+-- Accepts counter = "bob.nakack.missing", or separate member, layer and counter options.
+local function parse_counter(options)
   local member, layer, counter = tostring(options.counter):match "^([^.]+)%.([^.]+)%.([^.]+)$"
   member, layer = member or name_of(options.member), layer or options.layer
   counter = counter or options.counter
   if type(member) ~= "string" or type(layer) ~= "string" then
-    errors.raise("a counter is that of a layer: { counter = \"bob.nakack.missing\" }")
+    errors.raise("stop_when: option 'counter' must have the form MEMBER.LAYER.NAME, got '%s'",
+      tostring(options.counter))
   end
   return member, layer, counter
 end
@@ -53,24 +58,28 @@ local function check_counter(sim, member, layer, counter)
     local open = sim.world.channels[id]
     if open and open.name == member and open:is_open() then channel = open end
   end
-  if not channel then errors.raise("nobody is called '%s'", member) end
-  local value = channel.stack[layer][counter] -- It raises what it does not know.
+  if not channel then errors.raise("stop_when: unknown member '%s'", member) end
+  local value = channel.stack[layer][counter] -- Raises for an unknown layer or attribute.
   if quantity.is(value) then return end
   if type(value) ~= "number" and type(value) ~= "boolean" then
-    errors.raise("%s.%s is no number", layer, counter)
+    errors.raise("stop_when: attribute %s.%s is not numeric", layer, counter)
   end
 end
 
-local function limit_of(value)
+local function parse_limit(value)
   if quantity.is(value) then return value[quantity.unit(value)] end
   if type(value) == "string" then
     return quantity.read(value, "bytes") or quantity.ns(value)
   end
-  if type(value) ~= "number" then errors.raise("above and below are numbers") end
+  if type(value) ~= "number" then
+    errors.raise("stop_when: 'above' and 'below' must be a number, size or duration, got %s",
+      type(value))
+  end
   return value
 end
 
-local function stop_of(sim, options)
+-- Returns the breakpoint definition and the filter terms for core.stop_add.
+local function parse_condition(sim, options)
   local stop = { kind = C.NEAP_BREAK_ON_TRACE, times = options.times }
   if options.violation then
     stop.kind = C.NEAP_BREAK_ON_VIOLATION
@@ -78,20 +87,20 @@ local function stop_of(sim, options)
   end
   if not options.counter then
     if options.above ~= nil or options.below ~= nil then
-      errors.raise("above and below are limits of a counter: { counter = ..., above = 3 }")
+      errors.raise("stop_when: options 'above' and 'below' require the option 'counter'")
     end
-    return stop, trace.rows(options, OWN)
+    return stop, trace.filter_terms(options, NON_FILTER_OPTIONS)
   end
-  local member, layer, counter = counter_of(options)
+  local member, layer, counter = parse_counter(options)
   check_counter(sim, member, layer, counter)
   stop.kind, stop.counter, stop.test = C.NEAP_BREAK_ON_COUNTER, counter, C.NEAP_CHANGES
-  if options.above ~= nil then stop.test, stop.limit = C.NEAP_ABOVE, limit_of(options.above) end
-  if options.below ~= nil then stop.test, stop.limit = C.NEAP_BELOW, limit_of(options.below) end
+  if options.above ~= nil then stop.test, stop.limit = C.NEAP_ABOVE, parse_limit(options.above) end
+  if options.below ~= nil then stop.test, stop.limit = C.NEAP_BELOW, parse_limit(options.below) end
   return stop, { "member", member, "layer", layer }
 end
 
--- As it was written, for the list.
-local function described(options)
+-- Formats the options as they were written, for sim:stops.
+local function format_condition(options)
   local parts = {}
   for _, name in ipairs(keys.sorted(options)) do
     local value = options[name]
@@ -103,13 +112,13 @@ local function described(options)
   return table.concat(parts, ", ")
 end
 
--- A condition is asked in the middle of a turn, where nothing may come from outside.
-local function looking(world, where)
-  return function(move)
-    local watched = world.tracks_input
+-- Wraps a predicate so that it cannot send or reconfigure, because it runs in the middle of a turn.
+local function forbid_inputs(world, where)
+  return function(event)
+    local tracked = world.tracks_input
     world.tracks_input, world.in_turn = true, true
-    local ok, result = pcall(where, move)
-    world.tracks_input, world.in_turn = watched, false
+    local ok, result = pcall(where, event)
+    world.tracks_input, world.in_turn = tracked, false
     if not ok then error(result, 0) end
     return result
   end
@@ -117,7 +126,25 @@ end
 
 local Sim = {}
 
--- Time stops when this is about to happen, or has happened: its number, for stop_clear.
+--- The condition of a breakpoint: the fields of neap.TraceFilter, `counter` or `violation`.
+---@class neap.BreakpointOptions
+---@field counter? string stop when this attribute changes, for example "bob.nakack.xmit_reqs_sent"
+---@field above? number|string with `counter`: stop only when the value rises above this limit
+---@field below? number|string with `counter`: stop only when the value falls below this limit
+---@field violation? boolean stop when a checker reports a violation
+---@field where? function Additional predicate. It receives the trace event, whose `messages` lists
+---  the batch. It may read attributes but must not change anything.
+---@field times? integer stop at most this many times (default: no limit)
+
+--- Sets a breakpoint.
+--- When it is hit, sim:run, sim:settle and sim:run_until return `nil, "stopped", where`. A message,
+--- event or timer stops the run before the layer handles it. Breakpoints do not change the run.
+---
+---     sim:stop_when { member = "bob", layer = "nakack", direction = "up", seqno = 5 }
+---@api sim:stop_when
+---@param options neap.BreakpointOptions|neap.TraceFilter|function a function is used as `where`
+---@return integer id for sim:stop_clear
+---@return string? warning if the member has not joined yet
 function Sim:stop_when(options)
   options = aliases.translate(aliases.options.stop_when, options)
   if type(options) == "function" then options = { where = options } end
@@ -129,59 +156,73 @@ function Sim:stop_when(options)
   if options.times and (options.times < 1 or options.times ~= options.times) then
     errors.raise("stop_when: option 'times' must be at least 1, got %s", options.times)
   end
-  local stop, rows = stop_of(self, options)
-  local note = stop.kind == C.NEAP_BREAK_ON_TRACE and trace.place(self.world, options) or nil
-  local id, problem = core.stop_add(self.handle, rows, stop,
-    options.where and looking(self.world, options.where))
-  if not id then errors.raise("stop.when: %s", problem) end
-  self.stop_list = self.stop_list or {}
-  table.insert(self.stop_list, { id = id, when = described(options) })
-  return id, note
+  local stop, terms = parse_condition(self, options)
+  local warning = stop.kind == C.NEAP_BREAK_ON_TRACE
+    and trace.check_target(self.world, options) or nil
+  local id, problem = core.stop_add(self.handle, terms, stop,
+    options.where and forbid_inputs(self.world, options.where))
+  if not id then errors.raise("stop_when: %s", problem) end
+  self.breakpoints = self.breakpoints or {}
+  table.insert(self.breakpoints, { id = id, when = format_condition(options) })
+  return id, warning
 end
 
--- All of them: id, when, and how often time stopped there.
+--- Lists the breakpoints.
+---@api sim:stops
+---@return table[] breakpoints each with `id`, `when` (the condition as text) and `hits`
 function Sim:stops()
   local list = {}
-  for index, stop in ipairs(self.stop_list or {}) do
+  for index, stop in ipairs(self.breakpoints or {}) do
     list[index] = { id = stop.id, when = stop.when, hits = core.stop_hits(self.handle, stop.id) }
   end
   return list
 end
 
--- One of them, or all.
+--- Removes one breakpoint, or all of them.
+---@api sim:stop_clear
+---@param id? integer result of sim:stop_when (default: all breakpoints)
+---@return boolean removed false if there was no such breakpoint
 function Sim:stop_clear(id)
-  if id ~= nil and type(id) ~= "number" then errors.raise("stop_clear takes a stop's number") end
+  if id ~= nil and type(id) ~= "number" then
+    errors.raise("stop_clear: expected a breakpoint id, got %s", type(id))
+  end
   local rest, cleared = {}, false
-  for _, stop in ipairs(self.stop_list or {}) do
+  for _, stop in ipairs(self.breakpoints or {}) do
     if id == nil or stop.id == id then
       cleared = core.stop_clear(self.handle, stop.id) or cleared
     else
       rest[#rest + 1] = stop
     end
   end
-  self.stop_list = rest
+  self.breakpoints = rest
   return cleared
 end
 
--- ---- where it stands ----------------------------------------------------------------------------
+-- ---- Stop location ------------------------------------------------------------------------------
 
-local Where = {}
-Where.__index = Where
+--- The point at which a breakpoint stopped a simulation. `tostring` gives a one-line description.
+--- It also has the fields of the neap.TraceEvent that matched, if there is one.
+---@class neap.StopLocation
+---@field time number virtual time in nanoseconds
+---@field stop integer id of the breakpoint
+---@field index? integer position of the matching message in sim:held()
+local StopLocation = {}
+StopLocation.__index = StopLocation
 
 local function milliseconds(ns) return ("%.6f"):format(ns / 1e6):gsub("%.?0+$", "") .. "ms" end
 
-local WAYS = { timer = "a timer of", sent = "sent on the", arrived = "arrived by the",
+local EVENT_PHRASES = { timer = "a timer of", sent = "sent on the", arrived = "arrived from the",
   lost = "lost on the" }
 
--- "stopped at 12.4ms, turn 345: bob, up into nakack: nakack msg #5 from ann; stop 1"
-function Where:__tostring()
+-- Example: "stopped at 12.4ms, turn 345: bob, up into nakack: nakack msg #5 from ann; stop 1"
+function StopLocation:__tostring()
   local text = ("stopped at %s, turn %s"):format(milliseconds(self.time), tostring(self.turn or 0))
   if self.why and not self.inside then
     text = text .. ": " .. self.why
   elseif self.member then
-    local way = self.move:match "up$" and "up into" or self.move:match "down$" and "down into"
-      or WAYS[self.move] or self.move
-    text = ("%s: %s, %s %s: %s"):format(text, self.member, way, self.layer or "",
+    local phrase = self.move:match "up$" and "up into" or self.move:match "down$" and "down into"
+      or EVENT_PHRASES[self.move] or self.move
+    text = ("%s: %s, %s %s: %s"):format(text, self.member, phrase, self.layer or "",
       self.what or "")
     if self.seqno then text = text .. " #" .. tostring(self.seqno) end
     if self.last and self.last ~= self.seqno then text = text .. ".." .. tostring(self.last) end
@@ -194,63 +235,77 @@ function Where:__tostring()
   return text
 end
 
--- Where time stands, if something stopped it; nil.
+--- Returns the point at which a breakpoint has stopped the simulation.
+---@api sim:stopped
+---@return neap.StopLocation|nil where nil if the simulation is not at a breakpoint
 function Sim:stopped()
   local where = core.halted(self.handle)
-  return where and setmetatable(where, Where)
+  return where and setmetatable(where, StopLocation)
 end
 
--- Did the last run halt, at a stop or by a step?  Then it may be in the middle of things.
+--- Tests whether the last run ended at a breakpoint or after a step, possibly with work pending.
+---@package
+---@return boolean
 function Sim:halted() return self.world.halted end
 
--- What a run gives: true; or nil, "stopped", where.
-function Sim:driven(result)
+--- Raises pending application errors, then converts the result of World:drive to that of sim:run.
+---@package
+---@param result string
+function Sim:run_result(result)
   self.world:raise_errors()
   if result ~= "halt" then return true end
   return nil, "stopped", self:stopped()
 end
 
--- ---- going on -----------------------------------------------------------------------------------
+-- ---- Stepping -----------------------------------------------------------------------------------
 
-local Happened = {}
-Happened.__index = Happened
+-- The result of sim:step. The field `empty` is printed if the list has no events.
+local EventList = {}
+EventList.__index = EventList
 
-function Happened:__tostring()
+function EventList:__tostring()
   local lines = {}
-  for index, row in ipairs(self) do lines[index] = row.text end
+  for index, event in ipairs(self) do lines[index] = event.text end
   if #lines == 0 then return self.empty end
   return table.concat(lines, "\n")
 end
 
--- Rows of what moves while f runs.
-local function watched(sim, f)
-  local rows = setmetatable({ empty = "nothing moved" }, Happened)
-  local t = trace.new(sim.world, { count = STEP_ROWS, time = LIMIT,
-    print = function(_, row) if row then rows[#rows + 1] = row end end })
-  local ok, problem = pcall(f, rows)
+-- Calls f(events) and returns `events`, the trace events that occurred during the call.
+local function collect_events(sim, f)
+  local events = setmetatable({ empty = "no trace events in this step" }, EventList)
+  local t = trace.new(sim.world, { count = MAX_STEP_EVENTS, time = TIME_LIMIT,
+    print = function(_, event) if event then events[#events + 1] = event end end })
+  local ok, problem = pcall(f, events)
   if not t.ended then
     t:take()
     t:stop()
   end
   if not ok then error(problem, 0) end
-  return rows
+  return events
 end
 
--- One thing; `again`: until it says no, or a stop comes.
-local function once(sim, goal, again)
-  local how = { once = true, again = again and function()
+-- Runs one step. If `again` is given, continues until it returns false or a breakpoint is hit.
+local function run_steps(sim, goal, again)
+  local stepping = { once = true, again = again and function()
     return not core.halted(sim.handle) and again()
   end }
   local player = sim.world.player
-  if player then return player:once(goal or math.huge, how) end
-  return sim.world:drive(goal or math.huge, false, nil, how)
+  if player then return player:step(goal or math.huge, stepping) end
+  return sim.world:drive(goal or math.huge, false, nil, stepping)
 end
 
--- A paused member does one thing: what is left of its turn, a packet, or a timer that is due; all
--- others stand still.  false: there was nothing to do; nil, code: it cannot.
+--- Lets a paused member process one item: the rest of its turn, a packet or an expired timer.
+--- Time and all other members stay frozen. The call is an input: it is recorded and affects the
+--- hash. sim:step does the same and also returns the trace events.
+---@api sim:step_paused
+---@param member string|neap.Channel
+---@return boolean|nil progressed false if nothing was pending; nil on failure
+---@return string? code set if the member is unknown or not paused
 function Sim:step_paused(member)
   local name = name_of(member)
-  if type(name) ~= "string" then errors.raise("step_paused takes a member") end
+  if type(name) ~= "string" then
+    errors.raise("step_paused: expected a member name or channel, got %s", type(name))
+  end
   local code = core.sim_step(self.handle, name)
   if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)) end
   for _, t in ipairs(self.world.traces) do t:take() end
@@ -258,81 +313,99 @@ function Sim:step_paused(member)
   return code == 1
 end
 
-local function member_step(sim, name, rows)
-  if type(name) ~= "string" then errors.raise("step takes a member") end
+local function step_member(sim, name, events)
+  if type(name) ~= "string" then
+    errors.raise("step: expected a member name or channel, got %s", type(name))
+  end
   local done, code = sim:step_paused(name)
-  if done == false then rows.empty = ("nothing waits for %s"):format(name) end
+  if done == false then events.empty = ("%s has no pending work"):format(name) end
   if done ~= nil then return end
   local before = core.turns(sim.handle, name)
-  if not before then errors.raise("nobody is called '%s' (%s)", name, code) end
-  local left = STEPS_MAX -- It is not paused: the others go on as well.
-  once(sim, nil, function()
-    left = left - 1
-    return left > 0 and core.turns(sim.handle, name) == before
+  if not before then errors.raise("step: unknown member '%s' (%s)", name, code) end
+  local remaining = MAX_STEPS_UNTIL_TURN -- The member is not paused, so the others run too.
+  run_steps(sim, nil, function()
+    remaining = remaining - 1
+    return remaining > 0 and core.turns(sim.handle, name) == before
   end)
 end
 
--- One turn of the world, or whatever comes next: a packet, a timer, the application's work.  Of one
--- member: one thing that waits for it, if it is paused; else until it has had a turn.  Gives the
--- rows of what moved; printed they are lines.
+--- Advances the simulation by one turn, packet, timer or round of application callbacks.
+--- With a member, runs until that member has had a turn. If the member is paused, it processes one
+--- pending item while the others stay frozen (see sim:step_paused).
+---@api sim:step
+---@param member? string|neap.Channel
+---@return neap.TraceEvent[] events what happened; `tostring` gives one line per event
 function Sim:step(member)
-  self:outside "step"
-  local rows = watched(self, function(rows)
-    if member ~= nil then return member_step(self, name_of(member), rows) end
-    if once(self) == "idle" then rows.empty = "nothing is left to happen" end
+  self:check_not_inside "step"
+  local events = collect_events(self, function(events)
+    if member ~= nil then return step_member(self, name_of(member), events) end
+    if run_steps(self) == "idle" then events.empty = "the simulation has no pending work" end
   end)
   self.world:raise_errors()
-  return rows
+  return events
 end
 
--- Until f() is true, asked after each thing that happens: true; or nil, "timeout", or nil,
--- "stopped", where.
+--- Runs until a predicate is true. It is evaluated at the start and after every step.
+---@api sim:run_until
+---@param f function
+---@param limit? string|neap.Duration maximum virtual time to run (default "1h")
+---@return true|nil ok
+---@return string? code "timeout", or "stopped" at a breakpoint
+---@return neap.StopLocation? where
 function Sim:run_until(f, limit)
-  self:outside "run_until"
+  self:check_not_inside "run_until"
   if type(f) ~= "function" then
-    errors.raise("run_until takes a function: run_until(function() return #got == 5 end)")
+    errors.raise("run_until: expected a predicate function, got %s", type(f))
   end
   if f() then return true end
-  local result = once(self, self.world:now() + quantity.ns(limit or LIMIT), function()
+  local result = run_steps(self, self.world:now() + quantity.ns(limit or TIME_LIMIT), function()
     return not f()
   end)
-  if self:stopped() then return self:driven(result) end
+  if self:stopped() then return self:run_result(result) end
   self.world:raise_errors()
   if result == "halt" then return true end
   return nil, "timeout"
 end
 
--- Where this run is: plain numbers that mean the same place in the same run.
+--- Returns the current position in the run, for sim:run_to.
+---@api sim:position
+---@return table position plain data that is valid in every run with the same seed and inputs
 function Sim:position()
   local steps, items = core.sim_position(self.handle)
   return { time = self.world:now(), steps = steps, items = items, halted = self.world.halted }
 end
 
-local function is_at(sim, place)
+local function is_at(sim, position)
   local steps, items = core.sim_position(sim.handle)
-  return steps == place.steps and items == (place.items or 0)
+  return steps == position.steps and items == (position.items or 0)
 end
 
--- Goes to a place of this run; stops do not stop it.
-function Sim:run_to(place)
-  self:outside "run_to"
-  if type(place) ~= "table" or type(place.steps) ~= "number" or type(place.time) ~= "number" then
-    errors.raise("run_to takes what sim:position() gave")
+--- Runs to a position taken from another run with the same seed and inputs. Ignores breakpoints.
+---@api sim:run_to
+---@param position table result of sim:position
+---@return true|nil ok
+---@return string? code "timeout" if the run does not reach the position
+---@return string? detail
+function Sim:run_to(position)
+  self:check_not_inside "run_to"
+  if type(position) ~= "table" or type(position.steps) ~= "number"
+    or type(position.time) ~= "number" then
+    errors.raise("run_to: expected a position returned by sim:position()")
   end
-  local how = { steps = place.steps, items = place.items or 0 }
-  while place.halted and not is_at(self, place) do
-    local result = self.world:drive(place.time, false, nil, how)
-    if result ~= "halt" then return nil, "timeout", "this run does not come by that place" end
+  local stepping = { steps = position.steps, items = position.items or 0 }
+  while position.halted and not is_at(self, position) do
+    local result = self.world:drive(position.time, false, nil, stepping)
+    if result ~= "halt" then return nil, "timeout", "the run did not reach the given position" end
   end
-  while not place.halted and self.world:drive(place.time) == "halt" do end
+  while not position.halted and self.world:drive(position.time) == "halt" do end
   self.world:raise_errors()
   return true
 end
 
--- ---- what is held -------------------------------------------------------------------------------
+-- ---- Held messages ------------------------------------------------------------------------------
 
--- Whole headers, as far as the wire's tables know them.
-local function completed(message)
+-- Uses the dissector for headers that C decoded only in part, and indexes all headers by name.
+local function decode_headers(message)
   local packet
   for _, header in ipairs(message.headers) do
     if not header.complete then
@@ -348,8 +421,8 @@ local function completed(message)
   return message
 end
 
-local Held = {}
-Held.__index = Held
+local HeldMessages = {}
+HeldMessages.__index = HeldMessages
 
 local function field_text(name, value)
   if type(value) == "table" then value = "{...}" end
@@ -366,7 +439,7 @@ local function header_text(header)
   return table.concat(parts, " ")
 end
 
-function Held:__tostring()
+function HeldMessages:__tostring()
   local lines = {}
   for index, message in ipairs(self) do
     local headers = {}
@@ -377,64 +450,111 @@ function Held:__tostring()
   return table.concat(lines, "\n")
 end
 
--- The messages in the mailbox where time stands: from, to, body, oob, own, headers (a list), and
--- each header by name: held[1].nakack.seqno.  They are copies.  nil: none are held.
+--- Returns copies of the messages in the mailbox at which a breakpoint stopped the simulation.
+--- Each has `from`, `to`, `body`, `oob`, `internal` and the list `headers`. Header fields are also
+--- available by header name, as in `sim:held()[1].nakack.seqno`.
+---@api sim:held
+---@return table[]|nil messages nil if the simulation is not stopped at a batch of messages
 function Sim:held()
   local list = core.held(self.handle)
   if not list then return nil end
-  for _, message in ipairs(list) do completed(message) end
-  return setmetatable(list, Held)
+  for _, message in ipairs(list) do decode_headers(message) end
+  return setmetatable(list, HeldMessages)
 end
 
-local function act(sim, name, place, ...)
-  if type(place) ~= "number" then
-    errors.raise("held_%s takes the place of a message, from 1: sim:held() shows them", name)
+local function change_held(sim, action, index, ...)
+  if type(index) ~= "number" then
+    errors.raise("held_%s: expected the index of a message in sim:held(), got %s",
+      action == "body" and "edit" or action, type(index))
   end
-  local ok, problem = core.held_modify(sim.handle, name, place, ...)
+  local ok, problem = core.held_modify(sim.handle, action, index, ...)
   if not ok then errors.raise("%s", problem) end
   return true
 end
 
-function Sim:held_drop(place) return act(self, "drop", place) end
-function Sim:held_duplicate(place) return act(self, "duplicate", place) end
+--- Drops a message that is held at a breakpoint. Raises an error if there is no such message.
+---@api sim:held_drop
+---@param index integer position in sim:held()
+---@return true ok
+function Sim:held_drop(index) return change_held(self, "drop", index) end
 
--- It comes back into the same mailbox later, alone.
-function Sim:held_delay(place, time) return act(self, "delay", place, quantity.ns(time)) end
+--- Duplicates a message that is held at a breakpoint. Raises an error if there is no such message.
+---@api sim:held_duplicate
+---@param index integer position in sim:held()
+---@return true ok
+function Sim:held_duplicate(index) return change_held(self, "duplicate", index) end
 
-local function edit_header(sim, place, header, fields)
+--- Removes a held message from its batch and returns it to the same mailbox after a delay.
+--- Raises an error if there is no such message.
+---@api sim:held_delay
+---@param index integer position in sim:held()
+---@param time string|neap.Duration
+---@return true ok
+function Sim:held_delay(index, time) return change_held(self, "delay", index, quantity.ns(time)) end
+
+local function edit_header(sim, index, header, fields)
   if type(fields) ~= "table" then
-    errors.raise("%s: fields are expected: { %s = { seqno = 7 } }", header, header)
+    errors.raise("held_edit: '%s' must be a table of header fields, got %s", header, type(fields))
   end
   for _, name in ipairs(keys.sorted(fields)) do
     local value = fields[name]
     if type(value) == "boolean" then value = value and 1 or 0 end
     if type(value) ~= "number" then value = tostring(name_of(value)) end
-    act(sim, "edit", place, header, name, value)
+    change_held(sim, "edit", index, header, name, value)
   end
 end
 
--- { body = "x", nakack = { seqno = 7, type = "xmit_rsp" } }
-function Sim:held_edit(place, changes)
+--- Changes the body or header fields of a message that is held at a breakpoint.
+--- Copies at other members and in retransmission windows are not affected. Like all changes to held
+--- messages, the call is recorded and affects the hash. Raises an error if the message, header or
+--- field does not exist.
+---
+---     sim:held_edit(1, { body = "x", nakack = { seqno = 7, type = "xmit_rsp" } })
+---@api sim:held_edit
+---@param index integer position in sim:held()
+---@param changes table `body`, and tables of new field values by header name
+---@return true ok
+function Sim:held_edit(index, changes)
   if type(changes) ~= "table" or next(changes) == nil then
-    errors.raise("held_edit takes changes: held_edit(1, { body = \"x\", nakack = { seqno = 7 } })")
+    errors.raise("held_edit: expected changes, such as { body = \"x\", nakack = { seqno = 7 } }")
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      if type(changes.body) ~= "string" then errors.raise("body: a string is expected") end
-      act(self, "body", place, changes.body)
+      if type(changes.body) ~= "string" then
+        errors.raise("held_edit: 'body' must be a string, got %s", type(changes.body))
+      end
+      change_held(self, "body", index, changes.body)
     else
-      edit_header(self, place, tostring(name), changes[name])
+      edit_header(self, index, tostring(name), changes[name])
     end
   end
   return true
 end
 
--- A line for each move that fits, as it happens (trace.lua); the life of a message (follow.lua).
-function Sim:trace(options) return trace.new(self.world, options) end
-function Sim:follow(what) return follow.message(self, what) end
+-- ---- Tracing ------------------------------------------------------------------------------------
 
-function stopping.add(class)
+--- Prints a line for each matching trace event as the simulation runs. Does not change the run.
+---
+---     local t = sim:trace { member = "bob", layer = "nakack", seqno = "5..9" }
+---@api sim:trace
+---@param options? neap.TraceOptions|neap.TraceFilter|function a function is used as `where`
+---@return neap.Trace trace
+---@return string? warning if the member has not joined yet
+function Sim:trace(options) return trace.new(self.world, options) end
+
+--- Returns the timeline of one message across all members.
+--- It covers fragmentation, loss, retransmission, delivery, acks and stability. The simulation
+--- needs the option `log`. To see arrivals and deliveries, call follow.prepare before sending.
+---@api sim:follow
+---@param message table|neap.Message `{ from = "ann", seqno = 5 }`, with `to` for a unicast. `body`
+---  in place of `seqno` selects the last message with that body.
+---@return table[] timeline entries with `time`, `member` and `text`; `tostring` gives one line each
+function Sim:follow(message) return follow.message(self, message) end
+
+--- Adds the methods of this module to the simulation class.
+---@param class table
+function breakpoint.add(class)
   for _, name in ipairs(keys.sorted(Sim)) do class[name] = Sim[name] end
 end
 
-return stopping
+return breakpoint

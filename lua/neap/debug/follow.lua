@@ -1,21 +1,18 @@
--- follow: the life of one message of a simulated group, across members.
---
---     print(follow(sim, { from = "ann", seqno = 5 }))
+-- Reconstructs the timeline of one message in a simulation (sim:follow).
 --
 --     ann#5, to all, 2 B: "x5"
 --       1200.0  ann  sent
 --       1200.0  ann  packet to bob, arrives at 1201.0
 --       1200.0  ann  packet to cho, a rule dropped it
---       1201.0  bob  arrived; delivered
---       1205.0  ann  announced: up to #5
---       1206.1  cho  asked for it
---       1207.2  ann  repair to cho, arrives at 1208.2
---       ...
---       1208.2  cho  acknowledged
+--       1201.0  bob  arrived
+--       1201.0  bob  delivered
+--       1205.0  ann  announced to cho: up to #5, arrives at 1206.0
+--       1206.1  cho  sent a NAK to ann, arrives at 1207.1
+--       1207.1  ann  repair to cho, arrives at 1208.1
 --
--- What travelled is read out of the packets that sim:log() remembers, what members did with it out
--- of the ring of moves (debug/trace.h).  A long message is followed in all its pieces.  A message to
--- one is { from =, to =, seqno = }; instead of the seqno, body = "x5" finds the last one like it.
+-- Transmissions, NAKs, acks and stability come from the packet log. Arrival, delivery and drops
+-- inside a stack come from the trace ring (csrc/debug/trace.h). Both are bounded, so the timeline
+-- of an old message may be incomplete. For a fragmented message, all fragments are followed.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
@@ -23,33 +20,40 @@ local errors = require "neap.base.errors"
 
 local follow = {}
 
-local RING = 16384 -- moves: some thousand batches through a stack of thirteen layers
+local RING_SIZE = 16384 -- Trace events: about a thousand batches through a typical stack.
+local MAX_BODY_SHOWN = 40
 
--- So many moves are remembered from now on: who means to follow says so beforehand.
-function follow.prepare(sim) core.trace_ring(sim.handle, RING) end
+-- Sorts entries that have the same time so that causes come before their effects.
+local ORDER = { sent = 1, packet = 2, control = 3, received = 4, delivered = 5, stable = 6 }
 
--- ---- what is looked for -------------------------------------------------------------------------
+--- Starts retaining trace events, so that sim:follow can show arrivals, drops and deliveries.
+--- The module is "neap.debug.follow". The REPL calls this function automatically.
+---@api follow.prepare
+---@param sim neap.Sim
+function follow.prepare(sim) core.trace_ring(sim.handle, RING_SIZE) end
 
-local function wanted_of(what)
-  if type(what) == "cdata" then -- a message in its callback
-    return { from = what.from, to = what.to, seqno = what.seqno }
+-- ---- Input --------------------------------------------------------------------------------------
+
+local function parse_query(query)
+  if type(query) == "cdata" then -- a neap.Message
+    return { from = query.from, to = query.to, seqno = query.seqno }
   end
-  if type(what) ~= "table" or type(what.from) ~= "string" and type(what.from) ~= "table" then
-    errors.raise("follow takes a message, or { from = \"ann\", seqno = 5 }")
+  if type(query) ~= "table" or type(query.from) ~= "string" and type(query.from) ~= "table" then
+    errors.raise("follow: expected a message or a table such as { from = \"ann\", seqno = 5 }")
   end
   local function name(value)
     local found = type(value) == "table" and value.name or value
     if found == nil or type(found) == "string" then return found end
-    errors.raise("from and to are members: { from = \"ann\", to = \"bob\", seqno = 5 }")
+    errors.raise("follow: 'from' and 'to' must be member names or channels, got %s", type(found))
   end
-  if type(what.seqno) ~= "number" and type(what.body) ~= "string" then
-    errors.raise("which one? { from = \"ann\", seqno = 5 } or { from = \"ann\", body = \"x\" }")
+  if type(query.seqno) ~= "number" and type(query.body) ~= "string" then
+    errors.raise("follow: expected 'seqno' (a number) or 'body' (a string) to select the message")
   end
-  return { from = name(what.from), to = name(what.to), seqno = what.seqno, body = what.body }
+  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = query.body }
 end
 
--- Addresses as names, of everybody that was ever here.
-local function names_of(sim)
+-- Maps addresses to names, for the channels of the simulation and the members of their views.
+local function member_names(sim)
   local names = {}
   for id = 1, sim.world.last_id or 0 do
     local channel = sim.world.channels[id]
@@ -62,86 +66,85 @@ local function names_of(sim)
   return names
 end
 
--- Packets of the log with their messages, headers by name.
-local function packets_of(sim)
+-- Returns the packet log with decoded messages. message.by_name indexes the headers.
+local function decode_log(sim)
   local list = {}
-  for index, row in ipairs(sim:log()) do
-    local packet = dissect.packet(row.bytes)
-    row.messages = packet.messages
-    for _, message in ipairs(row.messages) do
-      message.by = {}
+  for index, packet in ipairs(sim:log()) do
+    packet.messages = dissect.packet(packet.bytes).messages
+    for _, message in ipairs(packet.messages) do
+      message.by_name = {}
       for _, header in ipairs(message.headers) do
-        message.by[header.name] = message.by[header.name] or header
+        message.by_name[header.name] = message.by_name[header.name] or header
       end
     end
-    list[index] = row
+    list[index] = packet
   end
   return list
 end
 
--- ---- reading ------------------------------------------------------------------------------------
+-- ---- Building the timeline ----------------------------------------------------------------------
 
-local Story = {}
-Story.__index = Story
+-- A list of entries. `first` and `last` are the seqno range of the message, and `destinations`
+-- holds the set of members that each transmission was sent to.
+local Timeline = {}
+Timeline.__index = Timeline
 
 local function add(self, time, member, text, order)
-  self[#self + 1] = { time = time, member = member, text = text, order = order or 5,
+  self[#self + 1] = { time = time, member = member, text = text, order = order or ORDER.control,
     number = #self + 1 }
 end
 
-local function once(self, key, ...)
+local function add_once(self, key, ...)
   if self.seen[key] then return end
   self.seen[key] = true
   add(self, ...)
 end
 
-local TO_ALL = { header = "nakack", first = "msg", again = "xmit_rsp" }
-local TO_ONE = { header = "unicast", first = "data", again = "data" }
+-- The header that numbers each kind of message, and the header types that carry its payload.
+local MULTICAST = { header = "nakack", data_types = { msg = true, xmit_rsp = true } }
+local UNICAST = { header = "unicast", data_types = { data = true } }
 
--- Is this one of its messages?  Its seqno.
-local function seqno_in(self, row, message)
-  local header = message.by[self.stream.header]
-  if not header
-    or not (header.type_name == self.stream.first or header.type_name == self.stream.again) then
+-- Returns the seqno of a data message in the target's stream, or nil for any other message.
+local function seqno_in(self, packet, message)
+  local header = message.by_name[self.stream.header]
+  if not header or not self.stream.data_types[header.type_name] then return end
+  if self.target.to and not (packet.from == self.target.from and packet.to == self.target.to) then
     return
   end
-  if self.wanted.to and not (row.from == self.wanted.from and row.to == self.wanted.to) then
-    return
-  end
-  local from = self.names[message.src] or row.from
-  if from == self.wanted.from then return header.fields.seqno end
+  local from = self.names[message.src] or packet.from
+  if from == self.target.from then return header.fields.seqno end
 end
 
--- The seqno of the last message with this body.
+-- Sets the target's seqno to that of the last logged message with the target's body.
 local function find_body(self, packets)
-  for _, row in ipairs(packets) do
-    for _, message in ipairs(row.messages) do
-      local seqno = message.body == self.wanted.body and seqno_in(self, row, message)
-      if seqno then self.wanted.seqno = seqno end
+  for _, packet in ipairs(packets) do
+    for _, message in ipairs(packet.messages) do
+      local seqno = message.body == self.target.body and seqno_in(self, packet, message)
+      if seqno then self.target.seqno = seqno end
     end
   end
-  if self.wanted.seqno then return end
-  errors.raise("no packet that is remembered has such a body from %s", self.wanted.from)
+  if self.target.seqno then return end
+  errors.raise("follow: the packet log has no message from %s with this body", self.target.from)
 end
 
--- All seqnos of it: its pieces, if it is one.
-local function find_pieces(self, packets)
+-- Determines the seqno range. If the target is a fragment, the range covers the whole message.
+local function find_fragments(self, packets)
   local id, count
-  self.first, self.last = self.wanted.seqno, self.wanted.seqno
-  for _, row in ipairs(packets) do
-    for _, message in ipairs(row.messages) do
-      local seqno, frag = seqno_in(self, row, message), message.by.frag
-      if seqno == self.wanted.seqno then
+  self.first, self.last = self.target.seqno, self.target.seqno
+  for _, packet in ipairs(packets) do
+    for _, message in ipairs(packet.messages) do
+      local seqno, frag = seqno_in(self, packet, message), message.by_name.frag
+      if seqno == self.target.seqno then
         self.sample = self.sample or message
         if frag then id, count = frag.fields.id, frag.fields.count end
       end
     end
   end
   if not id then return end
-  self.pieces = count
-  for _, row in ipairs(packets) do
-    for _, message in ipairs(row.messages) do
-      local seqno, frag = seqno_in(self, row, message), message.by.frag
+  self.fragments = count
+  for _, packet in ipairs(packets) do
+    for _, message in ipairs(packet.messages) do
+      local seqno, frag = seqno_in(self, packet, message), message.by_name.frag
       if seqno and frag and frag.fields.id == id then
         self.first, self.last = math.min(self.first, seqno), math.max(self.last, seqno)
       end
@@ -149,166 +152,183 @@ local function find_pieces(self, packets)
   end
 end
 
-local function is_its(self, seqno) return seqno and seqno >= self.first and seqno <= self.last end
+local function in_range(self, seqno) return seqno and seqno >= self.first and seqno <= self.last end
 
-local function called(self, seqno)
-  if not self.pieces then return "" end
-  return ("piece %d of %d (#%s) "):format(seqno - self.first + 1, self.pieces, tostring(seqno))
+local function fragment_label(self, seqno)
+  if not self.fragments then return "" end
+  return ("fragment %d of %d (#%s) "):format(seqno - self.first + 1, self.fragments,
+    tostring(seqno))
 end
 
 local function milliseconds(time) return ("%.1f"):format(time / 1e6) end
 
-local function fate(row)
-  if row.lost then return row.lost end
-  return "arrives at " .. milliseconds(row.arrives)
+local function outcome(packet)
+  if packet.lost then return packet.lost end
+  return "arrives at " .. milliseconds(packet.arrives)
 end
 
-local function sent(self, row, message, seqno)
-  local header = message.by[self.stream.header]
-  local repair = header.type_name == "xmit_rsp" or self.seen["sent " .. seqno .. " " .. row.to]
-  once(self, "sent " .. seqno, row.sent, row.from, called(self, seqno) .. "sent", 1)
-  self.seen["sent " .. seqno .. " " .. row.to] = true
-  self.on_its_way[row.sent .. row.from .. seqno] = self.on_its_way[row.sent .. row.from .. seqno]
-    or {}
-  self.on_its_way[row.sent .. row.from .. seqno][row.to] = true
-  if row.from == row.to then return end
-  add(self, row.sent, row.from, ("%s%s to %s, %s"):format(called(self, seqno),
-    repair and "repair" or row.duplicate and "a copy" or "packet", row.to, fate(row)), 2)
+local function transmission_key(packet, seqno) return packet.sent .. packet.from .. seqno end
+
+local function add_transmission(self, packet, message, seqno)
+  local header, label = message.by_name[self.stream.header], fragment_label(self, seqno)
+  local sent_to = "sent " .. seqno .. " " .. packet.to
+  local is_repair = header.type_name == "xmit_rsp" or self.seen[sent_to]
+  add_once(self, "sent " .. seqno, packet.sent, packet.from, label .. "sent", ORDER.sent)
+  self.seen[sent_to] = true
+  local key = transmission_key(packet, seqno)
+  self.destinations[key] = self.destinations[key] or {}
+  self.destinations[key][packet.to] = true
+  if packet.from == packet.to then return end
+  local kind = is_repair and "repair" or packet.duplicate and "duplicate" or "packet"
+  add(self, packet.sent, packet.from,
+    ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
 end
 
--- A copy that a rule took it out of: another one, sent at the same time, has it.
-local function taken(self, row)
-  if not row.modified or self.wanted.to then return end
+-- A message that a fault rule removed from a packet is not in the log. Detects the removal by
+-- comparing the packet with the copies of the same multicast that went to other members.
+local function add_rule_drops(self, packet)
+  if not packet.modified or self.target.to then return end
   for seqno = self.first, self.last do
-    local ways = self.on_its_way[row.sent .. row.from .. seqno]
-    if ways and not ways[row.to] then
-      ways[row.to] = true
-      self.seen["sent " .. seqno .. " " .. row.to] = true
-      add(self, row.sent, row.from, ("%spacket to %s, a rule dropped it"):format(
-        called(self, seqno), row.to), 2)
+    local destinations = self.destinations[transmission_key(packet, seqno)]
+    if destinations and not destinations[packet.to] then
+      destinations[packet.to] = true
+      self.seen["sent " .. seqno .. " " .. packet.to] = true
+      add(self, packet.sent, packet.from, ("%spacket to %s, a rule dropped it"):format(
+        fragment_label(self, seqno), packet.to), ORDER.packet)
     end
   end
 end
 
-local function asks(self, row, message)
-  local header, list = message.by[self.stream.header], message.payload
-  if not header or header.type_name ~= "xmit_req" or row.to ~= self.wanted.from then return end
-  if header.fields.sender and self.names[header.fields.sender] ~= self.wanted.from then return end
+local function add_naks(self, packet, message)
+  local header, list = message.by_name[self.stream.header], message.payload
+  if not header or header.type_name ~= "xmit_req" or packet.to ~= self.target.from then return end
+  if header.fields.sender and self.names[header.fields.sender] ~= self.target.from then return end
   for _, seqno in ipairs(type(list) == "table" and list.value or {}) do
-    if is_its(self, seqno) then
-      add(self, row.sent, row.from, ("asked %s for %s, %s"):format(row.to,
-        self.pieces and called(self, seqno):sub(1, -2) or "it", fate(row)))
+    if in_range(self, seqno) then
+      local fragment = self.fragments and " for " .. fragment_label(self, seqno):sub(1, -2) or ""
+      add(self, packet.sent, packet.from,
+        ("sent a NAK to %s%s, %s"):format(packet.to, fragment, outcome(packet)))
     end
   end
 end
 
-local function reports(self, row, message)
-  local header = message.by[self.stream.header]
+local function add_ack_or_announcement(self, packet, message)
+  local header = message.by_name[self.stream.header]
   local seqno = header and header.fields.seqno
   if not seqno or not self.seen["sent " .. self.last] then return end
-  if self.wanted.to and row.from ~= self.wanted.to then return end
-  if header.type_name == "highest" and row.from == self.wanted.from and seqno >= self.last
-    and row.from ~= row.to then
-    once(self, "announced " .. row.to, row.sent, row.from,
-      ("announced to %s: up to #%s, %s"):format(row.to, tostring(seqno), fate(row)))
-  elseif header.type_name == "ack" and row.to == self.wanted.from and seqno >= self.last then
-    if row.from == row.to or row.lost then return end
-    once(self, "acked " .. row.from, row.arrives, row.to,
-      ("heard that %s has it (ack #%s)"):format(row.from, tostring(seqno)))
+  if self.target.to and packet.from ~= self.target.to then return end
+  if header.type_name == "highest" and packet.from == self.target.from and seqno >= self.last
+    and packet.from ~= packet.to then
+    add_once(self, "announced " .. packet.to, packet.sent, packet.from,
+      ("announced to %s: up to #%s, %s"):format(packet.to, tostring(seqno), outcome(packet)))
+  elseif header.type_name == "ack" and packet.to == self.target.from and seqno >= self.last then
+    if packet.from == packet.to or packet.lost then return end
+    add_once(self, "acked " .. packet.from, packet.arrives, packet.to,
+      ("received an ack from %s (up to #%s)"):format(packet.from, tostring(seqno)))
   end
 end
 
-local function stable(self, row, message)
-  local header, list = message.by.stable, message.payload
-  if self.wanted.to or not header or header.type_name ~= "stability" or row.lost then return end
+local function add_stability(self, packet, message)
+  local header, list = message.by_name.stable, message.payload
+  if self.target.to or not header or header.type_name ~= "stability" or packet.lost then return end
   for _, entry in ipairs(type(list) == "table" and list.value or {}) do
-    if self.names[entry.member] == self.wanted.from and entry.delivered >= self.last then
-      once(self, "stable " .. row.to, row.arrives, row.to, "heard that everybody has it: stable", 8)
+    if self.names[entry.member] == self.target.from and entry.delivered >= self.last then
+      add_once(self, "stable " .. packet.to, packet.arrives, packet.to,
+        "stable: delivered by all members", ORDER.stable)
     end
   end
 end
 
-local PLACES = { nakack = "arrived", unicast = "arrived", frag = "joined", app = "delivered" }
-local CARRIES = { msg = true, xmit_rsp = true, data = true } -- the others only name its seqno
+-- The stage that a message has reached when it enters each layer.
+local STAGES = { nakack = "arrived", unicast = "arrived", frag = "reassembled", app = "delivered" }
+-- Other header types, such as acks, mention a seqno without carrying the message.
+local DATA_TYPES = { msg = true, xmit_rsp = true, data = true }
 
--- What members did with it.
-local function moves(self)
-  local rows = core.trace_find(self.sim.handle, self.wanted.from, self.stream.header, self.first,
+-- Adds what happened to the message inside the members' stacks.
+local function add_trace_events(self)
+  local to = self.target.to
+  local events = core.trace_find(self.sim.handle, self.target.from, self.stream.header, self.first,
     self.last)
-  local lost_in -- The turn of a drop: batches that go on have it between their ends only.
-  for _, row in ipairs(rows) do
-    local word = PLACES[row.layer]
-    if row.layer == "frag" and not self.pieces then word = nil end
-    if row.layer ~= self.stream.header and word == "arrived" then word = nil end
-    local here = not self.wanted.to or row.member == self.wanted.to
-    if row.move == "dropped" then
-      local its = CARRIES[row.type] and (not self.wanted.to or row.to == self.wanted.to)
-      local text = ("%sdropped by layer %s"):format(called(self, row.seqno), row.layer)
-      if its then
-        add(self, row.time, row.member, text, 6)
-        lost_in = row.turn
+  -- A batch is traced as a seqno range, which may still span a message that was just dropped from
+  -- it. Batches are therefore ignored for the rest of that turn.
+  local drop_turn
+  for _, event in ipairs(events) do
+    local stage, is_data = STAGES[event.layer], DATA_TYPES[event.type]
+    if event.layer == "frag" and not self.fragments then stage = nil end
+    if stage == "arrived" and (event.layer ~= self.stream.header or not is_data) then
+      stage = nil
+    end
+    if event.move == "dropped" then
+      if is_data and (not to or event.to == to) then
+        local text = fragment_label(self, event.seqno) .. "dropped by layer " .. event.layer
+        add(self, event.time, event.member, text, ORDER.received)
+        drop_turn = event.turn
       end
-    elseif word and here and row.turn ~= lost_in and (word ~= "arrived" or CARRIES[row.type]) then
-      once(self, word .. " " .. row.member, row.time, row.member, word,
-        word == "delivered" and 7 or 6)
+    elseif stage and (not to or event.member == to) and event.turn ~= drop_turn then
+      add_once(self, stage .. " " .. event.member, event.time, event.member, stage,
+        stage == "delivered" and ORDER.delivered or ORDER.received)
     end
   end
 end
 
--- ---- telling ------------------------------------------------------------------------------------
+-- ---- Output -------------------------------------------------------------------------------------
 
-local function head(self)
+local function title(self)
   local body = self.sample and self.sample.body
-  local text = ("%s#%s, to %s"):format(self.wanted.from, tostring(self.wanted.seqno),
-    self.wanted.to or "all")
-  if self.pieces then
-    return ("%s, in %d pieces (#%s..%s)"):format(text, self.pieces, tostring(self.first),
+  local text = ("%s#%s, to %s"):format(self.target.from, tostring(self.target.seqno),
+    self.target.to or "all")
+  if self.fragments then
+    return ("%s, in %d fragments (#%s..%s)"):format(text, self.fragments, tostring(self.first),
       tostring(self.last))
   end
   if not body then return text end
-  return ("%s, %d B: %q"):format(text, #body, #body > 40 and body:sub(1, 37) .. "..." or body)
+  local shown = #body > MAX_BODY_SHOWN and body:sub(1, MAX_BODY_SHOWN - #"...") .. "..." or body
+  return ("%s, %d B: %q"):format(text, #body, shown)
 end
 
-function Story:__tostring()
-  local lines, width = { self.head }, 0
-  for _, row in ipairs(self) do width = math.max(width, #row.member) end
-  for _, row in ipairs(self) do
-    lines[#lines + 1] = ("%10s  %-" .. width .. "s  %s"):format(milliseconds(row.time), row.member,
-      row.text)
+function Timeline:__tostring()
+  local lines, width = { self.title }, 0
+  for _, entry in ipairs(self) do width = math.max(width, #entry.member) end
+  local line = "%10s  %-" .. width .. "s  %s"
+  for _, entry in ipairs(self) do
+    lines[#lines + 1] = line:format(milliseconds(entry.time), entry.member, entry.text)
   end
-  if #self == 0 then lines[2] = "  nothing of it is remembered" end
+  if #self == 0 then lines[2] = "  the message is not in the packet log" end
   return table.concat(lines, "\n")
 end
 
--- Rows of time, member and text, in order; printed they are lines.
-function follow.message(sim, what)
-  local self = setmetatable({ sim = sim, wanted = wanted_of(what), seen = {}, on_its_way = {} },
-    Story)
-  self.names, self.stream = names_of(sim), self.wanted.to and TO_ONE or TO_ALL
-  local packets = packets_of(sim)
-  if not self.wanted.seqno then find_body(self, packets) end
-  find_pieces(self, packets)
-  for _, row in ipairs(packets) do
-    for _, message in ipairs(row.messages) do
-      local seqno = seqno_in(self, row, message)
-      if is_its(self, seqno) then sent(self, row, message, seqno) end
+--- Implements sim:follow. Raises an error if the query is invalid or its `body` is not in the log.
+---@param sim neap.Sim
+---@param query table|neap.Message
+---@return table[] timeline entries with `time`, `member` and `text`, sorted by time
+function follow.message(sim, query)
+  local self = setmetatable({ sim = sim, target = parse_query(query), seen = {},
+    destinations = {} }, Timeline)
+  self.names, self.stream = member_names(sim), self.target.to and UNICAST or MULTICAST
+  local packets = decode_log(sim)
+  if not self.target.seqno then find_body(self, packets) end
+  find_fragments(self, packets)
+  for _, packet in ipairs(packets) do
+    for _, message in ipairs(packet.messages) do
+      local seqno = seqno_in(self, packet, message)
+      if in_range(self, seqno) then add_transmission(self, packet, message, seqno) end
     end
   end
-  for _, row in ipairs(packets) do
-    taken(self, row)
-    for _, message in ipairs(row.messages) do
-      asks(self, row, message)
-      reports(self, row, message)
-      stable(self, row, message)
+  for _, packet in ipairs(packets) do
+    add_rule_drops(self, packet)
+    for _, message in ipairs(packet.messages) do
+      add_naks(self, packet, message)
+      add_ack_or_announcement(self, packet, message)
+      add_stability(self, packet, message)
     end
   end
-  moves(self)
+  add_trace_events(self)
   table.sort(self, function(a, b)
     if a.time ~= b.time then return a.time < b.time end
     if a.order ~= b.order then return a.order < b.order end
     return a.number < b.number
   end)
-  self.head = head(self)
+  self.title = title(self)
   return self
 end
 

@@ -1,105 +1,111 @@
--- ladder: the last packets of a simulated group as a picture in text.
+-- Draws the packet log of a simulation as a ladder diagram (a message sequence chart) in text.
 --
 --          ms  ann     bob     cho
 --        12.4   o------>------->       nakack msg seqno=5 "hello"
---        12.6   o------>-------x       nakack msg seqno=6          [cho: lost by chance]
+--        12.6   o------>-------x       nakack msg seqno=6          [cho: dropped by a rule]
 --        18.9   <--------------o       nakack xmit_req sender=ann
 --
--- One line per packet, at the time when it was sent: o sends, > and < receive, x lost it.  The end
--- of the line says what a repair's messages are for, why one was lost, and when it arrives if that
--- is much later than packets take as a rule.
+-- Each line is one packet at its send time: "o" marks the sender, ">" and "<" the receivers, and
+-- "x" a loss. The brackets give the packet's role in retransmission, the cause of a loss, and the
+-- arrival time of an unusually slow packet.
 --
--- In a large group the last packets' ends have lanes, and all others share one: "+193".
+-- In a large group, only the members involved in the latest packets get their own lanes. The rest
+-- share one lane, which is labelled with their number, such as "+193".
 
-local errors = require "neap.base.errors"
+local Options = require "neap.base.options"
 local format = require "neap.base.format"
 
 local ladder = {}
 
-local LANE = 8
-local LANES = 8 -- at most
-local DEFAULT = 30
+local LANE_WIDTH = 8
+local MAX_LANES = 8
+local MAX_REMARKS = 8
+local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Limits the length of the line for a large bundle.
-local LATE = 2 -- so many times what half of all packets take at most
+local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
 
-local KINDS = { last = "number", layer = "string", member = "string" }
+local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
 
--- Copies of one packet on several links stand behind each other in the log.
-local function same(a, b)
+-- A multicast is logged as consecutive entries, one per link.
+local function is_same_multicast(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
     and a.bytes == b.bytes and not b.duplicate
 end
 
-local function grouped(rows, options)
+-- Filters the log. Returns one group per packet, with an entry for each of its destinations.
+local function group_packets(log, options)
   local groups = {}
-  for _, row in ipairs(rows) do
-    local wanted = (options.background or not row.background)
-      and (not options.member or row.from == options.member or row.to == options.member)
-      and (not options.layer or row.text:find(options.layer, 1, true))
-    if wanted then
+  for _, packet in ipairs(log) do
+    local matches = (options.background or not packet.background)
+      and (not options.member or packet.from == options.member or packet.to == options.member)
+      and (not options.layer or packet.text:find(options.layer, 1, true))
+    if matches then
       local last = groups[#groups]
-      if last and same(last[1], row) then
-        last[#last + 1] = row
+      if last and is_same_multicast(last[1], packet) then
+        last[#last + 1] = packet
       else
-        groups[#groups + 1] = { row }
+        groups[#groups + 1] = { packet }
       end
     end
   end
   return groups
 end
 
--- Who has a lane of its own: who was asked for, then the ends of packets from the last one back.
-local function foremost(groups, first, member)
-  local own, count = {}, 0
+-- Returns the set of members with their own lane: `member`, then those in the latest packets.
+local function choose_lane_members(groups, first, member)
+  local has_lane, count = {}, 0
   local function add(name)
-    if name and not own[name] and count < LANES - 1 then own[name], count = true, count + 1 end
+    if name and not has_lane[name] and count < MAX_LANES - 1 then
+      has_lane[name], count = true, count + 1
+    end
   end
   add(member)
   for index = #groups, first, -1 do
-    local row = groups[index][1]
-    add(row.from)
-    add(not row.multicast and row.to)
+    local packet = groups[index][1]
+    add(packet.from)
+    add(not packet.multicast and packet.to)
   end
-  return own
+  return has_lane
 end
 
--- What stands above the lanes, and the column of each of these and of each member.
-local function lanes_of(members, own)
+-- Returns the lane labels, and the column of each label and member.
+local function layout_lanes(members, has_lane)
   local names, lanes = {}, {}
   for _, name in ipairs(members) do
-    if not own or own[name] then names[#names + 1] = name end
+    if not has_lane or has_lane[name] then names[#names + 1] = name end
   end
   local others = #members - #names
-  if own then names[#names + 1] = "+" .. others end
-  for _, name in ipairs(members) do lanes[name] = (#names - 1) * LANE + 1 end
-  for index, name in ipairs(names) do lanes[name] = (index - 1) * LANE + 1 end
+  if has_lane then names[#names + 1] = "+" .. others end
+  for _, name in ipairs(members) do lanes[name] = (#names - 1) * LANE_WIDTH + 1 end
+  for index, name in ipairs(names) do lanes[name] = (index - 1) * LANE_WIDTH + 1 end
   return names, lanes
 end
 
--- The ends of a packet, where the shared lane does not tell them.
-local function ends(row, own)
-  if not own or own[row.from] and (row.multicast or own[row.to]) then return "" end
-  return ("%s -> %s: "):format(row.from, row.multicast and "all" or row.to)
+-- Names the sender and destination if either of them is in the shared lane.
+local function endpoints(packet, has_lane)
+  if not has_lane then return "" end
+  if has_lane[packet.from] and (packet.multicast or has_lane[packet.to]) then return "" end
+  return ("%s -> %s: "):format(packet.from, packet.multicast and "all" or packet.to)
 end
 
--- Draws one packet over the lanes: a list of characters.
+-- Draws the arrows of one packet across the lanes.
 local function arrow(group, names, lanes)
   local cells = {}
-  for column = 1, #names * LANE do cells[column] = " " end
+  for column = 1, #names * LANE_WIDTH do cells[column] = " " end
   for _, name in ipairs(names) do cells[lanes[name]] = "|" end
-  local at = lanes[group[1].from]
-  if not at then return table.concat(cells) end
-  for _, row in ipairs(group) do
-    local to = lanes[row.to]
-    if to and to ~= at then
-      local step = to > at and 1 or -1
-      for column = at + step, to - step, step do
+  local from = lanes[group[1].from]
+  if not from then return table.concat(cells) end
+  for _, packet in ipairs(group) do
+    local to = lanes[packet.to]
+    if to and to ~= from then
+      local step = to > from and 1 or -1
+      for column = from + step, to - step, step do
         if cells[column] == " " then cells[column] = "-" end
       end
-      cells[to] = row.lost and "x" or (to > at and ">" or "<")
+      cells[to] = packet.lost and "x" or (to > from and ">" or "<")
     end
   end
-  cells[at] = "o"
+  cells[from] = "o"
   return table.concat(cells)
 end
 
@@ -123,11 +129,13 @@ local function describe(packet)
   return entries[1] and table.concat(entries, " | ") or packet.text
 end
 
--- How long packets take as a rule: as half of them do, at most.
-local function usual_time(rows)
+-- Returns the median network delay, ignoring loopback and lost packets.
+local function median_delay(log)
   local times = {}
-  for _, row in ipairs(rows) do
-    if row.arrives and row.from ~= row.to then times[#times + 1] = row.arrives - row.sent end
+  for _, packet in ipairs(log) do
+    if packet.arrives and packet.from ~= packet.to then
+      times[#times + 1] = packet.arrives - packet.sent
+    end
   end
   table.sort(times)
   return times[math.ceil(#times / 2)] or 0
@@ -142,15 +150,15 @@ local function role(packet)
   return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"
 end
 
--- What a rule took out of this copy, if another one has it.
-local function taken(row, rows)
-  local there, missing = {}, {}
-  for _, part in ipairs(row.summaries) do there[part.text] = true end
-  for _, other in ipairs(rows) do
-    if other.sent == row.sent and other.from == row.from and other.multicast and not other.modified
-      and other.to ~= row.to then
+-- Names the messages that a fault rule removed, by comparing with an intact copy of the multicast.
+local function describe_removed(packet, log)
+  local present, missing = {}, {}
+  for _, part in ipairs(packet.summaries) do present[part.text] = true end
+  for _, other in ipairs(log) do
+    if other.sent == packet.sent and other.from == packet.from and other.multicast
+      and not other.modified and other.to ~= packet.to then
       for _, part in ipairs(other.summaries) do
-        if not there[part.text] then
+        if not present[part.text] then
           missing[#missing + 1] = part.text:sub(1, part.headers_len)
         end
       end
@@ -158,71 +166,81 @@ local function taken(row, rows)
     end
   end
   return missing[1] and ("a rule dropped %s"):format(table.concat(missing, " | "))
-    or "without what a rule took"
+    or "a rule removed some messages"
 end
 
--- What happened to one copy of a packet, if it is worth a word.
-local function remark(row, usual, rows)
-  if row.lost then return row.lost end
-  local late = row.arrives and row.arrives - row.sent > usual * LATE
-  local arrival = late and ("arrives at %.1f"):format(row.arrives / 1e6)
-  if row.modified and late then return "delayed by a rule, " .. arrival end
-  if row.modified then return taken(row, rows) end
-  if row.duplicate then return late and "a copy, " .. arrival or "a copy" end
+-- Describes anything unusual about the packet on one link. Returns nil or false otherwise.
+local function remark(packet, median, log)
+  if packet.lost then return packet.lost end
+  local late = packet.arrives and packet.arrives - packet.sent > median * LATE_FACTOR
+  local arrival = late and ("arrives at %.1f"):format(packet.arrives / 1e6)
+  if packet.modified and late then return "delayed by a rule, " .. arrival end
+  if packet.modified then return describe_removed(packet, log) end
+  if packet.duplicate then return late and "duplicate, " .. arrival or "duplicate" end
   return arrival
 end
 
--- Who met the same stands together: [bob cho: lost at a cut].
-local function remarks(group, usual, rows)
+-- Formats the bracketed remarks. Receivers with the same remark are combined: [bob cho: cut].
+local function remarks(group, median, log)
   local list, names = {}, {}
-  for _, row in ipairs(group) do
-    local text = row.from ~= row.to and remark(row, usual, rows)
+  for _, packet in ipairs(group) do
+    local text = packet.from ~= packet.to and remark(packet, median, log)
     if text then
       if not names[text] then
         names[text] = {}
         list[#list + 1] = text
       end
-      table.insert(names[text], row.to)
+      table.insert(names[text], packet.to)
     end
   end
   for index, text in ipairs(list) do
     list[index] = format.names(names[text]) .. ": " .. text
   end
-  if #list > LANES then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local what = role(group[1])
-  if what then table.insert(list, 1, what) end
+  if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
+  local label = role(group[1])
+  if label then table.insert(list, 1, label) end
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
 
--- rows: sim:log(); members: their names, a lane each.  options: last (packets), member, layer,
--- background.
-function ladder.text(rows, members, options)
-  options = options or {}
-  for name, wanted in pairs(KINDS) do -- any order: each for itself
-    local value = options[name]
-    if value ~= nil and type(value) ~= wanted then
-      errors.raise("ladder: %s is a %s, not a %s", name, wanted, type(value))
-    end
-  end
-  local groups, usual, last = grouped(rows, options), usual_time(rows), options.last or DEFAULT
+--- Selects the packets of a ladder diagram.
+---@class neap.LadderOptions
+---@field last? integer number of most recent packets to draw (default 30)
+---@field member? string only packets from or to this member
+---@field layer? string only packets whose description contains this text
+---@field background? boolean include background traffic such as heartbeats
+
+--- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
+--- With more than 8 members, the least recently active ones share a lane.
+---
+---     print(require("neap.debug.ladder").text(sim:log(), { "ann", "bob" }, { last = 20 }))
+---@api ladder.text
+---@param log neap.LoggedPacket[] result of sim:log
+---@param members string[] member names in lane order
+---@param options? neap.LadderOptions
+---@return string diagram
+function ladder.text(log, members, options)
+  options = Options.check("ladder", options, OPTIONS)
+  local groups, median = group_packets(log, options), median_delay(log)
+  local last = options.last or DEFAULT_PACKETS
   local first = math.max(1, #groups - last + 1)
-  local own = #members > LANES and foremost(groups, first, options.member)
-  local names, lanes = lanes_of(members, own)
-  local head = {}
+  local has_lane = #members > MAX_LANES and choose_lane_members(groups, first, options.member)
+  local names, lanes = layout_lanes(members, has_lane)
+  local labels = {}
   for _, name in ipairs(names) do
-    head[#head + 1] = name:sub(1, LANE - 1) .. (" "):rep(LANE - math.min(#name, LANE - 1))
+    local label = name:sub(1, LANE_WIDTH - 1)
+    labels[#labels + 1] = label .. (" "):rep(LANE_WIDTH - #label)
   end
-  local out = { ("%10s  %s"):format("ms", table.concat(head):gsub("%s+$", "")) }
+  local out = { ("%10s  %s"):format("ms", table.concat(labels):gsub("%s+$", "")) }
   if #groups > last then out[2] = ("%10s  (%d earlier)"):format("", #groups - last) end
   for index = first, #groups do
     local group = groups[index]
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
-      ends(group[1], own) .. describe(group[1]), remarks(group, usual, rows))
+      endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median, log))
   end
   if #groups == 0 then
-    out[#out + 1] = ("%10s  %s"):format("", #rows == 0 and "nothing was sent"
-      or ("nothing of this among the last %d packets%s"):format(#rows, options.background and ""
-        or "; background = true shows heartbeats too"))
+    local hint = options.background and "" or "; background = true includes heartbeats"
+    out[#out + 1] = ("%10s  %s"):format("", #log == 0 and "the packet log is empty"
+      or ("no match among the last %d packets%s"):format(#log, hint))
   end
   return table.concat(out, "\n")
 end

@@ -1,19 +1,61 @@
--- trace: a line for each move that somebody asked to see, in a simulated or a living group.
+-- Tracing: prints one line per matching trace event, in a simulation or a real group.
 --
 --     local t = trace.new(world, { member = "bob", layer = "nakack", seqno = "5..9" })
 --     ... t:stop()
 --
--- What is plain is decided in C (debug/trace_filter.h); `where`, a predicate of the user's, is asked about
--- rows that passed there, and outside of turns.  It shows `count` rows, counts the others, and ends
--- after `time`.
+-- The engine applies the filter (csrc/debug/trace_filter.h) and buffers the matching events in a
+-- "tap". The world drains each tap after running the engine, so the `where` predicate and the print
+-- function never run inside a turn.
 --
--- It never traces itself: what prompts ask other members (look.lua), and their answers, is shown
--- with internal = true only.
---
--- A row has time (ns), turn, member, layer, move ("up", "down", "event up", "event down", "timer",
--- "sent", "arrived", "lost", "dropped"), what, and where there is one: header, type, from, to,
--- seqno and last (of a batch), count, bytes, view, coordinator; text is its line, whose time is
--- counted from the trace's beginning in a living group.
+-- Remote inspection traffic (remote.lua) is hidden by default, so that using the REPL does not
+-- clutter the trace.
+
+--- Selects trace events for sim:trace and sim:stop_when. All given fields must match.
+--- Any other key is the name of a header field, as in `type = "msg"` or `seqno = 5`. A range is
+--- written "5..9" or `{ 5, 9 }`.
+---@class neap.TraceFilter
+---@field member? string|neap.Channel member at which the event occurs
+---@field layer? string layer at which the event occurs; "app" is the application
+---@field direction? string "up" or "down"
+---@field from? string sender of the message
+---@field to? string destination of the message
+---@field body? string body of the message
+---@field header? string layer whose header the message must have
+---@field event? string|true select layer events of this kind, such as "suspect"; true for any
+---@field view? integer|true select the view event with this view number; true for any
+---@field timer? true select expiring timers
+---@field packet? string|true select packets: "sent", "arrived" or "lost"; true for any
+---@field dropped? true select messages that a layer has just dropped
+
+--- Options of a trace. They go in the same table as the fields of neap.TraceFilter.
+---@class neap.TraceOptions
+---@field count? integer number of events to print; later ones are only counted (default 100)
+---@field time? string|neap.Duration time after which the trace ends (default "10s")
+---@field where? function additional predicate on the event; an error in it ends the trace
+---@field print? function Called as `print(text, event)` instead of writing to standard output.
+---  `event` is nil for status lines.
+---@field internal? boolean include the requests and replies of remote inspection
+
+--- One traced occurrence: a batch or event entering a layer, a timer, a packet or a drop.
+---@class neap.TraceEvent
+---@field time number nanoseconds
+---@field turn number number of the engine turn
+---@field member string
+---@field layer string
+---@field move string the kind of occurrence: "up", "down", "event up", "event down", "timer",
+---  "sent", "arrived", "lost" or "dropped"
+---@field what string short description, such as "nakack msg" or the kind of a layer event
+---@field header? string name of the header that `type` and `seqno` come from
+---@field type? string
+---@field from? string
+---@field to? string
+---@field seqno? number|string first seqno of the batch; a string if too large for a Lua number
+---@field last? number|string last seqno of the batch
+---@field count? integer number of messages
+---@field bytes? integer
+---@field view? number number of the member's current view
+---@field coordinator? string creator of that view
+---@field text string the formatted line
 
 local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
@@ -25,23 +67,31 @@ local suggest = require "neap.base.suggest"
 
 local trace = {}
 
-local COUNT, TIME = 100, "10s" -- enough to read, too few to be flooded by
-local COUNT_MAX = 1000000
-local OWN = keys.set { "count", "time", "where", "print", "internal" }
-local KINDS = keys.set { "dropped", "timer", "event", "packet", "view" } -- asked for by naming them
+local DEFAULT_COUNT, DEFAULT_TIME = 100, "10s" -- Small enough not to flood a terminal.
+local MAX_COUNT = 1000000
+local NON_FILTER_OPTIONS = keys.set { "count", "time", "where", "print", "internal" }
 
--- How questions of prompts and their answers begin (call.lua).
-local LOOKS = { "\0neap call @", "\0neap call ?d-", "\0neap call !d-" }
+-- Filter fields that select a kind of trace event. They cannot be negated.
+local KIND_SELECTORS = keys.set { "dropped", "timer", "event", "packet", "view" }
 
+-- Body prefixes of remote inspection requests and replies (see channel/rpc.lua).
+local INSPECTION_PREFIXES = { "\0neap call @", "\0neap call ?d-", "\0neap call !d-" }
+
+--- A trace started by sim:trace.
+---@class neap.Trace
+---@field id integer
+---@field shown integer number of events printed
+---@field more? integer number of matching events that were only counted
+---@field ended? boolean
 local Trace = {}
 Trace.__index = Trace
 
--- Theirs; nobody gets from a trace to the members.
+-- The world of each trace. It is not a field, so that a trace gives no access to the members.
 local worlds = setmetatable({}, { __mode = "k" })
 
--- ---- filters ------------------------------------------------------------------------------------
+-- ---- Filters ------------------------------------------------------------------------------------
 
-local function row_value(name, value)
+local function term_value(name, value)
   if name == "event" then value = aliases.resolve(aliases.layer_events, value) end
   if type(value) == "boolean" then return value and 1 or 0 end
   if type(value) == "table" and value.name then return value.name end -- a channel
@@ -49,21 +99,25 @@ local function row_value(name, value)
     return ("%d..%d"):format(value[1], value[2])
   end
   if type(value) == "number" or type(value) == "string" then return value end
-  errors.raise("%s: a %s is no value", tostring(name), type(value))
+  errors.raise("filter field '%s' must be a number, string, boolean or range, got %s",
+    tostring(name), type(value))
 end
 
--- { name, value, ... } for C, of all names that are not in `own`.
-function trace.rows(options, own)
-  local rows = {}
+--- Converts a filter to the flat list that C expects. Raises an error for an invalid value.
+---@param options table
+---@param ignored table<string, true> option names that are not part of the filter
+---@return table terms `{ name, value, name, value, ... }`
+function trace.filter_terms(options, ignored)
+  local terms = {}
   for _, name in ipairs(keys.sorted(options)) do
-    if KINDS[name] and options[name] == false then
-      errors.raise("%s = false selects nothing: leave it out, or say where = a function", name)
-    elseif not own[name] then
-      rows[#rows + 1] = tostring(name)
-      rows[#rows + 1] = row_value(name, options[name])
+    if KIND_SELECTORS[name] and options[name] == false then
+      errors.raise("filter field '%s' cannot be false; omit it or use a 'where' function", name)
+    elseif not ignored[name] then
+      terms[#terms + 1] = tostring(name)
+      terms[#terms + 1] = term_value(name, options[name])
     end
   end
-  return rows
+  return terms
 end
 
 local function each_member(world, f)
@@ -72,7 +126,7 @@ local function each_member(world, f)
   end
 end
 
--- Some member has such a layer, or there is none so far.
+-- Raises an error unless some member has the layer. Any name is accepted while no stack is open.
 local function check_layer(world, wanted)
   local names, known = { "app" }, wanted == "app"
   each_member(world, function(channel)
@@ -82,78 +136,86 @@ local function check_layer(world, wanted)
     end
   end)
   if known or not names[2] then return end
-  errors.raise("no layer is called '%s'%s", tostring(wanted), suggest.nearest(wanted, names))
+  errors.raise("unknown layer '%s'%s", tostring(wanted), suggest.nearest(wanted, names))
 end
 
--- Of whom and where it is: a layer has to be there, and of a member who is not a note is given.
-function trace.place(world, options)
+--- Checks the `layer` and `member` of a filter. An unknown layer raises an error. An unknown member
+--- only causes a warning, because it may join later.
+---@param world table
+---@param options table
+---@return string|nil warning
+function trace.check_target(world, options)
   if options.layer ~= nil then check_layer(world, options.layer) end
   local wanted, names = options.member, {}
-  if type(wanted) ~= "string" or world.sim and world.sim.met[wanted] then return nil end
+  if type(wanted) ~= "string" or world.sim and world.sim.has_host[wanted] then return nil end
   each_member(world, function(channel) names[#names + 1] = channel.name end)
   for _, name in ipairs(names) do if name == wanted then return nil end end
-  return ("nobody is called '%s' so far%s: it holds when one joins"):format(wanted,
+  return ("member '%s' has not joined yet%s; this applies once it joins"):format(wanted,
     suggest.nearest(wanted, names))
 end
 
--- ---- a trace ------------------------------------------------------------------------------------
+-- ---- Traces -------------------------------------------------------------------------------------
 
-local function checked(options)
+local function check_options(options)
   options = aliases.translate(aliases.options.trace, options)
   if type(options) == "function" then return { where = options } end
   options = Options.check("trace", options,
     { count = "number", where = "function", print = "function", ["*"] = "any" })
   local count = options.count
-  if count and not (count >= 1 and count <= COUNT_MAX) then
-    errors.raise("trace: option 'count' must be between 1 and %d, got %s", COUNT_MAX, count)
+  if count and not (count >= 1 and count <= MAX_COUNT) then
+    errors.raise("trace: option 'count' must be between 1 and %d, got %s", MAX_COUNT, count)
   end
   return options
 end
 
-local function to_output(text) io.write(text, "\n") end
+local function to_stdout(text) io.write(text, "\n") end
 
+--- Starts a trace. Raises an error if an option is invalid or too many traces are active.
+---@param world table
+---@param options? neap.TraceOptions|neap.TraceFilter|function
+---@return neap.Trace trace
+---@return string|nil warning see trace.check_target
 function trace.new(world, options)
-  options = checked(options)
-  local note = trace.place(world, options)
-  local count, time = options.count or COUNT, options.time or TIME
-  -- With a predicate rows are counted when it has said yes.
-  local most = options.where and COUNT_MAX or count
-  local tap, problem = core.tap_open(world.handle, trace.rows(options, OWN), most,
-    quantity.ns(time), not options.internal and LOOKS or nil)
+  options = check_options(options)
+  local warning = trace.check_target(world, options)
+  local count, time = options.count or DEFAULT_COUNT, options.time or DEFAULT_TIME
+  -- Only events that pass the predicate count towards the limit, so C cannot apply it.
+  local max_events = options.where and MAX_COUNT or count
+  local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
+    max_events, quantity.ns(time), not options.internal and INSPECTION_PREFIXES or nil)
   if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = (world.last_trace or 0) + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,
-    limit = tostring(time), show = options.print or to_output, shown = 0, suppressed = 0 }, Trace)
-  if not world.is_sim then t.began = world:now() end
+    limit = tostring(time), show = options.print or to_stdout, shown = 0, suppressed = 0 }, Trace)
+  if not world.is_sim then t.start_time = world:now() end
   worlds[t] = world
   table.insert(world.traces, t)
-  return t, note
+  return t, warning
 end
 
--- Is it to be shown?  A predicate that fails ends the trace.
-local function wanted(self, row)
+-- Applies the `where` predicate. An error is saved in self.failed, which ends the trace.
+local function matches(self, event)
   if not self.where then return true end
-  local ok, answer = pcall(self.where, row)
+  local ok, answer = pcall(self.where, event)
   if ok then return answer end
   self.failed = errors.traceback(answer):match "^[^\n]*"
 end
 
--- What clocks of a machine say is a long number that tells nothing: a line has the time since the
--- trace began.
-local function since(row, began)
-  row.text = row.text:gsub("^ *[%d.]+ms", function()
-    return ("%12.6fms"):format(math.max(row.time - began, 0) / 1e6)
+-- Makes the printed time relative to the start of the trace. The real clock has an arbitrary epoch.
+local function rebase_time(event, start_time)
+  event.text = event.text:gsub("^ *[%d.]+ms", function()
+    return ("%12.6fms"):format(math.max(event.time - start_time, 0) / 1e6)
   end, 1)
 end
 
-local function show_rows(self, rows)
-  for _, row in ipairs(rows) do
-    if self.began then since(row, self.began) end
-    local text = row.text -- ORDER: before a predicate has had the row.
-    if wanted(self, row) then
+local function print_events(self, events)
+  for _, event in ipairs(events) do
+    if self.start_time then rebase_time(event, self.start_time) end
+    local text = event.text -- Saved first, because the predicate may modify the event.
+    if matches(self, event) then
       if self.shown < self.count then
         self.shown = self.shown + 1
-        self.show(text, row)
+        self.show(text, event)
       else
         self.suppressed = self.suppressed + 1
       end
@@ -162,22 +224,14 @@ local function show_rows(self, rows)
   end
 end
 
--- Shows what there is; its end, too.  Whoever it is shown to may be gone: that ends it as well.
-function Trace:take()
-  local ok, problem = pcall(self.take_rows, self)
-  if ok then return end
-  self:stop()
-  if worlds[self].is_sim then worlds[self]:report_error(tostring(problem)) end
-end
-
-function Trace:take_rows()
-  local rows, ended, more = core.tap_take(worlds[self].handle, self.tap)
-  if not rows then return end
-  show_rows(self, rows)
+local function print_pending(self)
+  local events, ended, more = core.tap_take(worlds[self].handle, self.tap)
+  if not events then return end
+  print_events(self, events)
   self.more = more + self.suppressed
   if self.shown == self.count and not self.full then
     self.full = true
-    self.show(("trace %d: %d rows; others are only counted (count = ... shows more)"):format(
+    self.show(("trace %d: printed %d events; the rest are only counted (raise 'count')"):format(
       self.id, self.shown))
   end
   if self.failed then
@@ -189,7 +243,17 @@ function Trace:take_rows()
   if self.failed or ended then self:stop() end
 end
 
--- Ends it; twice is fine.
+--- Prints the buffered events. Ends the trace if printing fails, as it does when a REPL detaches.
+---@package
+function Trace:take()
+  local ok, problem = pcall(print_pending, self)
+  if ok then return end
+  self:stop()
+  if worlds[self].is_sim then worlds[self]:report_error(tostring(problem)) end
+end
+
+--- Ends the trace. Does nothing if it has already ended.
+---@api trace:stop
 function Trace:stop()
   local world = worlds[self]
   self.ended = true
@@ -201,7 +265,8 @@ end
 
 function Trace:__tostring()
   local more = (self.more or 0) > 0 and (", %d more suppressed"):format(self.more) or ""
-  return ("trace %d%s: %d rows%s"):format(self.id, self.ended and ", ended" or "", self.shown, more)
+  local state = self.ended and ", ended" or ""
+  return ("trace %d%s: %d events%s"):format(self.id, state, self.shown, more)
 end
 
 return trace

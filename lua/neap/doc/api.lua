@@ -19,7 +19,7 @@ local SECTIONS = {
   { title = "Replicated maps", "map" },
   { title = "Stack files", "stackfile" },
   { title = "Writing a layer", "layer", "self", "batch" },
-  { title = "Simulation", "sim", "trace" },
+  { title = "Simulation", "sim", "trace", "ladder", "follow" },
   { title = "Scenarios and replay", "scenario", "replay", "player" },
   { title = "Diagnostics", "why", "remote" },
 }

@@ -51,7 +51,7 @@ Witness.METRICS = {
   { name = "waiting", of = { "nakack.buffered", "unicast.buffered" } },
 }
 
--- Calls of a sim (Sim.WATCHED) that are about one member.
+-- Calls of a sim (Sim.INPUT_METHODS) that are about one member.
 local ABOUT_ONE = keys.set { "pause", "resume", "kill", "inject_view" }
 
 local function own_of(channel) return channel[PRIVATE] end

@@ -277,7 +277,7 @@ function World:drain()
       channel:on_messages(self.row.inbox.peer.slot)
     end
     if self.first <= self.last then self:run_ready() end
-    if self.player then self.player:gap() end
+    if self.player then self.player:play_due() end
   end
   if #self.layer_failures > 0 then report_layer_failures(self) end
 end
@@ -309,7 +309,7 @@ local function run_loop(world, goal, settle, finished, stepping)
   local result
   repeat
     world:run_ready()
-    if world.player then world.player:gap() end
+    if world.player then world.player:play_due() end
     if world.stopping or (finished and finished()) then
       result = "stop"
     else
@@ -387,12 +387,12 @@ end
 ---@return string|nil reason nil if the drive continues
 function World:step(goal, due, settle, stepping)
   local player, recorder = self.player, self.recorder
-  if player then due = math.min(due, player:due()) end
+  if player then due = math.min(due, player:next_time()) end
   if recorder then recorder:flush() end
   local limit = math.min(goal, due)
   local outcome = run_sampled(self, limit, settle, stepping)
   self.quiet = outcome ~= "work"
-  if outcome == "idle" and player then limit, due = player:idle(limit, due) end
+  if outcome == "idle" and player then limit, due = player:on_idle(limit, due) end
   if outcome == "stop" then
     return "halt"
   elseif outcome == "work" then
@@ -432,7 +432,7 @@ function World:input(entry)
   self:check_not_in_turn()
   local player = self.player
   if player and player.acting > 0 then return end -- The player records its own entries.
-  if player then player:leave() end
+  if player then player:detach() end
   return self.recorder and self.recorder:add(entry)
 end
 

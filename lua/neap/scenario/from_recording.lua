@@ -1,38 +1,42 @@
--- loose: a kept run as a scenario, whose steps can be left out.
+-- Converts a recording to a scenario, so that `neap shrink` can minimize it.
 --
--- In a kept run each input has its exact place; take one away and those behind it stand elsewhere.
--- Here only times are kept, to when the inputs were made, and callbacks that waited do so by the
--- text of their message.  What was done to messages held in a mailbox has no loose form; `left`
--- counts that.
+-- A recording cannot be shrunk directly: each entry has an exact position, and removing one entry
+-- invalidates all later positions. This module replays the recording and turns each input into a
+-- step that has only a time. A callback that yielded becomes a sleep, selected by message body.
 --
--- A run that still fails like this can be made short (shrink.lua).
+-- The conversion is approximate, so the scenario may not reproduce the failure. Edits of held
+-- messages, steps of paused members and layer reloads have no equivalent and are omitted.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
 local PRIVATE = require "neap.runtime.private"
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local replay = require "neap.sim.replay"
 local schedule = require "neap.sim.schedule"
 
-local loose = {}
+local from_recording = {}
 
-local ACK_ON = { [C.NEAP_ACK_ON_RECEPTION] = "reception", [C.NEAP_ACK_ON_COMPLETION] = "completion",
-  [C.NEAP_ACK_ON_DELIVERY] = "delivery" }
+local ACK_ON = {
+  [C.NEAP_ACK_ON_RECEPTION] = "reception",
+  [C.NEAP_ACK_ON_COMPLETION] = "completion",
+  [C.NEAP_ACK_ON_DELIVERY] = "delivery",
+}
 
--- ---- steps --------------------------------------------------------------------------------------
+-- ---- Converting entries to steps ----------------------------------------------------------------
 
--- The name of a member by its address, in the view of this channel; nil: nobody knows.
+-- Resolves an address in the view of the channel `label`. Returns nil for a non-member.
 local function name_of(player, label, address)
-  local inside = player.channels[label][PRIVATE]
-  local peer = address and inside.by_address[address]
+  local private = player.channels[label][PRIVATE]
+  local peer = address and private.by_address[address]
   return peer and message.name(peer)
 end
 
--- Of the second channel of a name, too.
+-- Converts a channel label such as "bob#2" to the member name.
 local function member(label) return (label:gsub("#%d+$", "")) end
 
+-- Converters by entry kind. Each returns a step, or nil to skip the entry.
 local steps = {}
 
 function steps.send(player, entry)
@@ -53,12 +57,13 @@ function steps.send(player, entry)
 end
 
 function steps.change(_, entry)
-  local shape = {}
-  for _, row in ipairs(entry[3]) do
-    shape[row[1]] = shape[row[1]] or {}
-    shape[row[1]][row[2]] = row[3]
+  local values = {}
+  for _, change in ipairs(entry[3]) do
+    local layer, name, value = unpack(change, 1, 3)
+    values[layer] = values[layer] or {}
+    values[layer][name] = value
   end
-  return { "set", member(entry[2]), shape, entry.all and { all = true, wait = false } or nil }
+  return { "set", member(entry[2]), values, entry.all and { all = true, wait = false } or nil }
 end
 
 function steps.state(player, entry)
@@ -85,34 +90,34 @@ for _, name in ipairs { "kill", "pause", "resume", "inject_view", "cut", "heal",
   end
 end
 
-local HELD = keys.set { "held_edit", "held_drop", "held_delay", "held_duplicate", "step_paused" }
+local DEBUGGER_INPUTS = keys.set { "held_edit", "held_drop", "held_delay", "held_duplicate",
+  "step_paused" }
 
--- ---- from a kept run ----------------------------------------------------------------------------
+-- ---- Building the case --------------------------------------------------------------------------
 
-local function stack_lines(entry)
-  local lines = { ("return s.stack(%s) {"):format(Record.text(entry[3])),
-    ("  %s,"):format(Record.text(entry[4])) }
+local function stack_source(entry)
+  local lines = { ("return s.stack(%s) {"):format(Recorder.text(entry[3])),
+    ("  %s,"):format(Recorder.text(entry[4])) }
   for _, layer in ipairs(entry[5]) do
-    lines[#lines + 1] = ("  s.%s %s,"):format(layer[1], Record.text(layer[2]))
+    lines[#lines + 1] = ("  s.%s %s,"):format(layer[1], Recorder.text(layer[2]))
   end
   lines[#lines + 1] = "}"
   return table.concat(lines, "\n")
 end
 
-local function hold(holds, entry, now, given)
-  if entry[1] == "waits" and type(given) ~= "table" and given and given.body then
-    table.insert(holds, { member(entry.by), given.body, from = now, by = entry.by,
-      call = entry.call })
+-- Measures how long each message callback was suspended. Batch callbacks are not tracked.
+local function track_suspension(suspensions, entry, now, msg)
+  if entry[1] == "waits" and type(msg) ~= "table" and msg and msg.body then
+    table.insert(suspensions, { by = entry.by, call = entry.call, body = msg.body, start = now })
   elseif entry[1] == "returns" then
-    for _, one in ipairs(holds) do
-      if one.by == entry[2] and one.call == entry[3] then one[3] = now - one.from end
+    for _, s in ipairs(suspensions) do
+      if s.by == entry[2] and s.call == entry[3] then s.duration = now - s.start end
     end
   end
 end
 
--- Settings of the network before anything else are those it begins with; times count from the
--- first step after that.
-local function settle(case, list)
+-- Network settings made at time 0 become case.net. The other steps are shifted to start at time 0.
+local function add_steps(case, list)
   local start
   for _, step in ipairs(list) do
     if step[1] == "net" and step.at == 0 then
@@ -125,20 +130,23 @@ local function settle(case, list)
   end
 end
 
--- What can be played again in a loose form, and the player at the run's end (behind the last entry,
--- where the run has no end):
--- { seed, members, stacks = { name = lines of a function }, net, steps, left, reloaded (a layer),
---   holds = { { member, body, nanoseconds } } }
-function loose.read(entries)
+--- Replays a recording and builds the equivalent case. An incomplete recording is played only up to
+--- its last entry. Raises an error if the replay diverges.
+---@param entries table[] result of replay.read
+---@return table case `seed`, `direct`, `members`, `net`, `steps`, `stacks` (Lua source by member),
+---  `delays` (a list of `{ member, body, nanoseconds }`), `omitted` (number of debugger inputs) and
+---  `reloaded` (name of a reloaded layer, if any)
+---@return neap.Player player the caller closes its simulation
+function from_recording.read(entries)
   local case = { seed = entries[1].seed, direct = entries[1].direct, members = {}, stacks = {},
-    net = {}, steps = {}, holds = {}, left = 0 }
-  local stacks, list, holds, player = {}, {}, {}, nil
-  local function watch(entry, now, given)
-    hold(holds, entry, now, given)
-    if entry[1] == "stack" then stacks[entry[2]] = stack_lines(entry) end
+    net = {}, steps = {}, delays = {}, omitted = 0 }
+  local stacks, list, suspensions, player = {}, {}, {}, nil
+  local function watch(entry, now, msg)
+    track_suspension(suspensions, entry, now, msg)
+    if entry[1] == "stack" then stacks[entry[2]] = stack_source(entry) end
     if entry[1] == "join" then case.stacks[entry.name] = stacks[entry.stack] end
     if entry[1] == "reload" then case.reloaded = entry[2] end
-    if HELD[entry[1]] then case.left = case.left + 1 end
+    if DEBUGGER_INPUTS[entry[1]] then case.omitted = case.omitted + 1 end
     if entry[1] == "join" and now == 0 then
       table.insert(case.members, entry.name)
     elseif steps[entry[1]] then
@@ -149,24 +157,24 @@ function loose.read(entries)
   end
   player = replay.open(entries, { watch = watch, stop = entries[#entries][1] ~= "end" })
   player:play()
-  settle(case, list)
-  for _, one in ipairs(holds) do
-    if one[3] then table.insert(case.holds, { one[1], one[2], one[3] }) end
+  add_steps(case, list)
+  for _, s in ipairs(suspensions) do
+    if s.duration then table.insert(case.delays, { member(s.by), s.body, s.duration }) end
   end
   return case, player
 end
 
--- ---- as text ------------------------------------------------------------------------------------
+-- ---- Generating source code ---------------------------------------------------------------------
 
-local FILE = [[
--- Shrunk from a kept run: neap run FILE.
+local FILE_TEMPLATE = [[
+-- Generated from a recording by neap shrink. Run it with: neap run FILE
 
 local neap = require "neap"
 local scenario = require "neap.scenario"
 
 local at = scenario.at
 %s
-scenario {
+%s {
   %s, seeds = { %d }, checkers = false, shrink = 0,
   members = %s,
   net = %s,
@@ -176,25 +184,25 @@ scenario {
 }
 ]]
 
-local HOLDS = [[
+local HANDLERS_TEMPLATE = [[
 
--- Callbacks that take their time: member, message, nanoseconds.
-local holds = {
+-- Slow message callbacks: { member, message body, duration in nanoseconds }.
+local delays = {
 %s
 }
 
 local function on(name)
   return { message = function(msg)
-    for _, hold in ipairs(holds) do
-      if hold[1] == name and hold[2] == msg.body then neap.sleep(hold[3] .. "ns") end
+    for _, delay in ipairs(delays) do
+      if delay[1] == name and delay[2] == msg.body then neap.sleep(delay[3] .. "ns") end
     end
   end, state = function() end, state_request = function() return "a state" end }
 end
 ]]
 
--- Functions for the stacks, each once, and the line that says whose is which.
+-- Returns the source of one function per distinct stack, and of the scenario's `stacks` option.
 local function stacks_of(case)
-  local parts, rows, names = {}, {}, {}
+  local parts, fields, names = {}, {}, {}
   for _, name in ipairs(keys.sorted(case.stacks)) do
     local lines = case.stacks[name]
     if not names[lines] then
@@ -202,20 +210,32 @@ local function stacks_of(case)
       parts[#parts + 1] = ("\nlocal function %s(s)\n  %s\nend\n"):format(names[lines],
         (lines:gsub("\n", "\n  ")))
     end
-    rows[#rows + 1] = ("[%q] = %s"):format(name, names[lines])
+    fields[#fields + 1] = ("[%q] = %s"):format(name, names[lines])
   end
-  return table.concat(parts), ("  stacks = { %s },\n"):format(table.concat(rows, ", "))
+  return table.concat(parts), ("  stacks = { %s },\n"):format(table.concat(fields, ", "))
 end
 
--- The scenario as a file.
-function loose.text(case, sentence)
-  local functions, stacks = stacks_of(case)
-  local holds = {}
-  for index, one in ipairs(case.holds) do holds[index] = "  " .. Record.text(one) .. "," end
-  if case.direct then stacks = stacks .. "  direct = true,\n" end
-  return FILE:format(functions .. HOLDS:format(table.concat(holds, "\n")), Record.text(sentence),
-    case.seed, Record.text(case.members), Record.text(case.net), stacks .. "  on = on,\n",
-    schedule.text(case.steps, "    "))
+-- `prefix` is the code that precedes the scenario's table.
+local function generate(prefix, case, title)
+  local functions, options = stacks_of(case)
+  local delays = {}
+  for index, delay in ipairs(case.delays) do delays[index] = "  " .. Recorder.text(delay) .. "," end
+  if case.direct then options = options .. "  direct = true,\n" end
+  return FILE_TEMPLATE:format(functions .. HANDLERS_TEMPLATE:format(table.concat(delays, "\n")),
+    prefix, Recorder.text(title), case.seed, Recorder.text(case.members), Recorder.text(case.net),
+    options .. "  on = on,\n", schedule.text(case.steps, "    "))
 end
 
-return loose
+--- Generates a script that runs a case as a scenario.
+---@param case table result of from_recording.read, possibly shrunk
+---@param title string
+---@return string source
+function from_recording.script(case, title) return generate("scenario", case, title) end
+
+--- Like from_recording.script, but the code returns the scenario's table instead of running it.
+---@param case table
+---@param title string
+---@return string source
+function from_recording.definition(case, title) return generate("return", case, title) end
+
+return from_recording

@@ -1,32 +1,65 @@
--- scenario: a group, what is done to it, and what has to be true, over many seeds.
+-- Scenarios: property tests that run a schedule against a simulated group, once per seed.
 --
---     local scenario = require "neap.scenario"
---     local at = scenario.at
+-- The user's table is the "spec". Each seed turns it into a "case": concrete members, network
+-- settings and steps. A case runs in four phases:
 --
---     scenario {
---       "bob gets what ann sent, in order",
---       members = { "ann", "bob" }, stack = "lan", seeds = 20,
---       net = { loss = 0.2, jitter = "2ms" },
---       schedule = { at "0ms" { "send", "ann", "1" }, { "send", "ann", "2" } },
---       never = { ["2 before 1"] = function(m) return m.bob.received[1] == "2" end },
---       eventually = { function(m) return #m.bob.received == 2 end },
---     }
+--   1. The members join on a fault-free network.
+--   2. The network settings take effect and the schedule runs.
+--   3. The network heals, and the run continues until all `eventually` conditions are true.
+--   4. The run continues for `holds_for`, to catch late violations.
 --
--- Members join first, without faults; the schedule's time begins when all are in one view.  With
--- its last step the faults end, and what is to be true eventually has `within` to become so, all at
--- once.  always and never are asked after each thing that happens.  Checkers watch every promise of
--- the stack; what they find is a failure, and so is an error.
---
--- A failure is made as short as it gets (shrink.lua) and raised with seed, schedule, ladder, and
--- the files of a report and of the kept run.  In a spec of busted or anywhere else.
+-- From phase 2 on, `always` and `never` are evaluated after every simulation step. The first case
+-- that fails is minimized (shrink.lua) and then run once more to produce the diagnostics.
+
+--- The definition of a scenario. Its first element is a title, which is required.
+--- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
+--- keys name them. A condition is called as `f(members, sim)`. `members` maps names to channels,
+--- and each channel's `received` lists the bodies delivered to it. Shrinking may remove members.
+---@class neap.ScenarioOptions
+---@field members? string[] members that join before the schedule starts (default ann, bob and cho)
+---@field stack? any as for neap.join (default "lan")
+---@field stacks? table different stacks for individual members, by name
+---@field with? table parameter overrides for all members, as for neap.join
+---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20). The environment
+---  variable NEAP_SEED selects a single seed.
+---@field net? neap.NetworkOptions Network settings while the schedule runs. After the last step,
+---  cuts, random faults, jitter and bandwidth limits end; fault rules and link overrides remain.
+---@field schedule? table|function a list of steps (see scenario.at), or a function that builds one
+---  from a neap.Random
+---@field always? function|table conditions that must be true after every simulation step
+---@field never? function|table conditions that must be false after every simulation step
+---@field eventually? function|table conditions that must all be true at once after the schedule
+---@field within? string time allowed for `eventually` (default "30s")
+---@field holds_for? string time to keep checking `always` and `never` after that (default "1s")
+---@field on? function called as `on(name, members)`; returns the handlers for that member
+---@field checkers? boolean insert a checker layer for each guarantee of the stack (default true)
+---@field direct? boolean as for neap.sim
+---@field shrink? integer maximum number of runs to spend on shrinking a failure (default 300)
+---@field report? string|false path of the HTML report; false for none (default: a temporary file)
+
+--- The result of scenario.try for a scenario that failed.
+---@class neap.ScenarioFailure
+---@field kind string "always", "never", "eventually", "checker" or "error"
+---@field what string name of the condition, source of the violation, or first line of the error
+---@field detail? string the complete violation or error
+---@field summary string one line that describes `kind` and `what`
+---@field seed integer
+---@field at number virtual time of the failure before shrinking, in nanoseconds
+---@field case table the minimized `members`, `net` and `steps`
+---@field recording string path of a temporary file with the minimized run, for `neap replay`
+---@field report? string path of the HTML report
+---@field diagnosis string the summary, minimized schedule, ladder diagram and paths
+---@field text string the diagnosis, followed by the command that reproduces the failure
 
 local Options = require "neap.base.options"
+local Random = require "neap.sim.random"
+local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local errors = require "neap.base.errors"
-local promises = require "neap.stack.checkers"
+local checkers = require "neap.stack.checkers"
 local quantity = require "neap.base.quantity"
 local schedule = require "neap.sim.schedule"
 local shrink = require "neap.scenario.shrink"
@@ -34,190 +67,202 @@ local stacks = require "neap.stack"
 
 local scenario = { at = schedule.at }
 
-local OPTIONS = { "string", members = "any", stack = "any", stacks = "any", with = "any",
-  seeds = "any", net = "any", schedule = "any", always = "function|table", never = "function|table",
-  eventually = "function|table", direct = "any", within = "any", holds_for = "any",
-  checkers = "any", on = "any", shrink = "any", report = "any" }
-local MEMBERS, SEEDS, TRIES = { "ann", "bob", "cho" }, 20, 300
-local TOGETHER = 300   -- tenths of virtual seconds until all have to be in one view
-local LOG = 20000      -- packets, of the run that is told
-local LADDER = 40      -- of its last packets
-local STEP = 50e6      -- ns between two looks at what is to be true eventually
-local CALM = { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
+local OPTIONS = { "string", members = "table", stack = "any", stacks = "table", with = "table",
+  seeds = "any", net = "table", schedule = "any", always = "function|table",
+  never = "function|table", eventually = "function|table", direct = "any", within = "any",
+  holds_for = "any", checkers = "any", on = "any", shrink = "any", report = "any" }
+local DEFAULT_MEMBERS, DEFAULT_SEEDS, DEFAULT_SHRINK_RUNS = { "ann", "bob", "cho" }, 20, 300
+local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
+local EVENTUALLY_POLL_NS = 50e6
+local LOG_PACKETS = 20000 -- Size of the packet log in the diagnostic run.
+local LADDER_PACKETS = 40 -- About one screen.
+local NO_FAULTS = { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
 
--- ---- reading ------------------------------------------------------------------------------------
+-- ---- Reading the definition ---------------------------------------------------------------------
 
--- Who takes part, in what network, and over which seeds: without a seed nothing would be shown.
-local function check_lists(spec)
-  for _, key in ipairs { "members", "net", "stacks", "with" } do
-    if spec[key] ~= nil and type(spec[key]) ~= "table" then
-      errors.raise("%s is a table, not a %s", key, type(spec[key]))
-    end
-  end
-  for _, name in ipairs(spec.members or {}) do
-    if type(name) ~= "string" then errors.raise("a %s is no name of a member", type(name)) end
-  end
-  local seeds = spec.seeds
+-- At least one seed is required; otherwise the scenario would pass without running.
+local function check_seeds(seeds)
   if type(seeds) == "table" and #seeds > 0 or seeds == nil then return end
   if type(seeds) ~= "number" or seeds < 1 or seeds ~= seeds then
-    errors.raise("seeds is how many there are, from 1 on, or a list of them")
+    errors.raise("scenario: option 'seeds' must be a positive count or a non-empty list, got %s",
+      Recorder.text(seeds))
   end
 end
 
-local function check(spec)
+local function check_spec(spec)
   if type(spec) ~= "table" then
-    errors.raise("a scenario is a table: scenario { \"...\", ... }")
+    errors.raise("scenario: expected a table, got %s", type(spec))
   end
   if type(spec[1]) ~= "string" then
-    errors.raise("a scenario begins with the sentence that it shows")
+    errors.raise("scenario: the first element must be a title string, got %s", type(spec[1]))
   end
   Options.check("scenario", spec, OPTIONS)
   for _, key in ipairs { "always", "never", "eventually" } do
-    for _, f in pairs(type(spec[key]) == "table" and spec[key] or {}) do -- any order: each alone
-      if type(f) ~= "function" then errors.raise("%s has a %s in it", key, type(f)) end
+    -- any order: only validates
+    for _, f in pairs(type(spec[key]) == "table" and spec[key] or {}) do
+      if type(f) ~= "function" then
+        errors.raise("scenario: option '%s' must contain only functions, got %s", key, type(f))
+      end
     end
   end
-  check_lists(spec)
+  for _, name in ipairs(spec.members or {}) do
+    if type(name) ~= "string" then
+      errors.raise("scenario: option 'members' must contain only strings, got %s", type(name))
+    end
+  end
+  check_seeds(spec.seeds)
 end
 
--- { { name, f } } from a function, a list, or functions by name.
+-- Converts a function or a table of functions to a list of { name, test }.
 local function conditions(given)
   if type(given) == "function" then given = { given } end
   local list = {}
   for _, key in ipairs(keys.sorted(given or {})) do
-    local about = debug.getinfo(given[key], "S")
+    local info = debug.getinfo(given[key], "S")
     local name = type(key) == "string" and key
-      or ("the condition at %s:%d"):format(about.short_src, about.linedefined)
-    list[#list + 1] = { name, given[key] }
+      or ("the condition at %s:%d"):format(info.short_src, info.linedefined)
+    list[#list + 1] = { name = name, test = given[key] }
   end
   return list
 end
 
-local function ns(time) return quantity.ns(time) end
-
--- Seeds as a list: NEAP_SEED=7 is that one only.
+-- Returns the seeds to run. The environment variable NEAP_SEED overrides the option.
 local function seeds_of(given)
   local only = os.getenv "NEAP_SEED"
-  if only then return { tonumber(only) or errors.raise("NEAP_SEED is a number") } end
+  if only then
+    return { tonumber(only) or errors.raise("NEAP_SEED must be a number, got '%s'", only) }
+  end
   if type(given) == "table" then return given end
   local list = {}
-  for seed = 1, given or SEEDS do list[seed] = seed end
+  for seed = 1, given or DEFAULT_SEEDS do list[seed] = seed end
   return list
 end
 
--- What a seed makes of it: all that a run goes by.
-local function case_of(spec, seed)
+-- Builds the case for a seed: the parts of a run that shrinking may change.
+local function new_case(spec, seed)
   local given = spec.schedule or {}
-  if type(given) == "function" then given = given(require("neap.sim.random").new(seed)) end
+  if type(given) == "function" then given = given(Random.new(seed)) end
   local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given) }
-  for index, name in ipairs(spec.members or MEMBERS) do case.members[index] = name end
+  for index, name in ipairs(spec.members or DEFAULT_MEMBERS) do case.members[index] = name end
   for _, key in ipairs(keys.sorted(spec.net or {})) do case.net[key] = spec.net[key] end
   return case
 end
 
--- ---- a run --------------------------------------------------------------------------------------
+-- ---- Running a case -----------------------------------------------------------------------------
 
-local function failure(kind, what, detail)
-  return { kind = kind, what = what, detail = detail }
+local SUMMARIES = {
+  always = "'always' condition became false: %s",
+  never = "'never' condition became true: %s",
+  eventually = "'eventually' condition timed out: %s",
+  error = "error: %s",
+  checker = "checker violation: %s",
+}
+
+local function new_failure(kind, what, detail)
+  return { kind = kind, what = what, detail = detail, summary = SUMMARIES[kind]:format(what) }
 end
 
--- The first condition whose value is not `wanted`.
-local function broken(list, kind, wanted, m, sim)
-  for _, row in ipairs(list) do
-    local ok, value = pcall(row[2], m, sim)
-    if not ok then return failure("error", row[1], tostring(value)) end
-    if (value and true or false) ~= wanted then return failure(kind, row[1]) end
+-- Evaluates the conditions of one kind. Returns a failure for the first that is not met, or nil.
+local function check_conditions(run, kind)
+  local expected = kind ~= "never"
+  for _, condition in ipairs(run[kind]) do
+    local ok, value = pcall(condition.test, run.channels, run.sim)
+    if not ok then return new_failure("error", condition.name, tostring(value)) end
+    if (value and true or false) ~= expected then return new_failure(kind, condition.name) end
   end
 end
 
+-- Returns a member's handlers, and the list to which they append the delivered bodies.
 local function handlers(run, name)
-  local spec, got = run.spec, {}
-  local on = spec.on and spec.on(name, run.m) or {}
+  local spec, received = run.spec, {}
+  local on = spec.on and spec.on(name, run.channels) or {}
   local message = on.message
   if not on.batch then
     on.message = function(msg)
-      got[#got + 1] = msg.body
+      received[#received + 1] = msg.body
       if message then message(msg) end
     end
   end
-  return on, got
+  return on, received
 end
 
--- Time goes on to `goal`, or until something is wrong.
-local function go(run, goal)
-  local world, failed = run.sim.world, nil
+-- Runs until time `goal`, or until an `always` or `never` condition fails. Returns the failure.
+local function advance(run, goal)
+  local world, failure = run.sim.world, nil
   local function holds()
-    failed = broken(run.always, "always", true, run.m, run.sim)
-      or broken(run.never, "never", false, run.m, run.sim)
-    return not failed
+    failure = check_conditions(run, "always") or check_conditions(run, "never")
+    return not failure
   end
   world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
   world:raise_errors()
-  if not failed then holds() end -- Nothing may have happened, or only in the application.
-  return failed
+  if not failure then holds() end -- The drive may have ended without a single step.
+  return failure
 end
 
-local function all_together(run)
+local function is_group_formed(run)
   for _, name in ipairs(run.case.members) do
-    local view = run.m[name]:view()
+    local view = run.channels[name]:view()
     if not view or #view.members ~= #run.case.members then return false end
   end
   return true
 end
 
-local function begin(run)
+local function join_members(run)
   local case, spec = run.case, run.spec
   function run.join(name)
-    local on, got = handlers(run, name)
+    local on, received = handlers(run, name)
     local stack = spec.stacks[name] or spec.stack
     local channel, code, detail = run.sim:join("scenario", { stack = stack, with = spec.with,
       name = name, on = on })
-    if not channel then errors.raise("%s cannot join: %s, %s", name, code, tostring(detail)) end
-    if not run.m[name] then table.insert(run.names, name) end
-    run.m[name], channel.received = channel, got
+    if not channel then
+      errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
+    end
+    if not run.channels[name] then table.insert(run.names, name) end
+    run.channels[name], channel.received = channel, received
     return channel
   end
   for _, name in ipairs(case.members) do run.join(name) end
-  for _ = 1, promises.given(spec.stack, "view") and TOGETHER or 1 do
-    if all_together(run) then break end
-    run.sim:run "100ms"
+  for _ = 1, checkers.given(spec.stack, "view") and JOIN_POLLS or 1 do
+    if is_group_formed(run) then break end
+    run.sim:run(JOIN_POLL_INTERVAL)
   end
   run.sim:set(case.net)
 end
 
--- What is to be true eventually, after the faults: nil when it is.
-local function finish(run, now)
+-- Heals the network and waits for the `eventually` conditions. Returns a failure or nil.
+local function await_eventually(run, now)
   local spec, sim = run.spec, run.sim
   sim:heal()
-  sim:set(CALM)
-  local goal = now + ns(spec.within or "30s")
+  sim:set(NO_FAULTS)
+  local goal = now + quantity.ns(spec.within or "30s")
   repeat
-    local failed = broken(run.eventually, "eventually", true, run.m, sim)
-    if failed and (failed.kind == "error" or now >= goal) then return failed end
-    if failed then
-      now = math.min(now + STEP, goal)
-      local other = go(run, now)
+    local failure = check_conditions(run, "eventually")
+    if failure and (failure.kind == "error" or now >= goal) then return failure end
+    if failure then
+      now = math.min(now + EVENTUALLY_POLL_NS, goal)
+      local other = advance(run, now)
       if other then return other end
     end
-  until not failed
-  return go(run, now + ns(spec.holds_for or "1s"))
+  until not failure
+  return advance(run, now + quantity.ns(spec.holds_for or "1s"))
 end
 
-local function told(run)
+local function first_violation(run)
   local lines = run.sim:violations()
-  if lines[1] then return failure("checker", lines[1]:match "^[^:]*", lines[1]) end
+  if lines[1] then return new_failure("checker", lines[1]:match "^[^:]*", lines[1]) end
 end
 
--- Plays a case: what is wrong with it or nil; and the run, whose sim is open.
-local function play(spec, case, options)
+-- Runs a case. Returns the failure or nil, and the run. The caller closes run.sim.
+local function run_case(spec, case, options)
   local latency = case.net.latency or "1ms"
-  local run = { spec = spec, case = case, m = {}, names = {}, always = conditions(spec.always),
-    never = conditions(spec.never), eventually = conditions(spec.eventually) }
+  local run = { spec = spec, case = case, channels = {}, names = {},
+    always = conditions(spec.always), never = conditions(spec.never),
+    eventually = conditions(spec.eventually) }
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
     log = options.log, record = options.record, report = options.report }
-  local failed
+  local failure
   local ok, problem = xpcall(function()
-    begin(run)
+    join_members(run)
     local start, last = run.sim:now(), 0
     run.start = start
     for _, step in ipairs(case.steps) do
@@ -227,47 +272,44 @@ local function play(spec, case, options)
         schedule.perform(step, run)
       end)
     end
-    failed = go(run, start + last) or finish(run, start + last)
+    failure = advance(run, start + last) or await_eventually(run, start + last)
   end, errors.traceback)
-  failed = failed or told(run)
-  if not ok and not failed then failed = failure("error", problem:match "^[^\n]*", problem) end
-  if failed then failed.at = run.sim:now() end
-  return failed, run
-end
-
--- The same failure, not another one that was met on the way.
-local function same(a, b)
-  local function shape(text) return (tostring(text):gsub("%d+", "0"):gsub("%x+%-[%x-]+", "0")) end
-  return a and b and a.kind == b.kind and shape(a.what) == shape(b.what)
-end
-
--- ---- telling ------------------------------------------------------------------------------------
-
-local KINDS = {
-  always = "was not always so: %s", never = "came to be: %s", eventually = "did not come to be: %s",
-  error = "an error: %s", checker = "a checker: %s",
-}
-
-local function again(seed)
-  local _, file = errors.where()
-  -- Under `neap run`, arg.launcher is set; plain busted might not find Neap then.
-  local busted = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
-  return ("NEAP_SEED=%d %s %s"):format(seed, busted, file)
-end
-
--- The packets since the schedule began.
-local function picture(run)
-  local rows = {}
-  for _, row in ipairs(run.sim:log()) do
-    if row.sent >= (run.start or 0) then rows[#rows + 1] = row end
+  failure = failure or first_violation(run)
+  if not ok and not failure then
+    failure = new_failure("error", problem:match "^[^\n]*", problem)
   end
-  return ladder.text(rows, run.names, { last = LADDER })
+  if failure then failure.at = run.sim:now() end
+  return failure, run
 end
 
--- Who holds the group up when it was over, with what is known of them (lua/neap/why); or nil.
-local function stuck(run)
+-- Compares failures, ignoring numbers and addresses, so that shrinking stays on the same bug.
+local function is_same_failure(a, b)
+  local function mask(text) return (tostring(text):gsub("%d+", "0"):gsub("%x+%-[%x-]+", "0")) end
+  return a and b and a.kind == b.kind and mask(a.what) == mask(b.what)
+end
+
+-- ---- Diagnostics --------------------------------------------------------------------------------
+
+local function rerun_command(seed)
+  local _, file = errors.where()
+  -- Prefer the launcher in use (`neap run`), because plain busted might not find Neap.
+  local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
+  return ("NEAP_SEED=%d %s %s"):format(seed, launcher, file)
+end
+
+-- Draws the last packets, leaving out those sent before the schedule started.
+local function draw_ladder(run)
+  local packets = {}
+  for _, packet in ipairs(run.sim:log()) do
+    if packet.sent >= (run.start or 0) then packets[#packets + 1] = packet end
+  end
+  return ladder.text(packets, run.names, { last = LADDER_PACKETS })
+end
+
+-- Returns the explanation from `why` if the group is stuck at the end of the run, or nil.
+local function explain_stall(run)
   for _, name in ipairs(run.names) do
-    local member = run.m[name]
+    local member = run.channels[name]
     if member:is_open() then
       local ok, answer = pcall(require "neap.why", nil, member)
       return ok and answer.stuck and "why: " .. tostring(answer) or nil
@@ -275,77 +317,97 @@ local function stuck(run)
   end
 end
 
--- Runs it once more, kept and with a log, and says all there is to say.
-local function tell(spec, case, first)
-  local base = os.tmpname()
-  local failed, run = play(spec, case, { log = LOG, record = base .. ".run", report = true })
-  failed = failed or first
-  local whole = case.whole
+-- Reruns the minimized case with a packet log and a recording. Sets the fields `recording`,
+-- `report`, `diagnosis` and `text` of the failure.
+local function add_diagnostics(spec, failure)
+  local base, case = os.tmpname(), failure.case
+  failure.recording = base .. ".run"
+  local minimized, run = run_case(spec, case,
+    { log = LOG_PACKETS, record = failure.recording, report = true })
+  minimized = minimized or failure
   local lines = {
-    ("%s: seed %d, at %s: " .. KINDS[failed.kind]):format(spec[1], case.seed,
-      quantity.short(quantity.time(failed.at)), failed.what),
+    ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
+      quantity.short(quantity.time(minimized.at)), minimized.summary),
   }
-  if failed.detail and failed.detail ~= failed.what then
-    lines[#lines + 1] = errors.trimmed(failed.detail)
+  if minimized.detail and minimized.detail ~= minimized.what then
+    lines[#lines + 1] = errors.trimmed(minimized.detail)
   end
-  lines[#lines + 1] = ("%s; shrunk to %d of %d steps, in %d runs:"):format(
-    table.concat(case.members, " "), #case.steps, whole, case.tries)
+  lines[#lines + 1] = ("members %s; shrunk to %d of %d steps, in %d runs:"):format(
+    table.concat(case.members, " "), #case.steps, case.original_steps, case.tries)
   lines[#lines + 1] = schedule.text(case.steps, "  ")
-  if next(case.net) then lines[#lines + 1] = "  net = " .. require("neap.runtime.recorder").text(case.net) end
-  lines[#lines + 1] = picture(run)
-  lines[#lines + 1] = stuck(run)
-  if spec.report ~= false then
-    local page = type(spec.report) == "string" and spec.report or base .. ".html"
-    if run.sim:report(page) then lines[#lines + 1] = "report: " .. page end
+  if next(case.net) then lines[#lines + 1] = "  net = " .. Recorder.text(case.net) end
+  lines[#lines + 1] = draw_ladder(run)
+  lines[#lines + 1] = explain_stall(run)
+  local path = type(spec.report) == "string" and spec.report or base .. ".html"
+  if spec.report ~= false and run.sim:report(path) then
+    failure.report = path
+    lines[#lines + 1] = "report: " .. path
   end
   run.sim:close()
   os.remove(base)
-  lines[#lines + 1] = ("kept: neap replay %s.run"):format(base)
-  lines[#lines + 1] = "again: " .. again(case.seed)
-  return table.concat(lines, "\n")
+  lines[#lines + 1] = "to replay: neap replay " .. failure.recording
+  failure.diagnosis = table.concat(lines, "\n")
+  failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
 end
 
--- ---- all of it ----------------------------------------------------------------------------------
+-- ---- Entry points -------------------------------------------------------------------------------
 
 local function with_checkers(spec)
   local copy = {}
   for _, key in ipairs(keys.sorted(spec)) do copy[key] = spec[key] end
-  local function watched(stack)
-    if spec.checkers ~= false then stack = promises.watched(stack) end
-    stacks.ready(stack, spec.with) -- What is wrong with it is no failure of a seed.
+  local function prepare(stack)
+    if spec.checkers ~= false then stack = checkers.watched(stack) end
+    stacks.ready(stack, spec.with) -- Raise configuration errors now, not as a seed's failure.
     return stack
   end
-  copy.stack, copy.stacks = watched(spec.stack or "lan"), {}
+  copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}
   for _, name in ipairs(keys.sorted(spec.stacks or {})) do
-    copy.stacks[name] = watched(spec.stacks[name])
+    copy.stacks[name] = prepare(spec.stacks[name])
   end
   return copy
 end
 
--- Plays all seeds: nil, or the first failure: { text, seed, case, kind, what, at }.
+--- Like `scenario`, but returns a failure instead of raising it.
+--- An invalid definition or stack still raises an error.
+---@api scenario.try
+---@param spec neap.ScenarioOptions
+---@return neap.ScenarioFailure|nil failure for the first seed that fails; nil if all pass
 function scenario.try(spec)
   spec = aliases.translate(aliases.options.scenario, spec)
-  check(spec)
+  check_spec(spec)
   spec = with_checkers(spec)
   for _, seed in ipairs(seeds_of(spec.seeds)) do
-    local case = case_of(spec, seed)
-    local failed, run = play(spec, case, {})
+    local case = new_case(spec, seed)
+    local failure, run = run_case(spec, case, {})
     run.sim:close()
-    if failed then
-      local small = shrink.case(case, function(other)
-        local now, its = play(spec, other, {})
-        its.sim:close()
-        return same(failed, now)
-      end, spec.shrink or TRIES)
-      failed.case, failed.seed = small, seed
-      failed.text = tell(spec, small, failed)
-      return failed
+    if failure then
+      failure.seed = seed
+      failure.case = shrink.case(case, function(candidate)
+        local other, other_run = run_case(spec, candidate, {})
+        other_run.sim:close()
+        return is_same_failure(failure, other)
+      end, spec.shrink or DEFAULT_SHRINK_RUNS)
+      add_diagnostics(spec, failure)
+      return failure
     end
   end
 end
 
--- The same; a failure is raised.
+--- Runs a schedule against a simulated group for many seeds and checks conditions.
+--- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
+--- failing schedule is shrunk and raised as an error, with the seed, a ladder diagram, and the
+--- paths of a report and a recording. Works in busted specs and in plain scripts.
+---
+---     local scenario = require "neap.scenario"
+---     scenario {
+---       "bob receives ann's message despite packet loss",
+---       members = { "ann", "bob" }, net = { loss = 0.2 },
+---       schedule = { scenario.at "0ms" { "send", "ann", "hello" } },
+---       eventually = function(members) return members.bob.received[1] == "hello" end,
+---     }
+---@api scenario
+---@param spec neap.ScenarioOptions
 return setmetatable(scenario, { __call = function(_, spec)
-  local failed = scenario.try(spec)
-  if failed then error(failed.text, 0) end
+  local failure = scenario.try(spec)
+  if failure then error(failure.text, 0) end
 end })

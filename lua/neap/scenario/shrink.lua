@@ -1,20 +1,19 @@
--- shrink: makes a case that fails as short as it gets, while it still fails in the same way.
+-- Minimizes a failing scenario case by delta debugging (Zeller and Hildebrandt, "Simplifying and
+-- Isolating Failure-Inducing Input", 2002).
 --
---     steps     halves, quarters, ... single ones are left out (delta debugging), and pairs of few
---     members   with the steps that name them
---     net       settings of the network
---     times     nearer to each other and rounder
---     sizes     shorter bodies; a short one stays, for it tells which message this is
+-- Each round tries to remove steps, pairs of steps, members and network settings, then to shorten
+-- the gaps between steps and the message bodies. Rounds repeat until one makes no progress or the
+-- budget of runs is spent.
 --
--- and all of it again until nothing helps, or until so many runs were made.
+-- Invariant: a change is accepted only if the case still fails in the same way.
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
 
 local shrink = {}
 
-local PAIRS = 16 -- steps at most, to try all pairs of them
-local SHORT = 4  -- bytes
+local MAX_STEPS_FOR_PAIRS = 16 -- Trying all pairs takes a quadratic number of runs.
+local SHORT_BODY_BYTES = 4 -- Bodies up to this size are left alone; they identify the message.
 
 local function copy_of(t)
   local copy = {}
@@ -25,18 +24,18 @@ end
 local Shrinker = {}
 Shrinker.__index = Shrinker
 
--- Is this changed case one that fails?  Then it is the case from now on.
+-- Runs the case with some fields replaced. If it still fails, adopts it and returns true.
 function Shrinker:try(changes)
   if self.tries >= self.limit then return false end
   self.tries = self.tries + 1
   local case = copy_of(self.case)
   for _, key in ipairs(keys.sorted(changes)) do case[key] = changes[key] end
   if not self.fails(case) then return false end
-  self.case, self.helped = case, true
+  self.case, self.progressed = case, true
   return true
 end
 
--- ---- steps --------------------------------------------------------------------------------------
+-- ---- Steps --------------------------------------------------------------------------------------
 
 local function without(list, first, count)
   local rest = {}
@@ -46,22 +45,23 @@ local function without(list, first, count)
   return rest
 end
 
--- Leaves out pieces, from half of it down to one.
-local function steps(self)
+-- Tries to remove runs of consecutive steps, halving their length down to a single step.
+local function remove_steps(self)
   local size = math.ceil(#self.case.steps / 2)
   while size >= 1 do
-    local at = 1
-    while at <= #self.case.steps do
-      if not self:try { steps = without(self.case.steps, at, size) } then at = at + size end
+    local first = 1
+    while first <= #self.case.steps do
+      local rest = without(self.case.steps, first, size)
+      if not self:try { steps = rest } then first = first + size end
     end
     size = size > 1 and math.ceil(size / 2) or 0
   end
 end
 
--- Two that only matter together: a pause and its end.
-local function pairs_of_steps(self)
+-- Some steps can only be removed together, such as a pause and the matching resume.
+local function remove_step_pairs(self)
   local first = 1
-  while first < #self.case.steps and #self.case.steps <= PAIRS do
+  while first < #self.case.steps and #self.case.steps <= MAX_STEPS_FOR_PAIRS do
     local second = first + 1
     while second <= #self.case.steps do
       local rest = without(without(self.case.steps, second, 1), first, 1)
@@ -71,9 +71,9 @@ local function pairs_of_steps(self)
   end
 end
 
--- ---- members and network ------------------------------------------------------------------------
+-- ---- Members and network ------------------------------------------------------------------------
 
-local function members(self)
+local function remove_members(self)
   for index = #self.case.members, 1, -1 do
     local name, rest = self.case.members[index], {}
     for _, step in ipairs(self.case.steps) do
@@ -85,7 +85,7 @@ local function members(self)
   end
 end
 
-local function network(self)
+local function remove_settings(self)
   for _, name in ipairs(keys.sorted(self.case.net)) do
     local net = copy_of(self.case.net)
     net[name] = nil
@@ -93,10 +93,11 @@ local function network(self)
   end
 end
 
--- ---- times and sizes ----------------------------------------------------------------------------
+-- ---- Times and sizes ----------------------------------------------------------------------------
 
-local ROUND = { 1e9, 100e6, 10e6, 1e6, 100e3 } -- ns
+local ROUNDING_UNITS_NS = { 1e9, 100e6, 10e6, 1e6, 100e3 }
 
+-- Returns a copy of the list in which the steps from index `from` on are `by` nanoseconds earlier.
 local function shifted(list, from, by)
   local new = {}
   for index, step in ipairs(list) do
@@ -109,13 +110,13 @@ local function shifted(list, from, by)
   return new
 end
 
--- The gap before each step: none, else the roundest one that is not longer.
-local function times(self)
+-- Tries to remove the gap before each step, or else to round it down as coarsely as possible.
+local function shorten_gaps(self)
   for index = 1, #self.case.steps do
     local list = self.case.steps
     local gap = list[index].at - (index > 1 and list[index - 1].at or 0)
     if gap > 0 and not self:try { steps = shifted(list, index, gap) } then
-      for _, unit in ipairs(ROUND) do
+      for _, unit in ipairs(ROUNDING_UNITS_NS) do
         local round = math.floor(gap / unit) * unit
         if round == gap then break end
         if round > 0 and self:try { steps = shifted(list, index, gap - round) } then break end
@@ -124,13 +125,13 @@ local function times(self)
   end
 end
 
-local function sizes(self)
+local function shorten_bodies(self)
   for index = 1, #self.case.steps do
     local step = self.case.steps[index]
     local body = step[1] == "send" and step[3]
-    local wanted = type(body) == "string" and #body > SHORT
+    local candidates = type(body) == "string" and #body > SHORT_BODY_BYTES
       and { body:sub(1, 1), body:sub(1, 8), body:sub(1, #body / 2) } or {}
-    for _, shorter in ipairs(wanted) do
+    for _, shorter in ipairs(candidates) do
       local new = copy_of(self.case.steps)
       new[index] = copy_of(step)
       new[index][3] = shorter
@@ -139,24 +140,25 @@ local function sizes(self)
   end
 end
 
--- ---- all of it ----------------------------------------------------------------------------------
-
--- case: { steps, members, net, ... }; fails(case): does it still fail, in the same way?  At most
--- `limit` runs.  The shortest one, with how many `tries` it took and how long it was: `whole`.
+--- Minimizes a failing case.
+---@param case table `steps`, `members` and `net`; other fields are copied. It is not modified.
+---@param fails function runs a candidate case and returns true if it fails in the same way
+---@param limit integer maximum number of calls of `fails`
+---@return table case the smallest case found, with the counts `tries` and `original_steps`
 function shrink.case(case, fails, limit)
   local self = setmetatable({ case = case, fails = fails, limit = limit, tries = 0 }, Shrinker)
-  local whole = #case.steps
+  local original_steps = #case.steps
   repeat
-    self.helped = false
-    steps(self)
-    pairs_of_steps(self)
-    members(self)
-    network(self)
-    times(self)
-    sizes(self)
-  until not self.helped or self.tries >= limit
+    self.progressed = false
+    remove_steps(self)
+    remove_step_pairs(self)
+    remove_members(self)
+    remove_settings(self)
+    shorten_gaps(self)
+    shorten_bodies(self)
+  until not self.progressed or self.tries >= limit
   local result = copy_of(self.case)
-  result.tries, result.whole = self.tries, whole
+  result.tries, result.original_steps = self.tries, original_steps
   return result
 end
 

@@ -1,15 +1,22 @@
--- sim: a world in virtual time.  The same channels, the same stacks, the same C code; time passes
--- only while it is told to run, and the same seed and script give the same run.
+-- The Lua interface to the deterministic simulator (csrc/sim).
+--
+-- A simulation runs the same channels and layers as a real process, on a virtual clock and network.
+-- This file creates simulations, adds members, injects faults and advances time. The debugger
+-- methods are in debug/breakpoint.lua.
+--
+-- Invariant: the same seed and inputs give the same run. A method that injects a fault or otherwise
+-- changes the run must be listed in Sim.INPUT_METHODS, so that it is recorded.
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local Options = require "neap.base.options"
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -17,183 +24,259 @@ local suggest = require "neap.base.suggest"
 
 require "neap.debug.remote" -- Lets other members inspect the channels of this process.
 
+--- A simulated network with a virtual clock, created by neap.sim.
+---@class neap.Sim
+---@field seed integer
 local Sim = aliases.install(aliases.methods.sim, {})
 Sim.__index = Sim
 
-local HOUR = 3600e9
-local LOG_MAX = 10000000 -- packets
-local REPORT_LOG = 20000 -- of a run that is reported, unless log says another number
+local SETTLE_LIMIT_NS = 3600e9
+local MAX_LOG = 10000000 -- packets
+local REPORT_LOG = 20000 -- Default size of the packet log when `report` is set.
 
--- The seed of a sim that was made without one: `neap sim FILE --seeds A..B` sets it.
+--- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
 
-local function world_of(sim, what)
+local function world_of(sim, method)
   if type(sim) == "table" and sim.world then return sim.world end
-  errors.raise("%s is called with a colon: sim:%s(...)", what, what)
+  errors.raise("%s: must be called with a colon: sim:%s(...)", method, method)
 end
 
--- ---- settings -----------------------------------------------------------------------------------
+-- ---- Creation and settings ----------------------------------------------------------------------
 
--- Of what Record.plain gave: a call has to mean the same now and when it is played again.
-local function as_text(name, value)
+-- Callers apply Recorder.plain first, so that C receives the same value now and in a replay.
+local function check_scalar(name, value)
   if type(value) == "number" or type(value) == "string" then return value end
-  errors.raise("%s: a %s is no value", name, type(value))
+  errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))
 end
 
-local CHANCES = keys.set { "loss", "duplicate", "reorder" }
+local RANDOM_FAULTS = keys.set { "loss", "duplicate", "reorder" }
 
--- What strikes by chance, as it was set: sim.chances["loss ann -> bob"] = { what, value, link }.
-local function note_chance(sim, name, settings)
+-- Tracks the nonzero fault probabilities, so that the REPL can list them.
+local function track_random_fault(sim, name, settings)
   local link = settings.from and ("%s -> %s"):format(settings.from, settings.to)
-  local strikes = tostring(settings[name]):find "[1-9]"
-  sim.chances[name .. " " .. (link or "")] = strikes
+  local is_nonzero = tostring(settings[name]):find "[1-9]"
+  sim.random_faults[name .. " " .. (link or "")] = is_nonzero
     and { what = name, value = settings[name], link = link }
 end
 
--- Network settings from now on.  { from = "ann", to = "bob", loss = 1 }: of that link only.
+--- Settings of the simulated network.
+---@class neap.NetworkOptions
+---@field latency? string one-way delay (default "1ms")
+---@field jitter? string maximum random delay added to the latency; does not reorder packets
+---@field loss? number probability, from 0 to 1, that a packet is lost
+---@field duplicate? number probability that a packet arrives twice
+---@field reorder? number probability that a packet is delayed so that later ones can overtake it
+---@field capacity? number|string bandwidth of each link in bytes per second (default 0: unlimited)
+---@field queue? number|string queue size in bytes of a link with limited capacity
+---@field mtu? number|string maximum unfragmented datagram size, for members that join later
+---@field buffer? number|string default socket receive buffer size, for members that join later
+---@field from? string with `to`: apply the settings only to this link, in this direction
+---@field to? string
+
+--- Changes network settings, for all links or for one. Raises an error for an invalid setting.
+---
+---     sim:set { from = "ann", to = "bob", loss = 0.1 }
+---@api sim:set
+---@param settings neap.NetworkOptions
+---@return true ok
 function Sim:set(settings)
-  if type(settings) ~= "table" then errors.raise("set takes a table: { loss = 0.1 }") end
+  if type(settings) ~= "table" then
+    errors.raise("sim:set: expected a table such as { loss = 0.1 }, got %s", type(settings))
+  end
   local names = core.sim_setting_names()
-  settings = Record.plain(settings)
+  settings = Recorder.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
-    errors.raise("a link has both ends: { from = \"ann\", to = \"bob\", ... }")
+    errors.raise("sim: options 'from' and 'to' must be given together")
   end
   for _, name in ipairs(keys.sorted(settings)) do
     if name ~= "from" and name ~= "to" then
       if not (" " .. names):find(" " .. tostring(name) .. " ", 1, true) then
-        errors.raise("a sim has no setting '%s'%s", tostring(name), suggest.nearest(name, names))
+        errors.raise("sim: unknown setting '%s'%s", tostring(name), suggest.nearest(name, names))
       end
-      local ok, problem = core.sim_set(self.handle, name, as_text(name, settings[name]),
+      local ok, problem = core.sim_set(self.handle, name, check_scalar(name, settings[name]),
         settings.from, settings.to)
       if not ok then errors.raise("%s", problem) end
-      if CHANCES[name] then note_chance(self, name, settings) end
+      if RANDOM_FAULTS[name] then track_random_fault(self, name, settings) end
     end
   end
   return true
 end
 
--- Options that are no settings of the network.  One that changes a run stands in its record, too.
-local OWN = keys.set { "seed", "log", "checking", "direct", "report", "record" }
+-- Options that are not network settings. Recorder.new must save those that affect the run.
+local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "record" }
 
--- true, or what is drawn over time besides: { "third.dropped" }.
 local function check_report(report)
   if report == nil or type(report) == "boolean" then return end
   for _, name in ipairs(type(report) == "table" and report or { report }) do
     if type(report) ~= "table" or type(name) ~= "string" or not name:match "^[%w_]+%.[%w_]+$" then
-      errors.raise("report is true or false, or names attributes: { \"nakack.buffered\" }, not %s",
-        tostring(name))
+      errors.raise("sim: option 'report' must be a boolean or a list of attributes such as "
+        .. "{ \"nakack.buffered\" }, got %s", tostring(name))
     end
   end
 end
 
--- neap.sim { seed = 7, loss = 0.1 }
+--- Options of neap.sim. The fields of neap.NetworkOptions go in the same table.
+---@class neap.SimOptions
+---@field seed? integer default 1, or the current seed of `neap sim FILE --seeds A..B`
+---@field log? integer number of recent packets to retain (default 0, or 20000 with `report`)
+---@field record? string|true File to record the run to, for `neap replay`. With true, the recording
+---  stays in memory until sim:record saves it.
+---@field report? boolean|string[] Collect events and metrics for sim:report. A list names extra
+---  attributes to chart, such as "nakack.buffered". Does not change the run.
+---@field checking? boolean check each layer's invariants after every turn (default true)
+---@field direct? boolean Let batches bypass layers that would only forward them, as on a real
+---  network. Does not change the run.
+
+--- Creates a simulation. The same seed and the same calls always give the same run.
+---
+---     local sim = neap.sim { seed = 7, latency = "1ms", loss = 0.05 }
+---@api neap.sim
+---@param options? neap.SimOptions|neap.NetworkOptions
+---@return neap.Sim sim
 function Sim.new(options)
   options = aliases.translate(aliases.options.sim, options)
   options = Options.check("sim", options, { ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or options.report and REPORT_LOG or 0
   if type(seed) ~= "number" or seed < 0 or seed ~= math.floor(seed) then
-    errors.raise("seed is a whole number from 0 on")
+    errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
   end
-  if type(log) ~= "number" or not (log >= 0 and log <= LOG_MAX) or log ~= math.floor(log) then
-    errors.raise("log is a number of packets to remember, 0 to %d", LOG_MAX)
+  if type(log) ~= "number" or not (log >= 0 and log <= MAX_LOG) or log ~= math.floor(log) then
+    errors.raise("sim: option 'log' must be an integer from 0 to %d, got %s", MAX_LOG,
+      tostring(log))
   end
   if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then
-    errors.raise("record is the name of a file, or true, not %s", tostring(options.record))
+    errors.raise("sim: option 'record' must be a path or true, got %s", tostring(options.record))
   end
   check_report(options.report)
   for _, name in ipairs(keys.sorted(options)) do
-    if not OWN[name] then settings[name] = options[name] end
+    if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
   local handle, env = core.sim(seed, log)
   local world = World.new(handle, env)
   world.is_sim, world.seed, world.log_size = true, seed, log
   world.pointer.checking = options.checking ~= false
-  world.pointer.direct = options.direct == true -- Batches pass layers as in the real world.
+  world.pointer.direct = options.direct == true
   function world:default_name()
     self.names = (self.names or 0) + 1
     return "m" .. self.names
   end
-  local sim = setmetatable({ handle = handle, world = world, seed = seed, hosts = {}, met = {} },
-    Sim)
-  world.sim, sim.divided, sim.chances = sim, {}, {}
-  sim.ruled = {} -- Rules by their number: what, given, cleared.
-  if options.record then Record.new(world) end
+  local sim = setmetatable({
+    handle = handle, world = world, seed = seed,
+    hosts = {},         -- names of all hosts, in order of first appearance
+    has_host = {},      -- the same names as a set
+    cuts = {},          -- active cuts and partitions: { what, text }
+    random_faults = {}, -- by setting and link: { what, value, link }
+    rules = {},         -- fault rules by id: { what, given, cleared }
+  }, Sim)
+  world.sim = sim
+  if options.record then Recorder.new(world) end
   sim:set(settings)
-  sim.settings, sim.fresh = settings, sim:hash()
+  sim.settings, sim.initial_hash = settings, sim:hash()
   if type(options.record) == "string" then sim:record(options.record) end
   if options.report then require("neap.report.collector").new(sim, options.report) end
   return sim
 end
 
--- ---- members ------------------------------------------------------------------------------------
+-- ---- Members ------------------------------------------------------------------------------------
 
--- Remembers the name, in the order of coming.
-local function meet(sim, name)
-  if sim.met[name] then return end
-  sim.met[name] = true
+local function add_host(sim, name)
+  if sim.has_host[name] then return end
+  sim.has_host[name] = true
   table.insert(sim.hosts, name)
 end
 
--- The channel, at once; it joins as time runs.
+--- Adds a member. Unlike neap.join, it returns at once; the member joins as time advances.
+---@api sim:join
+---@param cluster string group name
+---@param options neap.JoinOptions
+---@return neap.Channel|nil channel
+---@return string? code
+---@return string? detail
 function Sim:join(cluster, options)
   local channel, code, detail = Channel.open(world_of(self, "join"), cluster, options)
-  if channel then meet(self, channel.name) end
+  if channel then add_host(self, channel.name) end
   return channel, code, detail
 end
 
-local function code_of(code)
+local function to_result(code)
   if code >= 0 then return true end
-  local ffi = require "ffi"
   return nil, ffi.string(C.neap_bind_code_text(code))
 end
 
-local function member(name, what)
-  if type(name) == "table" and name.name then return name.name end
-  if type(name) ~= "string" then errors.raise("%s takes the name of a member", what) end
-  return name
-end
-
--- Does to one member what `f` does; who is not there may be a slip.
-local function to_member(sim, f, name, what)
-  name = member(name, what)
-  local ok, code = code_of(f(sim.handle, name))
-  if ok or sim.met[name] then return ok, code end
-  return ok, code, ("nobody is called '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
-end
-
-function Sim:pause(name) return to_member(self, core.sim_pause, name, "pause") end
-function Sim:resume(name) return to_member(self, core.sim_resume, name, "resume") end
-
--- Everything of it stops at once, without a goodbye.
-function Sim:kill(name) return to_member(self, core.sim_kill, name, "kill") end
-
-function Sim:inject_view(name, members)
-  if type(members) ~= "table" then
-    errors.raise("inject_view takes a name and a list: inject_view(\"bob\", { \"bob\" })")
+local function member_name(member, method)
+  if type(member) == "table" and member.name then return member.name end
+  if type(member) ~= "string" then
+    errors.raise("%s: expected a member name or channel, got %s", method, type(member))
   end
-  local code, problem = core.sim_view(self.handle, member(name, "inject_view"), members)
+  return member
+end
+
+-- Calls the C function `f` for a member. Suggests a correction if the name has never been used.
+local function apply_to_member(sim, f, member, method)
+  local name = member_name(member, method)
+  local ok, code = to_result(f(sim.handle, name))
+  if ok or sim.has_host[name] then return ok, code end
+  return ok, code, ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
+end
+
+--- Freezes a member, like SIGSTOP. Incoming packets accumulate in its receive buffer.
+---@api sim:pause
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:pause(member) return apply_to_member(self, core.sim_pause, member, "pause") end
+
+--- Lets a paused member continue.
+---@api sim:resume
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:resume(member) return apply_to_member(self, core.sim_resume, member, "resume") end
+
+--- Crashes a member: its channel closes at once, without notifying the group.
+---@api sim:kill
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:kill(member) return apply_to_member(self, core.sim_kill, member, "kill") end
+
+--- Installs a view at one member, without the agreement of the others.
+---@api sim:inject_view
+---@param member string|neap.Channel
+---@param members string[] names in the new view, coordinator first
+---@return true|nil ok
+---@return string? code
+---@return string? detail
+function Sim:inject_view(member, members)
+  if type(members) ~= "table" then
+    errors.raise("inject_view: argument 2 must be a list of member names, got %s", type(members))
+  end
+  local code, problem = core.sim_view(self.handle, member_name(member, "inject_view"), members)
   if code >= 0 then return true end
-  local ok, text = code_of(code)
+  local ok, text = to_result(code)
   return ok, text, problem ~= "" and problem or nil
 end
 
--- ---- the network --------------------------------------------------------------------------------
+-- ---- Network faults -----------------------------------------------------------------------------
 
--- What to say of names that nobody has had so far: a slip, or somebody who will join.  Or nil.
-local function strangers(sim, names)
+-- Returns a warning about unknown names, or nil. They are not errors: the members may join later.
+local function warn_unknown(sim, names)
   local lines = {}
   for _, name in ipairs(names) do
-    if not sim.met[name] then
-      lines[#lines + 1] = ("nobody is called '%s' so far%s: it holds when one joins")
+    if not sim.has_host[name] then
+      lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
         :format(name, suggest.nearest(name, sim.hosts))
     end
   end
   return lines[1] and table.concat(lines, "\n") or nil
 end
 
--- Names in a table, in this order.
-local function ends_of(options)
+local function endpoints(options)
   local names = {}
   for _, key in ipairs { "from", "to" } do
     if type(options[key]) == "string" then names[#names + 1] = options[key] end
@@ -201,215 +284,340 @@ local function ends_of(options)
   return names
 end
 
-local function rule(sim, act, what, options)
+local function add_rule(sim, action, method, options)
   if type(options) ~= "table" then
-    errors.raise("%s: options must be a table, got %s", what, type(options))
+    errors.raise("%s: options must be a table, got %s", method, type(options))
   end
-  options = Record.plain(options)
-  local rows = {}
+  options = Recorder.plain(options)
+  local terms = {}
   for _, name in ipairs(keys.sorted(options)) do
-    rows[#rows + 1] = tostring(name)
+    terms[#terms + 1] = tostring(name)
     local value = options[name]
     if type(value) == "boolean" then value = value and 1 or 0 end
-    rows[#rows + 1] = as_text(name, value)
+    terms[#terms + 1] = check_scalar(name, value)
   end
-  local id, problem = core.sim_rule(sim.handle, act, rows)
-  if not id then errors.raise("%s: %s", what, problem) end
-  sim.ruled[id] = { what = what, given = options }
-  return id, strangers(sim, ends_of(options))
+  local id, problem = core.sim_rule(sim.handle, action, terms)
+  if not id then errors.raise("%s: %s", method, problem) end
+  sim.rules[id] = { what = method, given = options }
+  return id, warn_unknown(sim, endpoints(options))
 end
 
--- What drop, delay or duplicate gave; and, as all below, a note on names that nobody has.
-function Sim:drop(options) return rule(self, C.NEAP_RULE_DROP, "drop", options) end
-function Sim:delay(options) return rule(self, C.NEAP_RULE_DELAY, "delay", options) end
-function Sim:duplicate(options) return rule(self, C.NEAP_RULE_DUPLICATE, "duplicate", options) end
+--- Selects the messages that a fault rule applies to. All given fields must match.
+--- Any other key is a field of the layer's header, as in `type = "msg"` or `seqno = 5`.
+---@class neap.RuleOptions
+---@field from? string|neap.Channel sending member
+---@field to? string|neap.Channel receiving member
+---@field layer? string layer whose header the message must have
+---@field body? string body of the message
+---@field times? integer maximum number of matches (default: no limit)
+---@field probability? number probability that the rule applies to a matching message (default 1)
+---@field by? string|neap.Duration for sim:delay, the additional delay
 
-local function rule_id(id, what)
+--- Adds a rule that drops matching messages on the network.
+---
+---     sim:drop { from = "ann", to = "bob", layer = "nakack", seqno = 5, times = 1 }
+---@api sim:drop
+---@param options neap.RuleOptions
+---@return integer id for sim:hits and sim:clear
+---@return string? warning if a named member has not joined yet
+function Sim:drop(options) return add_rule(self, C.NEAP_RULE_DROP, "drop", options) end
+
+--- Adds a rule that delays matching messages by the time given in `by`.
+---@api sim:delay
+---@param options neap.RuleOptions
+---@return integer id for sim:hits and sim:clear
+---@return string? warning if a named member has not joined yet
+function Sim:delay(options) return add_rule(self, C.NEAP_RULE_DELAY, "delay", options) end
+
+--- Adds a rule that duplicates matching messages on the network.
+---@api sim:duplicate
+---@param options neap.RuleOptions
+---@return integer id for sim:hits and sim:clear
+---@return string? warning if a named member has not joined yet
+function Sim:duplicate(options)
+  return add_rule(self, C.NEAP_RULE_DUPLICATE, "duplicate", options)
+end
+
+local function check_rule_id(id, method)
   if type(id) == "number" then return id end
-  errors.raise("%s takes what drop, delay or duplicate gave", what)
+  errors.raise("%s: expected a rule id from drop, delay or duplicate, got %s", method, type(id))
 end
 
--- How often a rule has hit, also after it was cleared.
+--- Returns how often a fault rule has matched, even if it was cleared. Raises for an unknown id.
+---@api sim:hits
+---@param id integer result of sim:drop, sim:delay or sim:duplicate
+---@return integer count
 function Sim:hits(id)
-  rule_id(id, "hits")
+  check_rule_id(id, "hits")
   local hits = core.sim_hits(self.handle, id)
-  if hits < 0 then errors.raise("there never was a rule %s", tostring(id)) end
+  if hits < 0 then errors.raise("hits: unknown rule id %s", tostring(id)) end
   return hits
 end
 
+--- Removes a fault rule.
+---@api sim:clear
+---@param id integer result of sim:drop, sim:delay or sim:duplicate
+---@return boolean removed false if the rule does not exist or was already removed
 function Sim:clear(id)
-  local cleared = core.sim_clear(self.handle, rule_id(id, "clear"))
-  if cleared then self.ruled[id].cleared = true end
+  local cleared = core.sim_clear(self.handle, check_rule_id(id, "clear"))
+  if cleared then self.rules[id].cleared = true end
   return cleared
 end
 
--- What cut and partition did and heal did not end: { what, text }; the same once.
-local function divide(sim, what, text)
-  for _, one in ipairs(sim.divided) do if one.what == what and one.text == text then return end end
-  table.insert(sim.divided, { what = what, text = text })
+-- Tracks a cut or partition until sim:heal, so that the REPL can list it. Ignores duplicates.
+local function track_cut(sim, what, text)
+  for _, cut in ipairs(sim.cuts) do if cut.what == what and cut.text == text then return end end
+  table.insert(sim.cuts, { what = what, text = text })
 end
 
--- Members of different groups no longer hear each other: partition({ "ann" }, { "bob", "cho" }).
+--- Cuts all links between members of different lists, until sim:heal.
+---
+---     sim:partition({ "ann" }, { "bob", "cho" })
+---@api sim:partition
+---@param ... table lists of member names or channels; unlisted members keep all their links
+---@return true ok
+---@return string? warning if a named member has not joined yet
 function Sim:partition(...)
-  local rows, named, texts = {}, {}, {}
+  local assignments, named, texts = {}, {}, {}
   for group = 1, select("#", ...) do
     local names = select(group, ...)
     if type(names) ~= "table" then
-      errors.raise("partition takes lists: partition({ \"ann\" }, { \"bob\" })")
+      errors.raise("partition: argument %d must be a list of members, got %s", group, type(names))
     end
     local first = #named + 1
-    for _, name in ipairs(names) do
-      rows[#rows + 1], rows[#rows + 2] = member(name, "partition"), group
-      named[#named + 1] = rows[#rows - 1]
+    for _, member in ipairs(names) do
+      local name = member_name(member, "partition")
+      table.insert(assignments, name)
+      table.insert(assignments, group)
+      table.insert(named, name)
     end
     texts[group] = table.concat(named, " ", first)
   end
-  core.sim_partition(self.handle, rows)
-  divide(self, "partition", table.concat(texts, " | "))
-  return true, strangers(self, named)
+  core.sim_partition(self.handle, assignments)
+  track_cut(self, "partition", table.concat(texts, " | "))
+  return true, warn_unknown(self, named)
 end
 
+--- Cuts the link between two members in one direction, until sim:heal.
+---@api sim:cut
+---@param options table `from` and `to`, each a member name or channel
+---@return true ok
+---@return string? warning if a named member has not joined yet
 function Sim:cut(options)
   if type(options) ~= "table" or options.from == nil or options.to == nil then
-    errors.raise("cut takes both ends: { from = \"ann\", to = \"bob\" }")
+    errors.raise("cut: options 'from' and 'to' are required")
   end
-  local from, to = member(options.from, "cut"), member(options.to, "cut")
+  local from, to = member_name(options.from, "cut"), member_name(options.to, "cut")
   core.sim_cut(self.handle, from, to)
-  divide(self, "cut", ("%s -> %s"):format(from, to))
-  return true, strangers(self, { from, to })
+  track_cut(self, "cut", ("%s -> %s"):format(from, to))
+  return true, warn_unknown(self, { from, to })
 end
 
+--- Removes all cuts and partitions. Fault rules and network settings stay in effect.
+---@api sim:heal
+---@return true ok
 function Sim:heal()
   core.sim_heal(self.handle)
-  self.divided = {}
+  self.cuts = {}
   return true
 end
 
--- Bytes on the wire, from a host that need not be a member: inject { from = "fay", to = "bob",
--- bytes = "..." }, to everybody without `to`.  Gives the place they come from.
+--- Sends a raw datagram from a host that need not be a member. Raises an error on failure.
+---@api sim:inject
+---@param options table `from` (host name), `bytes` (string) and `to` (a member; default: multicast)
+---@return string address the physical source address of the datagram
 function Sim:inject(options)
   local given = type(options) == "table" and options or {}
   if type(given.from) ~= "string" or type(given.bytes) ~= "string" then
-    errors.raise("inject takes a host and bytes: " ..
-      "{ from = \"fay\", to = \"bob\", bytes = \"...\" }")
+    errors.raise("inject: options 'from' and 'bytes' are required and must be strings")
   end
-  local to = given.to ~= nil and member(given.to, "inject") or nil
-  local place, problem = core.sim_inject(self.handle, given.from, to, given.bytes)
-  if not place then errors.raise("inject: %s", problem) end
-  meet(self, given.from)
-  return place
+  local to = given.to ~= nil and member_name(given.to, "inject") or nil
+  local address, problem = core.sim_inject(self.handle, given.from, to, given.bytes)
+  if not address then errors.raise("inject: %s", problem) end
+  add_host(self, given.from)
+  return address
 end
 
--- ---- time ---------------------------------------------------------------------------------------
+-- ---- Running ------------------------------------------------------------------------------------
 
-local function outside(sim, what)
-  if World.current() == world_of(sim, what) then
-    errors.raise("%s moves the time of this sim, and is called outside of it", what)
+--- Raises an error if the caller runs in a coroutine or callback of this simulation.
+---@package
+---@param method string name for the error message
+local function check_not_inside(sim, method)
+  if World.current() == world_of(sim, method) then
+    errors.raise("%s: cannot be called from a coroutine or callback of the same simulation", method)
   end
 end
 
--- What was kept comes first, up to this time or to its end: "stop" if something stopped it.
+-- During a replay, plays the recording up to time `limit`. Returns the result of player:play.
 local function play(sim, limit)
   local player = sim.world.player
   return player and player:play(limit)
 end
 
--- Advances virtual time: true; or nil, "stopped" and where, if something stopped it (stopping.lua).
+--- Advances virtual time. Raises any unhandled error from a coroutine, callback or Lua layer.
+--- Must not be called from a coroutine or callback of the same simulation.
+---@api sim:run
+---@param time string|neap.Duration how long to run, for example "3s"
+---@return true|nil ok
+---@return string? code "stopped" at a breakpoint
+---@return neap.StopLocation? where
 function Sim:run(time)
-  outside(self, "run")
+  check_not_inside(self, "run")
   local goal = self.world:now() + quantity.ns(time)
   local stopped = play(self, goal) == "stop"
-  return self:driven(stopped and "halt" or self.world:drive(goal))
+  return self:run_result(stopped and "halt" or self.world:drive(goal))
 end
 
--- Until only background work is left; an error after a virtual hour.
+--- Runs until only background work such as heartbeats remains and no coroutine is sleeping.
+--- Raises an error if that takes more than one virtual hour. Otherwise behaves like sim:run.
+---@api sim:settle
+---@return true|nil ok
+---@return string? code "stopped" at a breakpoint
+---@return neap.StopLocation? where
 function Sim:settle()
-  outside(self, "settle")
-  if play(self) == "stop" then return self:driven "halt" end
-  local limit = self.world:now() + HOUR
+  check_not_inside(self, "settle")
+  if play(self) == "stop" then return self:run_result "halt" end
+  local limit = self.world:now() + SETTLE_LIMIT_NS
   local result = self.world:drive(limit, true)
-  if result ~= "time" then return self:driven(result) end
+  if result ~= "time" then return self:run_result(result) end
   self.world:raise_errors()
-  errors.raise("not settled after a virtual hour (seed %d); what is left:\n%s", self.seed,
+  errors.raise("simulation not settled after a virtual hour (seed %d); pending:\n%s", self.seed,
     core.sim_pending(self.handle))
 end
 
--- A coroutine in virtual time; an error in it comes out of run and settle.
+--- Starts a coroutine in the simulation, for calls that yield.
+--- It first runs when time advances. An error in it is raised by sim:run or sim:settle.
+---@api sim:spawn
+---@param f function
+---@param ... any arguments for `f`
 function Sim:spawn(f, ...)
   local world = world_of(self, "spawn")
-  if type(f) ~= "function" then errors.raise("spawn takes a function") end
+  if type(f) ~= "function" then errors.raise("spawn: the first argument must be a function") end
   world:spawn(f, nil, ...)
 end
 
+--- Returns the virtual time.
+---@api sim:now
+---@return number time nanoseconds since the simulation was created
 function Sim:now() return self.world:now() end
 
+-- ---- Results ------------------------------------------------------------------------------------
+
+--- Returns a hash of the run so far. Identical runs have the same hash.
+---@api sim:hash
+---@return string hash hexadecimal
 function Sim:hash() return core.sim_hash(self.handle) end
 
--- What checkers (the layers check_...) have found wrong so far: a list of lines.
+--- Returns the violations that the checker layers (check_fifo and others) have reported.
+---@api sim:violations
+---@return string[] descriptions
 function Sim:violations()
   local lines = {}
   for line in core.sim_violations(self.handle):gmatch "[^\n]+" do lines[#lines + 1] = line end
   return lines
 end
 
--- What became of the packets so far: sent, arrived, ..., lost = { why = count }.
+--- Returns the packet counters of the network.
+---@api sim:counts
+---@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, and `lost`, which
+---  maps each cause of loss to a count
 function Sim:counts() return core.sim_counts(self.handle) end
 
--- The packets that were remembered (neap.sim { log = 1000 }), oldest first.
+--- A packet on one link of the simulated network. A multicast has one entry per destination.
+---@class neap.LoggedPacket
+---@field from string
+---@field to string
+---@field sent number send time in nanoseconds
+---@field arrives? number arrival time, unless the packet was lost
+---@field lost? string cause of the loss
+---@field bytes string the datagram
+---@field text string one-line description
+---@field summaries table[] one per message, each with a description in `text`
+---@field multicast boolean
+---@field background boolean true for periodic traffic such as heartbeats
+---@field duplicate boolean true for an extra copy made by the network
+---@field modified boolean true if a fault rule changed the packet
+
+--- Returns the most recent packets, oldest first. The option `log` of neap.sim sets how many.
+---@api sim:log
+---@return neap.LoggedPacket[] packets
 function Sim:log()
-  local rows = {}
+  local packets = {}
   local summaries = {} -- By packet content, so that the copies of a multicast are decoded once.
-  for row = 1, core.sim_log_count(self.handle) do
-    local packet = core.sim_log(self.handle, row)
+  for index = 1, core.sim_log_count(self.handle) do
+    local packet = core.sim_log(self.handle, index)
     packet.summaries = summaries[packet.bytes]
       or decode_result(core.sim_summarize(self.handle, packet.bytes))
-    rows[row], summaries[packet.bytes] = packet, packet.summaries
+    packets[index], summaries[packet.bytes] = packet, packet.summaries
   end
-  return rows
+  return packets
 end
 
--- A page about the run so far (lua/neap/report).  true, or nil, "system" and why.
+--- Writes a self-contained HTML report of the run so far.
+--- It shows checker results, views, faults, a space-time diagram of the packets, and charts.
+--- Without the option `report` of neap.sim, it is drawn from the packet log alone.
+---@api sim:report
+---@param path string
+---@param options? table `title`, and `events`: the maximum size of the diagram (default 20000)
+---@return true|nil ok
+---@return string? code "system" if the file cannot be written
+---@return string? detail
 function Sim:report(path, options) return require("neap.report").write(self, path, options) end
 
--- The run as a file that `neap replay` plays again (record.lua).  Before anything happens: from its
--- beginning to its end, as with neap.sim { record = path }.  Later, in a run that is kept, as it is.
+--- Records the run to a file, for `neap replay`.
+--- If nothing has happened yet, the whole run is written as it proceeds, so the file survives a
+--- failed assertion. Later calls save the run so far and require the option `record` of neap.sim.
+--- Changes made directly through the FFI are not recorded. Raises an error on failure.
+---@api sim:record
+---@param path string
+---@return true ok
 function Sim:record(path)
-  if type(path) ~= "string" then errors.raise("record takes the name of a file") end
-  local recorder, fresh = self.world.recorder, self:hash() == self.fresh and not self.world.last_id
-  if not recorder and not fresh then
-    errors.raise("a run is kept from its beginning: neap.sim { record = \"%s\" }", path)
+  if type(path) ~= "string" then errors.raise("record: expected a path, got %s", type(path)) end
+  local recorder = self.world.recorder
+  local at_start = self:hash() == self.initial_hash and not self.world.last_id
+  if not recorder and not at_start then
+    errors.raise("record: the run has already started; use neap.sim { record = \"%s\" }", path)
   elseif not recorder then
-    Record.new(self.world)
+    Recorder.new(self.world)
     self:set(self.settings)
   end
   recorder = self.world.recorder
-  if fresh then recorder:stream_to(path) else recorder:save(path) end
+  if at_start then recorder:stream_to(path) else recorder:save(path) end
   return true
 end
 
--- Into a pcapng file from now on; false ends it (lua/neap/runtime/capture.lua).  The run stays the same.
+--- Starts or stops capturing every packet that is sent, including those that are then lost.
+--- The file is in pcapng format, for `neap decode`, tshark and Wireshark. Does not change the run.
+---@api sim:capture
+---@param path string|false file to write, or false to stop
+---@param options? neap.CaptureOptions
+---@return true|table|nil result true when starting, `{ frames, bytes, dropped }` when stopping
+---@return string? problem why the file could not be written
 function Sim:capture(path, options) return capture(self.world, path, options) end
 
--- Ends the world and what is in it; twice is fine.  Otherwise the collector does.
+--- Closes all channels, completes the recording and frees the simulation.
+--- It may be called more than once. A simulation that is not closed is freed by garbage collection.
+---@api sim:close
 function Sim:close()
   local recorder = self.world.recorder
   if recorder and not self.world.finished then recorder:finish() end
   self.world:finish()
 end
 
-Sim.outside, Sim.play = outside, play
+Sim.check_not_inside = check_not_inside
 require("neap.debug.breakpoint").add(Sim)
 
--- In a run that is watched, what is done to it from outside; a report has a mark for each.
-Sim.WATCHED = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay", "duplicate",
+--- The methods that change a run. Their calls are recorded, and marked in reports.
+Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay", "duplicate",
   "clear", "partition", "cut", "heal", "inject", "step_paused", "held_drop", "held_duplicate",
   "held_delay", "held_edit" }
 
-for _, name in ipairs(Sim.WATCHED) do
+for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]
   Sim[name] = function(sim, ...)
     local world = world_of(sim, name)
-    if world.tracks_input then world:input(Record.call(name, ...)) end
+    if world.tracks_input then world:input(Recorder.call(name, ...)) end
     if not world.collector then return f(sim, ...) end
     return world.collector:did(name, { n = select("#", ...), ... }, f(sim, ...))
   end

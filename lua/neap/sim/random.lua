@@ -1,27 +1,44 @@
--- draw: chance for a schedule.  Whoever has the seed gets the same again, on every machine.
+-- Seeded random numbers for generating schedules, independent of the simulation's own generator.
 --
---     schedule = function(draw) return { { "send", draw:pick { "ann", "bob" }, "x" } } end
+-- The algorithm is MINSTD (Park, Miller and Stockmeyer, 1993). Its products are exact in a double,
+-- so a seed gives the same sequence on every machine.
 
 local aliases = require "neap.base.aliases"
 
-local Draw = aliases.install(aliases.methods.random, {})
-Draw.__index = Draw
+local MODULUS, MULTIPLIER = 2147483647, 48271
 
--- Park and Miller's generator: 31 bits, exact in a double.
-function Draw.new(seed)
-  local self = setmetatable({ state = seed * 7919 % 2147483646 + 1 }, Draw)
-  for _ = 1, 8 do self:below(2) end -- Neighbouring seeds begin alike.
+--- The generator that is passed to a scenario's `schedule` function.
+---@class neap.Random
+---@field below function `random:below(n)` returns an integer from 0 to n - 1
+---@field between function `random:between(low, high)` returns an integer in that inclusive range
+---@field chance function `random:chance(p)` returns true with probability p
+---@field pick function `random:pick(list)` returns an element of the list
+local Random = aliases.install(aliases.methods.random, {})
+Random.__index = Random
+
+--- Creates a generator.
+---@param seed integer
+---@return neap.Random
+function Random.new(seed)
+  -- Consecutive seeds would start with correlated values, so spread them and discard the first few.
+  local self = setmetatable({ state = seed * 7919 % (MODULUS - 1) + 1 }, Random)
+  for _ = 1, 8 do self:below(2) end
   return self
 end
 
--- 0 up to `bound` - 1.
-function Draw:below(bound)
-  self.state = self.state * 48271 % 2147483647
+--- Returns an integer from 0 to `bound` - 1.
+function Random:below(bound)
+  self.state = self.state * MULTIPLIER % MODULUS
   return self.state % bound
 end
 
-function Draw:between(low, high) return low + self:below(high - low + 1) end
-function Draw:chance(probability) return self:below(1000000) < probability * 1000000 end
-function Draw:pick(list) return list[self:below(#list) + 1] end
+--- Returns an integer from `low` to `high`, inclusive.
+function Random:between(low, high) return low + self:below(high - low + 1) end
 
-return Draw
+--- Returns true with the given probability, from 0 to 1.
+function Random:chance(probability) return self:below(1000000) < probability * 1000000 end
+
+--- Returns a random element of a non-empty list.
+function Random:pick(list) return list[self:below(#list) + 1] end
+
+return Random

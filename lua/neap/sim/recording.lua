@@ -1,110 +1,133 @@
--- entries: the file of a kept run (record.lua), read and looked at before it is played.
+-- Parses and validates recordings. runtime/recorder.lua writes them and describes the format.
 --
--- A line is a table of plain data; nothing of it is called.  Whatever is wrong with an entry is
--- told at its line, also when that comes out only where it is played.
+-- Each line is a Lua table constructor, which is loaded only if it cannot call a function. The
+-- location of each entry is retained, so that errors during a replay can name its file and line.
 
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 
-local entries = {}
+local recording = {}
 
-local places = setmetatable({}, { __mode = "k" }) -- "file:line" of entries that were read
+local MAX_NUMBER = 2 ^ 62 -- Times and counts must convert safely to 64-bit integers.
+local MAX_ENTRY_SHOWN = 120
 
--- A table as it is written here: outside of strings there is nothing that could be code.
+local locations = setmetatable({}, { __mode = "k" }) -- "file:line" by entry
+
+-- Tests that a line is a table constructor with no parentheses. Comments and other kinds of quotes
+-- are rejected too, because they could hide a parenthesis from this test.
 local function is_plain(line)
   local rest = line:gsub("\\.", ""):gsub('"[^"]*"', "0")
   return rest:match "^{.*}%s*$" and not rest:find "[()'\"]" and not rest:find "%[[%[=]"
     and not rest:find("--", 1, true)
 end
 
--- Where an entry is to be done, and until when, are numbers.
-local function problem_of(entry)
+-- Checks the position and time fields of an entry. Returns an error message, or nil if valid.
+local function validate(entry)
   for _, name in ipairs { "after", "at", "call", "to", "time", "steps", "items" } do
     local value, is_number = entry[name], type(entry[name]) == "number"
     if value ~= nil and not (name == "to" and type(value) == "string") and
-      not (is_number and value >= 0 and value < 2 ^ 62) then
-      return ("%s is %s, not a number from 0 on"):format(name, Record.text(value))
+      not (is_number and value >= 0 and value < MAX_NUMBER) then
+      return ("field '%s' must be a non-negative number, got %s"):format(name, Recorder.text(value))
     end
   end
-  if entry.after == nil and (entry.at or entry.call) then return "it has no place: after" end
-  if entry.call and type(entry.by) ~= "string" then return "it does not say by whom" end
+  if entry.after == nil and (entry.at or entry.call) then
+    return "an entry with 'at' or 'call' needs the field 'after'"
+  end
+  if entry.call and type(entry.by) ~= "string" then
+    return "an entry with 'call' needs a channel label in the field 'by'"
+  end
   local is_drive = entry[1] == "run" or entry[1] == "settle" or entry[1] == "idle"
   if is_drive and type(entry.to) == "string" or entry[1] == "idle" and not entry.to then
-    return "to is a time"
+    return "field 'to' must be a time in nanoseconds"
   end
-  if entry[1] == "join" and type(entry.name) ~= "string" then return "it says no name" end
+  if entry[1] == "join" and type(entry.name) ~= "string" then
+    return "a join entry needs a string in the field 'name'"
+  end
 end
 
--- An entry from a line: plain data, nothing of it is called.
-local function entry_of(line, where)
-  local chunk = is_plain(line) and loadstring("return " .. line, "=" .. where)
+local function parse_entry(line, location)
+  local chunk = is_plain(line) and loadstring("return " .. line, "=" .. location)
   local ok, entry = pcall(chunk and setfenv(chunk, {}) or error)
   if not ok or type(entry) ~= "table" or type(entry[1]) ~= "string" then
-    errors.raise("%s is no entry of a kept run", where)
+    errors.raise("%s is not a valid recording entry", location)
   end
-  local problem = problem_of(entry)
-  if problem then error(("%s: %s"):format(where, problem), 0) end
-  places[entry] = where
+  local problem = validate(entry)
+  if problem then error(("%s: %s"):format(location, problem), 0) end
+  locations[entry] = location
   return entry
 end
 
--- The entries of a text; `path`: where it is from.  A last line that a crash has cut is left out;
--- `cut` is its place.
-function entries.parse(text, path)
-  local list, number = {}, 0
-  path = path or "the kept run"
+--- Parses a recording. Raises an error if it is malformed or has an unsupported version.
+--- A last line that was truncated by a crash is ignored.
+---@api replay.parse
+---@param text string
+---@param path? string file name for error messages
+---@return table[] entries for replay.open
+function recording.parse(text, path)
+  local entries, number = {}, 0
+  path = path or "(recording)"
   for line, ending in text:gmatch "([^\n]*)(\n?)" do
     number = number + 1
     if ending == "" and line:find "^{" and not loadstring("return " .. line) then
-      list.cut = ("%s:%d"):format(path, number)
+      entries.truncated_at = ("%s:%d"):format(path, number)
     elseif line ~= "" and not line:match "^%-%-" then
-      list[#list + 1] = entry_of(line, ("%s:%d"):format(path, number))
+      entries[#entries + 1] = parse_entry(line, ("%s:%d"):format(path, number))
     end
   end
-  local head = list[1]
-  if not head or head[1] ~= "neap run" then errors.raise("%s is no kept run of Neap", path) end
-  if head[2] ~= Record.VERSION then
-    errors.raise("%s is a kept run of version %s; this is %d", path, tostring(head[2]),
-      Record.VERSION)
+  local header = entries[1]
+  if not header or header[1] ~= "neap run" then errors.raise("%s is not a Neap recording", path) end
+  if header[2] ~= Recorder.VERSION then
+    errors.raise("%s has recording format version %s, expected %d", path, tostring(header[2]),
+      Recorder.VERSION)
   end
-  return list
+  return entries
 end
 
--- The entries of a file.
-function entries.read(path)
+--- Reads and parses a recording. Raises an error if the file is unreadable or malformed.
+---@api replay.read
+---@param path string
+---@return table[] entries for replay.open
+function recording.read(path)
   local file, problem = io.open(path, "rb")
-  if not file then errors.raise("no kept run: %s", problem) end
+  if not file then errors.raise("cannot read the recording: %s", problem) end
   local text
   text, problem = file:read "*a"
   file:close()
-  if not text then errors.raise("no kept run: %s: %s", path, problem) end -- a folder
-  return entries.parse(text, path)
+  if not text then errors.raise("cannot read the recording: %s: %s", path, problem) end
+  return recording.parse(text, path)
 end
 
--- One line about an entry, for a person.
-function entries.shown(entry)
-  local text = Record.text(entry)
-  return #text <= 120 and text or text:sub(1, 117) .. "..."
+--- Formats an entry on one line for an error message, abbreviating it if it is long.
+---@param entry table
+---@return string text
+function recording.format_entry(entry)
+  local text = Recorder.text(entry)
+  return #text <= MAX_ENTRY_SHOWN and text or text:sub(1, MAX_ENTRY_SHOWN - #"...") .. "..."
 end
 
--- What somebody did wrong when the file was written, or edited: told at its line.
-function entries.told(entry, problem)
-  local where = places[entry]
-  if not where then error(problem, 0) end
+--- Raises an error caused by an entry, at the entry's file and line if it came from a file.
+---@param entry table
+---@param problem any the original error
+function recording.raise_at(entry, problem)
+  local location = locations[entry]
+  if not location then error(problem, 0) end
   local text = tostring(problem)
-  local path = where:match "^(.*:)%d+$"
+  local path = location:match "^(.*:)%d+$"
   if text:sub(1, #path) == path then error(text, 0) end
   text = text:gsub("^[^\n]-%.lua:%d+: ", ""):gsub("^%?: ", "")
+  -- Entries are not fully validated, so a field of the wrong type surfaces as a Lua run-time error.
   if text:find "^attempt to" or text:find "^bad argument" or text:find "^cannot convert" then
-    text = ("nobody has kept an entry like this (%s)"):format(text)
+    text = ("malformed recording entry (%s)"):format(text)
   end
-  error(("%s: %s\n  %s"):format(where, text, entries.shown(entry)), 0)
+  error(("%s: %s\n  %s"):format(location, text, recording.format_entry(entry)), 0)
 end
 
--- "file:line: " of an entry that was read.
-function entries.at(entry)
-  local where = entry and places[entry]
-  return where and where .. ": " or ""
+--- Returns the prefix for an error message about an entry.
+---@param entry? table
+---@return string prefix "file:line: ", or "" if the entry did not come from a file
+function recording.location(entry)
+  local location = entry and locations[entry]
+  return location and location .. ": " or ""
 end
 
-return entries
+return recording

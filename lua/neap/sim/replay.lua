@@ -1,84 +1,100 @@
--- replay: plays a run that was kept (record.lua) again, to the same hash.
+-- Replays a recording (see runtime/recorder.lua) in a new simulation.
 --
--- The channels are real ones, driven as always, but nothing of the application runs: what it did is
--- done by entries, each at its place.  The world asks for them,
+-- The channels and layers run normally, but the application is absent: the player repeats each of
+-- its calls at the recorded position. The world and the channels call the player at every point
+-- where the application could have acted:
 --
---     after a row, and when nothing is left to do       gap()
---     inside and right after a taking of messages       called(), late()
---     for how long to step at most                      due(), idle()
+--     play_due                       after each item passed to the application, and when idle
+--     on_delivery, after_delivery    during and just after a message callback
+--     next_time, on_idle             to find out how far the engine may run
 --
--- so C gets the calls of the kept run, in their order.  An entry whose place does not come is told:
--- then the program is another than the one that was kept.  What somebody else does meanwhile (at
--- the prompt) leaves the record, and the entries behind are not played.
+-- The engine thus receives the same calls in the same order and must reach the same hash. If the
+-- position of an entry never occurs, the replay has diverged and an error is raised. Any other
+-- input, for example from the REPL, detaches the player and discards the remaining entries.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local events = require "neap.runtime.events"
-local files = require "neap.sim.recording"
 local errors = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+local recording = require "neap.sim.recording"
 local stacks = require "neap.stack"
 
 local replay = {}
 
 local FOREVER = math.huge
 
+--- A replay in progress, created by replay.open.
+---@class neap.Player
+---@field sim neap.Sim the simulation; it stays usable after the replay, and the caller closes it
+---@field channels table<string,neap.Channel> by member name; "bob#2" is the second one named bob
+---@field same? boolean at the end of a complete recording, whether the hash and time match it
+---@field hash? string at the end of a complete recording, the hash of the replay
+---@field recorded_hash? string at the end of a complete recording, the hash that it contains
+---@field raised? table `text` and `time` of the error that the recorded run raised
+---@field notes string[] warnings, for example that a layer's source has changed
 local Player = {}
 Player.__index = Player
 
-replay.parse, replay.read, replay.shown = files.parse, files.read, files.shown
+replay.parse, replay.read = recording.parse, recording.read
 
--- ---- what entries do ----------------------------------------------------------------------------
+-- ---- Entry handlers -----------------------------------------------------------------------------
 
-local acts = {}
+-- By entry kind; each is called as f(player, entry).
+local actions = {}
 
--- Calls of the sim, by their own names; what was a mistake then is one now.
-for _, name in ipairs(Sim.WATCHED) do
-  acts[name] = function(player, entry) pcall(Sim[name], player.sim, unpack(entry, 2)) end
+-- Simulator calls are recorded before they are validated, so an error here is not a divergence.
+for _, name in ipairs(Sim.INPUT_METHODS) do
+  actions[name] = function(player, entry) pcall(Sim[name], player.sim, unpack(entry, 2)) end
 end
 
--- The class that the kept text of a layer makes; the name stays with whoever had it.
-local function class_of(entry)
+-- Loads the recorded source of a Lua layer. An existing class of that name stays registered.
+local function load_class(entry)
   local name, before = entry[2], classes.find(entry[2])
   local chunk, problem = loadstring(entry.text, "@" .. tostring(entry.file))
   if not chunk then errors.raise("%s: %s", name, problem) end
   chunk()
   local class = classes.find(name)
-  if class == before then errors.raise("%s makes no layer %s", tostring(entry.file), name) end
+  if class == before then
+    errors.raise("the recorded source of %s does not define layer '%s'", tostring(entry.file), name)
+  end
   if before then classes.add(before) end
   return class
 end
 
--- A layer in Lua is as it was kept, also when its file has changed since: player.notes says so.
-function acts.layer(self, entry)
+-- Makes a layer available. The recorded source takes precedence over a file that has changed.
+function actions.layer(self, entry)
   local name, class = entry[2], classes.find(entry[2])
-  if class and entry.text and not self.now and select(2, Record.source_of(class)) ~= entry.text then
-    table.insert(self.notes, ("%s is as it was kept; it has changed since"):format(name))
-    self.classes[name] = class_of(entry)
+  local use_recorded = entry.text and not self.use_current_layers
+  if class and use_recorded and select(2, Recorder.source_of(class)) ~= entry.text then
+    table.insert(self.notes, ("layer %s has changed; replaying its recorded source"):format(name))
+    self.classes[name] = load_class(entry)
   elseif not class and entry.text then
-    class_of(entry)
+    load_class(entry)
   elseif not class and tostring(entry.file):find "%.so$" then
-    require("neap.stack.classes").plugin(entry.file)
+    classes.plugin(entry.file)
   elseif not class then
-    errors.raise("the layer %s is not there: it was made in %s", name, tostring(entry.file))
+    errors.raise("layer '%s' is neither loaded nor included in the recording; it was defined in %s",
+      name, tostring(entry.file))
   end
 end
 
--- It had new code from here on.
-function acts.reload(self, entry)
-  local running, kept = {}, entry.text and not self.now
-  local new = kept and class_of(entry) or classes.find(entry[2])
+-- Repeats a reload of a Lua layer, for the instances in this simulation only.
+function actions.reload(self, entry)
+  local running, use_recorded = {}, entry.text and not self.use_current_layers
+  local new = use_recorded and load_class(entry) or classes.find(entry[2])
   for _, instance in ipairs(require("neap.layer").instances(entry[2])) do
     if instance.c.layer.stack.world == self.world.pointer then table.insert(running, instance) end
   end
   require("neap.layer.reload").adopt(running, new)
 end
 
-function acts.stack(self, entry)
+function actions.stack(self, entry)
   self.stacks[entry[2]] = stacks.describe(function(s)
     local list = { entry[4] }
     for index, layer in ipairs(entry[5]) do
@@ -89,7 +105,7 @@ function acts.stack(self, entry)
   end)
 end
 
-function acts.join(self, entry)
+function actions.join(self, entry)
   local channel = self.sim:join(entry.cluster, { stack = self.stacks[entry.stack],
     name = entry.name })
   if not channel then return end
@@ -97,181 +113,189 @@ function acts.join(self, entry)
   channel[PRIVATE].label = entry[2]
 end
 
--- The channel of an entry, and what is inside it.
+-- Returns the channel that an entry refers to, and its private state.
 local function channel_of(self, entry)
   local channel = self.channels[entry[2]]
-  if not channel then self:astray "there is no such channel" end
+  if not channel then self:diverged "the entry refers to an unknown channel" end
   return channel, channel[PRIVATE]
 end
 
-function acts.takes(self, entry)
-  local channel, inside = channel_of(self, entry)
-  local function handler(given)
-    self:called(inside, given)
-    local shown = self.handlers[entry[2]]
-    if shown and shown.message and entry[3] == "message" then shown.message(given) end
+-- The application set or removed a delivery handler. Installs a substitute that plays the entries.
+function actions.takes(self, entry)
+  local channel, private = channel_of(self, entry)
+  local function handler(delivered)
+    self:on_delivery(private, delivered)
+    local observer = self.handlers[entry[2]]
+    if observer and observer.message and entry[3] == "message" then observer.message(delivered) end
   end
-  inside.handlers[entry[3]] = entry[4] and handler or nil
+  private.handlers[entry[3]] = entry[4] and handler or nil
   return channel
 end
 
-function acts.serve(self, entry)
-  local _, inside = channel_of(self, entry)
-  inside.dispatcher:deliver_waiting()
+function actions.serve(self, entry)
+  local _, private = channel_of(self, entry)
+  private.dispatcher:deliver_waiting()
 end
 
-function acts.policy(self, entry)
-  local _, inside = channel_of(self, entry)
-  if inside.pointer then C.neap_bind_set_policy(inside.pointer, entry[3]) end
+function actions.policy(self, entry)
+  local _, private = channel_of(self, entry)
+  if private.pointer then C.neap_bind_set_policy(private.pointer, entry[3]) end
 end
 
-function acts.ordered(self, entry)
-  local _, inside = channel_of(self, entry)
-  require("neap.channel.policy").order(inside.pointer, entry[3], entry[4])
+function actions.ordered(self, entry)
+  local _, private = channel_of(self, entry)
+  require("neap.channel.policy").order(private.pointer, entry[3], entry[4])
 end
 
-local function peer_of(self, inside, address)
+local function peer_of(self, private, address)
   if address == nil then return nil end
-  return inside.by_address[address] or self:astray(address .. " is no member")
+  return private.by_address[address] or self:diverged(address .. " is not a member")
 end
 
-function acts.send(self, entry)
-  local _, inside = channel_of(self, entry)
-  inside.sender:try {
+function actions.send(self, entry)
+  local _, private = channel_of(self, entry)
+  private.sender:try {
     body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
-    to = peer_of(self, inside, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
+    to = peer_of(self, private, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
     ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush,
   }
 end
 
-function acts.leave(self, entry)
-  local _, inside = channel_of(self, entry)
-  core.leave(inside.world.handle, inside.id)
+function actions.leave(self, entry)
+  local _, private = channel_of(self, entry)
+  core.leave(private.world.handle, private.id)
 end
 
-function acts.close(self, entry) channel_of(self, entry):close() end
+function actions.close(self, entry) channel_of(self, entry):close() end
 
-function acts.change(self, entry)
+function actions.change(self, entry)
   require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
 end
 
-function acts.undone(self, entry)
-  local _, inside = channel_of(self, entry)
-  if inside.pointer then C.neap_bind_journal_undone(inside.pointer, entry[3]) end
+function actions.undone(self, entry)
+  local _, private = channel_of(self, entry)
+  if private.pointer then C.neap_bind_journal_undone(private.pointer, entry[3]) end
 end
 
-function acts.op(self, entry)
+function actions.op(self, entry)
   local channel = channel_of(self, entry)
   local stack = channel.stack
   pcall(function() return stack[entry[3]][entry[4]](stack[entry[3]], unpack(entry[5])) end)
 end
 
-function acts.state(self, entry)
-  local _, inside = channel_of(self, entry)
-  inside.state:send_event(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
-    entry.bytes, entry.time, peer_of(self, inside, entry.to))
+function actions.state(self, entry)
+  local _, private = channel_of(self, entry)
+  private.state:send_event(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
+    entry.bytes, entry.time, peer_of(self, private, entry.to))
 end
 
-function acts.digest(self, entry)
-  local _, inside = channel_of(self, entry)
+function actions.digest(self, entry)
+  local _, private = channel_of(self, entry)
   local event = events.describe(aliases.resolve(aliases.state_opcodes, entry[3]))
-  core.state_digest(inside.world.handle, inside.id, event.kind, entry[4])
+  core.state_digest(private.world.handle, private.id, event.kind, entry[4])
 end
 
-function acts.drained(self, entry)
-  local _, inside = channel_of(self, entry)
-  C.neap_bind_drained(inside.pointer, entry[3], entry[4])
+function actions.drained(self, entry)
+  local _, private = channel_of(self, entry)
+  C.neap_bind_drained(private.pointer, entry[3], entry[4])
 end
 
-function acts.pick(self, entry)
-  local _, inside = channel_of(self, entry)
-  inside.rpc:replay_pick(entry[3], entry[4])
+function actions.pick(self, entry)
+  local _, private = channel_of(self, entry)
+  private.rpc:replay_pick(entry[3], entry[4])
 end
 
-function acts.stop(self) self.world:stop() end
+function actions.stop(self) self.world:stop() end
 
--- What led to the entries behind it, for who reads the file.
-function acts.typed() end
+-- A line of REPL input. It is only an annotation; its effects are separate entries.
+function actions.typed() end
 
--- The program's error, of which nothing is here but its text.
-function acts.raised(self, entry)
+-- An error raised by the recorded run. Only its text and time are available.
+function actions.raised(self, entry)
   self.raised = { text = entry[2], time = entry.time }
 end
 
--- What the drive before it looked for.
-function acts.halt() end
+-- The preceding drive has already used this entry; see find_halt.
+function actions.halt() end
 
--- A callback that waited returns: its messages go, and the next ones are taken.
-function acts.returns(self, entry)
+-- A callback that had yielded returns, which frees its messages and lets delivery continue.
+function actions.returns(self, entry)
   local key = entry[2] .. " " .. entry[3]
-  local co = self.waiting[key] or self:astray "no callback waits"
+  local co = self.waiting[key] or self:diverged "no callback is suspended in this delivery"
   self.waiting[key] = nil
   self.world:resume(co)
 end
 
--- Entries that a recorder makes by itself.
-local TOLD = { returns = true, halt = true }
+-- Entries that are not copied when a replay is recorded, because the recorder generates them.
+local REGENERATED = { returns = true, halt = true }
 
 local function perform(self, entry)
-  self.at = self.at + 1
-  local act = acts[entry[1]]
-  if not act then files.told(entry, ("a kept run has no entry '%s'"):format(entry[1])) end
+  self.index = self.index + 1
+  local action = actions[entry[1]]
+  if not action then recording.raise_at(entry, ("unknown entry kind '%s'"):format(entry[1])) end
   local recorder = self.world.recorder
   if self.watch then self.watch(entry, self.world:now()) end
-  if recorder and not TOLD[entry[1]] then recorder:add_replayed(entry) end
+  if recorder and not REGENERATED[entry[1]] then recorder:add_replayed(entry) end
   self.acting = self.acting + 1
-  local ok, problem = pcall(act, self, entry)
+  local ok, problem = pcall(action, self, entry)
   self.acting = self.acting - 1
-  if not ok then files.told(entry, problem) end
-  if self.at > self.last then self.world:stop() end
+  if not ok then recording.raise_at(entry, problem) end
+  if self.index > self.last then self.world:stop() end
 end
 
--- ---- places -------------------------------------------------------------------------------------
+-- ---- Positions ----------------------------------------------------------------------------------
 
--- The run went another way than the one that was kept.
-function Player:astray(why)
-  local at = self.acting > 0 and self.at - 1 or self.at
-  local entry = self.entries[at]
-  error(("%sthe run goes another way than it was kept, at %s: %s\n  entry %d: %s"):format(
-    files.at(entry), tostring(require("neap.base.quantity").time(self.world:now())), why, at,
-    entry and replay.shown(entry) or "the end"), 0)
+--- Raises an error which says that the replay no longer matches the recording.
+---@param reason string
+function Player:diverged(reason)
+  local index = self.acting > 0 and self.index - 1 or self.index
+  local entry = self.entries[index]
+  error(("%sreplay diverged from the recording at %s: %s\n  entry %d: %s"):format(
+    recording.location(entry), tostring(quantity.time(self.world:now())), reason, index,
+    entry and recording.format_entry(entry) or "(end of the recording)"), 0)
 end
 
--- Is its place between these two calls of C's?
-local function is_here(self, entry)
+local function raise_item_mismatch(self, entry)
+  self:diverged(("the application has received %d items, expected %d"):format(
+    self.world.items_taken, entry.after))
+end
+
+-- Tests whether the run is at the entry's position. Raises an error if it has missed the position.
+local function is_due(self, entry)
   local world = self.world
   if not entry.after or entry.call or entry[1] == "idle" then return false end
-  if entry.after < world.items_taken then self:astray(("after %d rows"):format(world.items_taken)) end
+  if entry.after < world.items_taken then raise_item_mismatch(self, entry) end
   if not entry.at then return entry.after == world.items_taken end
   local now = world:now()
-  if entry.at < now then self:astray "its time has passed" end
+  if entry.at < now then self:diverged "the time of the entry has already passed" end
   if not world.quiet or entry.at > now then return false end
-  if entry.after > world.items_taken then self:astray(("after only %d rows"):format(world.items_taken)) end
+  if entry.after > world.items_taken then raise_item_mismatch(self, entry) end
   return true
 end
 
--- Entries whose place is here.
-function Player:gap()
+--- Plays the entries that were recorded at the current position, outside any delivery.
+function Player:play_due()
   local world = self.world
   repeat
-    world:run_ready() -- What the entry before it left to do.
-    local entry = self.entries[self.at]
-    local here = entry and is_here(self, entry)
-    if here then perform(self, entry) end
-  until not here
+    world:run_ready() -- The previous entry may have woken coroutines.
+    local entry = self.entries[self.index]
+    local due = entry and is_due(self, entry)
+    if due then perform(self, entry) end
+  until not due
 end
 
--- A taking of this channel's callbacks: what happened inside it.
-local function taking(self, inside, call, late, given)
-  local label = inside.label
+-- Plays the entries recorded during delivery number `call`, or just after it if `late` is true.
+-- Where the original callback yielded, yields until the matching "returns" entry.
+local function play_delivery(self, private, call, late, delivered)
+  local label = private.label
   while true do
-    local entry = self.entries[self.at]
+    local entry = self.entries[self.index]
     if not entry or entry.by ~= label or entry.call ~= call or (entry.late or false) ~= late then
       return
     end
     if entry[1] == "waits" then
-      self.at = self.at + 1
-      if self.watch then self.watch(entry, self.world:now(), given) end
+      self.index = self.index + 1
+      if self.watch then self.watch(entry, self.world:now(), delivered) end
       self.waiting[label .. " " .. call] = coroutine.running()
       coroutine.yield()
       return
@@ -280,130 +304,182 @@ local function taking(self, inside, call, late, given)
   end
 end
 
-function Player:called(inside, given)
-  taking(self, inside, inside.dispatcher.deliveries, false, given)
+--- Stands in for the application's message callback. May yield.
+---@param private table the channel's private state
+---@param delivered? any the message or batch
+function Player:on_delivery(private, delivered)
+  play_delivery(self, private, private.dispatcher.deliveries, false, delivered)
 end
 
-function Player:late(inside, call) taking(self, inside, call, true) end
+--- Plays the entries that were recorded just after a message callback returned.
+---@param private table the channel's private state
+---@param call integer number of the delivery
+function Player:after_delivery(private, call) play_delivery(self, private, call, true) end
 
--- When the next entry is due that waits for its time.
-function Player:due()
-  local entry = self.entries[self.at]
+--- Returns the time at which the engine must pause for the next entry.
+---@return number time nanoseconds; math.huge if the entry is not tied to a time
+function Player:next_time()
+  local entry = self.entries[self.index]
   return entry and entry.at and entry[1] ~= "idle" and entry.at or FOREVER
 end
 
--- Nothing but background work is left: until when it goes on all the same.
-function Player:idle(limit, due)
-  local entry = self.entries[self.at]
-  if not entry or entry[1] ~= "idle" or entry.after ~= self.world.items_taken then return limit, due end
-  self.at = self.at + 1
+--- Called when only background work remains. If the recorded run continued here in order to wake a
+--- sleeping coroutine, the replay must continue for the same time.
+---@param limit number time up to which the engine may run
+---@param due number time of the next wake-up
+---@return number limit
+---@return number due
+function Player:on_idle(limit, due)
+  local entry = self.entries[self.index]
+  if not entry or entry[1] ~= "idle" or entry.after ~= self.world.items_taken then
+    return limit, due
+  end
+  self.index = self.index + 1
   return math.min(limit, entry.to), entry.to
 end
 
--- ---- playing ------------------------------------------------------------------------------------
+-- ---- Playing ------------------------------------------------------------------------------------
 
--- Begins to play entries; options: handlers = { ann = { message = f } }, log = packets,
--- report = true (watched for one), record = true (it can be kept as it goes on from here),
--- now = true: layers in Lua are those of now,
--- watch = f(entry, time, message or nil): called before each is done,
--- stop = true: it is not driven on behind the last.
+--- Options of replay.open.
+---@class neap.ReplayOptions
+---@field handlers? table observers by member name, as in `{ ann = { message = f } }`
+---@field log? integer as for neap.sim
+---@field report? boolean|string[] as for neap.sim
+---@field record? string|true record the replay and any input that follows it, as for neap.sim
+---@field now? boolean use the currently loaded Lua layers instead of their recorded source
+---@field watch? function Called as `watch(entry, time, message)` before each input is played.
+---  `message` is set only where a callback yielded.
+---@field stop? boolean do not run past the last entry, which avoids repeating a recorded crash
+
+--- Creates a simulation that replays a recording. The application's code is not needed.
+--- Advance it with player:play or `player.sim:run`. Any new input, such as a send, ends the replay
+--- and the simulation continues from there.
+---
+---     local replay = require "neap.sim.replay"
+---     local player = replay.open(replay.read "bug.run")
+---     assert(player:play() == "end" and player.same)
+---@api replay.open
+---@param entries table[] result of replay.read or replay.parse
+---@param options? neap.ReplayOptions
+---@return neap.Player player
 function replay.open(entries, options)
   options = aliases.translate(aliases.options.sim, options)
   options = options or {}
-  local head = entries[1]
-  local ok, sim = pcall(Sim.new, { seed = head.seed, checking = head.checking,
-    direct = head.direct, log = options.log, report = options.report, record = options.record })
-  if not ok then files.told(head, sim) end
+  local header = entries[1]
+  local ok, sim = pcall(Sim.new, { seed = header.seed, checking = header.checking,
+    direct = header.direct, log = options.log, report = options.report, record = options.record })
+  if not ok then recording.raise_at(header, sim) end
   local last = entries[#entries]
   local self = setmetatable({
-    sim = sim, world = sim.world, entries = entries, at = 2, stacks = {}, channels = {},
-    waiting = {}, acting = 0, notes = {}, classes = {}, now = options.now,
-    handlers = options.handlers or {},
-    ends = last[1] == "end" and last.time or FOREVER,
-    watch = options.watch, last = options.stop and #entries or FOREVER,
+    sim = sim, world = sim.world, entries = entries, channels = {}, notes = {},
+    index = 2,    -- the next entry; the first one is the header
+    stacks = {},  -- stack descriptions by their number in the recording
+    classes = {}, -- recorded layer classes that override the loaded ones, by name
+    waiting = {}, -- coroutines of suspended deliveries, by channel label and delivery number
+    acting = 0,   -- nesting depth of perform(); while positive, inputs come from the player
+    handlers = options.handlers or {}, watch = options.watch, use_current_layers = options.now,
+    end_time = last[1] == "end" and last.time or FOREVER,
+    last = options.stop and #entries or FOREVER,
   }, Player)
-  self.notes[1] = entries.cut and entries.cut .. " is cut short, and was left out"
+  if entries.truncated_at then
+    self.notes[1] = entries.truncated_at .. ": the last line is truncated and was ignored"
+  end
   sim.world.player, sim.world.tracks_input = self, true
   return self
 end
 
--- From here on nothing is played.
-local function leave(self)
+--- Ends the replay and discards the remaining entries. The simulation continues on its own.
+function Player:detach()
   local world = self.world
-  self.over, world.player, world.tracks_input = true, nil, world.recorder ~= nil
+  self.detached, world.player, world.tracks_input = true, nil, world.recorder ~= nil
 end
 
--- Plays all of a text; the player, whose sim is open.
+--- Parses a recording and plays it to the end. Raises an error if it is malformed or diverges.
+---@api replay.play
+---@param text string contents of a recording
+---@return neap.Player player its simulation is still open
 function replay.play(text)
   local player = replay.open(replay.parse(text))
   player:play()
   return player
 end
 
--- The run is at its end; does it show the same hash?
-local function ended(self, entry)
-  leave(self)
+-- Detaches the player. If there is an "end" entry, compares its hash and time with the replay.
+local function finish(self, entry)
+  self:detach()
   if not entry then return end
-  self.hash, self.wanted = self.sim:hash(), entry.hash
+  self.hash, self.recorded_hash = self.sim:hash(), entry.hash
   self.same = self.hash == entry.hash and self.world:now() == entry.time
 end
 
--- Where the present drive halted, if it did: what was done inside it comes before that.
-local function place_of_halt(self)
-  local at = self.at
-  while self.entries[at] and self.entries[at].after do at = at + 1 end
-  local entry = self.entries[at]
+-- Returns the position at which the current drive halted in the recording, or nil. The "halt" entry
+-- follows the entries that were recorded during the drive.
+local function find_halt(self)
+  local index = self.index
+  while self.entries[index] and self.entries[index].after do index = index + 1 end
+  local entry = self.entries[index]
   return entry and entry[1] == "halt" and { steps = entry.steps, items = entry.items } or nil
 end
 
--- Or is it a stop of now?
-local function is_at(self, place)
+-- Distinguishes a recorded halt from a breakpoint that was set during the replay.
+local function is_at(self, position)
   local steps, items = core.sim_position(self.world.handle)
-  return place and place.steps == steps and place.items == items
+  return position and position.steps == steps and position.items == items
 end
 
--- A step that found nothing left to happen has no time to go to: a goal would move the clock.
-local function drive_dry(world, goal)
+-- Replays a sim:step that ran out of work. `goal` is checked after each step instead of being
+-- passed to the engine, which would advance the clock to it.
+local function drive_until_idle(world, goal)
   local result = world:drive(FOREVER, false, nil, { once = true, again = function()
     return not core.halted(world.handle) and world:now() <= goal
   end })
   return world:now() > goal and "time" or result
 end
 
+-- Continues the current "run" or "settle" entry. Returns nil when it is complete, or else the
+-- result for player:play.
 local function drive(self, limit)
   local entry = self.driving
-  local to = math.min(entry.to or FOREVER, self.ends)
+  local to = math.min(entry.to or FOREVER, self.end_time)
   local goal = math.min(to, limit)
-  local place = place_of_halt(self)
-  local result = entry[1] == "run" and not entry.to and not place and drive_dry(self.world, goal)
-    or self.world:drive(goal, entry[1] == "settle", nil, place)
-  if self.stopped or result == "halt" and not is_at(self, place) then return "stop" end
+  local position = find_halt(self)
+  local result
+  if entry[1] == "run" and not entry.to and not position then
+    result = drive_until_idle(self.world, goal)
+  else
+    result = self.world:drive(goal, entry[1] == "settle", nil, position)
+  end
+  if self.stopped or result == "halt" and not is_at(self, position) then return "stop" end
   if result == "time" and goal < to then return "time" end
   if result == "time" and to < (entry.to or FOREVER) then
-    self:astray "it goes on when it should have ended"
+    self:diverged "the run continues past the recorded end time"
   end
   self.driving = nil
-  local next_entry = self.entries[self.at]
-  if next_entry and next_entry.after then self:astray "its place did not come" end
+  local next_entry = self.entries[self.index]
+  if next_entry and next_entry.after then
+    self:diverged "the position of the entry was never reached"
+  end
 end
 
--- Plays on, at most until this time (nil: to the end): "end", "time"; or "stop": after stop(), or
--- because something stopped it (stopping.lua).
+--- Continues the replay. Raises an error if it diverges from the recording.
+---@api player:play
+---@param limit? number virtual time at which to pause, in nanoseconds (default: play to the end)
+---@return string reason "end", "time" (at the limit) or "stop" (a breakpoint or player:stop)
 function Player:play(limit)
   limit = limit or FOREVER
   self.stopped = false
-  while not self.over do
+  while not self.detached do
     local result = self.driving and drive(self, limit)
     if result then return result end
-    local entry = self.entries[self.at]
+    local entry = self.entries[self.index]
     local is_drive = entry and (entry[1] == "run" or entry[1] == "settle")
-    if not entry or entry[1] == "end" or is_drive and self.at == self.last then
-      ended(self, not is_drive and entry)
+    if not entry or entry[1] == "end" or is_drive and self.index == self.last then
+      finish(self, not is_drive and entry)
     elseif self.world:now() >= limit then
       return "time"
     elseif is_drive then
       self.driving = entry
-      self.at = self.at + 1
+      self.index = self.index + 1
     else
       perform(self, entry)
     end
@@ -411,40 +487,35 @@ function Player:play(limit)
   return "end"
 end
 
--- One thing, as World:drive does it with `how.once`; entries on the way to it are done.
-function Player:once(goal, how)
-  while not self.over do
-    local entry = self.driving or self.entries[self.at]
+--- Single-steps the replay, playing any entries that come before the step.
+--- The parameters and the result are those of World:drive.
+function Player:step(goal, stepping)
+  while not self.detached do
+    local entry = self.driving or self.entries[self.index]
     if self.driving then
-      local place, to = place_of_halt(self), entry.to or FOREVER
+      local position, to = find_halt(self), entry.to or FOREVER
       local result = self.world:drive(math.min(to, goal), entry[1] == "settle", nil, { once = true,
-        again = how.again, steps = place and place.steps, items = place and place.items })
+        again = stepping.again, steps = position and position.steps,
+        items = position and position.items })
       if result ~= "halt" and goal < to then return result end
-      if result ~= "halt" or is_at(self, place) then self.driving = nil end
+      if result ~= "halt" or is_at(self, position) then self.driving = nil end
       if result == "halt" then return result end
     elseif not entry or entry[1] == "end" then
-      ended(self, entry)
+      finish(self, entry)
+    elseif entry[1] == "run" or entry[1] == "settle" then
+      self.driving, self.index = entry, self.index + 1
     else
-      if entry[1] == "run" or entry[1] == "settle" then
-        self.driving, self.at = entry, self.at + 1
-      else
-        perform(self, entry)
-      end
+      perform(self, entry)
     end
   end
-  return self.world:drive(goal, false, nil, how)
+  return self.world:drive(goal, false, nil, stepping)
 end
 
--- From inside: play() returns as soon as it can.
+--- Makes player:play return "stop" as soon as possible. Call it from a handler or from `watch`.
+---@api player:stop
 function Player:stop()
   self.stopped = true
   self.world:stop()
-end
-
--- Somebody else does something: what was kept of the rest is not played.  How many entries that is.
-function Player:leave()
-  leave(self)
-  return #self.entries - self.at + 1
 end
 
 return replay

@@ -1,13 +1,13 @@
--- schedule: what is done to a group, when, as plain data; so it can be printed, and made shorter.
+-- Schedules: the timed steps of a scenario.
 --
---     at "100ms" { "send", "ann", "hello", { to = "bob" } }     who sends, what, how
---     at "120ms" { "cut", { from = "ann", to = "bob" } }        a call of the sim
---     { "set", "bob", { nakack = { retransmission = "ack" } } } at the time of the step before
---     at "2s" (function(m, sim) m.bob:close() end)              anything; it may wait
+--     at "100ms" { "send", "ann", "hello", { to = "bob" } }       a call at a member
+--     at "120ms" { "cut", { from = "ann", to = "bob" } }          a call of the simulation
+--     { "set", "bob", { nakack = { retransmission = "ack" } } }   same time as the previous step
+--     at "2s" (function(members, sim) members.bob:close() end)    arbitrary code
 --
--- Each step runs in a coroutine of its own, so one that waits holds nobody up.
+-- Steps are plain data where possible, so that a failing schedule can be shrunk and printed.
 
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -15,115 +15,142 @@ local suggest = require "neap.base.suggest"
 
 local schedule = {}
 
--- ---- steps --------------------------------------------------------------------------------------
+-- ---- Steps --------------------------------------------------------------------------------------
 
--- at "100ms" { ... } or at "100ms" (function)
+--- Sets the time of a step in a schedule, as in `at "5ms" { "send", "ann", "hello" }`.
+--- A step without a time runs at the time of the previous step. Each step runs in its own coroutine
+--- and may yield. It is either a function `f(members, sim)` or an action with its arguments:
+---
+--- - send, set, undo, leave, close, get_state, flush_sent: a member name, then the arguments of the
+---   channel or stack method. The step is skipped if the channel is closed.
+--- - op: a member name, a layer, an operation and its argument.
+--- - join: the name of a new member.
+--- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject:
+---   the arguments of the simulation method.
+--- - net: the settings for sim:set.
+---@api scenario.at
+---@param time string|neap.Duration offset from the start of the schedule
+---@return function set_time takes a step and returns it with the time set
 function schedule.at(time)
   local ns = quantity.ns(time)
   return function(step)
     if type(step) == "function" then step = { step } end
     if type(step) ~= "table" then
-      errors.raise("at is followed by a step: at \"1s\" { \"heal\" }")
+      errors.raise("at: expected a step such as { \"heal\" } or a function, got %s", type(step))
     end
     step.at = ns
     return step
   end
 end
 
--- What members do: f(channel, run, ...).
-local members = {}
+-- Actions that call a method of a member's channel or stack.
+local channel_actions = {}
 
-function members.send(channel, _, body, options) return channel:send(body, options) end
-function members.set(channel, _, shape, options) return channel.stack:set(shape, options) end
-function members.leave(channel) return channel:leave() end
-function members.close(channel) return channel:close() end
-function members.get_state(channel, _, options) return channel:get_state(options) end
-function members.flush_sent(channel, _, options) return channel:flush_sent(options) end
-function members.undo(channel) return channel.stack:undo() end
-function members.op(channel, _, layer, name, ...)
+function channel_actions.send(channel, body, options) return channel:send(body, options) end
+function channel_actions.set(channel, values, options) return channel.stack:set(values, options) end
+function channel_actions.leave(channel) return channel:leave() end
+function channel_actions.close(channel) return channel:close() end
+function channel_actions.get_state(channel, options) return channel:get_state(options) end
+function channel_actions.flush_sent(channel, options) return channel:flush_sent(options) end
+function channel_actions.undo(channel) return channel.stack:undo() end
+function channel_actions.op(channel, layer, name, ...)
   return channel.stack[layer][name](channel.stack[layer], ...)
 end
 
--- What happens to them.
-local HAPPENS = { "kill", "pause", "resume", "inject_view" }
--- What happens to the network.
-local NETWORK = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
+-- Actions that call a method of the simulation.
+local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view" }
+local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
   "inject" }
 
-local KNOWN = { "join" }
-for _, list in ipairs { keys.sorted(members), HAPPENS, NETWORK } do
-  for _, name in ipairs(list) do KNOWN[#KNOWN + 1] = name end
+local ACTIONS = { "join" }
+for _, list in ipairs { keys.sorted(channel_actions), MEMBER_FAULTS, NETWORK_FAULTS } do
+  for _, name in ipairs(list) do ACTIONS[#ACTIONS + 1] = name end
 end
-local IS = keys.set(KNOWN)
-local OF_MEMBER = keys.set { "join", unpack(HAPPENS) }
-for _, name in ipairs(keys.sorted(members)) do OF_MEMBER[name] = true end
+local IS_ACTION = keys.set(ACTIONS)
+local TAKES_MEMBER = keys.set { "join", unpack(MEMBER_FAULTS) }
+for _, name in ipairs(keys.sorted(channel_actions)) do TAKES_MEMBER[name] = true end
 
--- The member that a step is about; nil: none, or nobody knows.
+--- Returns the member that a step acts on.
+---@param step table
+---@return string|nil name nil for network steps and functions
 function schedule.member(step)
-  return OF_MEMBER[step[1]] and step[2] or nil
+  return TAKES_MEMBER[step[1]] and step[2] or nil
 end
 
-local function check(step, index)
+local function check_step(step, index)
   if type(step) == "function" then step = { step } end
   if type(step) ~= "table" then
-    errors.raise("step %d is a %s, not { \"send\", \"ann\", \"x\" }", index, type(step))
+    errors.raise("schedule step %d must be a table or function, got %s", index, type(step))
   end
-  local what = step[1]
-  if type(what) ~= "function" and not IS[what] then
-    errors.raise("step %d: nobody can '%s'%s", index, tostring(what),
-      suggest.choices(tostring(what), KNOWN))
+  local action = step[1]
+  if type(action) ~= "function" and not IS_ACTION[action] then
+    errors.raise("schedule step %d: unknown action '%s'%s", index, tostring(action),
+      suggest.choices(tostring(action), ACTIONS))
   end
-  if OF_MEMBER[what] and type(step[2]) ~= "string" then
-    errors.raise("step %d: %s is followed by the name of a member", index, what)
+  if TAKES_MEMBER[action] and type(step[2]) ~= "string" then
+    errors.raise("schedule step %d: '%s' must be followed by a member name", index, action)
   end
   return step
 end
 
--- Steps with their times, in their order, from what somebody wrote.
+--- Validates a schedule and sorts it by time, keeping the order of simultaneous steps.
+--- Raises an error for an invalid step.
+---@param list table[] steps as the user wrote them
+---@return table[] steps copies, each with its time `at` in nanoseconds
 function schedule.read(list)
-  if type(list) ~= "table" then errors.raise("a schedule is a list of steps") end
+  if type(list) ~= "table" then
+    errors.raise("schedule must be a list of steps, got %s", type(list))
+  end
   local steps, now = {}, 0
   for index, given in ipairs(list) do
-    local step, copy = check(given, index), {}
+    local step, copy = check_step(given, index), {}
     for key = 1, #step do copy[key] = step[key] end
     now = step.at or now
-    copy.at, copy.place = now, index
+    copy.at, copy.index = now, index
     steps[index] = copy
   end
   table.sort(steps, function(a, b)
     if a.at ~= b.at then return a.at < b.at end
-    return a.place < b.place
+    return a.index < b.index
   end)
   return steps
 end
 
--- Does it, in a coroutine of the sim; run = { sim, m (channels by name), join = f(name) }.
+--- Executes a step. Must be called from a coroutine of the simulation, and may yield.
+---@param step table
+---@param run table `sim`, `channels` (by name) and the function `join(name)`
 function schedule.perform(step, run)
-  local what = step[1]
-  if type(what) == "function" then return what(run.m, run.sim) end
-  if what == "join" then return run.join(step[2]) end
-  if what == "net" then return run.sim:set(step[2]) end
-  if not members[what] then return run.sim[what](run.sim, unpack(step, 2)) end
-  local channel = run.m[step[2]]
-  if not channel then errors.raise("%s: there is no %s", what, step[2]) end
-  if channel:is_open() then return members[what](channel, run, unpack(step, 3)) end
+  local action = step[1]
+  if type(action) == "function" then return action(run.channels, run.sim) end
+  if action == "join" then return run.join(step[2]) end
+  if action == "net" then return run.sim:set(step[2]) end
+  if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
+  local channel = run.channels[step[2]]
+  if not channel then errors.raise("schedule step '%s': unknown member '%s'", action, step[2]) end
+  if channel:is_open() then return channel_actions[action](channel, unpack(step, 3)) end
 end
 
--- ---- text ---------------------------------------------------------------------------------------
+-- ---- Formatting ---------------------------------------------------------------------------------
 
--- A line of a schedule, as it is written.
+--- Formats a step as Lua source. A function is shown as its file and line.
+---@param step table
+---@return string line
 function schedule.line(step)
   local time = step.at == 0 and "0ms" or tostring(quantity.time(step.at))
   if type(step[1]) == "function" then
-    local about = debug.getinfo(step[1], "S")
-    return ("at %q (...), -- the function at %s:%d"):format(time, about.short_src,
-      about.linedefined)
+    local info = debug.getinfo(step[1], "S")
+    return ("at %q (...), -- the function at %s:%d"):format(time, info.short_src,
+      info.linedefined)
   end
   local copy = {}
-  for index = 1, #step do copy[index] = Record.plain(step[index]) end
-  return ("at %q %s,"):format(time, Record.text(copy))
+  for index = 1, #step do copy[index] = Recorder.plain(step[index]) end
+  return ("at %q %s,"):format(time, Recorder.text(copy))
 end
 
+--- Formats steps as Lua source, one per line.
+---@param steps table[]
+---@param indent? string prefix for each line
+---@return string text
 function schedule.text(steps, indent)
   local lines = {}
   for index, step in ipairs(steps) do lines[index] = (indent or "") .. schedule.line(step) end

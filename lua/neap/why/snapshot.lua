@@ -162,7 +162,7 @@ end
 --- link and has matched at least once.
 function Snapshot:fault_rules(from, to)
   local list = {}
-  for id, rule in ipairs(self.sim and self.sim.ruled or {}) do
+  for id, rule in ipairs(self.sim and self.sim.rules or {}) do
     local match = rule.given
     local applies = (match.from or from) == from and (match.to or to) == to
     local hits = applies and core.sim_hits(self.world.handle, id) or 0

@@ -1,4 +1,4 @@
--- stopping: time stands still when something happens, and goes on as if it had not.
+-- Breakpoints and single-stepping, and the invariant that they do not change a run.
 
 local World = require "neap.runtime.world"
 local core = require "neap.core"
@@ -6,8 +6,8 @@ local fails = require("support.expect").fails
 local group = require "support.group"
 local neap = require "neap"
 
--- Stops at `when` while ann sends five.
-local function stopped(when, options)
+-- Sets a breakpoint, has ann send five messages, and runs until the breakpoint is hit.
+local function stop_at(when, options)
   local g = group.new(options)
   local id = g.sim:stop_when(when)
   for i = 1, 5 do g.ann:send(tostring(i)) end
@@ -17,13 +17,13 @@ local function stopped(when, options)
   return g, where, id
 end
 
-local function runs(g)
+local function run_without_stop(g)
   assert.is_true(g.sim:run "2s")
 end
 
-describe("a sim stops", function()
-  it("before a message goes into a layer, and says where", function()
-    local g, where, id = stopped { member = "bob", layer = "nakack", header = "nakack", seqno = 4 }
+describe("a breakpoint", function()
+  it("stops before a message enters a layer and reports the location", function()
+    local g, where, id = stop_at { member = "bob", layer = "nakack", header = "nakack", seqno = 4 }
     assert.equal("bob nakack up ann", table.concat({ where.member, where.layer, where.move,
       where.from }, " "))
     assert.equal(id, where.stop)
@@ -32,28 +32,28 @@ describe("a sim stops", function()
     assert.equal("", g:got "bob")
     assert.equal(6001e6, g.sim:now())
     g.sim:stop_clear(id)
-    runs(g)
+    run_without_stop(g)
     assert.equal("1 2 3 4 5", g:got "bob")
   end)
 
-  it("by direction, body, type, range, and of one place more than once", function()
-    local _, where = stopped { direction = "down", body = "3" }
+  it("matches on direction, body, type and range, and can be hit repeatedly", function()
+    local _, where = stop_at { direction = "down", body = "3" }
     assert.equal("ann rsvp down", table.concat({ where.member, where.layer, where.move }, " "))
-    _, where = stopped { member = "cho", layer = "app", header = "nakack", seqno = { 4, 9 } }
+    _, where = stop_at { member = "cho", layer = "app", header = "nakack", seqno = { 4, 9 } }
     assert.equal("app", where.layer)
-    local g = stopped { member = "cho", header = "nakack", type = "msg" }
-    local _, code, again = g.sim:run "1s"
+    local g = stop_at { member = "cho", header = "nakack", type = "msg" }
+    local _, code, second = g.sim:run "1s"
     assert.equal("stopped", code)
-    assert.truthy(again.layer ~= where.layer)
+    assert.truthy(second.layer ~= where.layer)
   end)
 
-  it("where numbers are too large for Lua", function()
-    local _, where = stopped({ member = "bob", layer = "nakack", header = "nakack", type = "msg" },
+  it("reports a seqno that is too large for a Lua number as a string", function()
+    local _, where = stop_at({ member = "bob", layer = "nakack", header = "nakack", type = "msg" },
       { with = { nakack = { first_seqno = "9223372036854775800" } } })
     assert.matches("^92233720368547758%d%d$", where.seqno)
   end)
 
-  it("at an event, a view and a timer", function()
+  it("matches events, views and timers", function()
     local g = group.new()
     g.sim:stop_when { view = true, member = "ann", layer = "app" }
     g.sim:kill "cho"
@@ -73,7 +73,7 @@ describe("a sim stops", function()
     fails("did you mean 'suspect'", g.sim.stop_when, g.sim, { event = "suspekt" })
   end)
 
-  it("when a packet is lost, and when a counter changes or passes a limit", function()
+  it("matches packets, and counters that change or cross a limit", function()
     local g = group.new()
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = 3, times = 1 }
     g.sim:stop_when { packet = "lost" }
@@ -95,14 +95,14 @@ describe("a sim stops", function()
     _, _, where = g.sim:run "2s"
     assert.truthy(tostring(where):find("cho.nakack.received is 2, was 1", 1, true),
       tostring(where))
-    runs(g)
-    fails("above and below are limits of a counter", g.sim.stop_when, g.sim, { above = 3 })
+    run_without_stop(g)
+    fails("'below' require the option 'counter'", g.sim.stop_when, g.sim, { above = 3 })
     fails("nakack has no attribute 'nacs'", g.sim.stop_when, g.sim, { counter = "cho.nakack.nacs" })
   end)
 
-  it("where a predicate says so, and says when that fails", function()
+  it("evaluates a predicate and reports an error in it", function()
     local bodies = {}
-    local g, where = stopped { member = "bob", layer = "frag", where = function(move)
+    local g, where = stop_at { member = "bob", layer = "frag", where = function(move)
       for _, m in ipairs(move.messages or {}) do
         bodies[#bodies + 1] = m.body
         if m.body == "2" then return true end
@@ -117,15 +117,15 @@ describe("a sim stops", function()
     assert.is_nil(tostring(where):find("traceback", 1, true))
   end)
 
-  it("so many times, and lists what it stops at", function()
+  it("honours `times`, and can be listed and cleared", function()
     local g = group.new()
     local id = g.sim:stop_when { member = "bob", layer = "app", header = "nakack", times = 1 }
     g.sim:stop_when { member = g.cho, layer = "nakack", direction = "up", seqno = 77 }
     g.ann:send "a"
     assert.is_nil(g.sim:run "1s")
-    runs(g)
+    run_without_stop(g)
     g.ann:send "b"
-    runs(g)
+    run_without_stop(g)
     local list = g.sim:stops()
     assert.equal('header = "nakack", layer = "app", member = "bob", times = 1', list[1].when)
     assert.equal("1 0", list[1].hits .. " " .. list[2].hits)
@@ -134,11 +134,11 @@ describe("a sim stops", function()
     assert.equal(1, #g.sim:stops())
   end)
 
-  it("before layers in Lua, at their counters, and when one fails", function()
+  it("works on the headers and counters of a Lua layer", function()
     local lua = neap.layer "lua_stops" {
-      doc = "Counts, and fails at the third.",
+      doc = "Counts messages and raises an error on the third.",
       headers = { id = 3990, { "n", "u32", "a number" } },
-      attrs = { neap.counter { "seen", doc = "Messages that came up." } },
+      attrs = { neap.counter { "seen", doc = "Messages received from below." } },
       down = function(self, batch)
         for m in batch:each() do
           self:put(m, { n = 7 })
@@ -159,8 +159,8 @@ describe("a sim stops", function()
     local sim = neap.sim { latency = "1ms" }
     local ann = sim:join("g", { stack = stack, name = "ann" })
     local bob = sim:join("g", { stack = stack, name = "bob" })
-    local got = {}
-    bob:on("message", function(msg) got[#got + 1] = msg.body end)
+    local received = {}
+    bob:on("message", function(msg) received[#received + 1] = msg.body end)
     sim:run "3s"
     ann:send "x"
     sim:stop_when { member = "bob", layer = "lua_stops", header = "lua_stops", n = 7, times = 1 }
@@ -172,23 +172,23 @@ describe("a sim stops", function()
     where = select(3, sim:run "1s")
     assert.truthy(tostring(where):find("bob.lua_stops.seen is 1, was 0", 1, true), tostring(where))
     sim:run "1s"
-    assert.equal("y", table.concat(got, " "))
+    assert.equal("y", table.concat(received, " "))
     sim:stop_clear()
     for i = 1, 4 do ann:send(tostring(i)) end
     fails("layer lua_stops stopped its stack: ", sim.run, sim, "1s")
   end)
 
-  it("at nothing that could never be", function()
+  it("rejects conditions that can never match", function()
     local g = group.new()
     local sim = g.sim
     fails("no layer called 'nakak' has a header", sim.stop_when, sim, { header = "nakak" })
-    fails("no layer is called 'nakak' (did you mean 'nakack'?)", sim.stop_when, sim,
+    fails("unknown layer 'nakak' (did you mean 'nakack'?)", sim.stop_when, sim,
       { layer = "nakak" })
-    fails("no layer is called 'nakak' (did you mean 'nakack'?)", sim.trace, sim,
+    fails("unknown layer 'nakak' (did you mean 'nakack'?)", sim.trace, sim,
       { layer = "nakak" })
-    local _, note = sim:stop_when { member = "bib", layer = "nakack" }
-    assert.equal("nobody is called 'bib' so far (did you mean 'bob'?): it holds when one joins",
-      note)
+    local _, warning = sim:stop_when { member = "bib", layer = "nakack" }
+    assert.equal(
+      "member 'bib' has not joined yet (did you mean 'bob'?); this applies once it joins", warning)
     fails("no header has a field 'seqn'", sim.stop_when, sim, { seqn = 5 })
     fails("filter option 'direction' must be 'up' or 'down'",
       sim.stop_when, sim, { direction = "left" })
@@ -201,9 +201,9 @@ describe("a sim stops", function()
   end)
 end)
 
--- ---- going on -----------------------------------------------------------------------------------
+-- ---- Resuming -----------------------------------------------------------------------------------
 
-local function at_once(sim, time) sim.world:drive(sim:now() + time) end
+local function uninterrupted(sim, time) sim.world:drive(sim:now() + time) end
 
 local function by_steps(sim, time)
   local goal = sim:now() + time
@@ -212,7 +212,7 @@ local function by_steps(sim, time)
   until result == "time"
 end
 
-local function by_stops(sim, time)
+local function by_breakpoints(sim, time)
   local goal = sim:now() + time
   if #sim:stops() == 0 then
     sim:stop_when { direction = "up" }
@@ -223,8 +223,9 @@ local function by_stops(sim, time)
   while sim.world:drive(goal) == "halt" do sim.halts = (sim.halts or 0) + 1 end
 end
 
--- A story with losses, a pause and callbacks that wait; `go` runs the time.
-local function story(seed, go)
+-- Runs a group with packet loss, a pause and yielding callbacks, using `advance` to move time.
+-- Returns the hash and bob's deliveries.
+local function run_faulty(seed, advance)
   local g
   g = group.new { seed = seed, loss = 0.2, message = function(self, name, msg)
     if msg.body == "3" then require("neap").sleep "1ms" end
@@ -235,31 +236,31 @@ local function story(seed, go)
     require("neap").sleep "4ms"
     g.cho:send "late"
   end)
-  go(g.sim, 20e6)
+  advance(g.sim, 20e6)
   g.sim:pause "bob"
-  go(g.sim, 20e6)
+  advance(g.sim, 20e6)
   g.sim:resume "bob"
-  go(g.sim, 40e6)
-  assert.is_true(go ~= by_stops or g.sim.halts > 50)
+  advance(g.sim, 40e6)
+  assert.is_true(advance ~= by_breakpoints or g.sim.halts > 50)
   return g.sim:hash() .. " " .. g:got "bob"
 end
 
-describe("a sim that stood still", function()
-  it("tells the same story as one that did not", function()
+describe("a simulation that was halted", function()
+  it("produces the same run as an uninterrupted one", function()
     for seed = 1, 5 do
-      local told = story(seed, at_once)
-      assert.equal(told, story(seed, by_steps), "steps, seed " .. seed)
-      assert.equal(told, story(seed, by_stops), "stops, seed " .. seed)
+      local expected = run_faulty(seed, uninterrupted)
+      assert.equal(expected, run_faulty(seed, by_steps), "steps, seed " .. seed)
+      assert.equal(expected, run_faulty(seed, by_breakpoints), "stops, seed " .. seed)
     end
   end)
 
-  it("tells a swarm's story the same", function()
+  it("produces the same hash for a swarm run", function()
     local swarm, drive = require "swarm.swarm", World.drive
-    local deaths = swarm.probabilities.crash_points
-    swarm.probabilities.crash_points = 0 -- Deaths have stops of their own.
-    local _, _, once = swarm.try(3)
+    local crash_points = swarm.probabilities.crash_points
+    swarm.probabilities.crash_points = 0 -- Crash points set their own breakpoints.
+    local _, _, first = swarm.try(3)
     local halts = 0
-    -- SEED 3: what a turn has made of the next one is kept over a halt.
+    -- Seed 3 halts in a turn that has already queued work for the next turn.
     function World:drive(goal, settle, finished)
       if not self.stops_set then
         self.stops_set = true
@@ -272,20 +273,20 @@ describe("a sim that stood still", function()
         halts = halts + 1
       end
     end
-    local _, _, again = swarm.try(3)
-    World.drive, swarm.probabilities.crash_points = drive, deaths
+    local _, _, second = swarm.try(3)
+    World.drive, swarm.probabilities.crash_points = drive, crash_points
     assert.is_true(halts > 1000)
-    assert.equal(once.hash, again.hash)
+    assert.equal(first.hash, second.hash)
   end)
 
-  it("finds every place again", function()
-    local places, states = {}, {}
+  it("has a position that run_to reaches in another run", function()
+    local positions, states = {}, {}
     local function visit(sim, time)
       local goal = sim:now() + time
       sim:stop_when { member = "bob", direction = "up" }
       sim:stop_when { timer = true, member = "cho" }
       while sim.world:drive(goal) == "halt" do
-        places[#places + 1] = sim:position()
+        positions[#positions + 1] = sim:position()
         states[#states + 1] = sim:hash() .. " " .. tostring(sim:held())
       end
     end
@@ -295,91 +296,91 @@ describe("a sim that stood still", function()
       return g.sim
     end
     visit(begin(), 30e6)
-    assert.is_true(#places > 10)
-    for index = 1, #places, 3 do
+    assert.is_true(#positions > 10)
+    for index = 1, #positions, 3 do
       local sim = begin()
-      assert.is_true(sim:run_to(places[index]))
+      assert.is_true(sim:run_to(positions[index]))
       assert.equal(states[index], sim:hash() .. " " .. tostring(sim:held()))
     end
   end)
 
-  it("can be closed, and its members killed, wherever it stands", function()
-    for _, act in ipairs { "close", "kill", "resume" } do
-      local g = stopped { member = "bob", layer = "stable", direction = "up" }
-      if act == "close" then
+  it("allows closing, killing and pausing in the middle of a turn", function()
+    for _, action in ipairs { "close", "kill", "resume" } do
+      local g = stop_at { member = "bob", layer = "stable", direction = "up" }
+      if action == "close" then
         g.sim:close()
-      elseif act == "kill" then
+      elseif action == "kill" then
         assert.is_true(g.sim:kill "bob")
         assert.is_nil(g.sim:held())
         assert.is_false(g.sim:stopped().inside)
         g.sim:stop_clear()
-        runs(g)
+        run_without_stop(g)
         assert.equal("1 2 3 4 5", g:got "cho")
       else
         g.sim:pause "bob"
         g.sim:stop_clear()
-        runs(g)
+        run_without_stop(g)
         assert.equal("", g:got "bob")
         g.sim:resume "bob"
-        runs(g)
+        run_without_stop(g)
         assert.equal("1 2 3 4 5", g:got "bob")
       end
     end
   end)
 end)
 
-describe("a step", function()
-  it("is one turn, one packet, one timer, or the application's work", function()
+describe("sim:step", function()
+  it("advances by one turn, packet, timer or round of callbacks", function()
     local g = group.new()
     g.ann:send "x"
-    local rows = g.sim:step()
-    assert.truthy(tostring(rows):find("ann      rsvp           down", 1, true), tostring(rows))
-    for _, row in ipairs(rows) do assert.equal("ann", row.member) end
-    local moved = 0
+    local events = g.sim:step()
+    assert.truthy(tostring(events):find("ann      rsvp           down", 1, true), tostring(events))
+    for _, event in ipairs(events) do assert.equal("ann", event.member) end
+    local steps = 0
     assert.is_true(g.sim:run_until(function()
-      moved = moved + 1
+      steps = steps + 1
       return g:got "cho" == "x"
     end))
-    assert.is_true(moved > 3 and g.sim:now() <= 6002e6)
+    assert.is_true(steps > 3 and g.sim:now() <= 6002e6)
     assert.same({ nil, "timeout" }, { g.sim:run_until(function() end, "1ms") })
   end)
 
-  it("of nobody leaves the world as it was", function()
+  it("leaves the simulation usable after an invalid argument", function()
     local g = group.new()
-    fails("step_paused takes a member", g.sim.step_paused, g.sim, true)
+    fails("step_paused: expected a member name or channel", g.sim.step_paused, g.sim, true)
     for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "inspect", "op", "gate", "open",
       "run", "step", "state_digest" } do
       fails("bad argument", core[call], g.sim.handle, {}, {}, {}, {}, {})
     end
     fails("there is no channel 0", core.leave, g.sim.handle, {})
-    runs(g)
+    run_without_stop(g)
     g.sim:close()
   end)
 
-  it("moves one paused member, while all others and time stand still", function()
+  it("advances a paused member while time and the other members stay frozen", function()
     local g = group.new()
     g.sim:pause "bob"
     g.ann:send "x"
-    runs(g)
-    local now, got = g.sim:now(), ""
+    run_without_stop(g)
+    local now, received = g.sim:now(), ""
     local turns = core.turns(g.sim.handle, "ann")
     for _ = 1, 40 do
-      local rows = g.sim:step "bob"
-      for _, row in ipairs(rows) do assert.equal("bob", row.member) end
-      got = g:got "bob"
-      if got ~= "" then break end
+      local events = g.sim:step "bob"
+      for _, event in ipairs(events) do assert.equal("bob", event.member) end
+      received = g:got "bob"
+      if received ~= "" then break end
     end
-    assert.equal("x", got)
+    assert.equal("x", received)
     assert.equal(now, g.sim:now())
     assert.equal(turns, core.turns(g.sim.handle, "ann"))
     for _ = 1, 100 do
-      if tostring(g.sim:step(g.bob)) == "nothing waits for bob" then break end
+      if tostring(g.sim:step(g.bob)) == "bob has no pending work" then break end
     end
-    assert.equal("nothing waits for bob", tostring(g.sim:step "bob"))
+    assert.equal("bob has no pending work", tostring(g.sim:step "bob"))
     g.sim:resume "bob"
     local before = core.turns(g.sim.handle, "bob")
     g.sim:step "bob"
     assert.equal(before + 1, core.turns(g.sim.handle, "bob"))
-    fails("nobody is called 'bo'", g.sim.step, g.sim, "bo")
+    fails("step: unknown member 'bo'", g.sim.step, g.sim, "bo")
   end)
 end)

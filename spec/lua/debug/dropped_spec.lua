@@ -1,23 +1,24 @@
--- What a layer drops has arrived, so no packet tells of it: traces, stops, follow and reports do.
+-- Messages dropped by a layer. The packet log shows them as arrived, so traces, breakpoints, follow
+-- and reports must show the drop.
 
 local follow = require "neap.debug.follow"
 local neap = require "neap"
 local sample = require "fixtures.sample_report"
 
 neap.layer "careless" {
-  doc = "Loses what it is told to, in each way that a layer in Lua can.",
-  attrs = { neap.param { "left", default = 0, live = "now", doc = "Messages to lose." } },
+  doc = "Drops messages, either by freeing them or by not passing them on.",
+  attrs = { neap.param { "limit", default = 0, live = "now", doc = "Total messages to drop." } },
   open = function(self) self.lost = 0 end,
   each_up = function(self, m)
-    if self.lost == self.left or m.body == "kept" then return self:pass_up(m) end
+    if self.lost == self.limit or m.body == "kept" then return self:pass_up(m) end
     self.lost = self.lost + 1
     if m.body == "freed" then self:free(m) end
   end,
 }
 
-neap.layer "taker" {
-  doc = "Takes what has its header.",
-  headers = { id = 2911, { "n", "clong", "nothing" } },
+neap.layer "consumer" {
+  doc = "Consumes messages that carry its header.",
+  headers = { id = 2911, { "n", "clong", "Unused." } },
   each_down = function(self, m)
     if m.body == "taken" then self:put(m, { n = 1 }) end
     self:pass_down(m)
@@ -26,33 +27,33 @@ neap.layer "taker" {
 }
 
 local stack = neap.stack(function(s)
-  return s.extend("lan", { "As lan, with layers that lose.", s.before("rsvp", s.taker {}),
+  return s.extend("lan", { "The lan stack with lossy layers.", s.before("rsvp", s.consumer {}),
     s.before("udp", s.careless {}), s.before("udp", s.discard {}) })
 end)
 
-describe("what a layer drops", function()
+describe("a message dropped by a layer", function()
   local sim, m, first
 
   before_each(function()
     sim, m = sample.group(sample.options { report = true }, nil, stack)
     follow.prepare(sim)
-    m.bob.careless.left = 3
+    m.bob.careless.limit = 3
     first = m.ann.nakack.current_seqno + 1
-    for _, body in ipairs { "let go", "kept", "freed", "last in hand" } do m.ann:send(body) end
+    for _, body in ipairs { "ignored", "kept", "freed", "last in batch" } do m.ann:send(body) end
   end)
 
   after_each(function() sim:close() end)
 
   local function traced()
     local lines = {}
-    sim:trace { dropped = true, type = "msg", print = function(_, row)
-      table.insert(lines, ("%s %s %d"):format(row.member, row.layer, row.seqno - first))
+    sim:trace { dropped = true, type = "msg", print = function(_, event)
+      table.insert(lines, ("%s %s %d"):format(event.member, event.layer, event.seqno - first))
       table.sort(lines)
     end }
     return lines
   end
 
-  it("is traced, of layers in Lua and in C; what a layer takes as its own is not", function()
+  it("is traced in Lua and C layers, unless it carries the layer's own header", function()
     local lines = traced()
     sim:run "100ms"
     m.cho.discard.up = 1
@@ -61,29 +62,29 @@ describe("what a layer drops", function()
     assert.same({ "bob careless 0", "bob careless 2", "bob careless 3", "cho discard 4" }, lines)
   end)
 
-  it("stops time for who asks", function()
-    sim:stop_when { dropped = true, where = function(move) return move.seqno == first + 2 end }
+  it("can trigger a breakpoint", function()
+    sim:stop_when { dropped = true, where = function(event) return event.seqno == first + 2 end }
     local _, code, where = sim:run "1s"
     assert.same({ "stopped", "bob", "careless" }, { code, where.member, where.layer })
   end)
 
-  it("is part of the life of its message", function()
+  it("appears in the message's timeline", function()
     sim:run "100ms"
-    assert.matches("bob  dropped by layer careless.*bob  asked ann for it.*bob  delivered",
+    assert.matches("bob  dropped by layer careless.*bob  sent a NAK to ann,.*bob  delivered",
       tostring(sim:follow { from = "ann", body = "freed" }))
     assert.not_matches("dropped", tostring(sim:follow { from = "ann", body = "kept" }))
   end)
 
-  it("has not arrived, though those before and behind it have", function()
+  it("is not shown as arrived when its neighbours in the batch arrive", function()
     sim:run "100ms"
-    m.cho.careless.left = 1
+    m.cho.careless.limit = 1
     for _, body in ipairs { "kept", "between", "kept" } do m.ann:send(body) end
     sim:run "100ms"
     assert.matches("cho  dropped.*repair to cho.*cho  arrived",
       tostring(sim:follow { from = "ann", body = "between" }))
   end)
 
-  it("is counted and marked in each report", function()
+  it("is counted and marked every time a report is written", function()
     sim:run "100ms"
     for _ = 1, 2 do
       local run, html = sample.page_data(sim)

@@ -1,25 +1,25 @@
--- follow: the life of one message, from the packets and the moves that are remembered.
+-- sim:follow: the timeline of one message, built from the packet log and the trace ring.
 
 local fails = require("support.expect").fails
 local follow = require "neap.debug.follow"
 local neap = require "neap"
 
-local function has(story, ...)
-  local text, at = tostring(story), 1
+local function has(timeline, ...)
+  local text, at = tostring(timeline), 1
   for _, expected in ipairs { ... } do
     local _, last = text:find(expected, at, true)
-    assert(last, ("no %q, in this order, in:\n%s"):format(expected, text))
+    assert(last, ("%q is missing or out of order in:\n%s"):format(expected, text))
     at = last
   end
 end
 
--- ann, bob and cho in one view; what ann sends next is #1.
+-- Creates a group of ann, bob and cho. `first` is the seqno of ann's next multicast.
 local function group(with)
   local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
   local m = { sim = sim }
   for _, name in ipairs { "ann", "bob", "cho" } do
     m[name] = sim:join("g", { stack = "lan", name = name, with = with })
-    m[name]:on("message", function(msg) m.last = m.keep and m.keep(name, msg) or m.last end)
+    m[name]:on("message", function(msg) m.last = m.hook and m.hook(name, msg) or m.last end)
   end
   sim:run "3s"
   follow.prepare(sim)
@@ -28,70 +28,70 @@ local function group(with)
 end
 
 describe("follow", function()
-  it("tells of loss, request and repair, of arrival, delivery and stability", function()
+  it("shows loss, NAK, repair, arrival, delivery and stability", function()
     local m = group { stable = { interval = "1s" } }
     m.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = m.first, times = 1 }
     m.ann:send "hello"
     m.ann:send "second"
     m.sim:run "3s"
-    local story = m.sim:follow { from = "ann", seqno = m.first }
-    has(story, ('ann#%d, to all, 5 B: "hello"'):format(m.first),
+    local timeline = m.sim:follow { from = "ann", seqno = m.first }
+    has(timeline, ('ann#%d, to all, 5 B: "hello"'):format(m.first),
       "3000.0  ann  sent\n", "ann  packet to bob, arrives at 3001.0",
       "ann  packet to cho, a rule dropped it", "ann  delivered", "bob  arrived", "bob  delivered",
-      "cho  asked ann for it, arrives at", "ann  repair to cho, arrives at", "cho  arrived",
+      "cho  sent a NAK to ann, arrives at", "ann  repair to cho, arrives at", "cho  arrived",
       "cho  delivered", "announced to bob: up to #" .. m.first + 1,
-      "heard that everybody has it: stable")
+      "stable: delivered by all members")
     has(m.sim:follow { from = m.ann, body = "second" }, ("ann#%d"):format(m.first + 1), "sent",
       "cho  delivered")
   end)
 
-  it("takes no ack with the same number for an arrival", function()
+  it("does not mistake an ack with the same seqno for an arrival", function()
     local m = group()
-    m.bob:send "of bob" -- ann reports it as #1, and votes
+    m.bob:send "from bob" -- Causes control messages from ann that also contain a seqno.
     m.sim:run "1s"
     m.ann:send "hello"
     m.sim:run "1s"
-    local story = m.sim:follow { from = "ann", seqno = m.first }
-    assert.equal("sent", story[1].text, tostring(story))
-    has(story, "bob  arrived", "bob  delivered")
+    local timeline = m.sim:follow { from = "ann", seqno = m.first }
+    assert.equal("sent", timeline[1].text, tostring(timeline))
+    has(timeline, "bob  arrived", "bob  delivered")
   end)
 
-  it("tells of acks, in ack mode and between two", function()
+  it("shows acks for ack-mode multicasts and for unicasts", function()
     local m = group { nakack = { retransmission = "ack" } }
     m.ann:send "hello"
     m.ann:send("you", { to = "bob" })
     m.sim:run "1s"
     has(m.sim:follow { from = "ann", body = "hello" }, "sent",
-      ("ann  heard that bob has it (ack #%d)"):format(m.first))
-    local story = m.sim:follow { from = "ann", to = "bob", body = "you" }
-    has(story, "to bob, 3 B", "sent", "packet to bob", "bob  arrived", "bob  delivered",
-      "ann  heard that bob has it")
-    assert.is_nil(tostring(story):find "cho")
+      ("ann  received an ack from bob (up to #%d)"):format(m.first))
+    local timeline = m.sim:follow { from = "ann", to = "bob", body = "you" }
+    has(timeline, "to bob, 3 B", "sent", "packet to bob", "bob  arrived", "bob  delivered",
+      "ann  received an ack from bob")
+    assert.is_nil(tostring(timeline):find "cho")
   end)
 
-  it("tells of each piece of a long message", function()
+  it("shows every fragment of a large message", function()
     local m = group { frag = { frag_size = "1000B" } }
-    m.keep = function(name, msg)
+    m.hook = function(name, msg)
       return name == "cho" and m.sim:follow(msg) or nil
     end
     m.sim:drop { from = "ann", to = "cho", layer = "frag", index = 2, times = 1 }
     m.ann:send(("x"):rep(2500))
     m.sim:run "1s"
-    local story = m.sim:follow { from = "ann", seqno = m.first + 1 }
-    has(story, ("in 3 pieces (#%d..%d)"):format(m.first, m.first + 2),
-      "piece 1 of 3", "sent", ("piece 3 of 3 (#%d) packet to cho, a rule dropped it")
+    local timeline = m.sim:follow { from = "ann", seqno = m.first + 1 }
+    has(timeline, ("in 3 fragments (#%d..%d)"):format(m.first, m.first + 2),
+      "fragment 1 of 3", "sent", ("fragment 3 of 3 (#%d) packet to cho, a rule dropped it")
         :format(m.first + 2), "bob  delivered",
-      ("cho  asked ann for piece 3 of 3 (#%d), arrives at"):format(m.first + 2),
+      ("cho  sent a NAK to ann for fragment 3 of 3 (#%d), arrives at"):format(m.first + 2),
       "repair to cho", "cho  delivered")
-    has(m.last, "in 3 pieces", "cho  arrived") -- In the callback itself.
+    has(m.last, "in 3 fragments", "cho  arrived") -- This timeline was built inside the callback.
   end)
 
-  it("says what it cannot tell", function()
+  it("reports unknown messages and invalid arguments", function()
     local m = group()
-    has(m.sim:follow { from = "ann", seqno = 99 }, "ann#99", "nothing of it is remembered")
-    fails("follow takes a message", m.sim.follow, m.sim, 5)
-    fails("which one?", m.sim.follow, m.sim, { from = "ann" })
-    fails("no packet that is remembered has such a body", m.sim.follow, m.sim,
+    has(m.sim:follow { from = "ann", seqno = 99 }, "ann#99", "the message is not in the packet log")
+    fails("follow: expected a message", m.sim.follow, m.sim, 5)
+    fails("expected 'seqno' (a number) or 'body'", m.sim.follow, m.sim, { from = "ann" })
+    fails("the packet log has no message from ann with this body", m.sim.follow, m.sim,
       { from = "ann", body = "?" })
   end)
 end)

@@ -1,10 +1,10 @@
--- What lies in the mailbox where time stands: shown, changed, and an input as any other.
+-- Inspecting and editing the messages that are held in a mailbox at a breakpoint.
 
 local fails = require("support.expect").fails
 local group = require "support.group"
 
--- Stops at `when` while ann sends five.
-local function stopped(when)
+-- Sets a breakpoint, has ann send five messages, and runs until the breakpoint is hit.
+local function stop_at(when)
   local g = group.new()
   g.sim:stop_when(when)
   for i = 1, 5 do g.ann:send(tostring(i)) end
@@ -12,21 +12,21 @@ local function stopped(when)
   return g
 end
 
-local function runs(g)
+local function run_without_stop(g)
   assert.is_true(g.sim:run "2s")
 end
 
--- Stopped before bob's nakack takes five messages in.
-local function holding()
-  local g = stopped { member = "bob", layer = "nakack", direction = "up", header = "nakack",
+-- Returns a group that is stopped with five messages in the mailbox of bob's nakack.
+local function hold_five()
+  local g = stop_at { member = "bob", layer = "nakack", direction = "up", header = "nakack",
     times = 1 }
   assert.equal(5, #g.sim:held())
   return g
 end
 
-describe("what is held", function()
-  it("is shown with its headers", function()
-    local held = holding().sim:held()
+describe("a held message", function()
+  it("is listed with its decoded headers", function()
+    local held = hold_five().sim:held()
     assert.equal("3", held[3].body)
     assert.equal(5, held[3].nakack.seqno)
     assert.truthy(tostring(held):find('  1  ann -> all  nakack msg seqno=3, tp cluster=chat '
@@ -34,8 +34,8 @@ describe("what is held", function()
     assert.is_nil(group.new().sim:held())
   end)
 
-  it("can be dropped, doubled and delayed", function()
-    local g = holding()
+  it("can be dropped, duplicated and delayed", function()
+    local g = hold_five()
     local hash = g.sim:hash()
     g.sim:held_drop(2)
     g.sim:held_duplicate(3)
@@ -45,37 +45,37 @@ describe("what is held", function()
     for index, m in ipairs(g.sim:held()) do seqnos[index] = m.nakack.seqno end
     assert.equal("5 6 6 7", table.concat(seqnos, " "))
     fails("no held message at index 9 (the batch has 4)", g.sim.held_drop, g.sim, 9)
-    runs(g) -- The first two are asked for.
+    run_without_stop(g) -- bob requests retransmission of the first two messages.
     assert.equal("1 2 3 4 5", g:got "bob")
     fails("no messages are held", g.sim.held_drop, g.sim, 1)
   end)
 
-  it("comes late, or twice, on its last way to the application", function()
-    local g = stopped { member = "bob", layer = "app", body = "3", times = 1 }
+  it("reaches the application late or twice if changed above the top layer", function()
+    local g = stop_at { member = "bob", layer = "app", body = "3", times = 1 }
     g.sim:held_delay(3, "30ms")
     g.sim:held_duplicate(1)
     g.sim:run "29ms"
     assert.equal("1 1 2 4 5", g:got "bob")
     g.sim:run "2ms"
     assert.equal("1 1 2 4 5 3", g:got "bob")
-    local again = stopped { member = "bob", layer = "app", body = "3", times = 1 }
-    again.sim:held_delay(3, "1s")
-    again.sim:run "1ms"
-    again.sim:kill "bob" -- It goes with its stack.
-    again.sim:run "2s"
-    again.sim:close()
+    local other = stop_at { member = "bob", layer = "app", body = "3", times = 1 }
+    other.sim:held_delay(3, "1s")
+    other.sim:run "1ms"
+    other.sim:kill "bob" -- The delayed message must be freed with the stack.
+    other.sim:run "2s"
+    other.sim:close()
   end)
 
-  it("can all be taken out, and comes again from who has it", function()
-    local g = holding()
+  it("is retransmitted even if the whole batch is dropped", function()
+    local g = hold_five()
     for _ = 1, 5 do g.sim:held_drop(1) end
     assert.equal(0, #g.sim:held())
-    runs(g)
+    run_without_stop(g)
     assert.equal("1 2 3 4 5", g:got "bob")
   end)
 
-  it("can be given another body and other fields, for this member only", function()
-    local g = holding()
+  it("can have its body and header fields edited at one member only", function()
+    local g = hold_five()
     g.sim:held_edit(2, { body = "two, by hand" })
     g.sim:held_edit(5, { nakack = { seqno = 8 } })
     fails("the new value requires header fields", g.sim.held_edit, g.sim, 1,
@@ -85,22 +85,22 @@ describe("what is held", function()
     fails("the held message has no header of layer rsvp",
       g.sim.held_edit, g.sim, 1, { rsvp = { id = 6 } })
     g.ann:send "6"
-    runs(g)
+    run_without_stop(g)
     assert.equal("1 two, by hand 3 4 5 5", g:got "bob")
     assert.equal("1 2 3 4 5 6", g:got "cho")
   end)
 
-  it("can be changed on the way down, and the window keeps what was sent", function()
-    local g = stopped { member = "ann", layer = "udp", direction = "down", header = "nakack",
+  it("can be edited on the way down without changing the sender's copy", function()
+    local g = stop_at { member = "ann", layer = "udp", direction = "down", header = "nakack",
       type = "msg", times = 1 }
     g.sim:held_edit(1, { body = "changed" })
     g.sim:held_drop(2)
-    runs(g)
+    run_without_stop(g)
     assert.equal("changed 2 3 4 5", g:got "bob")
     assert.equal("1 2 3 4 5", g:got "ann")
   end)
 
-  it("is kept, and plays again to the same hash", function()
+  it("has its edits recorded and replayed to the same hash", function()
     local replay = require "neap.sim.replay"
     local path = os.tmpname()
     local sim = require("neap").sim { seed = 4, latency = "1ms", record = path }
@@ -125,9 +125,9 @@ describe("what is held", function()
     assert.equal(hash, player.hash)
     assert.is_true(player.same)
     player.sim:close()
-    player = replay.open(replay.read(path)) -- The same by steps.
+    player = replay.open(replay.read(path)) -- Replay once more by single-stepping.
     for _ = 1, 10000 do
-      if player.over then break end
+      if player.detached then break end
       player.sim:step()
     end
     assert.is_true(player.same)
@@ -135,16 +135,16 @@ describe("what is held", function()
     os.remove(path)
   end)
 
-  it("is an input: the same acts at the same place give the same run", function()
-    local hashes, place = {}, nil
+  it("gives the same run when edited identically at the same position", function()
+    local hashes, position = {}, nil
     for n = 1, 3 do
       local g = group.new()
       if n == 1 then
         g.sim:stop_when { member = "bob", layer = "nakack", header = "nakack", times = 1 }
       end
       for i = 1, 5 do g.ann:send(tostring(i)) end
-      if n == 1 then g.sim:run "1s" else g.sim:run_to(place) end
-      place = place or g.sim:position()
+      if n == 1 then g.sim:run "1s" else g.sim:run_to(position) end
+      position = position or g.sim:position()
       if n < 3 then
         g.sim:held_edit(3, { body = "x", nakack = { seqno = 3 } })
         g.sim:held_delay(4, "7ms")

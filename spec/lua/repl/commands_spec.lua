@@ -133,7 +133,7 @@ end)
 describe("ladder with a layer filter", function()
   it("distinguishes a misspelled layer from one without packets", function()
     has(output { "ladder { layer = 'nakak' }" }, "did you mean 'nakack'")
-    has(output { "ladder { layer = 'frag' }" }, "nothing of this")
+    has(output { "ladder { layer = 'frag' }" }, "no match among the last")
   end)
 end)
 
@@ -161,7 +161,7 @@ describe("a recording", function()
     for removed = 2, 30, 7 do
       local player = replay.play(text:sub(1, -removed - 1))
       assert.equal(t.sim:hash(), player.sim:hash())
-      has(player.notes[1], "is cut short")
+      has(player.notes[1], "the last line is truncated")
       player.sim:close()
     end
     assert.error_matches(function() replay.parse(text:sub(1, -9) .. "\n") end, "is no entry")

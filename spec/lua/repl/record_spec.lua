@@ -296,7 +296,7 @@ describe("neap replay", function()
       ["unknown option '--untill'"] = { path, "--untill", "1s" },
       ["option '--until' requires an argument"] = { path, "--until" },
       ["option '--stop' must be a condition"] = { path, "--stop", "os.exit()" },
-      ["no kept run: /nowhere"] = { "/nowhere" },
+      ["cannot read the recording: /nowhere"] = { "/nowhere" },
       ["a time"] = { path, "--until", "2 parsecs" },
     } do
       local ok, err = pcall(function()

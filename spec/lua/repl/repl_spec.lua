@@ -374,7 +374,8 @@ sim:run "3s"
     local input = build.write("typed.txt", "inner = inner + 1\nrun '1s'\nann.name\nnow()\n")
     local text, code = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
     assert.equal(0, code)
-    has(text, "run moves the time of this sim, and is called outside of it\nann\n2s\ninner\t6\n")
+    has(text, "run: cannot be called from a coroutine or callback of the same simulation"
+      .. "\nann\n2s\ninner\t6\n")
   end)
 
   it("evaluates Lua and shows help without any members", function()

@@ -373,8 +373,8 @@ describe("a name", function()
     for _, name in ipairs { "bad name", "1st", "end", "run" } do
       has(t:ask(("join %q"):format(name)), "join: invalid member name")
     end
-    has(t:ask "pause 'zed'", "nobody is called 'zed'")
-    has(t:ask "kill 'bib'", "nobody is called 'bib' (did you mean 'bob'?)")
+    has(t:ask "pause 'zed'", "unknown member 'zed'")
+    has(t:ask "kill 'bib'", "unknown member 'bib' (did you mean 'bob'?)")
     has(t:ask "ladder 'x'", "unknown member 'x'")
     has(t:ask "ladder(-1)", "option 'last' must be a positive integer, got -1")
     t:close()
@@ -397,12 +397,12 @@ describe("a command", function()
     for line, expected in pairs {
       ["ann.nakack.windows()"] = "windows must be called with a colon",
       ["ann.nakack.windows(bob)"] = "windows must be called with a colon",
-      ["follow { from = {}, seqno = 1 }"] = "from and to are members",
-      ["follow { from = ann, to = 5, seqno = 1 }"] = "from and to are members",
-      ["ladder { last = 'x' }"] = "ladder: last is a number, not a string",
-      ["ladder { layer = {} }"] = "ladder: layer is a string, not a table",
+      ["follow { from = {}, seqno = 1 }"] = "'from' and 'to' must be member names",
+      ["follow { from = ann, to = 5, seqno = 1 }"] = "'from' and 'to' must be member names",
+      ["ladder { last = 'x' }"] = "ladder: option 'last' must be a number, got string",
+      ["ladder { layer = {} }"] = "ladder: option 'layer' must be a string, got table",
       ["set({ stable = { interval = '5s' } }, 5)"] = "set: options must be a table",
-      ["trace { seqno = { 'a', 'b' } }"] = "seqno: a table is no value",
+      ["trace { seqno = { 'a', 'b' } }"] = "filter field 'seqno' must be a number, string",
       ["trace { print = 5 }"] = "option 'print' must be a function",
       ["trace { time = '9000000000s' }"] = "duration 9000000000s is too large",
       ["run '9000000000s'"] = "duration 9000000000s is too large",

@@ -90,8 +90,8 @@ describe("the REPL", function()
       "did you mean 'seqno'?",
       "bob      nakack         up ", "no held messages",
       "no breakpoint has id 9; see stop()",
-      "trace 2: 0 rows", "cho      app            up         ", "nakack msg #1..2 x2 from ann",
-      "bob < ann: other", "bob < ann: two", "trace 2: 1 rows", "no active traces", "true",
+      "trace 2: 0 events", "cho      app            up         ", "nakack msg #1..2 x2 from ann",
+      "bob < ann: other", "bob < ann: two", "trace 2: 1 events", "no active traces", "true",
       "stop_when: expected a condition", 'stop.when { violation = true }')
   end)
 
@@ -99,7 +99,7 @@ describe("the REPL", function()
     local text = run_repl({ 'trace { layer = "app", direction = "up" }', 'ann:send "hello"',
       'trace { event = "vieu" }', 'neap.sleep "50ms" trace.stop() print(trace.list())',
       "step()", 'neap.sleep "60ms" quit()' }, "--live --name ann --group time" .. os.time())
-    has(text, "trace 1: 0 rows", "did you mean 'view'?", "step requires a simulation")
+    has(text, "trace 1: 0 events", "did you mean 'view'?", "step requires a simulation")
     has(text, "ann      app            up ", "nakack msg #1 from ann, 5 B")
     -- Times are relative to the start of the trace.
     assert(text:find "%f[%d]%d?%d?%d?%d%.%d%d%d%d%d%dms ann ", text)

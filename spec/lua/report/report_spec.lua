@@ -250,10 +250,10 @@ describe("the report", function()
         sim:report("x.html", { titel = "x" })
       end,
       ["report_spec.lua:%d+: report takes a file to write"] = function() sim:report() end,
-      ["report_spec.lua:%d+: report is true or false.* not x"] = function()
+      ["report_spec.lua:%d+: sim: option 'report' must be a boolean.* got x"] = function()
         neap.sim { report = "x" }
       end,
-      ["report_spec.lua:%d+: report is true or false.* not nakack"] = function()
+      ["report_spec.lua:%d+: sim: option 'report' must be a boolean.* got nakack"] = function()
         neap.sim { report = { "nakack" } }
       end,
     } do

@@ -1,18 +1,18 @@
--- loose: a kept run becomes a scenario of steps at their times, which `neap shrink` makes short.
+-- Converting a recording to a scenario, and minimizing it with `neap shrink`.
 
 local cli = require "neap.cli"
-local loose = require "neap.scenario.from_recording"
+local from_recording = require "neap.scenario.from_recording"
 local neap = require "neap"
-local promises = require "neap.stack.checkers"
+local checkers = require "neap.stack.checkers"
 
--- Breaks what the layers below promise, and does not say so.
+-- Violates reliability without declaring it in `breaks`.
 neap.layer "swallows_seven" {
-  doc = "Swallows what says 7.",
+  doc = "Drops messages whose body is 7.",
   each_up = function(self, m) if m.body ~= "7" then self:pass_up(m) end end,
 }
 
--- Many inputs, one of which matters.
-local function kept(stack, inputs)
+-- Records a run in which three members join and inputs(sim, members) acts. Returns the entries.
+local function record(stack, inputs)
   local sim = neap.sim { seed = 5, latency = "1ms", loss = 0.02, record = true }
   local m = {}
   for _, name in ipairs { "ann", "bob", "cho" } do
@@ -31,11 +31,12 @@ local function kept(stack, inputs)
   return entries
 end
 
-local function watched(s)
-  return s.extend(promises.watched "lan", { s.before("nakack", s.swallows_seven {}) })
+local function faulty_stack(s)
+  return s.extend(checkers.watched "lan", { s.before("nakack", s.swallows_seven {}) })
 end
 
-local function talk(sim, m)
+-- A variety of inputs. Only the message "7" triggers the faulty layer.
+local function workload(sim, m)
   for i = 1, 9 do
     m.ann:send(tostring(i))
     sim:run "10ms"
@@ -51,12 +52,12 @@ local function talk(sim, m)
   sim:run "1min"
 end
 
-local function run_file(entries)
+local function write_recording(entries)
   local base = os.tmpname()
   os.remove(base)
-  local Record = require "neap.runtime.recorder"
+  local Recorder = require "neap.runtime.recorder"
   local out = io.open(base .. ".run", "w")
-  for _, entry in ipairs(entries) do out:write(Record.text(entry), "\n") end
+  for _, entry in ipairs(entries) do out:write(Recorder.text(entry), "\n") end
   out:close()
   finally(function()
     os.remove(base .. ".run")
@@ -65,6 +66,7 @@ local function run_file(entries)
   return base .. ".run", base .. "_small.lua"
 end
 
+-- Calls f and returns its output and result. Deletes the temporary files that the output names.
 local function printed(f)
   local lines, before = {}, io.write
   rawset(io, "write", function(text) lines[#lines + 1] = text end)
@@ -84,9 +86,9 @@ local function shrink_command(...)
   return require("neap.cli.shrink").main(args)
 end
 
-describe("a kept run in its loose form", function()
-  it("has the steps at their times, by the names of members", function()
-    local case, player = loose.read(kept("lan", talk))
+describe("a recording converted to a scenario", function()
+  it("has timed steps that refer to members by name", function()
+    local case, player = from_recording.read(record("lan", workload))
     assert.is_true(player.same)
     player.sim:close()
     assert.same({ "ann" }, case.members)
@@ -106,79 +108,95 @@ describe("a kept run in its loose form", function()
     } do
       assert.truthy(text:find(line, 1, true), line .. "\n" .. text)
     end
-    assert.same({ { "bob", "slow", 30000000 } }, case.holds)
-    assert.truthy(loadstring(loose.text(case, "a run")))
+    assert.same({ { "bob", "slow", 30000000 } }, case.delays)
+    assert.truthy(loadstring(from_recording.script(case, "a run")))
   end)
 
-  it("is shrunk to what fails in the same way", function()
-    local path, small = run_file(kept(watched, talk))
+  it("is shrunk to a few steps that fail in the same way", function()
+    local path, small = write_recording(record(faulty_stack, workload))
     local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(0, code, text)
-    local steps, whole = text:match(
+    local steps, original = text:match(
       "\nreduced to (%d+) of (%d+) steps in %d+ runs; to reproduce: neap run ")
-    assert.is_true(tonumber(steps) <= 3 and tonumber(whole) > 15, text)
-    assert.truthy(text:find("a checker: ", 1, true), text)
+    assert.is_true(tonumber(steps) <= 3 and tonumber(original) > 15, text)
+    assert.truthy(text:find("checker violation: ", 1, true), text)
     assert.truthy(text:find('{ "send", "ann", "7" }', 1, true), text)
     local problem
     printed(function() problem = select(2, pcall(dofile, small)) end)
     for found in tostring(problem):gmatch "(/[^%s]+%.%a+)" do
       if found:match "lua_%w+%.%a+$" then os.remove(found) end
     end
-    assert.truthy(tostring(problem):find("a checker: ", 1, true), problem)
+    assert.truthy(tostring(problem):find("checker violation: ", 1, true), problem)
+  end)
+
+  it("is shrunk in child processes if the recording is incomplete", function()
+    -- A child process cannot load a layer that is defined in this file, so use a built-in one.
+    local entries = record(function(s)
+      local drop = s.drop { declare_breaks = false }
+      return s.extend(checkers.watched "lan", { s.before("nakack", drop) })
+    end, function(sim, m)
+      m.bob.drop:rule { body = "7" }
+      workload(sim, m)
+    end)
+    entries[#entries] = nil
+    local path = write_recording(entries)
+    local text, code = printed(function() return cli.main { "shrink", path, "--tries", "2" } end)
+    assert.equal(0, code, text)
+    assert.matches("^checker violation: [^\n]+\nreduced to %d+ of %d+ steps in 2 runs", text)
   end)
 
   it("is not shrunk when nothing fails", function()
-    local path = run_file(kept("lan", talk))
+    local path = write_recording(record("lan", workload))
     local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(1, code)
     assert.truthy(text:find("no failure occurs when the recorded steps run", 1, true), text)
   end)
 
-  it("is not shrunk when only its program raises, and says where to look", function()
-    local entries = kept("lan", talk)
+  it("is not shrunk if the error came from the application, and suggests a replay", function()
+    local entries = record("lan", workload)
     entries[#entries] = { "raised", "x.lua:5: boom\nstack traceback:\n\tx", time = 2.5e9 }
-    local path = run_file(entries)
+    local path = write_recording(entries)
     local text, code = printed(function() return cli.main { "shrink", path } end)
     assert.equal(1, code)
     assert.truthy(text:find("which is not recorded: x.lua:5: boom\n", 1, true), text)
     assert.truthy(text:find(("neap replay %s --until 2.5s"):format(path), 1, true), text)
   end)
 
-  it("ends where a run ends that has no end", function()
-    local entries = kept("lan", talk)
+  it("stops at the last entry of an incomplete recording", function()
+    local entries = record("lan", workload)
     entries[#entries] = nil
-    local case, player = loose.read(entries)
-    assert.is_nil(player.wanted)
+    local case, player = from_recording.read(entries)
+    assert.is_nil(player.recorded_hash)
     assert.is_true(player.sim:now() < 60e9)
     assert.is_true(#case.steps > 15)
     player.sim:close()
   end)
 
-  it("is asked for in words it knows", function()
+  it("is not shrunk if an option is unknown or the file is missing", function()
     local ok, problem = pcall(shrink_command, "x.run", "--trys", "3")
     assert.is_false(ok)
     assert.truthy(problem:find("unknown option '--trys'", 1, true))
     ok, problem = pcall(shrink_command, "/nowhere.run")
     assert.is_false(ok)
-    assert.truthy(problem:find("no kept run: /nowhere.run", 1, true))
+    assert.truthy(problem:find("cannot read the recording: /nowhere.run", 1, true))
   end)
 end)
 
-describe("an error that reload brought into a layer", function()
-  it("is not laid to the program", function()
+describe("an error introduced by reloading a layer", function()
+  it("is attributed to the layer, not to the application", function()
     local build = require "support.build"
     local code = 'return require("neap").layer "worse" { doc = "Gets worse.",\n'
       .. "  each_down = function(self, m) %s self:pass_down(m) end }"
     local layer = dofile(build.write("gets_worse.lua", code:format ""))
     local function stack(s) return s.extend("lan", { "Worse.", s.before("rsvp", layer {}) }) end
-    local path = run_file(kept(stack, function(sim, m)
+    local path = write_recording(record(stack, function(sim, m)
       build.write("gets_worse.lua", code:format "error 'new'")
       require "neap.layer.reload" "worse"
       m.ann:send "x"
       assert.is_false((pcall(sim.run, sim, "1s")))
     end))
-    local said = build.run(("%s shrink %s"):format(build.neap, path))
-    assert.matches('a scenario cannot reload "worse"', said)
-    assert.matches("the recorded error came from a layer", said)
+    local output = build.run(("%s shrink %s"):format(build.neap, path))
+    assert.matches('a scenario cannot reload "worse"', output)
+    assert.matches("the recorded error came from a layer", output)
   end)
 end)

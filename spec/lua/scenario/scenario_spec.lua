@@ -1,4 +1,4 @@
--- scenario: what a group has to show over many seeds; and what is said when it does not.
+-- Scenarios: conditions, checkers, shrinking and the diagnostics of a failure.
 
 local neap = require "neap"
 local replay = require "neap.sim.replay"
@@ -6,10 +6,10 @@ local scenario = require "neap.scenario"
 
 local at = scenario.at
 
--- A layer with a bug: what comes behind a "stop" of the same sender is lost, until "go".
+-- A faulty layer: it drops a sender's messages between the bodies "stop" and "go".
 neap.layer "deaf_for_a_while" {
-  doc = "Loses what comes behind a stop.",
-  attrs = { neap.counter { "lost", unit = "messages", doc = "Came behind a stop." } },
+  doc = "Drops messages that follow a stop message.",
+  attrs = { neap.counter { "lost", unit = "messages", doc = "Messages dropped after a stop." } },
   peer = function() return { deaf = false } end,
   each_up = function(self, m, p)
     local body = m.body
@@ -19,37 +19,33 @@ neap.layer "deaf_for_a_while" {
   end,
 }
 
--- And one that breaks what the layers below promise, and does not say so.
+-- Violates reliability without declaring it in `breaks`.
 neap.layer "swallows_three" {
-  doc = "Swallows what says 3.",
+  doc = "Drops messages whose body is 3.",
   each_up = function(self, m) if m.body ~= "3" then self:pass_up(m) end end,
 }
 
 local function lossy(s) return s.extend("lan", { s.before("rsvp", s.deaf_for_a_while {}) }) end
 
+-- Runs a scenario that must fail. Its files are deleted when the test ends.
 local function fails(spec)
   local failed = scenario.try(spec)
-  assert.truthy(failed, "it did not fail")
-  for path in failed.text:gmatch "(/[^%s]+%.%a+)" do
-    local file = io.open(path)
-    if file then file:close() end
-    if file and path:match "%.html$" or path:match "%.run$" then
-      failed[path:match "%.(%a+)$"] = path
-    end
-  end
+  assert.truthy(failed, "the scenario passed unexpectedly")
   finally(function()
-    os.remove(failed.html or "")
-    os.remove(failed.run or "")
+    os.remove(failed.report or "")
+    os.remove(failed.recording)
   end)
+  assert.equal(failed.recording, failed.text:match "\nto replay: neap replay (%S+)")
+  assert.equal(failed.report, failed.text:match "\nreport: (%S+)")
   return failed
 end
 
--- Sends of all, and among them what the bug needs.
-local function talk(draw)
+-- Twenty random sends and a cut, plus the two sends that trigger the faulty layer.
+local function random_schedule(random)
   local steps = {}
   for index = 1, 20 do
-    steps[index] = at(draw:below(50) .. "ms") {
-      "send", draw:pick { "ann", "bob", "cho" }, ("message %d %s"):format(index, ("."):rep(30)),
+    steps[index] = at(random:below(50) .. "ms") {
+      "send", random:pick { "ann", "bob", "cho" }, ("message %d %s"):format(index, ("."):rep(30)),
     }
   end
   steps[21] = at "20ms" { "send", "cho", "stop" }
@@ -59,24 +55,24 @@ local function talk(draw)
 end
 
 describe("a scenario", function()
-  it("holds over its seeds", function()
-    local told = {}
+  it("runs once per seed and passes if its conditions hold", function()
+    local calls = {}
     scenario {
-      "bob gets what ann sent, in order", members = { "ann", "bob" }, seeds = 5,
+      "bob receives ann's messages in order", members = { "ann", "bob" }, seeds = 5,
       net = { loss = 0.2, jitter = "2ms" },
       schedule = {
         at "0ms" { "send", "ann", "1" },
         { "send", "ann", "2" },
         at "1ms" { "set", "ann", { nakack = { retransmission = "ack" } } },
-        at "3ms" (function(m, sim) told[#told + 1] = m.ann.name .. sim.seed end),
+        at "3ms" (function(m, sim) calls[#calls + 1] = m.ann.name .. sim.seed end),
       },
       never = { ["2 before 1"] = function(m) return m.bob and m.bob.received[1] == "2" end },
       eventually = { function(m) return #m.bob.received == 2 end },
     }
-    assert.same({ "ann1", "ann2", "ann3", "ann4", "ann5" }, told)
+    assert.same({ "ann1", "ann2", "ann3", "ann4", "ann5" }, calls)
   end)
 
-  it("that fails says who holds the group up", function()
+  it("names the member that blocks the group when it fails", function()
     local failed = fails {
       "bob answers", members = { "ann", "bob" }, seeds = 1, within = "2s", report = false,
       on = function(name)
@@ -84,17 +80,17 @@ describe("a scenario", function()
       end,
       schedule = { { "send", "ann", "first" }, { "send", "ann", "second" } },
       with = { nakack = { retransmission = "ack" } },
-      eventually = { ["all is reported"] = function(m)
+      eventually = { ["all messages are acknowledged"] = function(m)
         return not m.ann or m.ann.nakack.retained == 0
       end },
     }
-    assert.truthy(failed.text:find "why: .*bob has ann#%d+ and has not returned", failed.text)
+    assert.matches("why: .*bob's callback for ann#%d+ has not returned", failed.text)
   end)
 
-  it("is told as the shortest schedule that fails in the same way", function()
+  it("reports the shortest schedule that fails in the same way", function()
     local failed = fails {
       "everybody gets everything", seeds = 3, stack = lossy, net = { loss = 0.05, jitter = "1ms" },
-      schedule = talk,
+      schedule = random_schedule,
       never = { ["bob lost something"] = function(m)
         return m.bob and m.bob.deaf_for_a_while.lost > 0
       end },
@@ -108,15 +104,15 @@ describe("a scenario", function()
     assert.truthy(failed.text:find("everybody gets everything: seed 1, at ", 1, true), failed.text)
     assert.truthy(failed.text:find("of 23 steps, in ", 1, true), failed.text)
     assert.truthy(failed.text:find("nakack msg", 1, true), failed.text)
-    assert.truthy(failed.text:find "again: NEAP_SEED=1 busted .*scenario_spec%.lua", failed.text)
-    assert.truthy(failed.html, failed.text)
-    local player = replay.open(replay.read(failed.run))
+    assert.matches("to reproduce: NEAP_SEED=1 busted .*scenario_spec%.lua", failed.text)
+    assert(io.open(failed.report)):close()
+    local player = replay.open(replay.read(failed.recording))
     player:play()
     assert.is_true(player.same)
     player.sim:close()
   end)
 
-  it("gives members stacks of their own, watched as well", function()
+  it("supports per-member stacks and adds checkers to them", function()
     local failed = fails {
       "bob is deaf", seeds = 1, members = { "ann", "bob", "cho" }, report = false,
       stacks = { bob = lossy },
@@ -134,15 +130,16 @@ describe("a scenario", function()
     assert.equal("checker", failed.kind)
   end)
 
-  it("asks always and never after each thing that happens", function()
+  it("evaluates always and never after every step", function()
     local failed = fails {
-      "never five", seeds = 1, members = { "ann", "bob" }, report = false,
+      "bob receives at most one", seeds = 1, members = { "ann", "bob" }, report = false,
       schedule = { { "send", "ann", "1" }, at "1s" { "send", "ann", "2" } },
       always = function(m) return not m.bob or #m.bob.received < 2 end,
     }
     assert.equal("always", failed.kind)
-    assert.is_nil(failed.html)
-    assert.truthy(failed.text:find "was not always so: the condition at .*scenario_spec.lua:%d+")
+    assert.is_nil(failed.report)
+    assert.matches("'always' condition became false: the condition at .*scenario_spec.lua:%d+",
+      failed.text)
     failed = fails {
       "no cut", seeds = 1, members = { "ann", "bob" }, report = false,
       schedule = { at "7ms" { "cut", { from = "ann", to = "bob" } },
@@ -152,7 +149,7 @@ describe("a scenario", function()
     assert.equal("cut", failed.what)
   end)
 
-  it("has checkers above whatever promises something", function()
+  it("fails when a checker reports a violation", function()
     local failed = fails {
       "in order", members = { "ann", "bob" }, seeds = 1, report = false,
       stack = function(s)
@@ -162,10 +159,10 @@ describe("a scenario", function()
         { "send", "ann", "4" }, { "send", "ann", "5" } },
     }
     assert.equal("checker", failed.kind)
-    assert.truthy(failed.text:find "a checker: ", failed.text)
+    assert.truthy(failed.text:find "checker violation: ", failed.text)
   end)
 
-  it("fails with an error of a step, of a condition or of a callback", function()
+  it("fails when a step, condition or callback raises an error", function()
     local base = { "works", seeds = 1, members = { "ann", "bob" }, report = false }
     local function with(changes)
       for key, value in pairs(base) do changes[key] = value end
@@ -178,22 +175,22 @@ describe("a scenario", function()
     }.text:find "in a callback")
   end)
 
-  it("says what is wrong with what was written", function()
+  it("rejects an invalid definition", function()
     for text, spec in pairs {
-      ["a scenario begins with the sentence"] = { seeds = 1 },
+      ["the first element must be a title string"] = { seeds = 1 },
       ["scenario: unknown option 'member' (did you mean 'members'?)"] = { "x", member = {} },
-      ["step 1: nobody can 'sent' (did you mean 'send'?)"] = { "x", schedule = { { "sent" } } },
-      ["step 1: kill is followed by the name of a member"] = { "x", schedule = { { "kill" } } },
+      ["step 1: unknown action 'sent' (did you mean 'send'?)"] = { "x", schedule = { { "sent" } } },
+      ["step 1: 'kill' must be followed by a member name"] = { "x", schedule = { { "kill" } } },
       ["no layer called 'lann'"] = { "x", stack = function(s) return s.lann {} end },
       ["option 'never' must be a function or table, got number"] = { "x", never = 3 },
-      ["always has a number in it"] = { "x", always = { all = 5 } },
-      ["members is a table, not a number"] = { "x", members = 5 },
-      ["a table is no name of a member"] = { "x", members = { {} } },
-      ["net is a table, not a number"] = { "x", net = 5 },
-      ["seeds is how many there are"] = { "x", seeds = 0 },
-      ["from 1 on, or a list of them"] = { "x", seeds = {} },
-      ["seeds is how many"] = { "x", seeds = 0 / 0 },
-      ["or a list of them"] = { "x", seeds = "x" },
+      ["'always' must contain only functions, got number"] = { "x", always = { all = 5 } },
+      ["option 'members' must be a table, got number"] = { "x", members = 5 },
+      ["option 'members' must contain only strings, got table"] = { "x", members = { {} } },
+      ["option 'net' must be a table, got number"] = { "x", net = 5 },
+      ["option 'seeds' must be a positive count"] = { "x", seeds = 0 },
+      ["or a non-empty list, got {}"] = { "x", seeds = {} },
+      ["or a non-empty list, got 0/0"] = { "x", seeds = 0 / 0 },
+      ["or a non-empty list, got \"x\""] = { "x", seeds = "x" },
     } do
       local ok, problem = pcall(scenario, spec)
       assert.is_false(ok)
@@ -202,11 +199,11 @@ describe("a scenario", function()
   end)
 end)
 
-describe("a scenario in which no packet moves", function()
-  it("asks always and never all the same", function()
+describe("a scenario without traffic", function()
+  it("still evaluates always and never", function()
     local failed = scenario.try { "quiet", seeds = 1, report = false, holds_for = "1ms",
       never = function() return true end }
     assert.equal("never", failed and failed.kind)
-    os.remove(failed.text:match "neap replay (%S+)")
+    os.remove(failed.recording)
   end)
 end)

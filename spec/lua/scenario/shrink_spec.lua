@@ -1,8 +1,8 @@
--- shrink: a case that fails gets shorter and fails in the same way.  Here what fails is a function
--- of the case; spec/lua/scenario/scenario_spec.lua has one with members and a layer with a bug.
+-- The parts of a scenario in isolation: shrinking, schedules, random numbers and checker insertion.
+-- Here a predicate decides whether a case fails; scenario_spec.lua shrinks actual simulations.
 
-local draw = require "neap.sim.random"
-local promises = require "neap.stack.checkers"
+local Random = require "neap.sim.random"
+local checkers = require "neap.stack.checkers"
 local schedule = require "neap.sim.schedule"
 local shrink = require "neap.scenario.shrink"
 
@@ -22,6 +22,7 @@ local function case(count)
     steps = schedule.read(sends(count)) }
 end
 
+-- Returns a predicate that is true while a case contains all the sends with the given numbers.
 local function has(wanted)
   return function(c)
     local found = 0
@@ -35,16 +36,16 @@ local function has(wanted)
 end
 
 describe("shrinking", function()
-  it("leaves the steps that matter, wherever they are", function()
+  it("retains exactly the steps that the failure needs", function()
     for _, wanted in ipairs { { 1 }, { 100 }, { 1, 100 }, { 3, 50, 51 }, { 7, 33, 66, 99 } } do
       local small = shrink.case(case(100), has(wanted), 1000)
       assert.equal(#wanted, #small.steps)
-      assert.equal(100, small.whole)
+      assert.equal(100, small.original_steps)
       assert.is_true(small.tries < 300)
     end
   end)
 
-  it("leaves out members, settings, gaps and bytes", function()
+  it("removes members and settings, and shortens gaps and bodies", function()
     local small = shrink.case(case(20), has { 6 }, 1000)
     assert.same({}, small.net)
     assert.equal(1, #small.members)
@@ -52,7 +53,7 @@ describe("shrinking", function()
     assert.equal("6", small.steps[1][3])
   end)
 
-  it("keeps members that fail together, and times that matter", function()
+  it("retains the members and gaps that the failure needs", function()
     local wanted = has { 3, 9 }
     local small = shrink.case(case(20), function(c)
       if not wanted(c) or #c.members < 2 or c.members[1] ~= "ann" then return false end
@@ -64,10 +65,10 @@ describe("shrinking", function()
     end, 1000)
     assert.equal(2, #small.members)
     assert.equal(2, #small.steps)
-    assert.equal(40e6, small.steps[2].at - small.steps[1].at) -- of 42 ms, rounded
+    assert.equal(40e6, small.steps[2].at - small.steps[1].at) -- Rounded down from 42 ms.
   end)
 
-  it("ends after so many runs", function()
+  it("stops at the limit on the number of runs", function()
     local runs = 0
     local small = shrink.case(case(100), function(c)
       runs = runs + 1
@@ -78,7 +79,7 @@ describe("shrinking", function()
     assert.is_true(#small.steps < 100)
   end)
 
-  it("does not change the case it is given", function()
+  it("does not modify its argument", function()
     local before = case(20)
     shrink.case(before, has { 6 }, 1000)
     assert.same(case(20), before)
@@ -86,7 +87,7 @@ describe("shrinking", function()
 end)
 
 describe("a schedule", function()
-  it("has its steps in the order of their times", function()
+  it("is sorted by time", function()
     local steps = schedule.read {
       at "5ms" { "heal" }, { "net", { loss = 0 } }, at "1ms" { "kill", "ann" },
     }
@@ -94,7 +95,7 @@ describe("a schedule", function()
     assert.same({ 1e6, 5e6, 5e6 }, { steps[1].at, steps[2].at, steps[3].at })
   end)
 
-  it("prints as it is written", function()
+  it("is formatted as Lua source that loads to the same schedule", function()
     local text = schedule.text(schedule.read {
       { "send", "ann", "a \"quote\"" }, at "1500us" { "cut", { from = "ann", to = "bob" } },
     })
@@ -105,26 +106,26 @@ describe("a schedule", function()
   end)
 end)
 
-describe("draw", function()
-  it("gives the same for the same seed, and all of what it may", function()
-    local one, two, seen = draw.new(5), draw.new(5), {}
+describe("the random generator for schedules", function()
+  it("is deterministic and covers the requested range", function()
+    local one, two, seen = Random.new(5), Random.new(5), {}
     for _ = 1, 100 do
       local value = one:between(3, 6)
       assert.equal(value, two:between(3, 6))
       seen[value] = true
     end
     assert.same({ [3] = true, [4] = true, [5] = true, [6] = true }, seen)
-    local yes = 0
-    for _ = 1, 1000 do yes = yes + (one:chance(0.2) and 1 or 0) end
-    assert.is_true(yes > 150 and yes < 250)
+    local successes = 0
+    for _ = 1, 1000 do successes = successes + (one:chance(0.2) and 1 or 0) end
+    assert.is_true(successes > 150 and successes < 250)
     assert.truthy(("ab"):find(one:pick { "a", "b" }))
   end)
 end)
 
-describe("a watched stack", function()
-  it("has a checker above each layer that promises what one watches", function()
+describe("a stack with checkers", function()
+  it("has a checker above each layer that provides a checked guarantee", function()
     local names = {}
-    for _, layer in ipairs(promises.watched "lan".layers) do names[#names + 1] = layer.name end
+    for _, layer in ipairs(checkers.watched "lan".layers) do names[#names + 1] = layer.name end
     local text = table.concat(names, " ")
     for _, pair in ipairs { "check_rsvp rsvp", "check_frag frag", "check_view gms",
       "check_settings settings" } do
@@ -134,23 +135,23 @@ describe("a watched stack", function()
     assert.truthy(text:find "check_stable[%w_ ]* nakack", text)
   end)
 
-  it("has none where nobody promises anything, and each only once", function()
-    for _, layer in ipairs(promises.watched "bare".layers) do
+  it("has no checker without a guarantee, and no duplicates", function()
+    for _, layer in ipairs(checkers.watched "bare".layers) do
       assert.is_nil(layer.name:match "^check_")
     end
-    assert.equal(#promises.watched("lan").layers,
-      #promises.watched(promises.watched "lan").layers)
+    assert.equal(#checkers.watched("lan").layers,
+      #checkers.watched(checkers.watched "lan").layers)
   end)
 
-  it("lets messages come again where a state is taken", function()
-    for _, layer in ipairs(promises.watched "state".layers) do
+  it("omits check_fifo with state transfer, which may redeliver messages", function()
+    for _, layer in ipairs(checkers.watched "state".layers) do
       assert.is_true(layer.name ~= "check_fifo")
     end
   end)
 end)
 
-describe("a short body", function()
-  it("stays as it is: it tells which message this is", function()
+describe("a short message body", function()
+  it("is not shrunk, because it identifies the message", function()
     local one = { members = { "ann" }, net = {}, steps = { { "send", "ann", "12", at = 0 } } }
     assert.equal("12", shrink.case(one, function(c) return c.steps[1] end, 50).steps[1][3])
   end)

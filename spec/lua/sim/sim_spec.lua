@@ -1,10 +1,10 @@
--- sim: the surface of simulated worlds, on the bare wire where that is enough.
+-- The Lua simulation API. Network tests use the bare stack, so that no layer repairs the faults.
 
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
 
-local function story(seed)
+local function lossy_run(seed)
   local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed, loss = 0.1, jitter = "3ms" })
   sim:spawn(function()
     for i = 1, 50 do
@@ -16,17 +16,17 @@ local function story(seed)
   return sim:hash(), table.concat(m.bob.got, " ")
 end
 
-describe("a sim", function()
-  it("gives the same run for the same seed, and another for another", function()
-    local hash, got = story(7)
-    local again, got_again = story(7)
-    assert.equal(hash, again)
-    assert.equal(got, got_again)
+describe("a simulation", function()
+  it("gives the same run for the same seed and a different run for another seed", function()
+    local hash, received = lossy_run(7)
+    local hash_again, received_again = lossy_run(7)
+    assert.equal(hash, hash_again)
+    assert.equal(received, received_again)
     assert.truthy(hash:match "^%x+$")
-    assert.is_true(story(8) ~= hash)
+    assert.is_true(lossy_run(8) ~= hash)
   end)
 
-  it("advances virtual time by what run says", function()
+  it("advances virtual time by the given duration", function()
     local sim = neap.sim { seed = 1 }
     assert.equal(0, sim:now())
     sim:run "2s"
@@ -54,7 +54,7 @@ describe("a sim", function()
     assert.equal(600e9, woke)
   end)
 
-  it("does not settle for ever", function()
+  it("raises an error if it does not settle within a virtual hour", function()
     local sim = neap.sim { seed = 3 }
     sim:spawn(function()
       while true do neap.sleep "1min" end
@@ -63,7 +63,7 @@ describe("a sim", function()
     assert.equal(3600e9, sim:now())
   end)
 
-  it("raises what a coroutine raised, with its traceback", function()
+  it("propagates a coroutine's error with its traceback", function()
     local sim = neap.sim { seed = 1 }
     local function deep() error "deep down" end
     sim:spawn(function()
@@ -76,7 +76,7 @@ describe("a sim", function()
     assert.truthy(problem:find("in function 'deep'", 1, true), problem)
   end)
 
-  it("runs coroutines in the order of what they wait for", function()
+  it("wakes sleeping coroutines in order of their deadlines", function()
     local sim = neap.sim { seed = 1 }
     local log = {}
     local function sleeper(name, time)
@@ -93,7 +93,7 @@ describe("a sim", function()
     assert.equal("a b1 b2 c", table.concat(log, " "))
   end)
 
-  it("is what neap.now, spawn and stop act on inside it", function()
+  it("provides neap.now, neap.spawn and neap.stop to its coroutines", function()
     local sim = neap.sim { seed = 1 }
     local at = {}
     sim:spawn(function()
@@ -110,13 +110,13 @@ describe("a sim", function()
     assert.equal(11e6, sim:now())
   end)
 
-  it("cannot be run from inside", function()
+  it("cannot be run from one of its own coroutines", function()
     local sim = neap.sim { seed = 1 }
     sim:spawn(function() sim:run "1s" end)
-    fails("run moves the time of this sim, and is called outside of it", sim.run, sim, "1s")
+    fails("run: cannot be called from a coroutine or callback of the same", sim.run, sim, "1s")
   end)
 
-  it("may run inside another", function()
+  it("can be run from a coroutine of another simulation", function()
     local outer, inner = neap.sim { seed = 1 }, neap.sim { seed = 2 }
     local now
     outer:spawn(function()
@@ -129,26 +129,26 @@ describe("a sim", function()
     assert.equal(2e9, inner:now())
   end)
 
-  it("knows its settings", function()
-    fails("a sim has no setting 'lost' (did you mean 'loss'?)", neap.sim, { lost = 1 })
+  it("rejects invalid options and settings", function()
+    fails("sim: unknown setting 'lost' (did you mean 'loss'?)", neap.sim, { lost = 1 })
     fails("loss", neap.sim, { loss = 2 })
-    fails("seed is a whole number", neap.sim, { seed = "x" })
+    fails("option 'seed' must be a non-negative integer", neap.sim, { seed = "x" })
     for _, log in ipairs { -1, 1.5, 1e300, 0 / 0, "10", true } do
-      fails("log is a number of packets", neap.sim, { log = log })
+      fails("option 'log' must be an integer from 0 to", neap.sim, { log = log })
     end
     local sim = neap.sim { seed = 1 }
     fails("latency", sim.set, sim, { latency = 5 })
-    fails("a link has both ends", sim.set, sim, { from = "ann", loss = 1 })
+    fails("'from' and 'to' must be given together", sim.set, sim, { from = "ann", loss = 1 })
   end)
 
-  it("shows itself", function()
+  it("prints its seed and time", function()
     local sim = neap.sim { seed = 9 }
     sim:run "2s"
     assert.equal("sim seed 9 at 2s", tostring(sim))
   end)
 end)
 
-describe("a sim's network", function()
+describe("the simulated network", function()
   local sim, m
   before_each(function() sim, m = members.new({ "ann", "bob", "cho" }, { seed = 1 }) end)
 
@@ -157,7 +157,7 @@ describe("a sim's network", function()
     sim:settle()
   end
 
-  it("loses what set says, of every link or of one", function()
+  it("applies loss to one link or to all links", function()
     sim:run "1ms"
     sim:set { from = "ann", to = "bob", loss = 1 }
     send "x"
@@ -168,7 +168,7 @@ describe("a sim's network", function()
     assert.same({ "x" }, m.cho.got)
   end)
 
-  it("is late as latency says", function()
+  it("delays packets by the latency", function()
     sim:run "1ms"
     sim:set { latency = "50ms" }
     local at
@@ -177,7 +177,7 @@ describe("a sim's network", function()
     assert.equal(51e6, at)
   end)
 
-  it("drops by rules on fields, the body or the link, so often, and counts", function()
+  it("drops messages that match a rule, up to `times`, and counts the hits", function()
     sim:run "1ms"
     local id = sim:drop { from = "ann", to = "bob", body = "x", times = 1 }
     send "x"
@@ -194,12 +194,12 @@ describe("a sim's network", function()
     assert.is_true(sim:hits(all) > 0)
     send "z"
     assert.equal(3, #m.bob.got)
-    fails("there never was a rule", sim.hits, sim, 99)
-    fails("hits takes what drop, delay or duplicate gave", sim.hits, sim, "x")
-    fails("clear takes what drop, delay or duplicate gave", sim.clear, sim)
+    fails("hits: unknown rule id 99", sim.hits, sim, 99)
+    fails("hits: expected a rule id from drop, delay or duplicate", sim.hits, sim, "x")
+    fails("clear: expected a rule id from drop, delay or duplicate", sim.clear, sim)
   end)
 
-  it("delays and duplicates by rules", function()
+  it("delays and duplicates messages that match a rule", function()
     sim:run "1ms"
     sim:delay { to = "bob", by = "1s", times = 1 }
     sim:duplicate { to = "cho", times = 1 }
@@ -211,7 +211,7 @@ describe("a sim's network", function()
     assert.same({ "x" }, m.bob.got)
   end)
 
-  it("drops by the fields of any layer's header", function()
+  it("matches rules against header fields", function()
     local grouped, g = members.group { "ann", "bob", "cho" }
     local id = grouped:drop {
       from = "ann", to = "bob", layer = "nakack", type = "msg", body = "x", times = 1,
@@ -222,30 +222,30 @@ describe("a sim's network", function()
     assert.same({ "x" }, g.bob.got)
   end)
 
-  it("says what is wrong with a rule", function()
+  it("rejects an invalid rule", function()
     fails("drop", sim.drop, sim, { frm = "ann" })
     fails("drop: options must be a table, got string", sim.drop, sim, "ann")
   end)
 
-  it("says when nobody has the name that a rule or a cut is about", function()
-    local function note(ok, text)
+  it("warns when a rule, cut or partition names an unknown member", function()
+    local function warning(ok, text)
       assert.is_truthy(ok)
       return text
     end
-    assert.is_nil(note(sim:drop { from = "ann", to = "bob", times = 1 }))
-    local text = note(sim:drop { from = "anne", times = 1 })
-    assert.equal("nobody is called 'anne' so far (did you mean 'ann'?): it holds when one joins",
-      text)
-    assert.matches("'zoe' so far: it holds", note(sim:delay { to = "zoe", by = "1ms" }))
-    assert.matches("'zoe' so far", note(sim:cut { from = "ann", to = "zoe" }))
-    assert.is_nil(note(sim:cut { from = m.ann, to = "bob" }))
-    local both = note(sim:partition({ "ann", "bop" }, { "bob", "chox" }))
-    assert.matches("'bop' so far %(did you mean 'bob'%?%).*\nnobody is called 'chox'", both)
-    assert.is_nil(note(sim:partition({ "ann" }, { "bob" })))
+    assert.is_nil(warning(sim:drop { from = "ann", to = "bob", times = 1 }))
+    local text = warning(sim:drop { from = "anne", times = 1 })
+    assert.equal(
+      "member 'anne' has not joined yet (did you mean 'ann'?); this applies once it joins", text)
+    assert.matches("'zoe' has not joined yet; this", warning(sim:delay { to = "zoe", by = "1ms" }))
+    assert.matches("'zoe' has not joined yet", warning(sim:cut { from = "ann", to = "zoe" }))
+    assert.is_nil(warning(sim:cut { from = m.ann, to = "bob" }))
+    local both = warning(sim:partition({ "ann", "bop" }, { "bob", "chox" }))
+    assert.matches("'bop' has not joined yet %(did you mean 'bob'%?%).*\nmember 'chox'", both)
+    assert.is_nil(warning(sim:partition({ "ann" }, { "bob" })))
     sim:heal()
   end)
 
-  it("falls into parts and heals", function()
+  it("can be partitioned, healed and cut", function()
     sim:run "1ms"
     sim:partition({ "ann" }, { "bob", "cho" })
     send "x"
@@ -257,10 +257,10 @@ describe("a sim's network", function()
     send "z"
     assert.same({ "y" }, m.bob.got)
     assert.same({ "y", "z" }, m.cho.got)
-    fails("cut takes both ends", sim.cut, sim, { from = "ann" })
+    fails("cut: options 'from' and 'to' are required", sim.cut, sim, { from = "ann" })
   end)
 
-  it("counts what became of the packets", function()
+  it("counts sent, arrived and lost packets", function()
     sim:run "1ms"
     send "x"
     local counts = sim:counts()
@@ -268,20 +268,20 @@ describe("a sim's network", function()
     assert.equal("table", type(counts.lost))
   end)
 
-  it("remembers packets when asked to", function()
+  it("logs packets if `log` is set", function()
     local logged = neap.sim { seed = 1, log = 100 }
     local d = members.join(logged, { "ann", "bob" }, "bare")
     logged:run "1ms"
     d.ann:send "hello"
     logged:settle()
-    local rows = logged:log()
-    assert.is_true(#rows > 0)
-    assert.equal("ann", rows[1].from)
-    assert.is_true(#rows[1].bytes > 0)
+    local packets = logged:log()
+    assert.is_true(#packets > 0)
+    assert.equal("ann", packets[1].from)
+    assert.is_true(#packets[1].bytes > 0)
   end)
 end)
 
-describe("a sim's members", function()
+describe("simulated members", function()
   it("are paused, resumed and killed by name", function()
     local sim, m = members.group { "ann", "bob", "cho" }
     assert.is_true(sim:pause "bob")
@@ -295,18 +295,18 @@ describe("a sim's members", function()
     assert.is_false(m.bob:is_open())
     sim:run "40s"
     assert.equal(2, #m.ann:view().members)
-    assert.same({ nil, "not a member", "nobody is called 'zoe'" }, { sim:pause "zoe" })
+    assert.same({ nil, "not a member", "unknown member 'zoe'" }, { sim:pause "zoe" })
   end)
 
-  it("believe an injected view", function()
+  it("install an injected view", function()
     local sim, m = members.group { "ann", "bob", "cho" }
     assert.is_true(sim:inject_view("bob", { "bob" }))
     sim:run "1ms"
     assert.same({ "bob" }, m.bob:view().members)
-    fails("inject_view takes a name and a list", sim.inject_view, sim, "bob")
+    fails("inject_view: argument 2 must be a list of member names", sim.inject_view, sim, "bob")
   end)
 
-  it("end with the sim", function()
+  it("are closed with the simulation", function()
     local sim, m = members.group { "ann", "bob" }
     sim:close()
     sim:close()
@@ -320,7 +320,7 @@ describe("a sim's members", function()
     fails("cannot use a simulation or event loop after it is closed", sim.hash, sim)
   end)
 
-  it("cannot be ended from inside", function()
+  it("cannot close the simulation from a callback", function()
     local sim, m = members.group { "ann", "bob" }
     local problem
     m.bob:on("message", function() problem = select(2, pcall(sim.close, sim)) end)

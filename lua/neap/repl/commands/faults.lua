@@ -67,12 +67,12 @@ local function list(session)
     lines[#lines + 1] = { id = id, what = rule.what == "duplicate" and "dupl" or rule.what,
       rule = format.arguments(rule.given), hits = hits_of(session, id) }
   end)
-  for _, fault in ipairs(session.sim and session.sim.divided or {}) do
+  for _, fault in ipairs(session.sim and session.sim.cuts or {}) do
     lines[#lines + 1] = { id = "-", what = fault.what, rule = fault.text .. "; heal() ends it",
       hits = "" }
   end
-  for _, key in ipairs(keys.sorted(session.sim and session.sim.chances or {})) do
-    local fault = session.sim.chances[key]
+  for _, key in ipairs(keys.sorted(session.sim and session.sim.random_faults or {})) do
+    local fault = session.sim.random_faults[key]
     lines[#lines + 1] = { id = "-", what = fault.what, hits = "",
       rule = ("%s of %s; set to 0 to disable"):format(fault.value, fault.link or "all packets") }
   end

@@ -46,7 +46,7 @@ local function check_layer(session, layer)
   for _, packet in ipairs(session.sim:log()) do
     if packet.text:find(layer, 1, true) then return end
   end
-  trace.place(session.world, { layer = layer })
+  trace.check_target(session.world, { layer = layer })
 end
 
 local function ladder_options(session, options)
@@ -55,7 +55,7 @@ local function ladder_options(session, options)
   if type(last) == "number" and not (last >= 1 and last == math.floor(last)) then
     errors.raise("ladder: option 'last' must be a positive integer, got %s", last)
   end
-  if type(member) == "string" and not session.sim.met[member] then
+  if type(member) == "string" and not session.sim.has_host[member] then
     errors.raise("unknown member '%s'%s", member, suggest.nearest(member, session.sim.hosts))
   end
   if options and type(options.layer) == "string" then check_layer(session, options.layer) end
