@@ -2,6 +2,7 @@
 -- Joining already opens connections, so tests that need a new one call `close` first.
 
 local group = require "support.group"
+local seeds = require "support.seeds"
 local unicast_pair = require "support.unicast_pair"
 
 local pair, send = unicast_pair.new, unicast_pair.send
@@ -172,7 +173,7 @@ describe("unicast", function()
 
   it("drops messages far ahead of a small receive window and recovers them later", function()
     local dropped = 0
-    group.each_seed(20, function(seed)
+    seeds.all(20, function(seed)
       local g = pair { seed = seed, loss = 0.1,
         with = { unicast = { window_messages = 1000 }, udp = { max_packet = "600B" } } }
       g.bob.stack.unicast.window_messages = 20
