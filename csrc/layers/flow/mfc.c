@@ -9,7 +9,7 @@
 #include "layers/flow/flow.h"
 
 static const struct neap_header mfc_headers[] = {
-  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credit replenishment or request"),
+  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits for multicasts"),
   {0},
 };
 

@@ -6,7 +6,7 @@
 #include "layers/flow/flow.h"
 
 static const struct neap_header ufc_headers[] = {
-  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credit replenishment or request"),
+  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
   {0},
 };
 

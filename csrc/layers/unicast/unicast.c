@@ -54,7 +54,7 @@ static const struct neap_header unicast_headers[] = {
   NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
   NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "mode changes, nak-mode acks and resynchronization"),
+    "mode changes, NAK-mode acks and sync handshakes"),
   {0},
 };
 
