@@ -237,7 +237,7 @@ static struct neap_member_list *list_mode_pending(const struct unicast *u)
   const struct peer *p;
   neap_each_peer (&u->layer, p) {
     if (!awaits_mode_ack(p)) continue;
-    neap_member_list_add(found, (struct neap_member_info){.peer = neap_peer_ref(p->peer)});
+    neap_member_list_add(found, (struct neap_member_info){.peer = p->peer});
   }
   return found;
 }

@@ -1,5 +1,6 @@
 -- Tests unicast's nak mode and live changes between ack and nak mode.
 
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
@@ -104,6 +105,17 @@ describe("a unicast mode change", function()
     g.sim:settle()
     assert.equal(0, g.ann.stack.unicast.mode_pending)
     assert.equal("nak", select(2, mode_of(g, "cho", "ann")))
+  end)
+
+  it("leaks no reference to a member that it lists as missing", function()
+    local g = new_group("ack", { with = { unicast = { mode_timeout = "100ms" } } })
+    local peer = g.ann[PRIVATE].by_address[g.bob.address]
+    local refs = peer.refs
+    g.sim:pause "bob"
+    assert.equal("timeout", (select(3, set_mode(g, "ann", "nak"))))
+    g.sim:resume "bob"
+    g.sim:settle()
+    assert.equal(refs, peer.refs)
   end)
 
   it("does not wait for departed members or closed connections", function()
