@@ -1,5 +1,5 @@
--- fifo is written twice, in C and in Lua.  What follows is asked of both, and then of the two side
--- by side: same seed, same story, message for message.
+-- Runs the same tests against the C and Lua versions of fifo, then checks that both deliver exactly
+-- the same messages for each seed.
 
 local build = require "support.build"
 local group = require "support.group"
@@ -7,25 +7,25 @@ local neap = require "neap"
 
 local function stack_of(layer)
   return build.write(("teaching_%s.lua"):format(layer), ([[return stack "teaching_%s" {
-  "Multicasts in order, without repair.",
+  "FIFO multicast without retransmission.",
   %s { window = 32, gap_timeout = "20ms" },
   udp { group = "239.7.7.7:7777" },
 }]]):format(layer, layer))
 end
 
--- Two members without membership, over a wire that loses and shuffles.
-local function pair(layer, seed, net)
+-- Starts two members. Unless `net` is given, the network drops, duplicates and reorders packets.
+local function new_pair(layer, seed, net)
   local sim = neap.sim { seed = seed, latency = "1ms" }
   sim:set(net or { loss = 0.1, duplicate = 0.05, jitter = "8ms" })
-  local got = {}
+  local received = {}
   local stack = stack_of(layer)
   local ann = sim:join("fifo", { stack = stack, name = "ann" })
   local bob = sim:join("fifo", { stack = stack, name = "bob" })
-  bob:on("message", function(msg) got[#got + 1] = tonumber(msg.body) end)
-  return sim, ann, bob, got
+  bob:on("message", function(msg) received[#received + 1] = tonumber(msg.body) end)
+  return sim, ann, bob, received
 end
 
-local function talk(sim, ann, count)
+local function send_numbers(sim, ann, count)
   sim:spawn(function()
     for i = 1, count do
       ann:send(tostring(i))
@@ -35,78 +35,81 @@ local function talk(sim, ann, count)
   sim:settle()
 end
 
-local function rises(got)
-  for i = 2, #got do if got[i] <= got[i - 1] then return false end end
+local function is_increasing(received)
+  for i = 2, #received do if received[i] <= received[i - 1] then return false end end
   return true
 end
 
-local function story(layer, seed)
-  local sim, ann, bob, got = pair(layer, seed)
-  talk(sim, ann, 50)
-  local counts = bob.stack[layer]
-  return got, counts, ("%s skipped=%d stale=%d at %d"):format(
-    table.concat(got, " "), counts.skipped, counts.stale, sim:now())
+-- Sends 50 messages. Returns the delivered numbers, the receiver's layer and a summary of the run.
+local function run_scenario(layer, seed)
+  local sim, ann, bob, received = new_pair(layer, seed)
+  send_numbers(sim, ann, 50)
+  local metrics = bob.stack[layer]
+  return received, metrics, ("%s skipped=%d stale=%d at %d"):format(
+    table.concat(received, " "), metrics.skipped, metrics.stale, sim:now())
 end
 
 for _, layer in ipairs { "fifo", "fifo_lua" } do
   describe(layer, function()
-    it("never lets one message overtake another", function()
+    it("delivers in order despite loss, duplication and reordering", function()
       group.each_seed(50, function(seed)
-        local got = story(layer, seed)
-        assert(rises(got), table.concat(got, " "))
+        local received = run_scenario(layer, seed)
+        assert(is_increasing(received), table.concat(received, " "))
       end)
     end)
 
-    it("leaves nobody waiting once the wire is still", function()
+    it("leaves no message buffered once the network is idle", function()
       group.each_seed(50, function(seed)
-        local got, counts = story(layer, seed)
-        assert.equal(0, counts.buffered)
-        -- Not "= 50": a loss at the very end leaves no gap to see.
-        assert(#got + counts.skipped <= 50)
-        assert(#got + counts.skipped > 40)
+        local received, metrics = run_scenario(layer, seed)
+        assert.equal(0, metrics.buffered)
+        -- The sum can be below 50, because losing the last messages leaves no visible gap.
+        assert(#received + metrics.skipped <= 50)
+        assert(#received + metrics.skipped > 40)
       end)
     end)
 
-    it("gives up a gap after its patience, and no sooner", function()
-      local sim, ann, _, got = pair(layer, 1, {})
+    it("skips a gap after gap_timeout and not earlier", function()
+      local sim, ann, _, received = new_pair(layer, 1, {})
       sim:drop { from = "ann", to = "bob", body = "2", times = 1 }
       for i = 1, 3 do ann:send(tostring(i)) end
       sim:run "20ms"
-      assert.same({ 1 }, got)
+      assert.same({ 1 }, received)
       sim:run "2ms"
-      assert.same({ 1, 3 }, got)
+      assert.same({ 1, 3 }, received)
     end)
 
-    it("goes on after a burst behind a loss", function()
-      local sim, ann, bob, got = pair(layer, 1, {})
+    it("skips only the lost message when a burst overruns the window", function()
+      local sim, ann, bob, received = new_pair(layer, 1, {})
       sim:drop { from = "ann", to = "bob", body = "1", times = 1 }
       for i = 1, 500 do ann:send(tostring(i)) end
       sim:settle()
-      assert.equal(499, #got)
-      assert.equal(500, got[#got])
+      assert.equal(499, #received)
+      assert.equal(500, received[#received])
       assert.equal(1, bob.stack[layer].skipped)
     end)
 
-    it("lets a late joiner in", function()
-      local sim, ann = pair(layer, 1, {})
+    it("delivers to a member that joins late", function()
+      local sim, ann = new_pair(layer, 1, {})
       for i = 1, 1000 do ann:send(tostring(i)) end
       sim:settle()
-      local got = {}
+      local received = {}
       local cho = sim:join("fifo", { stack = stack_of(layer), name = "cho" })
-      cho:on("message", function(msg) got[#got + 1] = tonumber(msg.body) end)
+      cho:on("message", function(msg) received[#received + 1] = tonumber(msg.body) end)
       for i = 1001, 1003 do ann:send(tostring(i)) end
       sim:settle()
-      assert.same({ 1001, 1002, 1003 }, got)
+      assert.same({ 1001, 1002, 1003 }, received)
     end)
   end)
 end
 
-describe("fifo and its Lua twin", function()
-  it("tell the same story on every seed", function()
-    local told = { fifo = {}, fifo_lua = {} }
+describe("fifo and fifo_lua", function()
+  it("behave identically for every seed", function()
+    local summaries = { fifo = {}, fifo_lua = {} }
     for _, layer in ipairs { "fifo", "fifo_lua" } do
-      group.each_seed(50, function(seed) told[layer][seed] = select(3, story(layer, seed)) end)
+      group.each_seed(50, function(seed)
+        summaries[layer][seed] = select(3, run_scenario(layer, seed))
+      end)
     end
-    assert.same(told.fifo, told.fifo_lua)
+    assert.same(summaries.fifo, summaries.fifo_lua)
   end)
 end)

@@ -1,21 +1,20 @@
--- What digest events do to own, foreign, unknown and unlisted streams (gap G26): a program in C,
--- for nothing above nakack says the words one by one.
+-- The effect of digest events on nakack's streams. The tests are in spec/fixtures/digest_events.c,
+-- a C program that sends the events directly, without a membership layer.
 
 local build = require "support.build"
 
 local function run(command)
-  -- Without a sanitizer that was loaded for the machine itself.
+  -- Do not pass on the sanitizer runtime that may be preloaded for LuaJIT.
   return build.run(("env -u LD_PRELOAD sh -c '%s'"):format(command))
 end
 
-describe("digest events", function()
-  it("set what is missing, raise what is lower, restart what is overwritten"
-    .. ", but for a state", function()
-    local folder, program = build.dir, build.dir .. "/digest_events"
+describe("nakack digest events", function()
+  it("open, advance, restart or replay streams according to their kind", function()
+    local dir, program = build.dir, build.dir .. "/digest_events"
     local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
     local objects = ("@/base/*.o @/schema/*.o @/core/*.o @/wire/*.o @/channel/*.o @/debug/*.o "
       .. "@/layers/nakack/*.o")
-      :gsub("@", folder .. "/obj")
+      :gsub("@", dir .. "/obj")
     local text, code = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc %s "
       .. "-o %s spec/fixtures/digest_events.c %s -lm"):format(sanitizers, program, objects))
     assert(code == 0, text)

@@ -1,4 +1,4 @@
--- nakack, mode: a toggle between nak and ack in the stream, under load, lost, and not followed.
+-- Switching nakack between nak and ack mode at run time.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -13,8 +13,8 @@ end
 
 local function nakack(g, name) return g[name].stack.nakack end
 
--- Sets ann's mode; returns how long that took in milliseconds and what it returned.
-local function toggle(g, name, mode)
+-- Sets a member's mode. Returns the elapsed milliseconds, followed by the results of `set`.
+local function set_mode(g, name, mode)
   local started, ended, ok, code, detail
   g:call(function()
     started = neap.now()
@@ -24,14 +24,14 @@ local function toggle(g, name, mode)
   return (ended - started) / MS, ok, code, detail
 end
 
-describe("a toggle", function()
+describe("a nakack mode change", function()
   for _, mode in ipairs { "ack", "nak" } do
-    it(("to %s returns when all have followed, one round trip later"):format(mode), function()
+    it(("to %s returns after one round trip, when all have acked it"):format(mode), function()
       local other = mode == "ack" and "nak" or "ack"
       local g = new { with = { nakack = { retransmission = other } } }
-      local took, ok = toggle(g, "ann", mode)
+      local elapsed, ok = set_mode(g, "ann", mode)
       assert.is_true(ok)
-      assert.equal(2, took)
+      assert.equal(2, elapsed)
       assert.equal(0, nakack(g, "ann").mode_pending)
       assert.equal(mode, nakack(g, "bob"):windows():get("ann").mode)
       assert.equal(other, nakack(g, "bob"):windows():get("bob").mode)
@@ -39,10 +39,10 @@ describe("a toggle", function()
     end)
   end
 
-  it("to nak is refused where nobody finds out what all have (rule 13)", function()
+  it("to nak is refused if stability rounds are disabled", function()
     local off = { interval = 0, max_bytes = 0 }
     local g = new { with = { nakack = { retransmission = "ack" }, stable = off } }
-    local _, ok, code, detail = toggle(g, "ann", "nak")
+    local _, ok, code, detail = set_mode(g, "ann", "nak")
     assert.same({ nil, "refused" }, { ok, code })
     assert(detail:find("nakack requires a higher layer to provide 'stable'", 1, true), detail)
     assert(detail:find("bob takes no part in stability rounds", 1, true), detail)
@@ -59,7 +59,7 @@ describe("a toggle", function()
     assert(g.ann.stack:set { stable = off, nakack = { retransmission = "ack" } })
   end)
 
-  it("to nak is refused while one member takes no part in stability rounds (rule 13)", function()
+  it("to nak is refused while another member takes no part in stability rounds", function()
     local g = new { names = { "ann", "bob" }, with = { nakack = { retransmission = "ack" } } }
     g:join("cho", { with = {
       nakack = { retransmission = "ack" }, stable = { interval = 0, max_bytes = 0 },
@@ -67,7 +67,7 @@ describe("a toggle", function()
     g.sim:run "3s"
     g.ann:send "1"
     g.sim:run "1s"
-    local _, ok, code, detail = toggle(g, "ann", "nak")
+    local _, ok, code, detail = set_mode(g, "ann", "nak")
     assert.same({ nil, "refused" }, { ok, code })
     assert(detail:find("cho takes no part", 1, true) and not detail:find("bob", 1, true), detail)
     g.cho.stack.stable.interval = "1s"
@@ -75,10 +75,10 @@ describe("a toggle", function()
     g.ann:send "2"
     g.sim:drop { from = "cho", to = "ann", layer = "nakack", type = "ack", times = 1 }
     g.sim:run "1s"
-    assert.is_true(select(2, toggle(g, "ann", "nak")))
+    assert.is_true(select(2, set_mode(g, "ann", "nak")))
   end)
 
-  it("to nak without stable rounds frees all the same when reports are wanted", function()
+  it("to nak needs no stability rounds if announcements solicit acks", function()
     local g = new { with = {
       nakack = { resend_last_seqno_max_times = 0, window_bytes = "64KB" },
       stable = { interval = 0, max_bytes = 0 },
@@ -91,15 +91,15 @@ describe("a toggle", function()
     assert.equal(0, nakack(g, "ann").retained)
   end)
 
-  it("to what is set already returns at once", function()
+  it("to the current mode returns immediately", function()
     local g = new()
-    local took, ok = toggle(g, "ann", "nak")
+    local elapsed, ok = set_mode(g, "ann", "nak")
     assert.is_true(ok)
-    assert.equal(0, took)
+    assert.equal(0, elapsed)
     assert.equal(0, nakack(g, "ann").mode_changes)
   end)
 
-  it("loses, repeats and reorders nothing under load, in either direction", function()
+  it("does not lose, duplicate or reorder messages under load", function()
     group.each_seed(20, function(seed)
       local g = new {
         seed = seed, loss = seed % 4 * 0.06, reorder = seed % 3 * 0.1, jitter = "1ms",
@@ -134,22 +134,22 @@ describe("a toggle", function()
     end)
   end)
 
-  it("that is lost is repaired like any message", function()
+  it("completes although the MODE message is lost", function()
     local g = new()
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", epoch = 1, times = 2 }
-    local took, ok = toggle(g, "ann", "ack")
+    local elapsed, ok = set_mode(g, "ann", "ack")
     assert.is_true(ok)
-    assert(took < 50, took)
+    assert(elapsed < 50, elapsed)
   end)
 
-  it("that somebody cannot follow in time says who, and holds all the same", function()
+  it("takes effect on timeout and lists the members that have not acked", function()
     local g = new { with = { nakack = { mode_timeout = "300ms" } } }
     g.sim:pause "cho"
-    local took, ok, code, detail = toggle(g, "ann", "ack")
+    local elapsed, ok, code, detail = set_mode(g, "ann", "ack")
     assert.is_nil(ok)
     assert.equal("timeout", code)
     assert.same({ "cho" }, detail.missing)
-    assert.equal(300, took)
+    assert.equal(300, elapsed)
     assert.equal(1, nakack(g, "ann").mode_pending)
     assert.equal("ack", tostring(nakack(g, "ann").retransmission))
     g.sim:resume "cho"
@@ -157,15 +157,15 @@ describe("a toggle", function()
     assert.equal(0, nakack(g, "ann").mode_pending)
   end)
 
-  it("is settled when whoever did not follow is out of the view", function()
+  it("completes when an unresponsive member is removed from the view", function()
     local g = new { with = { nakack = { mode_timeout = "60s" }, fd_all = { timeout = "3s" } } }
     g.sim:kill "cho"
-    local took, ok = toggle(g, "ann", "ack")
+    local elapsed, ok = set_mode(g, "ann", "ack")
     assert.is_true(ok)
-    assert(took > 1000 and took < 15000, took)
+    assert(elapsed > 1000 and elapsed < 15000, elapsed)
   end)
 
-  it("waits for the newest when several follow each other", function()
+  it("completes together with the changes that overlap it", function()
     local g = new()
     local done = {}
     for i = 1, 4 do
@@ -180,7 +180,7 @@ describe("a toggle", function()
     assert.same({ "nak", 4 }, { window.mode, window.epoch })
   end)
 
-  it("by assignment returns at once, and mode_pending tells who follows", function()
+  it("by assignment does not wait, and mode_pending shows its progress", function()
     local g = new()
     nakack(g, "ann").retransmission = "ack"
     assert.equal(2, nakack(g, "ann").mode_pending)
@@ -188,7 +188,7 @@ describe("a toggle", function()
     assert.equal(0, nakack(g, "ann").mode_pending)
   end)
 
-  it("is reported when it is applied, not when it is consumed", function()
+  it("is acked only after the preceding messages are applied", function()
     local slow = true
     local g = new { message = function(_, name)
       while slow and name == "cho" do neap.sleep "10ms" end
@@ -203,7 +203,7 @@ describe("a toggle", function()
     assert.equal(0, nakack(g, "ann").mode_pending)
   end)
 
-  it("moves the acks and the votes", function()
+  it("turns the receivers' acks on and off", function()
     local g = new()
     local function acks(f)
       local before = nakack(g, "bob").acks_sent
@@ -230,15 +230,15 @@ describe("a toggle", function()
   end)
 end)
 
-describe("toggles that a digest has told already", function()
-  it("change nothing when they arrive", function()
+describe("a MODE message whose epoch is known from the join digest", function()
+  it("is ignored", function()
     for _, first in ipairs { "nak", "ack" } do
       local other = first == "nak" and "ack" or "nak"
       local slow = true
       local g = new { with = { nakack = { retransmission = first } }, message = function(_, name)
         while slow and name == "ann" do neap.sleep "10ms" end
       end }
-      g.ann:send "held" -- ann has not applied it, so her digest begins before it.
+      g.ann:send "held" -- ann does not apply this message, so her digest stays before it.
       g.sim:run "10ms"
       nakack(g, "ann").retransmission = other
       nakack(g, "ann").retransmission = first
@@ -254,8 +254,8 @@ describe("toggles that a digest has told already", function()
   end)
 end)
 
-describe("a member that begins in ack mode", function()
-  it("says so first, and joiners learn it by digest", function()
+describe("a member that starts in ack mode", function()
+  it("makes its mode known to existing and later members", function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
     for _, pair in ipairs { { "cho", "ann" }, { "ann", "cho" } } do
       local window = nakack(g, pair[1]):windows():get(pair[2])
@@ -264,7 +264,7 @@ describe("a member that begins in ack mode", function()
     assert.equal(0, nakack(g, "ann").mode_changes)
   end)
 
-  it("is silent once all have reported", group.seeds(function()
+  it("sends no acks or announcements once everything is acked", group.seeds(function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
     for i = 1, 50 do g.bob:send(tostring(i)) end
     g.sim:settle()

@@ -1,18 +1,19 @@
--- nakack: multicasts arrive once and in order, out-of-band ones at once; joiners get whole runs;
--- what was promised in a digest is kept.  Its parts have specs of their own in nakack/.
+-- The delivery guarantees of nakack: exactly once, FIFO order except for OOB messages, and no gaps
+-- for joiners. The other specs in this directory cover individual mechanisms.
 
 local group = require "support.group"
+local seeds = require "support.seeds"
 
 local MODES = { "nak", "ack" }
 
--- A second without a message, so that nothing of the join is left.
+-- Creates a group and runs it until the traffic caused by joining has ended.
 local function new(options)
   local g = group.new(options or {})
   g.sim:run "1s"
   return g
 end
 
--- All in one turn, so that they share packets.
+-- Sends the numbers from first to last in one turn, so that they are bundled.
 local function send(g, name, first, last)
   for i = first, last do assert(g[name]:send(tostring(i))) end
 end
@@ -25,12 +26,12 @@ end
 
 local function nakack(g, name) return g[name].stack.nakack end
 
--- Everything from ann on whose number in her stream counts from her first message on.
+-- Returns the highest seqno that the member has sent.
 local function seqno_of(g, name) return nakack(g, name).current_seqno end
 
 describe("nakack", function()
   for _, mode in ipairs(MODES) do
-    it(("delivers everything once and in order whatever the wire does, in %s mode"):format(mode),
+    it(("delivers exactly once and in order on a faulty network, in %s mode"):format(mode),
       function()
         group.each_seed(20, function(seed)
           local g = new {
@@ -47,7 +48,7 @@ describe("nakack", function()
             for _, name in ipairs(g.names) do send(g, name, i, i + 2) end
             g.sim:run "1ms"
           end
-          g:quiesce() -- SEED 11
+          g:quiesce()
           for _, to in ipairs(g.names) do
             for _, from in ipairs(g.names) do
               assert.equal(numbers(1, 120), table.concat(g.bodies[to][from], " "))
@@ -60,7 +61,7 @@ describe("nakack", function()
       end)
   end
 
-  it("delivers out-of-band messages at once, and the others in order (JGRP-379)", function()
+  it("delivers OOB messages immediately and regular ones in order (JGRP-379)", function()
     local g = new()
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "3", times = 2 }
     for i = 1, 5 do g.ann:send(tostring(i), { oob = i == 4 }) end
@@ -71,7 +72,7 @@ describe("nakack", function()
     assert.equal("1 2 4 3 5", g:got "bob")
   end)
 
-  it("delivers an out-of-band message once, though it comes again", function()
+  it("delivers a duplicated OOB message only once", function()
     group.each_seed(20, function(seed)
       local g = new { seed = seed, loss = 0.15, duplicate = 0.3, reorder = 0.2 }
       for i = 1, 100 do
@@ -96,7 +97,7 @@ describe("nakack", function()
     end)
   end)
 
-  it("gives a sender its own messages, but not those that are not looped back", function()
+  it("delivers a multicast to its sender unless loopback is false", function()
     for _, mode in ipairs(MODES) do
       local g = new { with = { nakack = { retransmission = mode } } }
       for i = 1, 200 do g.ann:send(tostring(i), { loopback = i % 2 == 0, oob = i % 5 == 0 }) end
@@ -107,7 +108,7 @@ describe("nakack", function()
     end
   end)
 
-  it("lets messages pass that need no repair", function()
+  it("neither numbers nor retransmits unreliable messages", function()
     local g = new()
     local before = seqno_of(g, "ann")
     g.sim:drop { from = "ann", to = "bob", body = "2", times = 1 }
@@ -119,7 +120,7 @@ describe("nakack", function()
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
 
-  it("drops what it has already", function()
+  it("drops duplicates", function()
     local g = new { duplicate = 1 }
     send(g, "ann", 1, 50)
     g.sim:settle()
@@ -128,7 +129,7 @@ describe("nakack", function()
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
 
-  it("counts and drops what comes from outside the view", function()
+  it("counts and drops messages from non-members", function()
     local g = new()
     g.sim:inject_view("bob", { "ann", "bob" })
     g.sim:run "1ms"
@@ -139,7 +140,7 @@ describe("nakack", function()
     assert.equal(3, nakack(g, "bob").dropped_non_member)
   end)
 
-  it("gives a joiner a run of each stream, without gap, while everybody sends", function()
+  it("delivers each stream without gaps to a member that joins under load", function()
     for _, mode in ipairs(MODES) do
       group.each_seed(20, function(seed)
         local g = new {
@@ -173,16 +174,16 @@ describe("nakack", function()
     end
   end)
 
-  it("keeps what comes before the first view, bounded, and lacks nothing of it", function()
-    local kept, dropped = 0, 0
-    group.each_seed(20, function(seed)
+  it("queues a limited number of messages before the first view and recovers the rest", function()
+    local max_queued, dropped = 0, 0
+    seeds.all(20, function(seed)
       local with = { nakack = { become_server_queue_size = seed % 2 == 0 and 50 or 2 } }
       local g = group.new { names = { "ann" }, seed = seed, with = with }
       g:join("bob", { with = with })
       for i = 1, 200 do
         send(g, "ann", i, i)
         g.sim:run "500us"
-        kept = math.max(kept, nakack(g, "bob").buffered_early)
+        max_queued = math.max(max_queued, nakack(g, "bob").buffered_early)
         assert(nakack(g, "bob").buffered_early <= with.nakack.become_server_queue_size)
       end
       g.sim:run "3s"
@@ -193,18 +194,18 @@ describe("nakack", function()
       assert.equal(0, nakack(g, "bob").buffered_early)
       g.sim:close()
     end)
-    assert(kept > 2 and dropped > 0)
+    assert(max_queued > 2 and dropped > 0)
   end)
 
-  it("keeps what a digest promised until everybody has the view", function()
-    -- bob learns late of dee, and would free what he sends if the coordinator reported it.
+  it("retains the messages after a join digest until all members have the view", function()
+    -- bob does not know of dee yet, so only the coordinator's hold keeps him from purging.
     for _, mode in ipairs(MODES) do
       local with = { nakack = { retransmission = mode }, stable = { max_bytes = "1KB" } }
       local g = new { with = with }
-      local troubles = 0
+      local warnings = 0
       g.sim:drop { from = "ann", to = "bob", layer = "gms", type = "view" }
       g:join("dee", { with = with })
-      g.dee:on("warning", function() troubles = troubles + 1 end)
+      g.dee:on("warning", function() warnings = warnings + 1 end)
       g.sim:cut { from = "bob", to = "dee" }
       for i = 1, 50 do
         send(g, "bob", i, i)
@@ -214,7 +215,7 @@ describe("nakack", function()
       for id = 1, 50 do g.sim:clear(id) end
       send(g, "bob", 51, 51)
       g.sim:run "10s"
-      assert.equal(0, troubles)
+      assert.equal(0, warnings)
       local list = g.bodies.dee
       assert.equal("51", list[#list])
       for k = 2, #list do assert.equal(tonumber(list[k - 1]) + 1, tonumber(list[k])) end
@@ -222,12 +223,12 @@ describe("nakack", function()
     end
   end)
 
-  it("names the gap when what is missing is gone, and asks no more", group.modes(function(mode)
+  it("warns and stops sending NAKs if a missing message was purged", group.modes(function(mode)
     local g = new { with = { stable = { interval = mode == "nak" and "100ms" or "20s" } } }
-    local troubles = {}
-    g.bob:on("warning", function(text) troubles[#troubles + 1] = text end)
+    local warnings = {}
+    g.bob:on("warning", function(text) warnings[#warnings + 1] = text end)
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2", times = 1 }
-    for _, name in ipairs { "ann", "cho" } do -- Stable is what these two have.
+    for _, name in ipairs { "ann", "cho" } do -- Exclude bob, so that ann purges without him.
       g.sim:inject_view(name, { "ann", "cho" })
     end
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "nakack", type = "xmit_req" }
@@ -236,28 +237,28 @@ describe("nakack", function()
     g.sim:clear(rule)
     g.sim:run "1s"
     assert.equal("1", g:got "bob")
-    assert.equal(1, #troubles)
-    assert(tostring(troubles[1].text or troubles[1]):find "ann has already purged seqnos")
+    assert.equal(1, #warnings)
+    assert(tostring(warnings[1].text or warnings[1]):find "ann has already purged seqnos")
     assert.equal(1, nakack(g, "bob").purge_notices_received)
     assert.is_true(nakack(g, "bob"):windows():get("ann").unrecoverable)
-    local asked = nakack(g, "bob").xmit_reqs_sent
-    g.sim:run "1s" -- Then it hears that it is out, and comes again.
-    assert.equal(asked, nakack(g, "bob").xmit_reqs_sent)
+    local naks_sent = nakack(g, "bob").xmit_reqs_sent
+    g.sim:run "1s" -- Any longer, and bob would notice his exclusion and rejoin.
+    assert.equal(naks_sent, nakack(g, "bob").xmit_reqs_sent)
   end))
 
-  it("shows each member's stream", function()
+  it("lists each member's stream in the windows operation", function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
     send(g, "ann", 1, 3)
     g.sim:settle()
-    local at = seqno_of(g, "ann")
+    local seqno = seqno_of(g, "ann")
     local sender = nakack(g, "ann"):windows():get "ann"
-    assert.same({ at, at, at }, { sender.low, sender.applied, sender.received })
+    assert.same({ seqno, seqno, seqno }, { sender.low, sender.applied, sender.received })
     local receiver = nakack(g, "bob"):windows():get "ann"
-    assert.same({ at, at }, { receiver.low, receiver.applied })
+    assert.same({ seqno, seqno }, { receiver.low, receiver.applied })
     assert.same({ receiver }, nakack(g, "bob"):windows "ann")
   end)
 
-  it("reads its limits back and refuses nonsense", function()
+  it("formats its parameters and rejects invalid values", function()
     local g = new()
     local layer = nakack(g, "ann")
     assert.equal("500ms", tostring(layer.xmit_interval))

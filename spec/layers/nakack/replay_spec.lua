@@ -1,5 +1,5 @@
--- nakack, replay: what has to be applied a second time on top of a state comes beside the stream,
--- so a state that does not come leaves everything as it was.
+-- During a state transfer, nakack replays the delivered messages that the state does not cover.
+-- A transfer that fails must leave delivery unaffected.
 
 local counters = require "support.counters"
 local neap = require "neap"
@@ -7,36 +7,37 @@ local seeds = require "support.seeds"
 
 local ALL = { "ann", "bob", "cho" }
 
--- What each member gets, by sender: { regular = bodies in order, oob = how often each }.
-local function listeners(sim, with, nap)
-  local members, got = {}, {}
+-- Joins three members whose state requests take a minute. Returns the channels and a table
+-- received[member][sender] = { regular = labels in order, oob = delivery count by label }.
+local function join_members(sim, with, cho_delay)
+  local members, received = {}, {}
   for _, name in ipairs(ALL) do
-    got[name] = {}
+    received[name] = {}
     members[name] = sim:join("replay", {
       stack = "spec/fixtures/checked_state.lua", name = name, with = with,
       on = {
         message = function(msg)
-          local rows = got[name][msg.from] or { regular = {}, oob = {} }
-          got[name][msg.from] = rows
+          local log = received[name][msg.from] or { regular = {}, oob = {} }
+          received[name][msg.from] = log
           local label = msg.body:match "^[^ ]+"
           if msg.oob then
-            rows.oob[label] = (rows.oob[label] or 0) + 1
+            log.oob[label] = (log.oob[label] or 0) + 1
           else
-            table.insert(rows.regular, label)
+            table.insert(log.regular, label)
           end
-          if name == "cho" then neap.sleep(nap) end
+          if name == "cho" then neap.sleep(cho_delay) end
         end,
         state_request = function() neap.sleep "1min" return "" end,
-        state = function() error "nobody was to get a state" end,
+        state = function() error "unexpected state: every transfer should have timed out" end,
       },
     })
     sim:run "2s"
   end
-  return members, got
+  return members, received
 end
 
--- Every third goes out of band, every fifth in pieces.
-local function talk(sim, member, name, count)
+-- Sends `count` messages. Every third is OOB and every fifth is large enough to be fragmented.
+local function start_sender(sim, member, name, count)
   sim:spawn(function()
     for i = 1, count do
       local body = ("%s%d "):format(name, i) .. ("x"):rep(i % 5 == 0 and 9000 or 0)
@@ -46,31 +47,31 @@ local function talk(sim, member, name, count)
   end)
 end
 
-local function check_once(got, name, count)
-  for _, who in ipairs(ALL) do
-    local rows, regular = got[who][name], {}
+local function assert_exactly_once(received, name, count)
+  for _, member in ipairs(ALL) do
+    local log, regular = received[member][name], {}
     for i = 1, count do
       local label = name .. i
       if i % 3 == 0 then
-        assert(rows.oob[label] == 1, ("%s got %s %s times"):format(who, label, rows.oob[label]))
+        assert(log.oob[label] == 1, ("%s got %s %s times"):format(member, label, log.oob[label]))
       else
         regular[#regular + 1] = label
       end
     end
-    assert.same(regular, rows.regular)
+    assert.same(regular, log.regular)
   end
 end
 
-describe("replay", function()
+describe("nakack replay", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    it("leaves each message where it was when there is no state, mode " .. mode, function()
+    it("delivers each message once if the transfer times out, mode " .. mode, function()
       seeds.each(20, function(seed)
         local sim = neap.sim { seed = seed, latency = "1ms" }
-        local members, got = listeners(sim, { frag = { frag_size = "1kB" },
+        local members, received = join_members(sim, { frag = { frag_size = "1kB" },
           state_transfer = { mode = mode },
           nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } }, "1ms")
         sim:set { loss = 0.1, jitter = "2ms" }
-        for _, name in ipairs(ALL) do talk(sim, members[name], name, 40) end
+        for _, name in ipairs(ALL) do start_sender(sim, members[name], name, 40) end
         sim:run(seed .. "ms")
         sim:spawn(function()
           for i = 1, 5 do
@@ -82,7 +83,7 @@ describe("replay", function()
         sim:set { loss = 0, jitter = "0ms" }
         sim:run "5s"
         sim:settle()
-        for _, name in ipairs(ALL) do check_once(got, name, 40) end
+        for _, name in ipairs(ALL) do assert_exactly_once(received, name, 40) end
         assert.same({}, sim:violations())
         assert.equal(0, tonumber(members.cho.nakack.buffered))
         assert.equal(0, tonumber(members.cho.frag.partials))
@@ -90,9 +91,9 @@ describe("replay", function()
       end)
     end)
 
-    it("brings what is long, with callbacks or half there once, and no more, mode " .. mode,
+    it("applies fragmented and in-progress messages exactly once, mode " .. mode,
       function()
-        local again = 0
+        local redelivered = 0
         seeds.each(20, function(seed)
           local c = counters.new { seed = seed, names = ALL,
             delivery_delay = { ann = "4ms", cho = "2ms" },
@@ -111,27 +112,27 @@ describe("replay", function()
           c:quiesce "5s"
           assert(result.ok, result.code)
           c:check(ALL)
-          again = again + tonumber(c.members.cho.gms.replayed)
+          redelivered = redelivered + tonumber(c.members.cho.gms.replayed)
             + tonumber(c.members.cho.nakack.repaired)
         end)
-        assert(again > 0)
+        assert(redelivered > 0)
       end)
   end
 
-  it("brings what had overtaken, too, where a state lacks it", function()
+  it("redelivers an OOB message beyond a gap if the state does not cover it", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local sim = neap.sim { latency = "1ms" }
-      local members, has = {}, {}
+      local members, applied = {}, {}
       for _, name in ipairs(ALL) do
-        has[name] = {}
+        applied[name] = {}
         members[name] = sim:join("replay", { stack = "spec/fixtures/checked_state.lua", name = name,
           with = { state_transfer = { mode = mode } },
           on = {
-            message = function(msg) table.insert(has[name], msg.body) end,
-            state_request = function() return table.concat(has[name], " ") end,
+            message = function(msg) table.insert(applied[name], msg.body) end,
+            state_request = function() return table.concat(applied[name], " ") end,
             state = function(text)
-              has[name] = {}
-              for body in text:gmatch "%S+" do table.insert(has[name], body) end
+              applied[name] = {}
+              for body in text:gmatch "%S+" do table.insert(applied[name], body) end
             end,
           } })
         sim:run "2s"
@@ -143,23 +144,23 @@ describe("replay", function()
       members.bob:send "second"
       members.bob:send("third", { oob = true })
       sim:run "20ms"
-      assert.same({ "first", "third" }, has.cho)
+      assert.same({ "first", "third" }, applied.cho)
       local ok
       sim:spawn(function() ok = members.cho:get_state { from = "ann", timeout = "5s" } end)
       sim:run "20ms"
       assert(ok)
-      assert.same({ "first", "third" }, has.cho)
-      assert.same({ "first" }, has.ann)
+      assert.same({ "first", "third" }, applied.cho)
+      assert.same({ "first" }, applied.ann)
       sim:clear(lost)
       sim:clear(late)
       sim:run "5s"
       sim:settle()
-      assert.same({ "first", "third", "second" }, has.cho)
+      assert.same({ "first", "third", "second" }, applied.cho)
       assert.same({}, sim:violations())
     end
   end)
 
-  it("makes nothing of a message that is half here: the rest comes once", function()
+  it("delivers a message once if only some fragments arrived before the transfer", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local c = counters.new { names = ALL,
         with = { state_transfer = { mode = mode }, frag = { frag_size = "1kB" } } }
@@ -177,7 +178,7 @@ describe("replay", function()
     end
   end)
 
-  it("is no longer marked where it cannot be in the state", function()
+  it("does not flag messages as replayed if the state cannot contain them", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local c = counters.new { names = ALL, with = { state_transfer = { mode = mode } } }
       c:start_sender("bob", 10, "1ms")
@@ -196,7 +197,7 @@ describe("replay", function()
     end
   end)
 
-  it("counts when the application is done with it a second time, no sooner", function()
+  it("counts a replayed message in digests only after it is applied again", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
         delivery_delay = { ann = "10ms", cho = "15ms" },
@@ -215,7 +216,7 @@ describe("replay", function()
     end)
   end)
 
-  it("does not count what callbacks are at work with when a state did not come", function()
+  it("does not count running callbacks as applied after a failed transfer", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
         delivery_delay = { ann = "20ms", cho = "50ms" }, filler = 100000, write_delay = "30ms" }
@@ -224,7 +225,7 @@ describe("replay", function()
       c:get("cho", { from = "ann", timeout = "20ms" })
       c.sim:run "30ms"
       local result
-      for _ = 1, 200 do -- No digest is below what was told, so it may be refused for some time.
+      for _ = 1, 200 do -- cho refuses until it has applied everything that it has acked.
         result = c:get("dee", { from = "cho", timeout = "1min" })
         c.sim:run "10ms"
         if result.code ~= "refused" then break end
@@ -235,27 +236,27 @@ describe("replay", function()
     end)
   end)
 
-  it("is given up when what has to come again is gone, and asked for at once", function()
+  it("restarts the transfer if the messages to replay were purged", function()
     local c = counters.new { names = ALL, delivery_delay = { ann = "3ms" },
       with = { state_transfer = { hold_timeout = "50ms" }, stable = { interval = "20ms" },
         nakack = { retransmission = "ack" } } }
     for _, name in ipairs(ALL) do c:start_sender(name, 60, "2ms") end
     c.sim:run "80ms"
     local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
-    local no = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer", type = "no" }
+    local refusal = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer", type = "no" }
     local result = c:get("cho", { timeout = "1min" })
-    c.sim:run "1s" -- The digest is void, and cho has not heard of it.
-    assert(c.sim:hits(no) > 0)
+    c.sim:run "1s" -- ann's hold expires, but her notice to cho is dropped.
+    assert(c.sim:hits(refusal) > 0)
     c.sim:clear(rule)
-    c.sim:clear(no)
+    c.sim:clear(refusal)
     c:quiesce()
     assert(result.ok, result.code)
     c:check(ALL)
   end)
 end)
 
-describe("who begins in the middle of a message", function()
-  it("waits for none of its pieces, in order or out of band", function()
+describe("a member that joins in the middle of a fragmented message", function()
+  it("discards the remaining fragments, whether regular or OOB", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "bob", "ann" }, filler = 100000,
         write_delay = "100ms", with = { frag = { frag_size = "1kB" },
@@ -266,7 +267,7 @@ describe("who begins in the middle of a message", function()
       c.sim:spawn(function()
         c.members.ann:send(("x"):rep(20000), { oob = seed % 4 < 2 })
       end)
-      c.sim:run "20ms" -- bob has the first pieces: they count, for a state is on its way.
+      c.sim:run "20ms" -- bob acks the first fragments because he is waiting for a state.
       c:join "cho"
       c.sim:run "300ms"
       assert(c.members.cho:view())

@@ -1,11 +1,11 @@
--- nakack, copies: with xmit_from_random_member any member answers for any sender, from what it
--- keeps until that is stable.
+-- With xmit_from_random_member, members retain copies of other senders' multicasts until they are
+-- stable, and retransmit them on request.
 
 local group = require "support.group"
 local neap = require "neap"
 
-local losing = neap.stack(function(s)
-  return s.extend("lan", { "Loses what fd_all has seen.", s.after("nakack", s.discard {}) })
+local discarding_stack = neap.stack(function(s)
+  return s.extend("lan", { "Drops between fd_all and nakack.", s.after("nakack", s.discard {}) })
 end)
 
 local FIVE = { "ann", "bob", "cho", "dee", "eve" }
@@ -27,14 +27,14 @@ end
 local function nakack(g, name) return g[name].stack.nakack end
 
 local function sum(g, counter)
-  local all = 0
-  for _, name in ipairs(g.names) do all = all + nakack(g, name)[counter] end
-  return all
+  local total = 0
+  for _, name in ipairs(g.names) do total = total + nakack(g, name)[counter] end
+  return total
 end
 
-describe("copies", function()
+describe("nakack with xmit_from_random_member", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("fill gaps while their sender cannot be heard, in %s mode"):format(mode), function()
+    it(("repairs a gap while the sender is unreachable, in %s mode"):format(mode), function()
       group.each_seed(20, function(seed)
         local g = new({ seed = seed }, { retransmission = mode })
         g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2", times = 1 }
@@ -50,7 +50,7 @@ describe("copies", function()
       end)
     end)
 
-    it(("leave each stream whole under loss, in %s mode"):format(mode), function()
+    it(("delivers every stream completely under loss, in %s mode"):format(mode), function()
       group.each_seed(20, function(seed)
         local g = new({
           seed = seed, loss = 0.1, duplicate = 0.05, reorder = 0.05,
@@ -73,7 +73,7 @@ describe("copies", function()
       end)
     end)
 
-    it(("are freed when all have them, in %s mode"):format(mode), function()
+    it(("frees the copies once they are stable, in %s mode"):format(mode), function()
       local g = new({ stable = { interval = "2s" } }, { retransmission = mode })
       send(g, "ann", 1, 20)
       g.sim:run "50ms"
@@ -83,14 +83,15 @@ describe("copies", function()
     end)
   end
 
-  it("do not keep a dead sender in the view (make sim, seeds 49 and 1124)", function()
+  it("does not keep a crashed sender in the view by retransmitting its messages", function()
     group.each_seed(20, function(seed)
-      local g = new { seed = seed, stack = losing }
+      local g = new { seed = seed, stack = discarding_stack }
       g.sim:drop { from = "eve", to = "ann", layer = "nakack", body = "1" }
       send(g, "eve", 1, 2)
       g.sim:run "1200us"
       g.sim:kill "eve"
-      g.ann.stack:set { discard = { from = "eve", up = 1 } } -- As if she had no room: she asks on.
+      -- ann drops every retransmission, so she keeps sending NAKs.
+      g.ann.stack:set { discard = { from = "eve", up = 1 } }
       g.sim:run "1min"
       assert.same({ "ann", "bob", "cho", "dee" }, g.ann:view().members)
       assert(g.ann.discard.dropped_up > 0)
@@ -98,7 +99,7 @@ describe("copies", function()
     end)
   end)
 
-  it("are a window of each sender at most, where rounds are rare", function()
+  it("retains at most one window of copies per sender between stability rounds", function()
     local g = new({ stable = { interval = "1h", max_bytes = 0 } },
       { retransmission = "ack", window_messages = 16 })
     g:call(function()
@@ -109,7 +110,7 @@ describe("copies", function()
     assert.equal(16, nakack(g, "ann").current_seqno - nakack(g, "cho"):windows():get("ann").low)
   end)
 
-  it("are freed at once when nobody is to ask for them any more, and kept from now on", function()
+  it("frees the copies when disabled and retains new ones when enabled again", function()
     local g = new { stable = { interval = "1h", max_bytes = 0 } }
     send(g, "ann", 1, 20)
     g.sim:run "50ms"
@@ -124,7 +125,7 @@ describe("copies", function()
     assert.equal(group.sequence(25), g:got "bob")
   end)
 
-  it("are refused where nobody finds out what all have", function()
+  it("is rejected if stability rounds are disabled", function()
     assert.has_error(function()
       group.new { names = { "ann" }, with = {
         nakack = { xmit_from_random_member = true, retransmission = "ack" },

@@ -22,10 +22,10 @@ end
 
 describe("stable held_back_by", function()
   for _, mode in ipairs { "nak", "ack" } do
-    local function new(more)
-      more = more or {}
-      more.with = quiet({ interval = "1s" }, { nakack = { retransmission = mode } })
-      return group.new(more)
+    local function new(options)
+      options = options or {}
+      options.with = quiet({ interval = "1s" }, { nakack = { retransmission = mode } })
+      return group.new(options)
     end
 
     it("is empty when everything is stable, in " .. mode .. " mode", function()
@@ -37,22 +37,22 @@ describe("stable held_back_by", function()
       end
     end)
 
-    it("names a member that is silent, and for how long, in " .. mode .. " mode", function()
+    it("lists an unresponsive member and the time waited, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
         local g = new { seed = seed }
-        local first, second = coordinator(g), other(g)
+        local coord, sender = coordinator(g), other(g)
         g.sim:pause "cho"
         g.sim:run "1s"
-        second:send "x"
+        sender:send "x"
         g.sim:run "10s"
-        local age = blocker(first, "cho", "no_vote").age
+        local age = blocker(coord, "cho", "no_vote").age
         assert(age >= "10s" and age < "14s", tostring(age))
-        local blockers = second.stack.stable:held_back_by()
+        local blockers = sender.stack.stable:held_back_by()
         if mode == "ack" then
-          assert_lagging(blockers[1], "cho", second.name)
+          assert_lagging(blockers[1], "cho", sender.name)
           assert.same({ 1, 10e9 }, { #blockers, blockers[1].age.ns })
         else
-          assert.same({ { member = first.name, reason = "ask_coordinator" } }, blockers)
+          assert.same({ { member = coord.name, reason = "ask_coordinator" } }, blockers)
         end
         g.sim:resume "cho"
         g.sim:run "5s"
@@ -63,19 +63,19 @@ describe("stable held_back_by", function()
       end)
     end)
 
-    it("names a member whose application is slow, in " .. mode .. " mode", function()
+    it("lists a member whose application is slow, in " .. mode .. " mode", function()
       local g = new { message = function(_, name) if name == "cho" then neap.sleep "1h" end end }
-      local first, second = coordinator(g), other(g)
-      second:send "1"
-      second:send "2"
+      local coord, sender = coordinator(g), other(g)
+      sender:send "1"
+      sender:send "2"
       g.sim:run "10s"
-      assert_lagging(blocker(first, "cho", "lagging"), "cho", second.name)
+      assert_lagging(blocker(coord, "cho", "lagging"), "cho", sender.name)
       if mode == "ack" then
-        assert_lagging(blocker(second, "cho", "lagging"), "cho", second.name)
+        assert_lagging(blocker(sender, "cho", "lagging"), "cho", sender.name)
       end
     end)
 
-    it("names the member itself when its own application is slow, in " .. mode, function()
+    it("lists the local member if its own application is slow, in " .. mode, function()
       local g = new { message = function(_, name) if name == "ann" then neap.sleep "1h" end end }
       g.ann:send "1"
       g.ann:send "2"
@@ -85,17 +85,17 @@ describe("stable held_back_by", function()
 
     it("lists a local hold and a local suspension, in " .. mode .. " mode", function()
       local g = new()
-      local first = coordinator(g)
-      local acks = g.sim:drop { to = first.name, layer = "gms", type = "view_ack" }
+      local coord = coordinator(g)
+      local acks = g.sim:drop { to = coord.name, layer = "gms", type = "view_ack" }
       g:join("dee", { with = quiet(nil, { nakack = { retransmission = mode } }) })
       g.sim:run "1500ms"
-      local hold, index = blocker(first, first.name, "unconfirmed_digest")
+      local hold, index = blocker(coord, coord.name, "unconfirmed_digest")
       assert.same({ 1, "gms", 1 }, { index, hold.layer, math.floor(hold.age / "1s") })
       g.sim:clear(acks)
       g.sim:run "10s"
-      first.stack.stable:suspend "1min"
+      coord.stack.stable:suspend "1min"
       g.sim:run "10s"
-      hold, index = blocker(first, first.name, "suspended")
+      hold, index = blocker(coord, coord.name, "suspended")
       assert.same({ 1, 10e9, 50e9 }, { index, hold.age.ns, hold.expires_in.ns })
       assert.is_nil(hold.layer)
     end)

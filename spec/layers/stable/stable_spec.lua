@@ -1,4 +1,4 @@
--- Stability: when members vote, and what they may free.
+-- The stable layer: when members vote, and which messages a round allows them to purge.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
@@ -7,20 +7,20 @@ local neap = require "neap"
 local voting = require "support.voting"
 local seeds = require "support.seeds"
 
-local coordinator, kept, nothing, other, quiet, total =
+local coordinator, retained, all_purged, other, quiet, total =
   voting.coordinator, voting.stored, voting.all_purged, voting.other, voting.quiet, voting.total
 
 describe("stable", function()
-  it("lets everybody free what all have, within two intervals", function()
+  it("purges applied messages through periodic votes", function()
     local g = group.new { with = quiet { interval = "1s" } }
     for i = 1, 30 do g[g.names[i % 3 + 1]]:send(tostring(i)) end
     g.sim:run "100ms"
-    assert.is_false(nothing(g))
+    assert.is_false(all_purged(g))
     g.sim:run "3900ms"
-    assert.is_true(nothing(g))
+    assert.is_true(all_purged(g))
   end)
 
-  it("votes by bytes without waiting for the interval", function()
+  it("votes after max_bytes without waiting for the interval", function()
     local g = group.new { with = quiet { max_bytes = "100KB" } }
     for _ = 1, 9 do g.ann:send(("x"):rep(10000)) end
     g.sim:run "1s"
@@ -28,51 +28,51 @@ describe("stable", function()
     g.ann:send(("x"):rep(10000))
     g.sim:run "1s"
     assert.equal(1, g.ann.stack.stable.stability_received + g.ann.stack.stable.rounds)
-    assert.is_true(kept(g)[1] < 2)
+    assert.is_true(retained(g)[1] < 2)
   end)
 
-  it("counts own messages that are not looped back", function()
+  it("counts multicasts sent without loopback towards max_bytes", function()
     local g = group.new { names = { "ann" }, with = quiet { max_bytes = "10KB" } }
     for _ = 1, 5 do g.ann:send(("x"):rep(3000), { loopback = false }) end
     g.sim:run "1s"
     assert(g.ann.stack.stable.rounds >= 1)
   end)
 
-  it("is its own coordinator in a view of one", function()
+  it("completes rounds in a single-member view", function()
     local g = group.new { names = { "ann" }, with = quiet { interval = "1s" } }
     for i = 1, 10 do g.ann:send(tostring(i)) end
     g.sim:run "4s"
     assert(g.ann.stack.stable.rounds >= 1)
-    assert.is_true(nothing(g))
+    assert.is_true(all_purged(g))
   end)
 
-  it("holds a round when it is told to, at any member", function()
+  it("runs a round when any member calls gossip_now", function()
     for _, name in ipairs { "ann", "bob", "cho" } do
       local g = group.new { with = quiet() }
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.sim:run "100ms"
-      assert.is_false(nothing(g))
+      assert.is_false(all_purged(g))
       g[name].stack.stable:gossip_now()
       g.sim:run "100ms"
-      assert.is_true(nothing(g), name)
+      assert.is_true(all_purged(g), name)
     end
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("never reports what a waiting callback has not returned from, in " .. mode, function()
+    it("does not purge a message whose callback is still running, mode " .. mode, function()
       local g = group.new {
         with = quiet({ interval = "200ms" }, { nakack = { retransmission = mode } }),
         message = function(_, name) if name == "cho" then neap.sleep "5s" end end,
       }
       g.ann:send "x"
       g.sim:run "4s"
-      assert(kept(g)[1] > 0)
+      assert(retained(g)[1] > 0)
       g.sim:run "2s"
-      assert.equal(0, kept(g)[1])
+      assert.equal(0, retained(g)[1])
     end)
   end
 
-  it("heals a lost vote and a lost STABILITY by the votes that follow", group.modes(function()
+  it("recovers from lost votes and lost STABILITY messages", group.modes(function()
     local g = group.new { with = quiet { max_bytes = "10KB" } }
     local vote = g.sim:drop { layer = "stable", type = "vote", times = 2 }
     local stability = g.sim:drop { layer = "stable", type = "stability", times = 2 }
@@ -80,10 +80,10 @@ describe("stable", function()
     g.sim:run "30s"
     assert.equal(2, g.sim:hits(vote))
     assert.equal(2, g.sim:hits(stability))
-    assert.is_true(kept(g)[1] < 2, kept(g)[1])
+    assert.is_true(retained(g)[1] < 2, retained(g)[1])
   end))
 
-  it("gives a sender room at once when its window is full", function()
+  it("unblocks a sender with a full window before the next periodic vote", function()
     seeds.each(20, function(seed)
       local g = group.new {
         seed = seed, loss = seed % 2 * 0.1,
@@ -96,28 +96,28 @@ describe("stable", function()
           sent = i
         end
       end)
-      g.sim:run "20s" -- The next vote by time is an hour away.
+      g.sim:run "20s" -- The next periodic vote is about an hour away.
       assert.equal(100, sent, "seed " .. seed)
       assert.equal(100, #g.bodies.bob)
       assert.equal(100, #g.bodies.cho)
     end)
   end)
 
-  it("goes on after its coordinator has crashed", function()
+  it("continues after the coordinator crashes", function()
     local g = group.new { with = quiet({ interval = "1s" },
       { fd_all = { timeout = "2s", interval = "500ms" } }) }
-    local first = g.ann:view().coordinator
-    g.sim:kill(first)
+    local coord = g.ann:view().coordinator
+    g.sim:kill(coord)
     local names = {}
-    for _, name in ipairs(g.names) do if name ~= first then names[#names + 1] = name end end
+    for _, name in ipairs(g.names) do if name ~= coord then names[#names + 1] = name end end
     g.names = names
     for i = 1, 10 do g[names[1]]:send(tostring(i)) end
     g.sim:run "15s"
     assert.equal(2, #g[names[1]]:view().members)
-    assert.is_true(nothing(g))
+    assert.is_true(all_purged(g))
   end)
 
-  it("follows a change of interval at once, from and to 0", group.modes(function()
+  it("applies a new interval immediately, including 0", group.modes(function()
     local g = group.new { with = quiet() }
     local function votes()
       local sum = 0
@@ -139,23 +139,23 @@ describe("stable", function()
     assert.equal(now, votes())
   end))
 
-  it("votes at once when max_bytes falls below what was counted", function()
+  it("votes immediately when max_bytes is lowered below the current count", function()
     local g = group.new { with = quiet() }
     for _ = 1, 5 do g.ann:send(("x"):rep(10000)) end
     g.sim:run "1s"
-    assert.is_false(nothing(g))
+    assert.is_false(all_purged(g))
     for _, name in ipairs(g.names) do g[name].stack.stable.max_bytes = "20KB" end
     g.sim:run "10ms"
-    assert.is_true(nothing(g))
+    assert.is_true(all_purged(g))
   end)
 
-  it("votes by bytes no more while max_bytes is 0, and once when it is on again", function()
+  it("stops voting while max_bytes is 0 and votes once when it is restored", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = quiet { interval = "24h", max_bytes = "10KB" } }
       local function set(bytes)
         for _, name in ipairs(g.names) do g[name].stack.stable.max_bytes = bytes end
       end
-      -- A vote that nobody answers is repeated; that ends as well.
+      -- Unanswered votes are repeated. Setting max_bytes to 0 must stop the repeats too.
       local lost = g.sim:drop { layer = "stable" }
       for _ = 1, 5 do g.ann:send(("x"):rep(10000)) end
       g.sim:run "1s"
@@ -163,19 +163,19 @@ describe("stable", function()
       set(0)
       g.sim:clear(lost)
       local votes = total(g, "votes_sent")
-      for _ = 1, 30 do g.ann:send(("x"):rep(10000)) end -- Too few for nakack to ask.
+      for _ = 1, 30 do g.ann:send(("x"):rep(10000)) end -- Too little for nakack to solicit acks.
       g.sim:run "100s"
       assert.equal(votes, total(g, "votes_sent"))
-      assert.is_false(nothing(g))
+      assert.is_false(all_purged(g))
       set "10KB"
       g.sim:run "1s"
       assert.equal(votes + 3, total(g, "votes_sent"))
-      assert.is_true(nothing(g))
+      assert.is_true(all_purged(g))
       g.sim:close()
     end)
   end)
 
-  it("votes by rank, spaced, under a flood", function()
+  it("limits the rate of votes under heavy traffic", function()
     local g = group.new { with = quiet { max_bytes = "1KB", min_interval = "1ms" } }
     local votes = total(g, "votes_sent")
     for i = 1, 1000 do
@@ -185,19 +185,19 @@ describe("stable", function()
       end)
     end
     g.sim:run "100ms"
-    -- Each message is worth a vote of each; 750 us for three members is the space between two.
+    -- Every message reaches max_bytes, but in a group of three votes are at least 750 us apart.
     assert(total(g, "votes_sent") - votes <= 3 * 140, total(g, "votes_sent") - votes)
     assert(total(g, "votes_sent") - votes >= 3 * 20)
   end)
 
-  it("averages its interval", function()
+  it("votes once per interval on average", function()
     local g = group.new { names = { "ann", "bob" }, with = quiet { interval = "1s" } }
     g.sim:run "1000s"
     local votes = math.max(g.ann.stack.stable.votes_sent, g.bob.stack.stable.votes_sent)
     assert(votes > 900 and votes < 1100, votes)
   end)
 
-  it("counts each vote once, however often it comes", function()
+  it("counts a duplicated vote only once", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = quiet() }
       local hits = g.sim:duplicate { layer = "stable", type = "vote" }
@@ -210,39 +210,41 @@ describe("stable", function()
       assert.equal(2, g.sim:hits(hits))
       assert.equal(rounds + 1, total(g, "rounds"))
       assert.equal(before + 3, coordinator(g).stack.stable.votes_received)
-      assert.is_true(nothing(g))
+      assert.is_true(all_purged(g))
       g.sim:close()
     end)
   end)
 
-  it("counts no vote of a stranger, and none that cannot be read", group.seeds(function()
+  it("drops malformed votes and votes from non-members", group.seeds(function()
     local g = group.new { with = quiet() }
     core.sim_log_start(g.sim.handle, 1000)
     other(g).stack.stable:gossip_now()
     g.sim:run "100ms"
     local vote, view
-    for _, row in ipairs(g.sim:log()) do
-      local packet = dissect.packet(row.bytes)
+    for _, entry in ipairs(g.sim:log()) do
+      local packet = dissect.packet(entry.bytes)
       for _, message in ipairs(packet.messages) do
-        for _, head in ipairs(message.headers) do
-          if head.name == "stable" and head.fields.type == 1 then vote, view = message, packet end
+        for _, header in ipairs(message.headers) do
+          if header.name == "stable" and header.fields.type == 1 then
+            vote, view = message, packet
+          end
         end
       end
     end
-    local first = coordinator(g)
+    local coord = coordinator(g)
     local function inject(change)
-      local received, dropped = first.stack.stable.votes_received, first.stack.stable.dropped
+      local received, dropped = coord.stack.stable.votes_received, coord.stack.stable.dropped
       local copy = {}
       for key, value in pairs(vote) do copy[key] = value end
       copy.src = copy.src or view.src
       change(copy)
-      g.sim:inject { from = "zoe", to = first.name,
+      g.sim:inject { from = "zoe", to = coord.name,
         bytes = dissect.encode { version = 5 * 2048 + 5 * 64 + 6, list = false,
           messages = { copy } } }
       g.sim:run "10ms"
-      return first.stack.stable.votes_received - received, first.stack.stable.dropped - dropped
+      return coord.stack.stable.votes_received - received, coord.stack.stable.dropped - dropped
     end
-    assert.same({ 1, 0 }, { inject(function() end) }) -- It opens a round, were it a member's.
+    assert.same({ 1, 0 }, { inject(function() end) }) -- The unmodified vote is accepted.
     assert.same({ 0, 1 }, { inject(function(m)
       m.src = "0a0b0c0d-0e0f-1011-1213-141516171800"
     end) })
@@ -251,31 +253,31 @@ describe("stable", function()
     end) })
   end))
 
-  it("counts no vote of another view", function()
+  it("drops votes for another view", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, with = quiet() }
-      local first = coordinator(g)
-      local gone
-      for _, name in ipairs(g.names) do if g[name] ~= first then gone = name end end
-      -- The votes of a round that was asked for arrive when one of the voters has left.
+      local coord = coordinator(g)
+      local leaver
+      for _, name in ipairs(g.names) do if g[name] ~= coord then leaver = name end end
+      -- Delay the votes of a round until one of the voters has left.
       local late = g.sim:delay { layer = "stable", type = "vote", by = "1s" }
       g.ann:send "x"
-      first.stack.stable:gossip_now()
+      coord.stack.stable:gossip_now()
       g.sim:run "10ms"
       g.sim:clear(late)
-      g:call(function() g[gone]:leave() end)
-      assert.equal(3, #first:view().members)
-      local received, dropped = first.stack.stable.votes_received, first.stack.stable.dropped
-      g.sim:run "950ms" -- They come now; nobody votes anew.
-      assert.equal(0, first.stack.stable.missing_votes, "a round was begun by them")
-      assert.equal(received, first.stack.stable.votes_received)
-      assert(first.stack.stable.dropped >= dropped + 2)
+      g:call(function() g[leaver]:leave() end)
+      assert.equal(3, #coord:view().members)
+      local received, dropped = coord.stack.stable.votes_received, coord.stack.stable.dropped
+      g.sim:run "950ms" -- The delayed votes arrive, and no new ones are sent.
+      assert.equal(0, coord.stack.stable.missing_votes, "stale votes started a round")
+      assert.equal(received, coord.stack.stable.votes_received)
+      assert(coord.stack.stable.dropped >= dropped + 2)
       g.sim:close()
     end)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("tells the least that was applied, the most that was received, in " .. mode, function()
+    it("computes the minimum applied and maximum received seqnos, mode " .. mode, function()
       group.each_seed(20, function(seed)
         local g = group.new {
           seed = seed, with = quiet(nil, { nakack = { retransmission = mode } }),
@@ -288,18 +290,18 @@ describe("stable", function()
         g.sim:drop { to = "bob", layer = "nakack", type = "msg", body = "9", times = 1 }
         for i = 1, 9 do g.ann:send(tostring(i)) end
         g.sim:run "2s"
-        assert.equal(group.sequence(8), g:got "bob") -- Nobody told it of the ninth.
+        assert.equal(group.sequence(8), g:got "bob") -- bob does not know that 9 exists.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
-        assert.equal(6, g.ann.stack.nakack.retained) -- Cho is still busy with the fourth,
-        assert.equal(group.sequence(9), g:got "bob")       -- and has received the ninth.
+        assert.equal(6, g.ann.stack.nakack.retained) -- cho is still applying message 4.
+        assert.equal(group.sequence(9), g:got "bob") -- The round revealed message 9 to bob.
         g.sim:close()
       end)
     end)
   end
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("brings a lost last message back in two rounds, unannounced, in " .. mode, function()
+    it("reveals a lost last message within two rounds, mode " .. mode, function()
       group.each_seed(20, function(seed)
         local g = group.new { seed = seed,
             with = quiet({ interval = "1s" }, { nakack = { retransmission = mode } }) }
@@ -318,7 +320,7 @@ describe("stable", function()
     end)
   end
 
-  it("begins to count anew everywhere when a round is over", function()
+  it("resets every member's byte count after a round", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = quiet { max_bytes = "50KB" } }
       for i = 1, 6 do g[g.names[i % 3 + 1]]:send(("x"):rep(9000)) end
@@ -326,13 +328,14 @@ describe("stable", function()
       assert.equal(1, total(g, "rounds"))
       for _, name in ipairs(g.names) do
         local bytes = g[name].stack.stable.bytes_since_vote
-        assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes)) -- It was 54 kB.
+        -- 54 kB were counted before the round.
+        assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes))
       end
       g.sim:close()
     end)
   end)
 
-  it("frees nothing that somebody lacks, over seeds with loss and slow callbacks", function()
+  it("never purges a needed message despite loss and slow callbacks", function()
     group.each_seed(20, function(seed)
       local g = group.new {
         seed = seed, loss = 0.2, reorder = 0.2, duplicate = 0.1, jitter = "3ms",
@@ -355,7 +358,7 @@ describe("stable", function()
       end
       g.sim:set { loss = 0 }
       g.sim:run "5s"
-      assert.is_true(nothing(g))
+      assert.is_true(all_purged(g))
     end)
   end)
 end)
