@@ -257,7 +257,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
   neap_window_deinit(&s->win);
-  if (s->receipts) neap_receipts_close(s->receipts); /* NULL in a committed replay. */
+  if (s->receipts) neap_receipts_close(s->receipts); /* A committed replay has handed them over. */
   if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
   *s = (struct stream){0};
 }
@@ -614,13 +614,13 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
 static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
 {
   const struct stream *s = neap_peer_state_find(&n->layer, peer);
-  if (!peer->generation) return "is not a Neap member and could not follow";
+  if (!peer->generation) return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
   if (neap_pending_value(&n->layer, AT(config.force), n->config.force)) return NULL;
   if (!neap_pending_value(
         &n->layer, AT(config.resend_last_seqno_max_times), n->config.resend_last_seqno_max_times))
     return NULL;
-  return "takes no part in stability rounds, so that nothing would be freed; see `force`";
+  return "takes no part in stability rounds, which nak mode needs (see `force`)";
 }
 
 static int nakack_validate(const struct neap_layer *layer, const struct neap_attr *attr,
