@@ -47,6 +47,7 @@ static const struct layout layouts[] = {
   FIELD(neap_peer, addr, "struct neap_addr addr")
   FIELD(neap_peer, name, "char name[64]")
   FIELD(neap_peer, slot, "uint32_t slot")
+  FIELD(neap_peer, refs, "uint32_t refs")
   FIELD(neap_peer, generation, "uint8_t generation")
   FIELD(neap_peer, self, "bool self")
 
