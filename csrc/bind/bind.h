@@ -65,7 +65,7 @@ struct neap_bind {
 /* A Lua handle for a message. It has no padding, so the JIT compiler can allocate it inline. */
 struct neap_box {
   struct neap_msg *m; /* NULL once the handle is invalid. */
-  double place;       /* 1-based index among the messages that the layer holds; otherwise <= 0. */
+  double index;       /* 1-based index among the messages that the layer holds; otherwise <= 0. */
 };
 
 /* An attribute value with the metadata needed to convert it to Lua. */
@@ -115,8 +115,8 @@ struct neap_bind_layer {
   struct neap_msg *at;       /* The next message of `in` that the layer's iterator returns. */
   uint32_t up_run, down_run; /* Messages at the head of `in` that are passed but not yet moved. */
 
-  struct neap_batch rising, falling; /* Output, passed on when the handler returns. */
-  struct neap_batch unwanted;        /* Input that the layer neither passed on nor held. */
+  struct neap_batch out_up, out_down; /* Output, passed on when the handler returns. */
+  struct neap_batch discarded;        /* Input that the layer neither passed on nor held. */
 
   /* Borrowed arguments of the current `event`, `peer_gone` or `validate` call. */
   struct neap_event *event;

@@ -66,7 +66,7 @@ static const struct layout layouts[] = {
 
   BEGIN(neap_box)
   FIELD(neap_box, m, "struct neap_msg *m")
-  FIELD(neap_box, place, "double place")
+  FIELD(neap_box, index, "double index")
 
   BEGIN(neap_batch)
   FIELD(neap_batch, first, "struct neap_msg *first")
@@ -350,9 +350,9 @@ static const struct layout layouts[] = {
   FIELD(neap_bind_layer, at, "struct neap_msg *at")
   FIELD(neap_bind_layer, up_run, "uint32_t up_run")
   FIELD(neap_bind_layer, down_run, "uint32_t down_run")
-  FIELD(neap_bind_layer, rising, "struct neap_batch rising")
-  FIELD(neap_bind_layer, falling, "struct neap_batch falling")
-  FIELD(neap_bind_layer, unwanted, "struct neap_batch unwanted")
+  FIELD(neap_bind_layer, out_up, "struct neap_batch out_up")
+  FIELD(neap_bind_layer, out_down, "struct neap_batch out_down")
+  FIELD(neap_bind_layer, discarded, "struct neap_batch discarded")
   FIELD(neap_bind_layer, event, "struct neap_event *event")
   FIELD(neap_bind_layer, event_up, "bool event_up")
   FIELD(neap_bind_layer, peer, "struct neap_peer *peer")

@@ -29,8 +29,8 @@ static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
 /* Passes the queued output to the neighbouring layers. */
 static void flush(struct neap_bind_layer *l)
 {
-  neap_pass_up(&l->layer, &l->rising);
-  neap_pass_down(&l->layer, &l->falling);
+  neap_pass_up(&l->layer, &l->out_up);
+  neap_pass_down(&l->layer, &l->out_down);
 }
 
 /* Pops the Lua error on top of the Lua stack, reports it and pauses the protocol stack. */
@@ -134,9 +134,9 @@ void neap_bind_layer_close(struct neap_layer *layer)
   for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
   if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
   neap_batch_free(&l->in);
-  neap_batch_free(&l->rising);
-  neap_batch_free(&l->falling);
-  neap_batch_free(&l->unwanted);
+  neap_batch_free(&l->out_up);
+  neap_batch_free(&l->out_down);
+  neap_batch_free(&l->discarded);
   luaL_unref(l->bind->L, l->bind->env, l->up);
   luaL_unref(l->bind->L, l->bind->env, l->down);
   luaL_unref(l->bind->L, l->bind->env, l->call);
@@ -164,7 +164,7 @@ static void process_batch(
   if (call(l, function, callback)) lua_pop(l->bind->L, 1);
   if (l->failed) return;
   neap_bind_move_runs(l);
-  discard(l, &l->unwanted);
+  discard(l, &l->discarded);
   discard(l, &l->in); /* Messages that the handler did not iterate over. */
   flush(l);
 }
@@ -279,8 +279,8 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
 /* Moves the counted run at the head of the input batch to the output queue. */
 void neap_bind_move_runs(struct neap_bind_layer *l)
 {
-  if (l->up_run) move_run(&l->in, l->up_run, &l->rising);
-  if (l->down_run) move_run(&l->in, l->down_run, &l->falling);
+  if (l->up_run) move_run(&l->in, l->up_run, &l->out_up);
+  if (l->down_run) move_run(&l->in, l->down_run, &l->out_down);
   l->up_run = l->down_run = 0;
 }
 

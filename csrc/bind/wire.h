@@ -55,7 +55,8 @@
   void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type);          \
   int neap_wire_next(struct neap_wire *wire);                                                      \
   int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type);        \
-  int neap_wire_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len, int32_t *written);\
+  int neap_wire_fastpath_roundtrip(                                                                \
+    struct neap_wire *wire, const char *bytes, int len, int32_t *written);                         \
   void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message);                  \
   void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr);                 \
   void neap_wire_field(                                                                            \

@@ -17,8 +17,7 @@ enum { LINE_MAX_LEN = 320 };
 
 struct neap_taps {
   uint32_t count, last_id;
-  bool
-    owns_ring; /* Tracing was enabled only for the taps, and is disabled when the last one closes. */
+  bool owns_ring; /* Tracing was enabled for the taps and stops when the last one closes. */
   struct neap_tap taps[NEAP_TAPS_MAX];
 };
 

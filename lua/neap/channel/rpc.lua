@@ -288,7 +288,8 @@ end
 -- Removes all RPC messages of one type from a sender's inbox and handles them.
 local function pick_all(self, slot, kind)
   while not self.private.closed do
-    local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
+    local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind,
+      HEADER_SIZE)
     if m == nil then return end
     if self.world.tracks_input then self.world:input { "pick", self.private.label, slot, kind } end
     local text, from, name = ffi.string(m.body, m.len), message.address(m.from),
@@ -301,7 +302,8 @@ end
 -- Decides whether to scan an inbox for inspection requests. The inbox may be long, so it is scanned
 -- only if its newest message is such a request, or once per SCAN_INTERVAL.
 local function should_scan(self, slot)
-  local last = C.neap_bind_inbox_last_matches(self.private.pointer, slot, PREFIX .. "@", HEADER_SIZE)
+  local last = C.neap_bind_inbox_last_matches(self.private.pointer, slot, PREFIX .. "@",
+    HEADER_SIZE)
   if last ~= 1 then return last == 2 end
   local now = self.world:now()
   if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end

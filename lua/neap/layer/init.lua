@@ -8,7 +8,7 @@
 -- (self.lua).  Messages are boxes: what the layer does not pass, hold or free is freed when `up` or
 -- `down` returns, and then the box is empty.
 --
---     C: batch -> in     Lua: for m in batch:each()   pass_up -> rising, pass_down -> falling
+--     C: batch -> in     Lua: for m in batch:each()   pass_up -> out_up, pass_down -> out_down
 --
 -- What is passed on in the order in which it came is only counted, and moved in one go afterwards.
 --
@@ -67,18 +67,18 @@ local function mirror(instance)
 end
 
 -- End of a call: what was neither passed nor held nor freed is freed; after a call with a batch
--- by way of `unwanted`, so that C can say who dropped it.
-local function settle(instance, unwanted)
+-- by way of `discarded`, so that C can say who dropped it.
+local function settle(instance, discarded)
   local hand = instance.hand
-  if hand.place == IN_HAND then hand.m, hand.place = nil, 0 end -- C has it still.
+  if hand.index == IN_HAND then hand.m, hand.index = nil, 0 end -- C has it still.
   if instance.open > 0 or instance.lent then
     local boxes = instance.boxes
     for index = 1, instance.count do
       local box = boxes[index]
-      if box.place > 0 then
+      if box.index > 0 then
         boxes[index] = new_box() -- That one is the layer's now.
       elseif box.m ~= nil then
-        if unwanted then C.neap_bind_batch_push(unwanted, box.m) else free(box.m) end
+        if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end
         box.m = nil
       end
     end
@@ -100,7 +100,7 @@ local function batch_call(instance, way)
   local object, batch = instance.object, instance.batch
   return function()
     instance[way](object, batch)
-    settle(instance, instance.unwanted)
+    settle(instance, instance.discarded)
   end
 end
 
@@ -139,7 +139,7 @@ errands[C.NEAP_CALLBACK_CLOSE] = function(instance)
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
     free(box.m)
-    box.m, box.place = nil, 0
+    box.m, box.index = nil, 0
   end
   instance.held = {}
   for _, run in next, instance.runs do run:close() end -- any order: each for itself
@@ -255,7 +255,7 @@ local function maker(class)
     local c = ffi.cast(layer_pointer, userdata)
     local object = setmetatable({}, self_of.Object)
     local instance = {
-      c = c, rising = c.rising, falling = c.falling, unwanted = c.unwanted, hand = new_box(),
+      c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded, hand = new_box(),
       class = class, object = object, header = class.header,
       boxes = self_of.boxes_for(c.layer.stack.world.checking), count = 0, open = 0, lent = false,
       held = {}, states = {}, names = {}, peers = {}, top = -1, timers = {}, runs = {},

@@ -73,10 +73,10 @@ end
 local function unhold(instance, box)
   local held = instance.held
   local last = held[#held]
-  held[box.place] = last
-  last.place = box.place
+  held[box.index] = last
+  last.index = box.index
   held[#held] = nil
-  box.place = 0
+  box.index = 0
 end
 
 -- What was passed on and still stands in the batch goes before what is passed now.
@@ -89,16 +89,16 @@ local function loosen(instance, box)
   local boxes, count = instance.boxes, instance.count + 1
   C.neap_bind_detach_current(instance.c)
   instance.hand = boxes[count] or new_box()
-  boxes[count], box.place = box, 0
+  boxes[count], box.index = box, 0
   instance.count, instance.open = count, instance.open + 1
 end
 
 -- The layer no longer has it: the message, for whoever has it now.
 local function part(instance, box)
   local m = live(box)
-  if box.place == IN_EVENT then errors.raise("this message belongs to the event: clone it") end
-  if box.place == IN_HAND then loosen(instance, box) end
-  if box.place > 0 then unhold(instance, box) else instance.open = instance.open - 1 end
+  if box.index == IN_EVENT then errors.raise("this message belongs to the event: clone it") end
+  if box.index == IN_HAND then loosen(instance, box) end
+  if box.index > 0 then unhold(instance, box) else instance.open = instance.open - 1 end
   box.m = nil
   return m
 end
@@ -107,14 +107,14 @@ function Object:pass_up(box)
   local instance = self[inside]
   if not box then no_message() end
   local c = instance.c
-  if box.place == IN_HAND then
+  if box.index == IN_HAND then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
-    box.m, box.place = nil, 0
+    box.m, box.index = nil, 0
     c.up_run = c.up_run + 1
   else
     local m = part(instance, box)
     move_runs(c)
-    put(instance.rising, m)
+    put(instance.out_up, m)
   end
 end
 
@@ -122,33 +122,33 @@ function Object:pass_down(box)
   local instance = self[inside]
   if not box then no_message() end
   local c = instance.c
-  if box.place == IN_HAND then
+  if box.index == IN_HAND then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
-    box.m, box.place = nil, 0
+    box.m, box.index = nil, 0
     c.down_run = c.down_run + 1
   else
     local m = part(instance, box)
     move_runs(c)
-    put(instance.falling, m)
+    put(instance.out_down, m)
   end
 end
 
 function Object:free(box)
   local instance = self[inside]
-  local passing = live(box) and box.place == IN_HAND
+  local passing = live(box) and box.index == IN_HAND
   local m = part(instance, box)
-  if passing then put(instance.unwanted, m) else free(m) end
+  if passing then put(instance.discarded, m) else free(m) end
 end
 
 -- Keeps a message beyond this call; it stays valid until it is passed or freed.
 function Object:hold(box)
   local instance = self[inside]
   live(box)
-  if box.place == IN_HAND then loosen(instance, box) end
-  if box.place > 0 then return box end
+  if box.index == IN_HAND then loosen(instance, box) end
+  if box.index > 0 then return box end
   local held = instance.held
   held[#held + 1] = box
-  box.place = #held
+  box.index = #held
   instance.open, instance.lent = instance.open - 1, true
   return box
 end
@@ -171,7 +171,7 @@ end
 -- pass it on.
 local function next_message(instance)
   local c, box = instance.c, instance.hand
-  if box.place == IN_HAND then
+  if box.index == IN_HAND then
     loosen(instance, box)
     box = instance.hand
   end
@@ -182,7 +182,7 @@ local function next_message(instance)
     box = new_box()
     instance.hand = box
   end
-  box.m, box.place = m, IN_HAND
+  box.m, box.index = m, IN_HAND
   return box
 end
 
@@ -311,7 +311,7 @@ function Object:put(box, fields, name)
   end
   local layer = instance.c.layer
   it.put(live(box), layer.slots[it.index], layer.at[it.index], fields)
-  if box.place ~= IN_HAND then return box end
+  if box.index ~= IN_HAND then return box end
   local batch = instance.c.batch
   batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[it.index]))
   return box
