@@ -1,33 +1,33 @@
-/* barrier: application messages wait below while somebody above needs stillness.
+/* barrier: pauses the delivery of application messages, for example during a state transfer.
  *
- *   open      everything rises
- *   CLOSE     what rises from now on is held; what rose before is with the application: DRAIN goes
- *             up behind it, and comes back as DRAINED when callbacks are done with it.  Who only
- *             wants them to be between two messages has the application's backlog wait, too, until
- *             THAW: then a backlog, however long, costs no more than the callbacks at work
- *   closed    said to who asked; or, after `drain_timeout`, that it could not be
- *   OPEN      what was held rises, in order; `max_close_time` opens by itself
+ *   open --close_barrier--> draining --drained--> closed --open_barrier--> open
  *
- * Held are messages that a reliable layer numbered, so they are not applied and not reported: their
- * senders' windows fill, and beyond `max_buffered_bytes` nothing at all is reported.  It stands above the
- * membership: views, stability and their like pass.  So do unicasts that may overtake, what is
- * flagged to skip barriers, and the unicasts of the one member that the closer names.
+ * On close_barrier the layer starts to buffer incoming messages and sends a drain event up. The
+ * application replies when it has processed all earlier messages, or, with suspend_delivery, as
+ * soon as its running callbacks have returned. The layer then sends barrier_closed. That event is
+ * sent with an error if drain_timeout or max_close_time expires, and the layer that closed the
+ * barrier must then open it. Opening delivers the buffered messages in order.
  *
- * What rises again for a state comes before what is held, for it had risen; except what is held
- * itself: once is enough.
+ * Only reliable messages are buffered. They are not applied yet, so their senders' windows fill.
+ * Above max_buffered_bytes a hold stops all multicast acks and stability votes. OOB unicasts,
+ * messages flagged SKIP_BARRIER and unicasts from the member named in close_barrier always pass.
+ * The layer belongs above gms, so membership and stability traffic is not affected.
  *
- * Deviations from the reference: it holds, where that one drops and lets the last be sent again.
+ * Multicasts that nakack replays for a state transfer are older than the other buffered messages
+ * and are delivered first. A replay of a message that is still buffered is dropped.
  *
- * Invariant: nothing is held while it is open; `held` counts the bytes of what is held. */
+ * Invariants: an open barrier buffers nothing; the gauges match the contents of the buffers.
+ *
+ * Source: BARRIER in JGroups, which drops messages and relies on retransmission instead. */
 
 #include "core/layer.h"
 
 #include <stdio.h>
 
-/* One member. */
-struct place {
-  bool seen;      /* some of its regular multicasts are held */
-  uint64_t first; /* the first of them */
+/* Per-sender state. */
+struct peer {
+  bool has_buffered;    /* Regular multicasts from this sender are buffered. */
+  uint64_t first_seqno; /* Lowest seqno among the buffered regular multicasts. */
 };
 
 struct barrier {
@@ -40,20 +40,20 @@ struct barrier {
   /* counters */
   uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
-  uint64_t number;         /* of who closed it */
-  struct neap_peer *hole;  /* counted: its unicasts pass */
-  struct neap_batch again; /* what rises again; it goes first */
-  struct neap_batch waiting;
-  bool stored; /* closed by hand: it will be said that all has come again, behind it */
-  bool ended;  /* and that nothing comes again any more, however it was closed */
-  bool full;
-  bool frozen; /* the application gets nothing, until this opens */
-  struct neap_timer drain, limit;
+  uint64_t barrier_id;             /* The id from close_barrier. */
+  struct neap_peer *exempt_peer;   /* Owned reference, or NULL. Its unicasts pass. */
+  struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
+  struct neap_batch new_msgs;      /* Messages received for the first time. */
+  bool caught_up_pending;          /* Send replay_caught_up when the barrier opens. */
+  bool replay_end_pending;         /* Send replay_end when the barrier opens. */
+  bool backpressure;               /* The buffer is full, so acks and votes are withheld. */
+  bool delivery_suspended;         /* Send resume_delivery when the barrier opens. */
+  struct neap_timer drain_timer, max_close_timer;
 };
 
-/* Numbers of holds and of closings by hand, apart from those of other layers. */
-#define PUSH ((uint64_t)1 << 43)
-#define BY_HAND ((uint64_t)1 << 44)
+/* High bits that keep this layer's hold and barrier ids distinct from those of other layers. */
+#define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
+#define MANUAL_CLOSE ((uint64_t)1 << 44) /* The barrier was closed by the `close` operation. */
 
 #define AT(member) offsetof(struct barrier, member)
 static const struct neap_attr barrier_attrs[] = {
@@ -90,132 +90,137 @@ static const struct neap_attr barrier_attrs[] = {
     .doc = "Messages replayed for a state transfer and dropped because they were already "
            "buffered."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
-    .doc = "Times the buffer reached max_buffered_bytes."},
+    .doc = "Times the buffer exceeded max_buffered_bytes."},
   {NEAP_END},
 };
 
-/* ---- what is held ---- */
+/* ---- Buffering ---- */
 
 static bool may_pass(const struct barrier *b, const struct neap_msg *m)
 {
   if (!m->receipts || m->flags & NEAP_SKIP_BARRIER) return true;
-  return m->to && (neap_oob(m) || m->from == b->hole);
+  return m->to && (neap_oob(m) || m->from == b->exempt_peer);
 }
 
-static void push_back(struct barrier *b, bool full)
+static void set_backpressure(struct barrier *b, bool backpressure)
 {
-  if (b->full == full) return;
-  b->full = full;
-  b->backpressure_events += full;
-  struct neap_event event =
-    full ? NEAP_EVENT(hold, .hold_id = PUSH) : NEAP_EVENT(release, .hold_id = PUSH);
+  if (b->backpressure == backpressure) return;
+  b->backpressure = backpressure;
+  b->backpressure_events += backpressure;
+  struct neap_event event = backpressure ? NEAP_EVENT(hold, .hold_id = BACKPRESSURE_HOLD)
+                                         : NEAP_EVENT(release, .hold_id = BACKPRESSURE_HOLD);
   neap_event_down(&b->layer, &event);
 }
 
-/* Regular ones are in order, and some of any sender may have overtaken before it was closed. */
-static bool is_held(const struct barrier *b, const struct neap_msg *m)
+/* True if the original of the replayed multicast m is buffered. Regular multicasts arrive in order,
+ * so one comparison is enough; an OOB multicast needs a search. */
+static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
 {
-  const struct place *p = neap_peer_state_find(&b->layer, m->from);
-  if (!neap_oob(m)) return p && p->seen && (int64_t)(m->seqno - p->first) >= 0;
-  const struct neap_msg *held = b->waiting.first;
-  while (held && (held->to || held->from != m->from || held->seqno != m->seqno)) held = held->next;
-  return held != NULL;
+  const struct peer *p = neap_peer_state_find(&b->layer, m->from);
+  if (!neap_oob(m)) return p && p->has_buffered && (int64_t)(m->seqno - p->first_seqno) >= 0;
+  const struct neap_msg *buffered = b->new_msgs.first;
+  while (buffered && (buffered->to || buffered->from != m->from || buffered->seqno != m->seqno))
+    buffered = buffered->next;
+  return buffered != NULL;
 }
 
-static void hold(struct barrier *b, struct neap_msg *m)
+/* Buffers a message, or drops it if it replays a buffered one. Takes ownership of m. */
+static void buffer_message(struct barrier *b, struct neap_msg *m)
 {
-  bool again = m->marks & NEAP_REPLAYED;
-  struct place *p = m->to || neap_oob(m) || again ? NULL : neap_peer_state(&b->layer, m->from);
-  if (again && is_held(b, m)) {
+  bool is_replay = m->marks & NEAP_REPLAYED;
+  struct peer *p = m->to || neap_oob(m) || is_replay ? NULL : neap_peer_state(&b->layer, m->from);
+  if (is_replay && is_buffered(b, m)) {
     b->duplicates++;
     neap_msg_free(m);
     return;
   }
-  if (p && !p->seen) *p = (struct place){true, m->seqno};
+  if (p && !p->has_buffered) *p = (struct peer){true, m->seqno};
   b->buffered_bytes += m->len;
   b->buffered++;
   b->delayed++;
-  neap_batch_push(again ? &b->again : &b->waiting, m);
+  neap_batch_push(is_replay ? &b->replayed_msgs : &b->new_msgs, m);
 }
 
-/* ---- closing and opening ---- */
+/* ---- Closing and opening ---- */
 
-static void say(struct barrier *b, int code)
+static void send_close_result(struct barrier *b, int code)
 {
-  struct neap_event event = NEAP_EVENT(barrier_closed, .barrier_id = b->number, .code = code);
-  neap_timer_stop(&b->drain);
-  if (!(b->number & BY_HAND)) neap_event_up(&b->layer, &event);
+  struct neap_event event = NEAP_EVENT(barrier_closed, .barrier_id = b->barrier_id, .code = code);
+  neap_timer_stop(&b->drain_timer);
+  if (!(b->barrier_id & MANUAL_CLOSE)) neap_event_up(&b->layer, &event);
 }
 
-static void shut(struct barrier *b, const struct neap_close_barrier_event *close)
+static void close_barrier(struct barrier *b, const struct neap_close_barrier_event *close)
 {
-  uint64_t time = close->timeout ? close->timeout : b->drain_timeout;
-  b->number = close->barrier_id;
-  b->hole = neap_peer_ref(close->peer);
-  b->frozen = close->suspend_delivery;
+  uint64_t timeout = close->timeout ? close->timeout : b->drain_timeout;
+  b->barrier_id = close->barrier_id;
+  b->exempt_peer = neap_peer_ref(close->peer);
+  b->delivery_suspended = close->suspend_delivery;
   b->closed = true;
   b->drained = false;
   b->closes++;
-  if (time) neap_timer_start(&b->layer, &b->drain, time);
-  if (b->max_close_time) neap_timer_start(&b->layer, &b->limit, b->max_close_time);
-  neap_event_up(
-    &b->layer, &NEAP_EVENT(drain, .barrier_id = b->number, .suspend_delivery = b->frozen));
+  if (timeout) neap_timer_start(&b->layer, &b->drain_timer, timeout);
+  if (b->max_close_time) neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
+  neap_event_up(&b->layer,
+    &NEAP_EVENT(drain, .barrier_id = b->barrier_id, .suspend_delivery = b->delivery_suspended));
 }
 
-static void unlock(struct barrier *b)
+static void open_barrier(struct barrier *b)
 {
-  struct neap_batch waiting = b->waiting, again = b->again;
-  struct place *p;
-  neap_each_peer (&b->layer, p) *p = (struct place){0};
-  b->waiting = b->again = (struct neap_batch){0};
+  struct neap_batch new_msgs = b->new_msgs, replayed_msgs = b->replayed_msgs;
+  struct peer *p;
+  neap_each_peer (&b->layer, p) *p = (struct peer){0};
+  b->new_msgs = b->replayed_msgs = (struct neap_batch){0};
   b->buffered_bytes = b->buffered = 0;
   b->closed = b->drained = false;
-  neap_timer_stop(&b->drain);
-  neap_timer_stop(&b->limit);
-  neap_peer_unref(b->hole);
-  b->hole = NULL;
-  neap_pass_up(&b->layer, &again);
-  neap_pass_up(&b->layer, &waiting);
-  if (b->stored) neap_event_up(&b->layer, &NEAP_EVENT(replay_caught_up));
-  if (b->ended) neap_event_up(&b->layer, &NEAP_EVENT(replay_end));
-  b->stored = b->ended = false;
-  if (b->frozen) {
+  neap_timer_stop(&b->drain_timer);
+  neap_timer_stop(&b->max_close_timer);
+  neap_peer_unref(b->exempt_peer);
+  b->exempt_peer = NULL;
+  neap_pass_up(&b->layer, &replayed_msgs);
+  neap_pass_up(&b->layer, &new_msgs);
+  if (b->caught_up_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_caught_up));
+  if (b->replay_end_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_end));
+  b->caught_up_pending = b->replay_end_pending = false;
+  if (b->delivery_suspended) {
     struct neap_event event = NEAP_EVENT(resume_delivery);
-    b->frozen = false;
+    b->delivery_suspended = false;
     neap_event_up(&b->layer, &event);
   }
-  push_back(b, false);
+  set_backpressure(b, false);
 }
 
-static void drain_fire(struct neap_layer *layer, struct neap_timer *timer)
+static void on_drain_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)timer;
   b->drain_timeouts++;
-  say(b, NEAP_TIMEOUT);
+  send_close_result(b, NEAP_TIMEOUT);
 }
 
-static void limit_fire(struct neap_layer *layer, struct neap_timer *timer)
+static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
   (void)timer;
   b->forced_opens++;
-  if (b->number & BY_HAND) {
+  if (b->barrier_id & MANUAL_CLOSE) {
     neap_warn(layer, NULL, "nobody opened it in time: it is open now");
-    unlock(b);
+    open_barrier(b);
   } else {
-    say(b, NEAP_TIMEOUT); /* First it undoes what nobody above may see; then it opens. */
+    /* The layer that closed the barrier opens it, after rolling back its operation. Opening it here
+     * could deliver replayed messages that the application must not see. */
+    send_close_result(b, NEAP_TIMEOUT);
   }
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int barrier_open(struct neap_layer *layer, struct neap_error *trail)
+static int barrier_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)trail;
-  neap_timer_init(layer, &b->drain, drain_fire);
-  neap_timer_init(layer, &b->limit, limit_fire);
+  (void)err;
+  neap_timer_init(layer, &b->drain_timer, on_drain_timeout);
+  neap_timer_init(layer, &b->max_close_timer, on_max_close_time);
   return 0;
 }
 
@@ -233,11 +238,11 @@ static void barrier_up(struct neap_layer *layer, struct neap_batch *batch)
       b->passed++;
       neap_batch_push(&out, m);
     } else {
-      hold(b, m);
+      buffer_message(b, m);
     }
   }
   neap_pass_up(layer, &out);
-  if (b->buffered_bytes > b->max_buffered_bytes) push_back(b, true);
+  if (b->buffered_bytes > b->max_buffered_bytes) set_backpressure(b, true);
 }
 
 static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -250,28 +255,29 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
       event->close_barrier.code = NEAP_REFUSED;
       return NEAP_ANSWER;
     }
-    shut(b, &event->close_barrier);
+    close_barrier(b, &event->close_barrier);
     return NEAP_ANSWER;
   case NEAP_EVENT_OPEN_BARRIER:
-    if (b->closed && event->open_barrier.barrier_id == b->number) unlock(b);
+    if (b->closed && event->open_barrier.barrier_id == b->barrier_id) open_barrier(b);
     return NEAP_STOP;
   case NEAP_EVENT_DRAINED:
-    if (!b->closed || event->drained.barrier_id != b->number) return NEAP_PASS;
+    if (!b->closed || event->drained.barrier_id != b->barrier_id) return NEAP_PASS;
     if (event->drained.code >= 0) b->drained = true;
-    say(b, event->drained.code);
+    send_close_result(b, event->drained.code);
     return NEAP_STOP;
   case NEAP_EVENT_ABORT_DIGEST:
-    b->stored = false;
+    b->caught_up_pending = false;
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
-    if (!b->closed || !(b->number & BY_HAND) || event->replay_caught_up.code < 0) return NEAP_PASS;
-    b->stored = true; /* What rises again has to come first, and waits here. */
+    if (!b->closed || !(b->barrier_id & MANUAL_CLOSE) || event->replay_caught_up.code < 0)
+      return NEAP_PASS;
+    b->caught_up_pending = true; /* The event must not overtake the buffered replays. */
     return NEAP_STOP;
   case NEAP_EVENT_REPLAY_END:
     if (!b->closed) return NEAP_PASS;
-    b->ended = true;
+    b->replay_end_pending = true;
     return NEAP_STOP;
-  default: /* Not ours. */
+  default:
     return NEAP_PASS;
   }
 }
@@ -279,34 +285,36 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
 static void barrier_close(struct neap_layer *layer)
 {
   struct barrier *b = (struct barrier *)layer;
-  neap_timer_stop(&b->drain);
-  neap_timer_stop(&b->limit);
-  neap_batch_free(&b->waiting);
-  neap_batch_free(&b->again);
-  neap_peer_unref(b->hole);
+  neap_timer_stop(&b->drain_timer);
+  neap_timer_stop(&b->max_close_timer);
+  neap_batch_free(&b->new_msgs);
+  neap_batch_free(&b->replayed_msgs);
+  neap_peer_unref(b->exempt_peer);
 }
 
 static void barrier_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   (void)layer;
   (void)peer;
-  *(struct place *)state = (struct place){0};
+  *(struct peer *)state = (struct peer){0};
 }
 
-/* ---- check ---- */
+/* ---- Invariants ---- */
 
 static void barrier_check(const struct neap_layer *layer)
 {
   const struct barrier *b = (const struct barrier *)layer;
-  uint64_t held = 0;
-  for (const struct neap_msg *m = b->waiting.first; m; m = m->next) held += m->len;
-  for (const struct neap_msg *m = b->again.first; m; m = m->next) held += m->len;
-  NEAP_ASSERT(held == b->buffered_bytes && b->buffered == b->waiting.count + b->again.count);
-  NEAP_ASSERT(b->closed || (!b->buffered && !b->hole && !b->drained && !b->full && !b->frozen));
-  NEAP_ASSERT(b->closed || (!b->stored && !b->ended));
+  uint64_t buffered = 0;
+  for (const struct neap_msg *m = b->new_msgs.first; m; m = m->next) buffered += m->len;
+  for (const struct neap_msg *m = b->replayed_msgs.first; m; m = m->next) buffered += m->len;
+  NEAP_ASSERT(
+    buffered == b->buffered_bytes && b->buffered == b->new_msgs.count + b->replayed_msgs.count);
+  NEAP_ASSERT(b->closed || (!b->buffered && !b->exempt_peer && !b->drained && !b->backpressure &&
+                             !b->delivery_suspended));
+  NEAP_ASSERT(b->closed || (!b->caught_up_pending && !b->replay_end_pending));
 }
 
-/* ---- operations ---- */
+/* ---- Operations ---- */
 
 static int op_close(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
@@ -316,7 +324,7 @@ static int op_close(struct neap_layer *layer, const char *argument, struct neap_
     snprintf(result->error, sizeof result->error, "barrier is already closed");
     return NEAP_REFUSED;
   }
-  shut(b, &(struct neap_close_barrier_event){.barrier_id = BY_HAND | b->closes});
+  close_barrier(b, &(struct neap_close_barrier_event){.barrier_id = MANUAL_CLOSE | b->closes});
   return 0;
 }
 
@@ -325,7 +333,7 @@ static int op_open(struct neap_layer *layer, const char *argument, struct neap_r
   struct barrier *b = (struct barrier *)layer;
   (void)argument;
   neap_result_uint(result, NULL, b->buffered);
-  if (b->closed) unlock(b);
+  if (b->closed) open_barrier(b);
   return 0;
 }
 
@@ -337,10 +345,10 @@ static const struct neap_op barrier_ops[] = {
 
 const struct neap_class neap_barrier = {
   .name = "barrier",
-  .doc = "Application messages wait, in order and unharmed, while it is closed.",
+  .doc = "Buffers incoming application messages while closed and delivers them when reopened.",
   .requires = "mcast_reliable ucast_reliable view",
   .size = sizeof(struct barrier),
-  .peer_size = sizeof(struct place),
+  .peer_size = sizeof(struct peer),
   .peer_gone = barrier_peer_gone,
   .attrs = barrier_attrs,
   .ops = barrier_ops,

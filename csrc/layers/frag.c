@@ -1,21 +1,27 @@
-/* frag: messages larger than a packet travel in pieces.
+/* frag: splits large messages into fragments and reassembles them.
  *
- *   down   one body of 150 kB   ->  [0 of 3][1 of 3][2 of 3]   slices of the same slab, each a
- *                                                              message for the layers below
- *   up     [0 of 3] 1 [1 of 3] .. [2 of 3]  ->  the whole, in the place of the piece that came last
+ *   down   payload of 150 kB          ->  [0 of 3][1 of 3][2 of 3]
+ *   up     [0 of 3][1 of 3][2 of 3]   ->  one message, delivered when the last fragment arrives
  *
- * Only piece 0 carries the headers of the layers above.  What is not a plain body is encoded whole
- * and sent as the bytes that it became.  Pieces are freed with the message that was made of them,
- * so whoever counts on their being done with (receipts, credits) waits for the whole; its body is
- * one copy, since it has to be in one place.
+ * Fragments are slices of the original payload, and only fragment 0 carries the headers of the
+ * layers above. A message that is not a plain byte payload is serialized first. The receiver copies
+ * the fragments into one buffer, but frees them only with the reassembled message, so that acks and
+ * flow control credits wait until the application has processed it.
  *
- * A tagged message is in the buffer when all its pieces are: STORED and SENT, which come for each,
- * go on once, as those of piece 0.
+ * For a message tagged by rsvp, the layers below send `sent` and `stored` events for each fragment.
+ * This layer combines them into events for the whole message, represented by fragment 0.
  *
- * Wire format: FRAG2's.  Needs order below only for one thing: a Neap member's next message says
- * that the one before will never be complete (its connection was reset), which frees it.
+ * When a sender leaves the view, its partial multicasts are discarded. Its partial unicasts are
+ * kept for partial_timeout, because the connection continues if the sender was only slow.
+ * Fragments replayed for a state transfer are reassembled separately from the originals.
  *
- * Invariant: pieces are listed from last to first; what is complete has risen. */
+ * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
+ * message from a Neap member will never be completed, because its next message has started.
+ *
+ * Invariants: the fragments of a partial message are sorted by descending index; a complete message
+ * is passed up at once; the layer holds a peer exactly while it has partial messages from it.
+ *
+ * Source: FRAG2 in JGroups, with the same wire format. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -25,31 +31,37 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-/* 256 bytes a piece: a message of 16 MB is then 65 536 of them, which windows have places for. */
-enum { FRAG_PIECE_LEAST = 256, FRAG_PIECES_MAX = 1 << 16 };
+/* At the minimum size a 16 MB message has 65,536 fragments, which still fit a send window. */
+enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
 
-/* A message of which not everything has come. */
+/* Bits of partial.kind. Messages of one sender with the same bits form one stream. */
+enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
+
+/* A message that is being reassembled. */
 struct partial {
-  struct neap_link age; /* in frag.ages, or frag.spare */
-  struct partial *next; /* of the same peer */
-  struct peer *peer;
-  uint64_t id, bytes;
-  uint32_t count, have;      /* pieces in all, and here */
-  uint32_t stored, complete; /* pieces that were told of: in a buffer, with everything before */
-  uint8_t kind;              /* multicast, out-of-band, unreliable, again: a stream's have one */
-  bool tagged, told;         /* STORED came for a piece; went on for the whole */
-  bool risen;                /* what is left is to tell of it */
-  struct neap_msg *last;     /* pieces that came, the highest index first */
-  struct neap_msg *zero;     /* of these, the one with index 0 */
-  struct neap_msg *head;     /* tagged: a copy of piece 0, to tell of it */
-  uint64_t seqno;            /* of piece 0 */
-  int code;                  /* as its event says */
+  struct neap_link link;       /* In frag.in_use or frag.free_list. */
+  struct partial *next;        /* Next partial message from the same sender. */
+  struct peer *peer;           /* Borrowed. */
+  uint64_t id, bytes;          /* Message id from the header; payload bytes received. */
+  uint32_t count, received;    /* Fragments expected and received. */
+  uint32_t stored;             /* Fragments announced by a `stored` event. */
+  uint32_t stored_in_order;    /* Fragments announced as stored with no gap before them. */
+  uint8_t kind;                /* KIND_* bits. */
+  bool tagged;                 /* A `stored` event arrived for some fragment. */
+  bool stored_sent;            /* A `stored` event was sent for the whole message. */
+  bool delivered;              /* Already passed up; kept only for the final `stored` event. */
+  struct neap_msg *frags;      /* Owned list, highest index first. */
+  struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
+  struct neap_msg *event_msg;  /* Owned clone of fragment 0, for `stored` events. */
+  uint64_t seqno;              /* Seqno of fragment 0, from its `stored` event. */
+  int conn_id;                 /* Connection of fragment 0, from its `stored` event. */
 };
 
+/* Per-sender state. */
 struct peer {
-  struct partial *first;
-  struct neap_peer *who; /* held while there are any */
-  uint64_t left;         /* since when it is in no view; 0: it is in one, or was in none yet */
+  struct partial *first;    /* List of the sender's partial messages. */
+  struct neap_peer *sender; /* Held with neap_peer_hold while the list is not empty. */
+  uint64_t nonmember_since; /* Time at which the sender was found outside the view, or 0. */
 };
 
 struct frag {
@@ -58,45 +70,25 @@ struct frag {
   uint64_t effective_frag_size, partials, partial_bytes;                             /* gauges */
   uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;          /* counters */
   uint64_t duplicates, abandoned, malformed;
-  uint64_t quiet_until;         /* a loss was told of: the next one not before */
-  uint64_t next_id, below;      /* below: the largest body that the layers there take */
-  struct partial *room;         /* max_partials of them */
-  uint64_t begun;               /* of these, the first so many were ever used */
-  struct neap_link ages, spare; /* in use, the oldest first; free again */
-  struct neap_timer departed;
+  uint64_t next_warning_time; /* Limits eviction warnings to one per second. */
+  uint64_t next_id;
+  uint64_t lower_max_body;            /* Largest payload that the layers below accept. */
+  struct partial *pool;               /* Owned array of max_partials entries. */
+  uint64_t pool_used;                 /* Pool entries from this index on have never been used. */
+  struct neap_link in_use, free_list; /* Lists of pool entries; in_use has the oldest first. */
+  struct neap_timer expiry_timer;     /* Enforces partial_timeout. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
 
-/* ---- partials.c ---- */
-
-/* The message that this piece belongs to, made if need be; NULL when they do not agree. */
-struct partial *frag_partial_of(
-  struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *head);
-/* A Neap member sends one message after the other: an older one of the stream never goes on. */
-void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg *m);
-void frag_pieces_free(struct frag *f, struct partial *t);
-void frag_partial_free(struct frag *f, struct partial *t);
-void frag_abandon(struct frag *f, struct partial *t);
-/* The oldest goes, because of the attribute `bound`. */
-void frag_evict(struct frag *f, const char *bound);
-/* A view went by: multicasts of those that left end, their unicasts may go on. */
-void frag_view(struct frag *f);
-/* A connection from this member begins: what is incomplete of one before will never be whole, and
- * would hold back its credits. */
-void frag_begun(struct frag *f, struct neap_peer *peer);
-/* Nothing rises again any more. */
-void frag_replay_end(struct frag *f);
-neap_timer_fn frag_departed;
-
 static const struct neap_header frag_headers[] = {
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "one piece of a message"),
+  NEAP_HEADER_DEF("identifies a fragment and the message it belongs to", NEAP_P_FRAG, 52,
+    neap_frag_hdr, "one piece of a message"),
   {0},
 };
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
-  {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_PIECE_LEAST, 1 << 20,
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_SIZE_MIN, 1 << 20, .live = NEAP_NOW,
     .doc = "Payloads larger than this are fragmented. Lower layers may impose a smaller size; "
            "see effective_frag_size. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, 1u << 30, .live = NEAP_NOW,
@@ -113,7 +105,7 @@ static const struct neap_attr frag_attrs[] = {
     .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
            "case the rest still arrives. 0 discards it at the view change."},
   {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
-    .doc = "Fragment size in use: frag_size, limited to what the lower layers accept."},
+    .doc = "Fragment size in use: frag_size, adjusted to the lower layers and to max_message."},
   {NEAP_GAUGE, "partials", AT(partials), "messages",
     .doc = "Messages currently being reassembled."},
   {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes",
@@ -137,49 +129,223 @@ static const struct neap_attr frag_attrs[] = {
   {NEAP_END},
 };
 
-/* ---- down ---- */
+/* ---- Partial messages ---- */
 
-/* The pieces of `len` bytes at `at`; each takes its part of what the message took at the gate. */
-static void cut(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
+static void free_fragments(struct frag *f, struct partial *t)
+{
+  struct neap_msg *m;
+  f->partial_bytes -= t->bytes;
+  t->bytes = 0;
+  while ((m = t->frags)) {
+    t->frags = m->next;
+    m->next = NULL;
+    neap_msg_free(m);
+  }
+}
+
+static void partial_free(struct frag *f, struct partial *t)
+{
+  struct peer *p = t->peer;
+  struct partial **at = &p->first;
+  while (*at != t) at = &(*at)->next;
+  *at = t->next;
+  if (!t->delivered) f->partials--;
+  free_fragments(f, t);
+  if (t->event_msg) neap_msg_free(t->event_msg);
+  neap_link_remove(&t->link);
+  *t = (struct partial){0};
+  neap_link_insert_before(&f->free_list, &t->link);
+  if (p->first) return;
+  p->nonmember_since = 0;
+  neap_peer_release(&f->layer, p->sender);
+}
+
+static void abandon(struct frag *f, struct partial *t)
+{
+  if (!t->delivered) f->abandoned++;
+  partial_free(f, t);
+}
+
+/* Discards the oldest partial message because the parameter named `bound` was exceeded. Its
+ * fragments will not be retransmitted, so this violates reliability and deserves a warning. */
+static void evict_oldest(struct frag *f, const char *bound)
+{
+  struct partial *t = NEAP_CONTAINER_OF(f->in_use.next, struct partial, link);
+  uint64_t now = neap_now(&f->layer);
+  if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && now >= f->next_warning_time) {
+    f->next_warning_time = now + NEAP_S(1);
+    neap_warn(&f->layer, t->peer->sender, "a reliable message is lost: %s is too low", bound);
+  }
+  abandon(f, t);
+}
+
+static uint8_t kind_of(const struct neap_msg *m)
+{
+  unsigned kind = m->to ? 0 : KIND_MCAST;
+  if (neap_oob(m)) kind |= KIND_OOB;
+  if (m->flags & NEAP_NO_RELIABILITY) kind |= KIND_UNRELIABLE;
+  if (m->marks & NEAP_REPLAYED) kind |= KIND_REPLAYED;
+  return (uint8_t)kind;
+}
+
+/* A Neap member does not interleave the fragments of different messages. Once `started` has begun,
+ * older partial messages of the same stream can never be completed. */
+static void abandon_older(struct frag *f, struct partial *started, const struct neap_msg *m)
+{
+  if (neap_oob(m) || !m->from->generation) return;
+  for (struct partial *t = started->peer->first, *next; t; t = next) {
+    next = t->next;
+    if (t->kind == started->kind && neap_seqno_after(started->id, t->id)) abandon(f, t);
+  }
+}
+
+static void schedule_expiry(struct frag *f, struct peer *p)
+{
+  if (!p->nonmember_since) p->nonmember_since = neap_now(&f->layer);
+  neap_timer_reduce(&f->layer, &f->expiry_timer, f->partial_timeout);
+}
+
+/* Allocates a pool entry, evicting the oldest if necessary. The pool is paged in only on demand. */
+static struct partial *partial_new(struct frag *f)
+{
+  if (neap_list_empty(&f->free_list) && f->pool_used < f->max_partials)
+    return &f->pool[f->pool_used++];
+  if (neap_list_empty(&f->free_list)) evict_oldest(f, "max_partials");
+  struct partial *t = NEAP_CONTAINER_OF(f->free_list.next, struct partial, link);
+  neap_link_remove(&t->link);
+  return t;
+}
+
+/* Finds or creates the partial message of a fragment. Returns NULL if the header is invalid. */
+static struct partial *get_partial(
+  struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *hdr)
+{
+  struct peer *p = neap_peer_state(&f->layer, m->from);
+  if (!hdr->count || hdr->count > FRAG_COUNT_MAX || hdr->index >= hdr->count) return NULL;
+  for (struct partial *t = p->first; t; t = t->next)
+    if (t->id == hdr->id && t->kind == kind_of(m)) return t->count == hdr->count ? t : NULL;
+
+  struct partial *t = partial_new(f);
+  neap_link_insert_before(&f->in_use, &t->link);
+  t->peer = p;
+  t->id = hdr->id;
+  t->count = hdr->count;
+  t->kind = kind_of(m);
+  t->next = p->first;
+  if (!p->first) {
+    p->sender = m->from;
+    neap_peer_hold(&f->layer, p->sender);
+    /* If the sender is about to join, the next view cancels the expiry. */
+    if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
+  }
+  p->first = t;
+  f->partials++;
+  return t;
+}
+
+/* Discards the partial multicasts of a sender, and optionally its partial unicasts. */
+static void abandon_sender(struct frag *f, struct peer *p, bool include_unicasts)
+{
+  for (struct partial *t = p->first, *next; t; t = next) {
+    next = t->next;
+    if (include_unicasts || t->kind & KIND_MCAST) abandon(f, t);
+  }
+}
+
+static void on_view(struct frag *f)
+{
+  struct peer *p;
+  neap_each_peer (&f->layer, p) {
+    if (!p->first || neap_in_view(f->layer.view, p->sender)) {
+      p->nonmember_since = 0;
+      continue;
+    }
+    abandon_sender(f, p, !f->partial_timeout);
+    if (p->first) schedule_expiry(f, p);
+  }
+}
+
+/* Partial unicasts from an earlier connection can never be completed, and would withhold the
+ * sender's flow control credits. */
+static void on_connection_opened(struct frag *f, struct neap_peer *peer)
+{
+  struct peer *p = neap_peer_state_find(&f->layer, peer);
+  for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
+    next = t->next;
+    if (!(t->kind & KIND_MCAST)) abandon(f, t);
+  }
+}
+
+/* A replay can end in the middle of a message. The original fragments complete that message, so the
+ * replayed ones are not needed. */
+static void on_replay_end(struct frag *f)
+{
+  struct peer *p;
+  neap_each_peer (&f->layer, p)
+    for (struct partial *t = p->first, *next; t; t = next) {
+      next = t->next;
+      if (t->kind & KIND_REPLAYED) partial_free(f, t);
+    }
+}
+
+static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct frag *f = (struct frag *)layer;
+  struct peer *p;
+  neap_each_peer (layer, p) {
+    if (!p->nonmember_since) continue;
+    uint64_t age = neap_now(layer) - p->nonmember_since;
+    if (age >= f->partial_timeout)
+      abandon_sender(f, p, true);
+    else
+      neap_timer_reduce(layer, timer, f->partial_timeout - age);
+  }
+}
+
+/* ---- Fragmentation ---- */
+
+/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. The amount that
+ * the send gate charged for m is divided among the fragments. */
+static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
   uint32_t size = (uint32_t)f->effective_frag_size, charge = m->charge;
   uint32_t count = (len + size - 1) / size;
-  struct neap_frag_hdr head = {
+  struct neap_frag_hdr hdr = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
-  NEAP_ASSERT(count <= FRAG_PIECES_MAX);
-  for (; head.index < count; head.index++) {
-    bool last = head.index + 1 == count;
-    struct neap_msg *piece = head.index ? neap_msg_new(m->stack) : neap_msg_clone(m);
-    if (head.index) {
-      neap_msg_set_to(piece, m->to);
-      piece->flags = m->flags;
-      piece->marks = m->marks;
+  NEAP_ASSERT(count <= FRAG_COUNT_MAX);
+  for (; hdr.index < count; hdr.index++) {
+    bool last = hdr.index + 1 == count;
+    struct neap_msg *fragment = hdr.index ? neap_msg_new(m->stack) : neap_msg_clone(m);
+    if (hdr.index) {
+      neap_msg_set_to(fragment, m->to);
+      fragment->flags = m->flags;
+      fragment->marks = m->marks;
     }
-    uint32_t part = last ? len - head.index * size : size;
-    neap_msg_set_slice(piece, slab, at + (size_t)head.index * size, part);
-    piece->charge = last || charge < part ? charge : part;
-    charge -= piece->charge;
-    piece->charges = last ? m->charges : 0;
-    *neap_frag_hdr_put(piece, &f->layer) = head;
-    neap_batch_push(out, piece);
+    uint32_t frag_len = last ? len - hdr.index * size : size;
+    neap_msg_set_slice(fragment, slab, at + (size_t)hdr.index * size, frag_len);
+    fragment->charge = last || charge < frag_len ? charge : frag_len;
+    charge -= fragment->charge;
+    fragment->charges = last ? m->charges : 0;
+    *neap_frag_hdr_put(fragment, &f->layer) = hdr;
+    neap_batch_push(out, fragment);
   }
   f->fragmented++;
   f->frags_sent += count;
   neap_msg_free(m);
 }
 
-/* What is not a plain body goes as the bytes that it would be on the wire. */
-static void encode(struct frag *f, struct neap_msg *m, struct neap_batch *out)
+/* Fragments the wire encoding of a message that is not a plain byte payload. Frees m. */
+static void serialize_and_split(struct frag *f, struct neap_msg *m, struct neap_batch *out)
 {
   const struct neap_registry *registry = &m->stack->registry;
   struct neap_slab *slab = neap_slab_new(neap_world_of(&f->layer), neap_packet_size(registry, m));
   struct neap_writer w = {slab->at, slab->at + slab->size, false};
   neap_packet_write_message(&w, registry, m, NULL, NULL, 0);
-  NEAP_ASSERT(!w.full); /* neap_packet_size is never below. */
+  NEAP_ASSERT(!w.full); /* neap_packet_size is an upper bound. */
   slab->used = (uint32_t)(w.at - slab->at);
   f->serialized++;
-  cut(f, m, slab, slab->at, slab->used, true, out);
+  split(f, m, slab, slab->at, slab->used, true, out);
   neap_slab_free(neap_world_of(&f->layer), slab);
 }
 
@@ -189,7 +355,7 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m = batch->bytes > f->effective_frag_size ? batch->first : NULL;
   while (m && m->len <= f->effective_frag_size) m = m->next;
-  if (!m) { /* Nothing in it is longer. */
+  if (!m) { /* No message in the batch needs fragmentation. */
     neap_pass_down(layer, batch);
     return;
   }
@@ -198,31 +364,31 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
     else if (m->type == NEAP_TYPE_BYTES ||
              (m->type == NEAP_TYPE_NIO && !(m->marks & NEAP_DIRECT_BODY)))
-      cut(f, m, m->slab, m->body, m->len, false, &out);
+      split(f, m, m->slab, m->body, m->len, false, &out);
     else
-      encode(f, m, &out);
+      serialize_and_split(f, m, &out);
   }
   neap_pass_down(layer, &out);
 }
 
-/* ---- up ---- */
+/* ---- Reassembly ---- */
 
-/* Keeps a piece in its place; false if it is there already. */
-static bool insert(struct frag *f, struct partial *t, struct neap_msg *m, uint32_t index)
+/* Stores a fragment and takes ownership of it. For a duplicate, only returns false. */
+static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *m, uint32_t index)
 {
-  struct neap_msg **at = &t->last;
+  struct neap_msg **at = &t->frags;
   while (*at && neap_frag_hdr_get(*at, &f->layer)->index > index) at = &(*at)->next;
-  if (t->risen || (*at && neap_frag_hdr_get(*at, &f->layer)->index == index)) return false;
+  if (t->delivered || (*at && neap_frag_hdr_get(*at, &f->layer)->index == index)) return false;
   m->next = *at;
   *at = m;
-  if (!index) t->zero = m;
-  t->have++;
+  if (!index) t->first_frag = m;
+  t->received++;
   t->bytes += m->len;
   f->partial_bytes += m->len;
   return true;
 }
 
-/* Reads the message that the bytes are; NULL when they are none. */
+/* Decodes a serialized message from the reassembled bytes. Returns NULL if they are malformed. */
 static struct neap_msg *decode(struct frag *f, const struct partial *t, struct neap_slab *slab)
 {
   struct neap_stack *stack = f->layer.stack;
@@ -233,84 +399,86 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
     .left = 1};
   struct neap_msg *whole = neap_msg_new(stack);
   if (!neap_packet_next(&packet, whole, &arrival) || neap_reader_remaining(&packet.r)) {
-    whole->body = NULL; /* Nothing of it is valid. */
+    whole->body = NULL; /* The failed decode may have left an invalid pointer. */
     neap_msg_free(whole);
     return NULL;
   }
-  neap_msg_set_from(whole, t->zero->from);
-  neap_msg_set_to(whole, t->zero->to);
+  neap_msg_set_from(whole, t->first_frag->from);
+  neap_msg_set_to(whole, t->first_frag->to);
   whole->slab = neap_slab_ref(slab); /* Header fields point into it even if there is no body. */
   return whole;
 }
 
-/* All pieces are here: makes the message of them; NULL when it makes none. */
-static struct neap_msg *join(struct frag *f, struct partial *t)
+/* Builds the message from a complete set of fragments. Returns NULL if it is malformed. */
+static struct neap_msg *reassemble(struct frag *f, struct partial *t)
 {
   struct neap_world *world = neap_world_of(&f->layer);
-  struct neap_frag_hdr head = *neap_frag_hdr_get(t->zero, &f->layer);
+  struct neap_frag_hdr hdr = *neap_frag_hdr_get(t->first_frag, &f->layer);
   struct neap_slab *slab = neap_slab_new(world, (uint32_t)t->bytes);
   struct neap_msg *whole;
   slab->used = (uint32_t)t->bytes;
   uint8_t *at = slab->at + t->bytes;
-  for (const struct neap_msg *m = t->last; m; m = m->next) {
+  for (const struct neap_msg *m = t->frags; m; m = m->next) {
     at -= m->len;
     if (m->len) memcpy(at, m->body, m->len);
   }
-  if (head.encoded) {
+  if (hdr.encoded) {
     whole = decode(f, t, slab);
   } else {
-    whole = neap_msg_clone(t->zero);
+    whole = neap_msg_clone(t->first_frag);
     neap_msg_set_slice(whole, slab, slab->at, slab->used);
-    if (head.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
+    if (hdr.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
     neap_frag_hdr_drop(whole, &f->layer);
   }
-  neap_slab_free(world, slab); /* The message holds it now. */
+  neap_slab_free(world, slab); /* The message has its own reference to the slab. */
   if (whole) {
-    whole->seqno = t->zero->seqno;
-    whole->marks |= t->zero->marks & NEAP_REPLAYED;
-    whole->origin = t->last; /* Freed with it, receipts and all. */
-    t->last = t->zero = NULL;
+    whole->seqno = t->first_frag->seqno;
+    whole->marks |= t->first_frag->marks & NEAP_REPLAYED;
+    whole->origin = t->frags; /* The fragments and their receipts are freed with the message. */
+    t->frags = t->first_frag = NULL;
     f->reassembled++;
   } else {
     f->malformed++;
   }
   f->partial_bytes -= t->bytes;
   t->bytes = 0;
-  frag_pieces_free(f, t);
+  free_fragments(f, t);
   return whole;
 }
 
-/* A digest may stand in the middle of a message, for what waits for a state counts piece by piece:
- * who begins there never gets the whole.  Pieces have consecutive numbers. */
-static bool headless(const struct neap_msg *m, const struct neap_frag_hdr *head)
+/* True if fragment 0 precedes the seqno at which this member joined the sender's stream, so that the
+ * message can never be completed. A digest can fall inside a message because a member that fetches
+ * a state acks fragments individually. The fragments of a message have consecutive seqnos. */
+static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
-  return !m->to && m->receipts && !neap_seqno_after(m->seqno - head->index, m->receipts->start);
+  return !m->to && m->receipts && !neap_seqno_after(m->seqno - hdr->index, m->receipts->start);
 }
 
-static struct neap_msg *piece_up(struct frag *f, struct neap_msg *m)
+/* Takes ownership of a fragment. Returns the reassembled message if it is now complete, or NULL. */
+static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
 {
-  struct neap_frag_hdr head = *neap_frag_hdr_get(m, &f->layer);
-  struct partial *t = frag_partial_of(f, m, &head);
+  struct neap_frag_hdr hdr = *neap_frag_hdr_get(m, &f->layer);
+  struct partial *t = get_partial(f, m, &hdr);
   f->frags_received++;
-  if (t && headless(m, &head)) {
-    frag_abandon(f, t);
+  if (t && missed_first_fragment(m, &hdr)) {
+    abandon(f, t);
     neap_msg_free(m);
     return NULL;
   }
-  if (!t || !insert(f, t, m, head.index)) {
+  if (!t || !insert_fragment(f, t, m, hdr.index)) {
     ++*(t ? &f->duplicates : &f->malformed);
     neap_msg_free(m);
     return NULL;
   }
-  if (t->have == 1) frag_pass_over(f, t, m);
+  if (t->received == 1) abandon_older(f, t, m);
   struct neap_msg *whole = NULL;
-  if (t->have == t->count) {
-    whole = join(f, t);
+  if (t->received == t->count) {
+    whole = reassemble(f, t);
     f->partials--;
-    t->risen = true;
-    if (!t->tagged || t->complete == t->count) frag_partial_free(f, t);
+    t->delivered = true;
+    if (!t->tagged || t->stored_in_order == t->count) partial_free(f, t);
   }
-  while (f->partial_bytes > f->max_partial_bytes) frag_evict(f, "max_partial_bytes");
+  while (f->partial_bytes > f->max_partial_bytes) evict_oldest(f, "max_partial_bytes");
   return whole;
 }
 
@@ -319,47 +487,49 @@ static void frag_up(struct neap_layer *layer, struct neap_batch *batch)
   struct frag *f = (struct frag *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!neap_batch_has(batch, layer, 0)) { /* Nothing to put together. */
+  if (!neap_batch_has(batch, layer, 0)) { /* The batch contains no fragments. */
     neap_pass_up(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    if (neap_frag_hdr_get(m, layer)) m = piece_up(f, m);
+    if (neap_frag_hdr_get(m, layer)) m = on_fragment(f, m);
     if (m) neap_batch_push(&out, m);
   }
   neap_pass_up(layer, &out);
 }
 
-/* ---- what is tagged ---- */
+/* ---- Events ---- */
 
-static void tell(struct frag *f, struct partial *t, bool all)
+static void send_stored(struct frag *f, struct partial *t, bool in_order)
 {
-  struct neap_event event = NEAP_EVENT(stored, .msg = t->head, .seqno = t->seqno,
-    .peer = neap_peer_ref(t->head->from), .conn_id = t->code, .in_order = all, .is_new = !t->told);
-  t->head->refs++;
-  t->told = true;
+  struct neap_event event = NEAP_EVENT(stored, .msg = t->event_msg, .seqno = t->seqno,
+    .peer = neap_peer_ref(t->event_msg->from), .conn_id = t->conn_id, .in_order = in_order,
+    .is_new = !t->stored_sent);
+  t->event_msg->refs++;
+  t->stored_sent = true;
   neap_event_up(&f->layer, &event);
 }
 
-static void stored(struct frag *f, const struct neap_stored_event *event)
+/* Counts the `stored` event of a fragment, and sends one up when all fragments are stored. */
+static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
-  const struct neap_frag_hdr *head = neap_frag_hdr_get(event->msg, &f->layer);
-  struct partial *t = frag_partial_of(f, event->msg, head);
-  if (!t) return; /* Its message will be found bad. */
+  const struct neap_frag_hdr *hdr = neap_frag_hdr_get(event->msg, &f->layer);
+  struct partial *t = get_partial(f, event->msg, hdr);
+  if (!t) return; /* The fragment is counted as malformed when it is passed up. */
   t->tagged = true;
-  if (!head->index && !t->head) {
-    t->head = neap_msg_clone(event->msg);
+  if (!hdr->index && !t->event_msg) {
+    t->event_msg = neap_msg_clone(event->msg);
     t->seqno = event->seqno;
-    t->code = event->conn_id;
+    t->conn_id = event->conn_id;
   }
-  /* What is first told of with a gap before it is told of again when the gap is filled. */
+  /* A fragment that arrives after a gap is announced again when the gap is filled. */
   if (event->is_new || !event->in_order) t->stored++;
-  if (event->in_order) t->complete++;
-  if (t->complete == t->count && t->head) {
-    tell(f, t, true);
-    if (t->risen) frag_partial_free(f, t);
-  } else if (t->stored == t->count && t->head && !t->told) {
-    tell(f, t, false);
+  if (event->in_order) t->stored_in_order++;
+  if (t->stored_in_order == t->count && t->event_msg) {
+    send_stored(f, t, true);
+    if (t->delivered) partial_free(f, t);
+  } else if (t->stored == t->count && t->event_msg && !t->stored_sent) {
+    send_stored(f, t, false);
   }
 }
 
@@ -367,278 +537,102 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 {
   struct frag *f = (struct frag *)layer;
   (void)up;
-  if (event->kind == NEAP_EVENT_VIEW) frag_view(f);
-  if (event->kind == NEAP_EVENT_REPLAY_END) frag_replay_end(f);
-  if (event->kind == NEAP_EVENT_CONNECTION_OPENED) frag_begun(f, event->connection_opened.peer);
+  if (event->kind == NEAP_EVENT_VIEW) on_view(f);
+  if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
+  if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
+    on_connection_opened(f, event->connection_opened.peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
   struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
-  const struct neap_frag_hdr *head = neap_frag_hdr_get(m, layer);
-  if (!head) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_SENT) return head->index ? NEAP_STOP : NEAP_PASS;
-  stored(f, &event->stored);
+  const struct neap_frag_hdr *hdr = neap_frag_hdr_get(m, layer);
+  if (!hdr) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_SENT) return hdr->index ? NEAP_STOP : NEAP_PASS;
+  on_stored(f, &event->stored);
   return NEAP_STOP;
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 
-static void size_set(struct frag *f)
+static void update_frag_size(struct frag *f)
 {
-  f->effective_frag_size = f->frag_size < f->below ? f->frag_size : f->below;
-  if (f->effective_frag_size * FRAG_PIECES_MAX < f->max_message)
-    f->effective_frag_size = f->max_message / FRAG_PIECES_MAX + 1;
+  f->effective_frag_size = f->frag_size < f->lower_max_body ? f->frag_size : f->lower_max_body;
+  if (f->effective_frag_size * FRAG_COUNT_MAX < f->max_message)
+    f->effective_frag_size = f->max_message / FRAG_COUNT_MAX + 1;
   f->layer.stack->max_body = f->max_message;
 }
 
-/* partials: messages of which not everything has come.
- *
- * A member that left the view may be heard again: it was silent for long and goes on under its old
- * address until it is told, or a merge brings it back.  Its unicast connections go on where they
- * were, in the middle of a message perhaps, so what came of that is kept for partial_timeout.  Its
- * multicasts end with the view.
- *
- * What rises once more, for a state, is put together apart from what it was the first time.  A
- * message that was incomplete then becomes whole with what is new, and what came of it again is of
- * no use.
- *
- * Invariant: a peer is held exactly while it has partials. */
-
-enum { TO_ALL = 1, OOB = 2, LOOSE = 4, AGAIN = 8 }; /* kinds */
-
-void frag_pieces_free(struct frag *f, struct partial *t)
-{
-  struct neap_msg *m;
-  f->partial_bytes -= t->bytes;
-  t->bytes = 0;
-  while ((m = t->last)) {
-    t->last = m->next;
-    m->next = NULL;
-    neap_msg_free(m);
-  }
-}
-
-void frag_partial_free(struct frag *f, struct partial *t)
-{
-  struct peer *p = t->peer;
-  struct partial **at = &p->first;
-  while (*at != t) at = &(*at)->next;
-  *at = t->next;
-  if (!t->risen) f->partials--;
-  frag_pieces_free(f, t);
-  if (t->head) neap_msg_free(t->head);
-  neap_link_remove(&t->age);
-  *t = (struct partial){0};
-  neap_link_insert_before(&f->spare, &t->age);
-  if (p->first) return;
-  p->left = 0;
-  neap_peer_release(&f->layer, p->who);
-}
-
-void frag_abandon(struct frag *f, struct partial *t)
-{
-  if (!t->risen) f->abandoned++;
-  frag_partial_free(f, t);
-}
-
-/* Its pieces count as delivered, so nobody sends them again: that breaks a promise. */
-void frag_evict(struct frag *f, const char *bound)
-{
-  struct partial *t = NEAP_CONTAINER_OF(f->ages.next, struct partial, age);
-  uint64_t now = neap_now(&f->layer);
-  if (!t->risen && !(t->kind & LOOSE) && now >= f->quiet_until) {
-    f->quiet_until = now + NEAP_S(1);
-    neap_warn(&f->layer, t->peer->who, "a reliable message is lost: %s is too low", bound);
-  }
-  frag_abandon(f, t);
-}
-
-static uint8_t kind_of(const struct neap_msg *m)
-{
-  unsigned kind = m->to ? 0 : TO_ALL;
-  if (neap_oob(m)) kind |= OOB;
-  if (m->flags & NEAP_NO_RELIABILITY) kind |= LOOSE;
-  if (m->marks & NEAP_REPLAYED) kind |= AGAIN;
-  return (uint8_t)kind;
-}
-
-/* A Neap member sends one message after the other: an older one of the stream never goes on. */
-void frag_pass_over(struct frag *f, struct partial *begun, const struct neap_msg *m)
-{
-  if (neap_oob(m) || !m->from->generation) return;
-  for (struct partial *t = begun->peer->first, *next; t; t = next) {
-    next = t->next;
-    if (t->kind == begun->kind && neap_seqno_after(begun->id, t->id)) frag_abandon(f, t);
-  }
-}
-
-static void depart(struct frag *f, struct peer *p)
-{
-  if (!p->left) p->left = neap_now(&f->layer);
-  neap_timer_reduce(&f->layer, &f->departed, f->partial_timeout);
-}
-
-/* A free place, if need be that of the oldest; those never used are not even touched. */
-static struct partial *place(struct frag *f)
-{
-  if (neap_list_empty(&f->spare) && f->begun < f->max_partials) return &f->room[f->begun++];
-  if (neap_list_empty(&f->spare)) frag_evict(f, "max_partials");
-  struct partial *t = NEAP_CONTAINER_OF(f->spare.next, struct partial, age);
-  neap_link_remove(&t->age);
-  return t;
-}
-
-/* The message that this piece belongs to, made if need be; NULL when they do not agree. */
-struct partial *frag_partial_of(
-  struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *head)
-{
-  struct peer *p = neap_peer_state(&f->layer, m->from);
-  if (!head->count || head->count > FRAG_PIECES_MAX || head->index >= head->count) return NULL;
-  for (struct partial *t = p->first; t; t = t->next)
-    if (t->id == head->id && t->kind == kind_of(m)) return t->count == head->count ? t : NULL;
-
-  struct partial *t = place(f);
-  neap_link_insert_before(&f->ages, &t->age);
-  t->peer = p;
-  t->id = head->id;
-  t->count = head->count;
-  t->kind = kind_of(m);
-  t->next = p->first;
-  if (!p->first) {
-    p->who = m->from;
-    neap_peer_hold(&f->layer, p->who);
-    if (!neap_in_view(f->layer.view, p->who)) depart(f, p); /* Or it is about to come in. */
-  }
-  p->first = t;
-  f->partials++;
-  return t;
-}
-
-/* ---- those that left ---- */
-
-static void abandon_kinds(struct frag *f, struct peer *p, bool all)
-{
-  for (struct partial *t = p->first, *next; t; t = next) {
-    next = t->next;
-    if (all || t->kind & TO_ALL) frag_abandon(f, t);
-  }
-}
-
-void frag_view(struct frag *f)
-{
-  struct peer *p;
-  neap_each_peer (&f->layer, p) {
-    if (!p->first || neap_in_view(f->layer.view, p->who)) {
-      p->left = 0;
-      continue;
-    }
-    abandon_kinds(f, p, !f->partial_timeout);
-    if (p->first) depart(f, p);
-  }
-}
-
-void frag_begun(struct frag *f, struct neap_peer *peer)
-{
-  struct peer *p = neap_peer_state_find(&f->layer, peer);
-  for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
-    next = t->next;
-    if (!(t->kind & TO_ALL)) frag_abandon(f, t);
-  }
-}
-
-void frag_replay_end(struct frag *f)
-{
-  struct peer *p;
-  neap_each_peer (&f->layer, p)
-    for (struct partial *t = p->first, *next; t; t = next) {
-      next = t->next;
-      if (t->kind & AGAIN) frag_partial_free(f, t);
-    }
-}
-
-void frag_departed(struct neap_layer *layer, struct neap_timer *timer)
+static int frag_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct frag *f = (struct frag *)layer;
-  struct peer *p;
-  neap_each_peer (layer, p) {
-    if (!p->left) continue;
-    uint64_t age = neap_now(layer) - p->left;
-    if (age >= f->partial_timeout)
-      abandon_kinds(f, p, true);
-    else
-      neap_timer_reduce(layer, timer, f->partial_timeout - age);
-  }
-}
-
-static int frag_open(struct neap_layer *layer, struct neap_error *trail)
-{
-  struct frag *f = (struct frag *)layer;
-  neap_link_init(&f->ages);
-  neap_link_init(&f->spare);
-  neap_timer_init_background(layer, &f->departed, frag_departed);
-  f->room = calloc(f->max_partials, sizeof *f->room);
-  if (!f->room)
-    return neap_error(trail, NEAP_MEMORY, "%u partial messages", (unsigned)f->max_partials);
-  f->below = layer->stack->max_body;
-  size_set(f);
+  neap_link_init(&f->in_use);
+  neap_link_init(&f->free_list);
+  neap_timer_init_background(layer, &f->expiry_timer, on_expiry_timer);
+  f->pool = calloc(f->max_partials, sizeof *f->pool);
+  if (!f->pool)
+    return neap_error(err, NEAP_MEMORY, "cannot allocate %u partial messages (max_partials)",
+      (unsigned)f->max_partials);
+  f->lower_max_body = layer->stack->max_body;
+  update_frag_size(f);
   return 0;
 }
 
 static void frag_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   (void)attr;
-  size_set((struct frag *)layer);
+  update_frag_size((struct frag *)layer);
 }
 
 static void frag_close(struct neap_layer *layer)
 {
   struct frag *f = (struct frag *)layer;
-  neap_timer_stop(&f->departed);
-  while (!neap_list_empty(&f->ages))
-    frag_partial_free(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
-  free(f->room);
+  neap_timer_stop(&f->expiry_timer);
+  while (!neap_list_empty(&f->in_use))
+    partial_free(f, NEAP_CONTAINER_OF(f->in_use.next, struct partial, link));
+  free(f->pool);
 }
 
-static int frag_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
+static int op_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct frag *f = (struct frag *)layer;
   (void)argument;
   neap_result_uint(result, NULL, f->partials);
-  while (!neap_list_empty(&f->ages))
-    frag_abandon(f, NEAP_CONTAINER_OF(f->ages.next, struct partial, age));
+  while (!neap_list_empty(&f->in_use))
+    abandon(f, NEAP_CONTAINER_OF(f->in_use.next, struct partial, link));
   return 0;
 }
 
 static const struct neap_op frag_ops[] = {
-  {"clear", "Discards all partially reassembled messages and returns their number.", frag_clear},
+  {"clear", "Discards all partially reassembled messages and returns their number.", op_clear},
   {0},
 };
 
 static void frag_check(const struct neap_layer *layer)
 {
   const struct frag *f = (const struct frag *)layer;
-  uint64_t partials = 0, bytes = 0, places = 0;
-  for (const struct neap_link *l = f->spare.next; l != &f->spare; l = l->next) places++;
-  for (const struct neap_link *l = f->ages.next; l != &f->ages; l = l->next) {
-    const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, age);
-    uint64_t held = 0, index = t->count;
-    uint32_t have = 0;
-    for (const struct neap_msg *m = t->last; m; m = m->next, have++) {
+  uint64_t partials = 0, bytes = 0, entries = 0;
+  for (const struct neap_link *l = f->free_list.next; l != &f->free_list; l = l->next) entries++;
+  for (const struct neap_link *l = f->in_use.next; l != &f->in_use; l = l->next) {
+    const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, link);
+    uint64_t frag_bytes = 0, index = t->count;
+    uint32_t received = 0;
+    for (const struct neap_msg *m = t->frags; m; m = m->next, received++) {
       NEAP_ASSERT(neap_frag_hdr_get(m, layer)->index < index);
       index = neap_frag_hdr_get(m, layer)->index;
-      held += m->len;
+      frag_bytes += m->len;
     }
-    NEAP_ASSERT(held == t->bytes && t->peer);
-    NEAP_ASSERT(t->risen ? !have && t->tagged : have == t->have && have < t->count);
-    partials += !t->risen;
-    bytes += held;
-    places++;
+    NEAP_ASSERT(frag_bytes == t->bytes && t->peer);
+    NEAP_ASSERT(
+      t->delivered ? !received && t->tagged : received == t->received && received < t->count);
+    partials += !t->delivered;
+    bytes += frag_bytes;
+    entries++;
   }
-  NEAP_ASSERT(partials == f->partials && bytes == f->partial_bytes && places == f->begun);
-  NEAP_ASSERT(f->begun <= f->max_partials);
+  NEAP_ASSERT(partials == f->partials && bytes == f->partial_bytes && entries == f->pool_used);
+  NEAP_ASSERT(f->pool_used <= f->max_partials);
 }
 
 const struct neap_class neap_frag = {
   .name = "frag",
-  .doc = "Messages larger than a packet travel in pieces.",
+  .doc = "Splits large messages into fragments and reassembles them.",
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
   .provides = "frag",
   .size = sizeof(struct frag),

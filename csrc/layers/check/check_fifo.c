@@ -1,51 +1,50 @@
-/* check_fifo: watches order, repetition and gaps.
+/* check_fifo: checks that reliable messages are delivered in order, once and without gaps.
  *
- * Each message gets its place among those of the same stream that this member has sent: multicasts,
- * or messages to one member, regular or out of band.  Coming up, regular ones must follow each
- * other without a gap; those out of band may come in any order, each once.
+ * The sender numbers its multicasts and its unicasts to each member, with separate counters for
+ * regular and OOB messages. The receiver expects consecutive numbers for regular messages, starting
+ * at the first one it sees. OOB messages may arrive in any order, but only once. Unicast numbering
+ * restarts, with a new incarnation, if the destination leaves the sender's view and returns.
  *
- *     ann to all     0 1 2 3        bob got 1 2, then 3 is due      (he joined after 0)
- *     ann to bob     0 1            bob got 0, then 1 is due
+ * The loss of a sender's last messages leaves no gap. The check_complete operation detects it by
+ * comparing the counters of senders and receivers.
  *
- * Numbers to one member start over when that member was away from the sender's view.
- *
- * `settled` compares the last that each member sent with the last that the others got: for when
- * nothing is on its way any more.  Put it above the layers that give mcast_fifo and ucast_fifo.
- * What is wrong it tells the oracle. */
+ * The layer belongs above those that provide mcast_fifo and ucast_fifo. It reports violations to
+ * the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
 #include "debug/oracle.h"
 
 static const struct neap_header check_fifo_headers[] = {
-  NEAP_HEADER_DEF(
-    "check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr, "place"),
+  NEAP_HEADER_DEF("check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr,
+    "position of the message in its sender's stream"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_check_fifo_hdr, 0);
 
-/* How far apart messages out of band may come and still be told apart. */
+/* Number of recent OOB messages among which a duplicate is detected. */
 enum { SEEN_MAX = 4096 };
 
 enum stream { MCAST, UCAST, STREAMS };
 
-struct got {
-  uint64_t life, life_oob; /* of the sender's side; it starts over when that does */
-  uint64_t next;           /* regular; the place that is due */
-  bool begun;
-  uint64_t top; /* out of band: one more than the highest place */
-  uint64_t seen[SEEN_MAX / 64];
+/* Receiver state for the multicasts or the unicasts of one sender. */
+struct stream_state {
+  uint64_t incarnation, oob_incarnation; /* Latest seen on regular and on OOB messages. */
+  uint64_t next;                         /* Position expected of the next regular message. */
+  bool started;                          /* A regular message of this incarnation was received. */
+  uint64_t oob_end;                      /* Highest OOB position received, plus 1. */
+  uint64_t seen[SEEN_MAX / 64];          /* Circular bitmap of the OOB positions received. */
 };
 
 struct peer {
-  uint64_t sent, sent_oob; /* to this one alone, */
-  uint64_t life;           /* since this time, plus 1 */
-  struct got got[STREAMS];
+  uint64_t sent, sent_oob; /* Unicasts sent to this member. */
+  uint64_t incarnation;    /* Time of the first unicast to this member, plus 1; 0 if none. */
+  struct stream_state rx[STREAMS];
 };
 
 struct check_fifo {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
-  uint64_t sent, sent_oob;  /* to all */
+  uint64_t sent, sent_oob;  /* Multicasts sent. */
   struct neap_checker judge;
 };
 
@@ -58,9 +57,9 @@ static const struct neap_attr check_fifo_attrs[] = {
   {NEAP_END},
 };
 
-static int check_fifo_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_fifo_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)trail;
+  (void)err;
   neap_checker_open(&((struct check_fifo *)layer)->judge, layer);
   return 0;
 }
@@ -72,63 +71,65 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->flags & NEAP_NO_RELIABILITY || (m->to ? !m->to->generation : !all_neap)) continue;
     struct peer *p = m->to ? neap_peer_state(layer, m->to) : NULL;
-    uint64_t *at = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
-    if (p && !p->life) p->life = neap_now(layer) + 1;
+    uint64_t *counter = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
+    if (p && !p->incarnation) p->incarnation = neap_now(layer) + 1;
     *neap_check_fifo_hdr_put(m, layer) =
-      (struct neap_check_fifo_hdr){.position = (*at)++, .incarnation = p ? p->life : 1};
+      (struct neap_check_fifo_hdr){.position = (*counter)++, .incarnation = p ? p->incarnation : 1};
     c->marked++;
   }
   neap_pass_down(layer, batch);
 }
 
-static void compare(struct neap_layer *layer, struct got *got, const struct neap_msg *m,
-  const struct neap_check_fifo_hdr *head)
+static void check_regular(struct neap_layer *layer, struct stream_state *rx,
+  const struct neap_msg *m, const struct neap_check_fifo_hdr *hdr)
 {
-  char who[NEAP_ADDR_TEXT];
-  const char *what = m->to ? "unicasts" : "multicasts";
-  uint64_t place = head->position;
-  neap_peer_text(m->from, who);
-  if (head->incarnation < got->life) {
-    neap_checker_violation(layer, "a message of an older life of %s came late", who);
+  char name[NEAP_ADDR_TEXT];
+  const char *kind = m->to ? "unicast" : "multicast";
+  uint64_t position = hdr->position;
+  neap_peer_text(m->from, name);
+  if (hdr->incarnation < rx->incarnation) {
+    neap_checker_violation(
+      layer, "message from a previous incarnation of %s was delivered late", name);
     return;
   }
-  if (head->incarnation > got->life) got->begun = false;
-  got->life = head->incarnation;
-  if (!got->begun) got->next = place; /* This member joined in the middle. */
-  got->begun = true;
-  if (place < got->next)
-    neap_checker_violation(layer, "of %s's %s #%llu came again or late, #%llu was due", who, what,
-      (unsigned long long)place, (unsigned long long)got->next);
-  else if (place > got->next && !m->from->self) /* One's own need not come back. */
-    neap_checker_violation(layer, "of %s's %s #%llu came, #%llu was due", who, what,
-      (unsigned long long)place, (unsigned long long)got->next);
-  if (place >= got->next) got->next = place + 1;
+  if (hdr->incarnation > rx->incarnation) rx->started = false;
+  rx->incarnation = hdr->incarnation;
+  if (!rx->started) rx->next = position; /* This member may have joined mid-stream. */
+  rx->started = true;
+  if (position < rx->next)
+    neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu", name,
+      kind, (unsigned long long)position, (unsigned long long)rx->next);
+  else if (position > rx->next && !m->from->self) /* Local messages may skip loopback. */
+    neap_checker_violation(layer, "%s's %s #%llu was delivered after a gap, expected #%llu", name,
+      kind, (unsigned long long)position, (unsigned long long)rx->next);
+  if (position >= rx->next) rx->next = position + 1;
 }
 
-/* An old life's may come after a new one's: they are not told apart any more. */
-static void compare_oob(struct neap_layer *layer, struct got *got, const struct neap_msg *m,
-  const struct neap_check_fifo_hdr *head)
+/* Detects duplicate OOB messages. Those of an older incarnation may be late and are not checked. */
+static void check_oob(struct neap_layer *layer, struct stream_state *rx, const struct neap_msg *m,
+  const struct neap_check_fifo_hdr *hdr)
 {
-  char who[NEAP_ADDR_TEXT];
-  uint64_t place = head->position;
-  if (head->incarnation < got->life_oob || place > UINT64_MAX / 2)
-    return; /* Nobody counts that far. */
-  if (head->incarnation > got->life_oob) {
-    got->top = 0;
-    memset(got->seen, 0, sizeof got->seen);
+  char name[NEAP_ADDR_TEXT];
+  uint64_t position = hdr->position;
+  if (hdr->incarnation < rx->oob_incarnation || position > UINT64_MAX / 2)
+    return; /* A position this large is forged and could overflow the loop below. */
+  if (hdr->incarnation > rx->oob_incarnation) {
+    rx->oob_end = 0;
+    memset(rx->seen, 0, sizeof rx->seen);
   }
-  got->life_oob = head->incarnation;
-  if (place > got->top && place - got->top >= SEEN_MAX) { /* All that was seen is too long ago. */
-    memset(got->seen, 0, sizeof got->seen);
-    got->top = place;
+  rx->oob_incarnation = hdr->incarnation;
+  if (position > rx->oob_end &&
+      position - rx->oob_end >= SEEN_MAX) { /* The whole bitmap is outdated. */
+    memset(rx->seen, 0, sizeof rx->seen);
+    rx->oob_end = position;
   }
-  for (; got->top <= place; got->top++)
-    got->seen[got->top % SEEN_MAX / 64] &= ~((uint64_t)1 << (got->top % 64));
-  if (got->top - place > SEEN_MAX) return; /* Nobody remembers. */
-  uint64_t *word = &got->seen[place % SEEN_MAX / 64], bit = (uint64_t)1 << (place % 64);
+  for (; rx->oob_end <= position; rx->oob_end++)
+    rx->seen[rx->oob_end % SEEN_MAX / 64] &= ~((uint64_t)1 << (rx->oob_end % 64));
+  if (rx->oob_end - position > SEEN_MAX) return; /* Too old for the bitmap. */
+  uint64_t *word = &rx->seen[position % SEEN_MAX / 64], bit = (uint64_t)1 << (position % 64);
   if (*word & bit)
-    neap_checker_violation(layer, "of %s's %s out of band #%llu came again",
-      neap_peer_text(m->from, who), m->to ? "unicasts" : "multicasts", (unsigned long long)place);
+    neap_checker_violation(layer, "%s's OOB %s #%llu was delivered twice",
+      neap_peer_text(m->from, name), m->to ? "unicast" : "multicast", (unsigned long long)position);
   *word |= bit;
 }
 
@@ -136,15 +137,15 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_check_fifo_hdr *head = neap_check_fifo_hdr_get(m, layer);
-    if (!head) continue;
+    const struct neap_check_fifo_hdr *hdr = neap_check_fifo_hdr_get(m, layer);
+    if (!hdr) continue;
     struct peer *p = neap_peer_state(layer, m->from);
-    struct got *got = &p->got[m->to ? UCAST : MCAST];
+    struct stream_state *rx = &p->rx[m->to ? UCAST : MCAST];
     c->checked++;
     if (neap_oob(m))
-      compare_oob(layer, got, m, head);
+      check_oob(layer, rx, m, hdr);
     else
-      compare(layer, got, m, head);
+      check_regular(layer, rx, m, hdr);
   }
   neap_pass_up(layer, batch);
 }
@@ -157,21 +158,21 @@ static int op_check_complete(
   (void)argument;
   (void)result;
   for (struct neap_checker *j = NULL; (j = neap_checker_next(layer, j));) {
-    const struct neap_peer *me = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
-    const struct neap_peer *it = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
-    if (!me || !it || it->self || !neap_in_view(layer->view, it) ||
-        !neap_in_view(j->layer->view, me))
+    const struct neap_peer *sender = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
+    const struct neap_peer *receiver = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
+    if (!sender || !receiver || receiver->self || !neap_in_view(layer->view, receiver) ||
+        !neap_in_view(j->layer->view, sender))
       continue;
-    const struct peer *there = neap_peer_state_find(j->layer, me);
-    const struct peer *here = neap_peer_state_find(layer, it);
-    if (there && there->got[MCAST].begun && there->got[MCAST].next != c->sent)
-      neap_checker_violation(j->layer, "of %s's %llu multicasts #%llu never came",
+    const struct peer *remote = neap_peer_state_find(j->layer, sender);
+    const struct peer *local = neap_peer_state_find(layer, receiver);
+    if (remote && remote->rx[MCAST].started && remote->rx[MCAST].next != c->sent)
+      neap_checker_violation(j->layer, "%s sent %llu multicasts, but #%llu was never delivered",
         neap_self(layer)->name, (unsigned long long)c->sent,
-        (unsigned long long)there->got[MCAST].next);
-    uint64_t came = there ? there->got[UCAST].next : 0;
-    if (here && here->sent != came)
-      neap_checker_violation(j->layer, "of %s's %llu unicasts #%llu never came",
-        neap_self(layer)->name, (unsigned long long)here->sent, (unsigned long long)came);
+        (unsigned long long)remote->rx[MCAST].next);
+    uint64_t received = remote ? remote->rx[UCAST].next : 0;
+    if (local && local->sent != received)
+      neap_checker_violation(j->layer, "%s sent %llu unicasts, but #%llu was never delivered",
+        neap_self(layer)->name, (unsigned long long)local->sent, (unsigned long long)received);
   }
   return 0;
 }
@@ -191,7 +192,7 @@ static void check_fifo_close(struct neap_layer *layer)
 
 const struct neap_class neap_check_fifo = {
   .name = "check_fifo",
-  .doc = "Watches that messages come in order, once and without gaps.",
+  .doc = "Checks that messages are delivered in order, once and without gaps.",
   .requires = "mcast_fifo mcast_reliable ucast_fifo ucast_reliable",
   .requires_above = "view",
   .breaks = "jgroups5",

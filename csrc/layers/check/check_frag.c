@@ -1,14 +1,14 @@
-/* check_frag: watches that messages come out as they went in.
+/* check_frag: checks that fragmentation and reassembly preserve payloads.
  *
- * Going down each gets its length and a sum of its bytes; coming up both are compared.  Put it
- * above the layers that cut messages and put them together.  What is wrong it tells the oracle. */
+ * The sender adds the length and a checksum of the payload, and the receiver verifies both. The
+ * layer belongs above frag. It reports violations to the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
 #include "debug/oracle.h"
 
 static const struct neap_header check_frag_headers[] = {
-  NEAP_HEADER_DEF(
-    "check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr, "length, sum"),
+  NEAP_HEADER_DEF("check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr,
+    "length and checksum of the payload"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
@@ -28,22 +28,22 @@ static const struct neap_attr check_frag_attrs[] = {
   {NEAP_END},
 };
 
-static uint32_t sum_of(const struct neap_msg *m)
+static uint32_t checksum(const struct neap_msg *m)
 {
   uint32_t sum = 2166136261u; /* FNV-1a */
   for (uint32_t i = 0; i < m->len; i++) sum = (sum ^ m->body[i]) * 16777619u;
   return sum;
 }
 
-/* No body at all is told from an empty one where the message is one of bytes. */
-static bool bare(const struct neap_msg *m)
+/* True if m has no payload. Only byte messages distinguish that from an empty payload. */
+static bool has_null_body(const struct neap_msg *m)
 {
   return m->type == NEAP_TYPE_BYTES && m->marks & NEAP_NULL_BODY;
 }
 
-static int check_frag_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_frag_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)trail;
+  (void)err;
   neap_checker_open(&((struct check_frag *)layer)->judge, layer);
   return 0;
 }
@@ -53,9 +53,9 @@ static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
   struct check_frag *c = (struct check_frag *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->to ? !m->to->generation : !all_neap) continue; /* It could not be read there. */
+    if (m->to ? !m->to->generation : !all_neap) continue; /* JGroups cannot decode the header. */
     *neap_check_frag_hdr_put(m, layer) =
-      (struct neap_check_frag_hdr){.len = m->len, .sum = sum_of(m), .bare = bare(m)};
+      (struct neap_check_frag_hdr){.len = m->len, .sum = checksum(m), .bare = has_null_body(m)};
     c->marked++;
   }
   neap_pass_down(layer, batch);
@@ -64,19 +64,22 @@ static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
 static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_frag *c = (struct check_frag *)layer;
-  char who[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT];
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    const struct neap_check_frag_hdr *head = neap_check_frag_hdr_get(m, layer);
-    if (!head) continue;
+    const struct neap_check_frag_hdr *hdr = neap_check_frag_hdr_get(m, layer);
+    if (!hdr) continue;
     c->checked++;
-    neap_peer_text(m->from, who);
-    if (head->len != m->len)
+    neap_peer_text(m->from, name);
+    if (hdr->len != m->len)
+      neap_checker_violation(layer, "payload of %u bytes from %s was delivered with %u bytes",
+        (unsigned)hdr->len, name, (unsigned)m->len);
+    else if (hdr->sum != checksum(m))
       neap_checker_violation(
-        layer, "%u bytes of %s came out as %u", (unsigned)head->len, who, (unsigned)m->len);
-    else if (head->sum != sum_of(m))
-      neap_checker_violation(layer, "%u bytes of %s are other ones now", (unsigned)m->len, who);
-    else if (head->bare != bare(m))
-      neap_checker_violation(layer, "%s sent %s", who, head->bare ? "no body" : "an empty body");
+        layer, "payload of %u bytes from %s has a wrong checksum", (unsigned)m->len, name);
+    else if (hdr->bare != has_null_body(m))
+      neap_checker_violation(layer, "%s sent %s", name,
+        hdr->bare ? "no payload, but an empty one was delivered"
+                  : "an empty payload, but none was delivered");
   }
   neap_pass_up(layer, batch);
 }
@@ -88,7 +91,7 @@ static void check_frag_close(struct neap_layer *layer)
 
 const struct neap_class neap_check_frag = {
   .name = "check_frag",
-  .doc = "Watches that messages come out as they went in.",
+  .doc = "Checks that fragmentation and reassembly preserve payloads.",
   .requires = "frag view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_frag),

@@ -1,17 +1,16 @@
-/* check_rsvp: watches that a synchronous send does not return too early.
+/* check_rsvp: checks that a synchronous send does not complete too early.
  *
- * Each message of such a send carries its ticket down.  Above the layer that gives rsvp, at each
- * member, it is remembered when it is said to be in a buffer below (STORED: alone, or with all
- * before it), when it rises, and when it is done with (freed: the callback returned).  When the
- * send ends well, each of its targets that is not said to have left must have come that far:
+ * The sender adds the request id to the message. Each receiver records when the message is stored
+ * by the layers below, when it is passed up, and when the application has processed it. When the
+ * send succeeds, the sender inspects the records of its targets, except those that the result
+ * lists as exceptions. What it requires depends on ack_on:
  *
- *     reception    stored, or risen
- *     completion   stored with all before it, or risen; and it must have risen soon, unless it
- *                  waits behind a barrier
- *     delivery     done with
+ *     reception    The message is stored or was passed up.
+ *     completion   The message is stored with no gap before it, or was passed up. It must be passed
+ *                  up soon, unless the target is paused or its barrier is closed.
+ *     delivery     The application has processed the message.
  *
- * What a send waits for that does not say is read from the layer below that gives rsvp.  What is
- * wrong it tells the oracle. */
+ * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
 #include "debug/oracle.h"
@@ -19,45 +18,45 @@
 #include <stdlib.h>
 
 static const struct neap_header check_rsvp_headers[] = {
-  NEAP_HEADER_DEF(
-    "check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr, "ticket"),
+  NEAP_HEADER_DEF("check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr,
+    "request id of a synchronous send"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
-/* A message of somebody's synchronous send, here; forgotten when that send has ended. */
-struct seen {
-  struct seen *next;
+/* Progress of a synchronous message at a receiver. */
+struct record {
+  struct record *next;
   struct neap_addr from;
-  uint32_t ticket;
-  bool whole; /* everything before it is stored, too */
-  bool risen, done;
+  uint32_t request_id;
+  bool in_order;           /* All earlier messages from the sender are stored too. */
+  bool passed_up, applied; /* Passed to the layer above; processed by the application. */
 };
 
 /* A synchronous send of this member. */
-struct asked {
-  struct asked *next;
-  struct neap_view *view; /* counted; whom it is for, unless to */
-  struct neap_peer *to;   /* counted */
-  uint32_t ticket;
+struct request {
+  struct request *next;
+  struct neap_view *view; /* Owned reference. The view in which the message was sent. */
+  struct neap_peer *to;   /* Owned reference; NULL for a multicast. */
+  uint32_t request_id;
   uint8_t ack_on;
   bool without_self;
-  bool ended;                       /* somebody's has to rise yet */
-  struct neap_member_list *excuses; /* counted; then: who was not waited for */
+  bool ended;                      /* The send succeeded, but a target must be checked again. */
+  struct neap_member_list *exempt; /* Owned reference. Targets that are not checked. */
 };
 
 struct check_rsvp {
   struct neap_layer layer;
   uint64_t requests_checked, targets_checked; /* counters */
-  bool closed; /* a barrier below was asked to close and not to open */
+  bool barrier_closed; /* Between a close_barrier event and the next open_barrier. */
   struct neap_checker judge;
-  struct asked *asked;
-  struct seen *seen;
-  struct neap_timer again;
+  struct request *requests;
+  struct record *records;
+  struct neap_timer recheck_timer;
 };
 
-/* How soon: longer than a view waits for the names of its members. */
-#define SOON NEAP_S(2)
+/* Longer than gms can delay a view, and the messages behind it, to wait for member names. */
+#define RECHECK_INTERVAL NEAP_S(2)
 
 #define AT(member) offsetof(struct check_rsvp, member)
 static const struct neap_attr check_rsvp_attrs[] = {
@@ -68,42 +67,43 @@ static const struct neap_attr check_rsvp_attrs[] = {
   {NEAP_END},
 };
 
-static struct seen **seen_at(struct check_rsvp *c, const struct neap_addr *from, uint32_t ticket)
+static struct record **find_record(
+  struct check_rsvp *c, const struct neap_addr *from, uint32_t request_id)
 {
-  struct seen **at = &c->seen;
-  while (*at && ((*at)->ticket != ticket || !neap_addr_equal(&(*at)->from, from)))
+  struct record **at = &c->records;
+  while (*at && ((*at)->request_id != request_id || !neap_addr_equal(&(*at)->from, from)))
     at = &(*at)->next;
   return at;
 }
 
-static void seen_free(struct seen **at)
+static void record_free(struct record **at)
 {
-  struct seen *s = *at;
-  *at = s->next;
-  free(s);
+  struct record *rec = *at;
+  *at = rec->next;
+  free(rec);
 }
 
-static struct asked **asked_at(struct check_rsvp *c, uint32_t ticket)
+static struct request **find_request(struct check_rsvp *c, uint32_t request_id)
 {
-  struct asked **at = &c->asked;
-  while (*at && (*at)->ticket != ticket) at = &(*at)->next;
+  struct request **at = &c->requests;
+  while (*at && (*at)->request_id != request_id) at = &(*at)->next;
   return at;
 }
 
-static void asked_free(struct asked **at)
+static void request_free(struct request **at)
 {
-  struct asked *a = *at;
-  *at = a->next;
-  neap_view_unref(a->view);
-  neap_peer_unref(a->to);
-  neap_member_list_unref(a->excuses);
-  free(a);
+  struct request *req = *at;
+  *at = req->next;
+  neap_view_unref(req->view);
+  neap_peer_unref(req->to);
+  neap_member_list_unref(req->exempt);
+  free(req);
 }
 
-/* ---- the sender ---- */
+/* ---- Sender ---- */
 
-/* What the layer that gives rsvp says for sends that do not. */
-static uint8_t usual(const struct neap_layer *layer)
+/* Returns the ack_on parameter of the rsvp layer, which applies to sends that specify none. */
+static uint8_t default_ack_on(const struct neap_layer *layer)
 {
   const struct neap_stack *stack = layer->stack;
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
@@ -115,114 +115,120 @@ static uint8_t usual(const struct neap_layer *layer)
   return NEAP_ACK_ON_RECEPTION;
 }
 
-static void asks(struct check_rsvp *c, const struct neap_rsvp_request_event *event)
+static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_event *event)
 {
-  struct asked *a = calloc(1, sizeof *a);
-  NEAP_ASSERT(a);
-  a->next = c->asked;
-  a->ticket = event->request_id;
-  a->ack_on = event->ack_on > NEAP_ACK_ON_DELIVERY ? usual(&c->layer) : (uint8_t)event->ack_on;
-  a->view = neap_view_ref(c->layer.view);
-  c->asked = a;
+  struct request *req = calloc(1, sizeof *req);
+  NEAP_ASSERT(req);
+  req->next = c->requests;
+  req->request_id = event->request_id;
+  req->ack_on =
+    event->ack_on > NEAP_ACK_ON_DELIVERY ? default_ack_on(&c->layer) : (uint8_t)event->ack_on;
+  req->view = neap_view_ref(c->layer.view);
+  c->requests = req;
 }
 
-static bool excused(const struct neap_member_list *found, const struct neap_peer *peer)
+static bool is_exempt(const struct neap_member_list *exempt, const struct neap_peer *peer)
 {
-  for (uint32_t i = 0; found && i < found->count; i++)
-    if (found->entries[i].peer == peer) return true; /* Or it has a setting of its own. */
+  for (uint32_t i = 0; exempt && i < exempt->count; i++)
+    /* It left, or acks by its own ack_on setting. */
+    if (exempt->entries[i].peer == peer) return true;
   return false;
 }
 
-static bool is_target(const struct asked *a, const struct neap_peer *member)
+static bool is_target(const struct request *req, const struct neap_peer *member)
 {
-  return (!a->to || a->to == member) && !(a->without_self && member->self);
+  return (!req->to || req->to == member) && !(req->without_self && member->self);
 }
 
-/* What `target` lacks when the send ends; NULL: it has come as far as it has to. */
-static const char *lacks(const struct asked *a, const struct seen *s)
+/* Describes how a target falls short of the ack_on level of a send, or returns NULL. */
+static const char *describe_violation(const struct request *req, const struct record *rec)
 {
-  if (!s || (a->ack_on >= NEAP_ACK_ON_COMPLETION && !s->whole && !s->risen))
+  if (!rec || (req->ack_on >= NEAP_ACK_ON_COMPLETION && !rec->in_order && !rec->passed_up))
     return "has not got it";
-  if (a->ack_on < NEAP_ACK_ON_DELIVERY || s->done) return NULL;
-  return s->risen ? "is not done with it" : "has not got it";
+  if (req->ack_on < NEAP_ACK_ON_DELIVERY || rec->applied) return NULL;
+  return rec->passed_up ? "is not done with it" : "has not got it";
 }
 
-/* Complains if `target` has not come as far as it has to; false: it may need some time. */
-static bool look(struct check_rsvp *c, const struct asked *a, struct neap_peer *target)
+/* Checks one target and reports any violation. Returns false if it must be checked again later. */
+static bool check_target(struct check_rsvp *c, const struct request *req, struct neap_peer *target)
 {
   struct neap_layer *layer = &c->layer;
-  struct neap_checker *there = neap_checker_find(layer, &target->addr);
-  if (!there) return true; /* It has closed since. */
-  const struct seen *s =
-    *seen_at((struct check_rsvp *)there->layer, &neap_self(layer)->addr, a->ticket);
-  if (!a->ended) {
+  struct neap_checker *remote = neap_checker_find(layer, &target->addr);
+  if (!remote) return true; /* The target has closed its channel. */
+  const struct record *rec =
+    *find_record((struct check_rsvp *)remote->layer, &neap_self(layer)->addr, req->request_id);
+  if (!req->ended) {
     c->targets_checked++;
-    const char *what = lacks(a, s);
-    if (what)
-      neap_checker_violation(layer, "send %u ended, and %s %s", a->ticket, target->name, what);
-    return what || (s && s->risen);
+    const char *violation = describe_violation(req, rec);
+    if (violation)
+      neap_checker_violation(layer, "synchronous send %u succeeded, but %s %s", req->request_id,
+        target->name, violation);
+    return violation || (rec && rec->passed_up);
   }
-  if (there->layer->stack->paused || ((const struct check_rsvp *)there->layer)->closed)
+  if (remote->layer->stack->paused || ((const struct check_rsvp *)remote->layer)->barrier_closed)
     return false;
-  if (a->ack_on == NEAP_ACK_ON_COMPLETION && !(s && s->risen))
-    neap_checker_violation(layer, "send %u ended, and %s still has not got what came before it",
-      a->ticket, target->name);
-  return a->ack_on != NEAP_ACK_ON_RECEPTION || (s && s->risen);
+  if (req->ack_on == NEAP_ACK_ON_COMPLETION && !(rec && rec->passed_up))
+    neap_checker_violation(layer,
+      "synchronous send %u succeeded, but %s is still missing earlier messages", req->request_id,
+      target->name);
+  return req->ack_on != NEAP_ACK_ON_RECEPTION || (rec && rec->passed_up);
 }
 
-/* Nobody has to remember it any longer. */
-static void forget(const struct check_rsvp *c, uint32_t ticket)
+/* Frees the record of a send at every receiver that has processed the message. */
+static void free_records(const struct check_rsvp *c, uint32_t request_id)
 {
   for (struct neap_checker *j = NULL; (j = neap_checker_next(&c->layer, j));) {
-    struct seen **at = seen_at((struct check_rsvp *)j->layer, &neap_self(&c->layer)->addr, ticket);
-    if (*at && (*at)->risen && (*at)->done) seen_free(at);
+    struct record **at =
+      find_record((struct check_rsvp *)j->layer, &neap_self(&c->layer)->addr, request_id);
+    if (*at && (*at)->passed_up && (*at)->applied) record_free(at);
   }
 }
 
-/* Looks at all targets; true when nobody needs more time. */
-static bool look_at_all(struct check_rsvp *c, const struct asked *a)
+/* Checks all targets of a send. Returns true if none must be checked again. */
+static bool check_targets(struct check_rsvp *c, const struct request *req)
 {
   bool all = true;
-  for (uint32_t i = 0; a->view && i < a->view->count; i++) {
-    struct neap_peer *member = a->view->members[i];
-    if (is_target(a, member) && neap_in_view(c->layer.view, member) && !excused(a->excuses, member))
-      all &= look(c, a, member);
+  for (uint32_t i = 0; req->view && i < req->view->count; i++) {
+    struct neap_peer *member = req->view->members[i];
+    if (is_target(req, member) && neap_in_view(c->layer.view, member) &&
+        !is_exempt(req->exempt, member))
+      all &= check_target(c, req, member);
   }
   return all;
 }
 
-static void ends(struct check_rsvp *c, const struct neap_rsvp_done_event *event)
+static void on_done(struct check_rsvp *c, const struct neap_rsvp_done_event *event)
 {
-  struct asked **at = asked_at(c, event->request_id), *a = *at;
-  if (!a) return; /* Not a send: what was sent before is there. */
+  struct request **at = find_request(c, event->request_id), *req = *at;
+  if (!req) return; /* Not a tracked send; for example, a wait for earlier messages. */
   if (event->code >= 0) {
     c->requests_checked++;
-    a->excuses = event->members;
-    if (a->excuses) a->excuses->refs++;
-    if (!look_at_all(c, a)) {
-      a->ended = true;
-      neap_timer_reduce(&c->layer, &c->again, SOON);
+    req->exempt = event->members;
+    if (req->exempt) req->exempt->refs++;
+    if (!check_targets(c, req)) {
+      req->ended = true;
+      neap_timer_reduce(&c->layer, &c->recheck_timer, RECHECK_INTERVAL);
       return;
     }
   }
-  forget(c, a->ticket);
-  asked_free(at);
+  free_records(c, req->request_id);
+  request_free(at);
 }
 
-static void look_again(struct neap_layer *layer, struct neap_timer *timer)
+static void on_recheck_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
   bool more = false;
-  for (struct asked **at = &c->asked; *at;) {
-    if (!(*at)->ended || !look_at_all(c, *at)) {
+  for (struct request **at = &c->requests; *at;) {
+    if (!(*at)->ended || !check_targets(c, *at)) {
       more |= (*at)->ended;
       at = &(*at)->next;
       continue;
     }
-    forget(c, (*at)->ticket);
-    asked_free(at);
+    free_records(c, (*at)->request_id);
+    request_free(at);
   }
-  if (more) neap_timer_start(layer, timer, SOON);
+  if (more) neap_timer_start(layer, timer, RECHECK_INTERVAL);
 }
 
 static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -231,10 +237,10 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (!m->request_id) continue;
-    struct asked **at = asked_at(c, m->request_id);
+    struct request **at = find_request(c, m->request_id);
     if (!*at) continue;
-    if (m->to ? !m->to->generation : !all_neap) { /* The ticket could not be read there. */
-      asked_free(at);
+    if (m->to ? !m->to->generation : !all_neap) { /* JGroups cannot decode the header. */
+      request_free(at);
       continue;
     }
     (*at)->to = neap_peer_ref(m->to);
@@ -244,39 +250,39 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* ---- the receiver ---- */
+/* ---- Receiver ---- */
 
-static struct seen *recall(struct check_rsvp *c, const struct neap_msg *m)
+static struct record *lookup_record(struct check_rsvp *c, const struct neap_msg *m)
 {
-  const struct neap_check_rsvp_hdr *head = neap_check_rsvp_hdr_get(m, &c->layer);
-  return head ? *seen_at(c, &m->from->addr, head->request_id) : NULL;
+  const struct neap_check_rsvp_hdr *hdr = neap_check_rsvp_hdr_get(m, &c->layer);
+  return hdr ? *find_record(c, &m->from->addr, hdr->request_id) : NULL;
 }
 
-static struct seen *remember(struct check_rsvp *c, const struct neap_msg *m)
+static struct record *get_record(struct check_rsvp *c, const struct neap_msg *m)
 {
-  const struct neap_check_rsvp_hdr *head = neap_check_rsvp_hdr_get(m, &c->layer);
-  struct seen *s = recall(c, m);
-  if (s || !head) return s;
-  s = calloc(1, sizeof *s);
-  NEAP_ASSERT(s);
-  *s = (struct seen){.next = c->seen, .from = m->from->addr, .ticket = head->request_id};
-  return c->seen = s;
+  const struct neap_check_rsvp_hdr *hdr = neap_check_rsvp_hdr_get(m, &c->layer);
+  struct record *rec = lookup_record(c, m);
+  if (rec || !hdr) return rec;
+  rec = calloc(1, sizeof *rec);
+  NEAP_ASSERT(rec);
+  *rec = (struct record){.next = c->records, .from = m->from->addr, .request_id = hdr->request_id};
+  return c->records = rec;
 }
 
-static void stored(struct check_rsvp *c, const struct neap_stored_event *event)
+static void on_stored(struct check_rsvp *c, const struct neap_stored_event *event)
 {
-  struct seen *s = event->is_new ? remember(c, event->msg) : recall(c, event->msg);
-  if (s) s->whole |= event->in_order;
+  struct record *rec = event->is_new ? get_record(c, event->msg) : lookup_record(c, event->msg);
+  if (rec) rec->in_order |= event->in_order;
 }
 
 static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    struct seen *s = remember(c, m);
-    if (!s) continue;
-    s->risen = true;
-    neap_done_attach(layer, m, s->ticket, 0);
+    struct record *rec = get_record(c, m);
+    if (!rec) continue;
+    rec->passed_up = true;
+    neap_done_attach(layer, m, rec->request_id, 0);
   }
   neap_pass_up(layer, batch);
 }
@@ -286,31 +292,31 @@ static enum neap_verdict check_rsvp_event(
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
   if (event->kind == NEAP_EVENT_RSVP_REQUEST && !up) {
-    asks(c, &event->rsvp_request);
+    on_request(c, &event->rsvp_request);
   } else if (event->kind == NEAP_EVENT_RSVP_DONE && up) {
-    ends(c, &event->rsvp_done);
+    on_done(c, &event->rsvp_done);
   } else if (event->kind == NEAP_EVENT_STORED && up) {
-    stored(c, &event->stored);
+    on_stored(c, &event->stored);
   } else if (event->kind == NEAP_EVENT_CLOSE_BARRIER || event->kind == NEAP_EVENT_OPEN_BARRIER) {
-    c->closed = event->kind == NEAP_EVENT_CLOSE_BARRIER && event->close_barrier.code >= 0 &&
-                !event->unhandled;
+    c->barrier_closed = event->kind == NEAP_EVENT_CLOSE_BARRIER && event->close_barrier.code >= 0 &&
+                        !event->unhandled;
   } else if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
-    struct seen *s =
-      *seen_at(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
-    if (s) s->done = true;
+    struct record *rec =
+      *find_record(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
+    if (rec) rec->applied = true;
     return NEAP_STOP;
   }
   return NEAP_PASS;
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 
-static int check_rsvp_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_rsvp_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)trail;
+  (void)err;
   struct check_rsvp *c = (struct check_rsvp *)layer;
   neap_checker_open(&c->judge, layer);
-  neap_timer_init_background(layer, &c->again, look_again);
+  neap_timer_init_background(layer, &c->recheck_timer, on_recheck_timer);
   return 0;
 }
 
@@ -318,14 +324,14 @@ static void check_rsvp_close(struct neap_layer *layer)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
   neap_checker_close(&c->judge);
-  neap_timer_stop(&c->again);
-  while (c->asked) asked_free(&c->asked);
-  while (c->seen) seen_free(&c->seen);
+  neap_timer_stop(&c->recheck_timer);
+  while (c->requests) request_free(&c->requests);
+  while (c->records) record_free(&c->records);
 }
 
 const struct neap_class neap_check_rsvp = {
   .name = "check_rsvp",
-  .doc = "Watches that a synchronous send does not return too early.",
+  .doc = "Checks that a synchronous send does not complete too early.",
   .requires = "rsvp view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_rsvp),

@@ -1,18 +1,21 @@
-/* check_settings: watches what is promised by `settings`.
+/* check_settings: checks the `settings` guarantee.
  *
- * What the group has set gets only newer at each member; one epoch of one coordinator is the same
- * table everywhere; and who is told that a change is made finds it made at everybody who was there
- * when it was asked for and is in its view.  Put it above the layer that gives settings.  What is
- * wrong it tells the oracle. */
+ * - Each member applies versions of the group settings in increasing order.
+ * - A version (an epoch and the coordinator that created it) has the same contents everywhere.
+ * - When a change is reported as applied by all, it is in effect at every member that joined before
+ *   the request and has the same view as the requester.
+ *
+ * The layer belongs above settings. It reports violations to the oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
 #include <string.h>
 
-enum { ASKED = 16, TABLE = 4096 };
+/* Older requests, and the bytes of a table beyond this size, are not checked. */
+enum { REQUESTS_MAX = 16, TABLE_BYTES = 4096 };
 
-struct asked {
-  uint32_t ticket;
+struct request {
+  uint32_t request_id;
   uint64_t time;
 };
 
@@ -20,11 +23,11 @@ struct check_settings {
   struct neap_layer layer;
   uint64_t tables_checked, changes_checked; /* counters */
   struct neap_checker judge;
-  uint64_t came; /* time of the first view */
+  uint64_t join_time; /* Time of the first view, or UINT64_MAX. */
   uint64_t epoch;
   struct neap_addr creator;
-  char table[TABLE];
-  struct asked asked[ASKED]; /* the last ones */
+  char table[TABLE_BYTES];
+  struct request requests[REQUESTS_MAX]; /* Ring of this member's latest change requests. */
   unsigned next;
 };
 
@@ -37,57 +40,61 @@ static const struct neap_attr check_settings_attrs[] = {
   {NEAP_END},
 };
 
-static void look_table(struct check_settings *c, const struct neap_settings_changed_event *event)
+static void check_table(struct check_settings *c, const struct neap_settings_changed_event *event)
 {
   const struct neap_msg *m = event->msg;
   struct neap_layer *layer = &c->layer;
-  char who[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT];
   int order = event->epoch < c->epoch   ? -1
               : event->epoch > c->epoch ? 1
                                         : neap_addr_compare(&event->creator, &c->creator);
   c->tables_checked++;
   if (order <= 0)
-    neap_checker_violation(layer, "set what the group had set in epoch %llu, after epoch %llu",
+    neap_checker_violation(layer,
+      "applied group settings epoch %llu, which is not newer than epoch %llu",
       (unsigned long long)event->epoch, (unsigned long long)c->epoch);
   c->epoch = event->epoch;
   c->creator = event->creator;
   memset(c->table, 0, sizeof c->table);
-  if (m && m->len) memcpy(c->table, m->body, m->len < TABLE ? m->len : TABLE - 1);
+  if (m && m->len) memcpy(c->table, m->body, m->len < TABLE_BYTES ? m->len : TABLE_BYTES - 1);
   for (struct neap_checker *at = NULL; (at = neap_checker_next(layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
     if (other->epoch == c->epoch && neap_addr_equal(&other->creator, &c->creator) &&
         strcmp(other->table, c->table))
-      neap_checker_violation(layer, "epoch %llu is another one at %s", (unsigned long long)c->epoch,
-        neap_peer_text(neap_self(at->layer), who));
+      neap_checker_violation(layer, "group settings epoch %llu has different contents at %s",
+        (unsigned long long)c->epoch, neap_peer_text(neap_self(at->layer), name));
   }
 }
 
-/* A change is made, and all have it: who was there when it was asked for, and is in this view. */
-static void look_end(struct check_settings *c, const struct neap_settings_done_event *event)
+/* Checks a change that was reported as applied by all members. */
+static void check_applied(struct check_settings *c, const struct neap_settings_done_event *event)
 {
-  const struct neap_view *mine = c->layer.view;
-  char who[NEAP_ADDR_TEXT];
-  uint64_t asked = UINT64_MAX;
-  for (unsigned i = 0; i < ASKED; i++)
-    if (c->asked[i].ticket == event->request_id) asked = c->asked[i].time;
+  const struct neap_view *local_view = c->layer.view;
+  char name[NEAP_ADDR_TEXT];
+  uint64_t request_time = UINT64_MAX;
+  for (unsigned i = 0; i < REQUESTS_MAX; i++)
+    if (c->requests[i].request_id == event->request_id) request_time = c->requests[i].time;
   c->changes_checked++;
   for (struct neap_checker *at = NULL;
-       asked != UINT64_MAX && (at = neap_checker_next(&c->layer, at));) {
+       request_time != UINT64_MAX && (at = neap_checker_next(&c->layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
     const struct neap_view *view = at->layer->view;
-    if (!view || other->came >= asked || other->epoch >= event->epoch) continue;
-    if (view->number != mine->number || !neap_addr_equal(&view->creator, &mine->creator)) continue;
-    neap_checker_violation(&c->layer, "was told that epoch %llu is made, and %s has %llu",
-      (unsigned long long)event->epoch, neap_peer_text(neap_self(at->layer), who),
+    if (!view || other->join_time >= request_time || other->epoch >= event->epoch) continue;
+    if (view->number != local_view->number ||
+        !neap_addr_equal(&view->creator, &local_view->creator))
+      continue;
+    neap_checker_violation(&c->layer,
+      "group settings epoch %llu was reported as applied by all, but %s is at epoch %llu",
+      (unsigned long long)event->epoch, neap_peer_text(neap_self(at->layer), name),
       (unsigned long long)other->epoch);
   }
 }
 
-static int check_settings_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_settings *c = (struct check_settings *)layer;
-  (void)trail;
-  c->came = UINT64_MAX;
+  (void)err;
+  c->join_time = UINT64_MAX;
   neap_checker_open(&c->judge, layer);
   return 0;
 }
@@ -97,13 +104,14 @@ static enum neap_verdict check_settings_event(
 {
   struct check_settings *c = (struct check_settings *)layer;
   if (event->kind == NEAP_EVENT_SETTINGS_REQUEST && !up)
-    c->asked[c->next++ % ASKED] =
-      (struct asked){event->settings_request.request_id, neap_now(layer)};
-  if (event->kind == NEAP_EVENT_VIEW && up && c->came == UINT64_MAX) c->came = neap_now(layer);
-  if (event->kind == NEAP_EVENT_SETTINGS_CHANGED && up) look_table(c, &event->settings_changed);
+    c->requests[c->next++ % REQUESTS_MAX] =
+      (struct request){event->settings_request.request_id, neap_now(layer)};
+  if (event->kind == NEAP_EVENT_VIEW && up && c->join_time == UINT64_MAX)
+    c->join_time = neap_now(layer);
+  if (event->kind == NEAP_EVENT_SETTINGS_CHANGED && up) check_table(c, &event->settings_changed);
   if (event->kind == NEAP_EVENT_SETTINGS_DONE && up && !event->settings_done.code &&
       event->settings_done.all_applied)
-    look_end(c, &event->settings_done);
+    check_applied(c, &event->settings_done);
   return NEAP_PASS;
 }
 
@@ -114,7 +122,7 @@ static void check_settings_close(struct neap_layer *layer)
 
 const struct neap_class neap_check_settings = {
   .name = "check_settings",
-  .doc = "Watches that all members set what the group sets.",
+  .doc = "Checks that all members apply the same group settings.",
   .requires = "settings",
   .size = sizeof(struct check_settings),
   .attrs = check_settings_attrs,

@@ -1,51 +1,48 @@
-/* check_stable: watches that nothing is freed that somebody lacks, or was promised.
+/* check_stable: checks that no multicast is purged while a member still needs it.
  *
- * Above the layer that numbers multicasts, at each member, the numbers of those that rose and are
- * not done with yet are remembered per sender.  When STABLE passes on its way down and says that
- * everybody has applied a sender up to a number, no member of the view may still be busy with one
- * up to there.
+ * Each member records the multicasts that it has passed up and the application has not finished
+ * processing. A `stable` event must not cover such a multicast at any member of the view. For
+ * example, while bob is processing ann's #5, ann's stream may be stable only up to #4.
  *
- *     bob is busy with ann's 5 and 7       STABLE ann 6: wrong      STABLE ann 4: right
+ * Each member also records the digests of its holds. Until a hold is released, no member that has
+ * the holder in its view may purge a multicast after that digest or declare it stable, in either
+ * nakack mode. Purges are observed through the highest_purged gauge.
  *
- * A digest that passes with HOLD is a promise until RELEASE: nobody who has its giver in the view
- * may call stable, or free, what lies above it, in either mode.  How far a member has freed its own
- * it shows as the gauge highest_purged.
- *
- *     bob promised ann from 6 on           ann frees up to 6: wrong
- *
- * Put it between stable and nakack.  What is wrong it tells the oracle. */
+ * The layer belongs between stable and nakack. It reports violations to the oracle
+ * (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
 #include <stdlib.h>
 
-struct busy {
-  struct busy *next;
+/* A multicast that was passed up and is not applied yet. */
+struct pending {
+  struct pending *next;
   uint64_t seqno;
-  bool stored; /* it rose while a state was awaited: then it counts as soon as it is here */
+  bool exempt; /* Pending during a state transfer, so it may be acked before it is applied. */
 };
 
 struct peer {
-  struct busy *busy; /* in no order */
+  struct pending *pending; /* Owned list, unordered. */
 };
 
-/* A digest that this member has handed out. */
-struct promise {
-  struct promise *next;
-  const struct neap_layer *by;
-  uint64_t number;
-  struct neap_digest *digest; /* NULL: to follow */
+/* An active hold, identified by the layer that placed it and an id. */
+struct hold {
+  struct hold *next;
+  const struct neap_layer *origin;
+  uint64_t hold_id;
+  struct neap_digest *digest; /* Owned reference; NULL if the hold has no digest yet. */
 };
 
 struct check_stable {
   struct neap_layer layer;
   uint64_t unapplied, holds;                           /* gauges */
   uint64_t delivered, entries_checked, purges_checked; /* counters */
-  struct promise *first;
-  bool awaits;                     /* a state is on its way to this member */
-  const struct neap_layer *keeper; /* who frees, and shows how far */
-  const struct neap_attr *shown;
-  uint64_t low; /* what it showed last */
+  struct hold *first;                                  /* Owned list of this member's holds. */
+  bool awaiting_state;                                 /* This member is fetching a state. */
+  const struct neap_layer *purging_layer; /* Borrowed. The layer with the highest_purged gauge. */
+  const struct neap_attr *purged_attr;
+  uint64_t highest_purged; /* Value of the gauge at the end of the last turn. */
   struct neap_checker judge;
 };
 
@@ -64,13 +61,13 @@ static const struct neap_attr check_stable_attrs[] = {
   {NEAP_END},
 };
 
-static int check_stable_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_stable *c = (struct check_stable *)layer;
-  (void)trail;
-  for (uint32_t i = layer->position + 1u; i < layer->stack->count && !c->shown; i++) {
-    c->keeper = layer->stack->layers[i];
-    c->shown = neap_attr_find(c->keeper->class, "highest_purged");
+  (void)err;
+  for (uint32_t i = layer->position + 1u; i < layer->stack->count && !c->purged_attr; i++) {
+    c->purging_layer = layer->stack->layers[i];
+    c->purged_attr = neap_attr_find(c->purging_layer->class, "highest_purged");
   }
   neap_checker_open(&c->judge, layer);
   return 0;
@@ -82,10 +79,10 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to || !m->receipts) continue;
     struct peer *p = neap_peer_state(layer, m->from);
-    struct busy *b = calloc(1, sizeof *b);
+    struct pending *b = calloc(1, sizeof *b);
     NEAP_ASSERT(b);
-    *b = (struct busy){p->busy, m->seqno, c->awaits};
-    p->busy = b;
+    *b = (struct pending){p->pending, m->seqno, c->awaiting_state};
+    p->pending = b;
     c->unapplied++;
     c->delivered++;
     neap_done_attach(layer, m, m->seqno, 0);
@@ -93,12 +90,12 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-static void done(struct check_stable *c, const struct neap_msg_consumed_event *event)
+static void on_consumed(struct check_stable *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
-  for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
+  for (struct pending **at = p ? &p->pending : NULL; at && *at; at = &(*at)->next) {
     if ((*at)->seqno != event->tag) continue;
-    struct busy *b = *at;
+    struct pending *b = *at;
     *at = b->next;
     free(b);
     c->unapplied--;
@@ -106,43 +103,46 @@ static void done(struct check_stable *c, const struct neap_msg_consumed_event *e
   }
 }
 
-/* ---- promises ---- */
+/* ---- Holds ---- */
 
-/* `sender` has freed up to `low`, or is about to: has this member promised some of it? */
-static void promised(struct check_stable *c, const struct neap_layer *giver,
-  const struct neap_peer *sender, uint64_t low)
+/* Reports each hold of `holder` that forbids purging the sender's multicasts up to this seqno. */
+static void check_holds(struct check_stable *c, const struct neap_layer *holder,
+  const struct neap_peer *sender, uint64_t highest_purged)
 {
-  char who[NEAP_ADDR_TEXT], by[NEAP_ADDR_TEXT];
-  for (const struct promise *p = ((const struct check_stable *)giver)->first; p; p = p->next) {
-    const struct neap_peer *there = neap_peer_find(giver->stack, &sender->addr);
-    const struct neap_digest_entry *row =
-      p->digest && there ? neap_digest_find(p->digest, there) : NULL;
-    if (row && low > row->delivered)
-      neap_checker_violation(&c->layer, "%s's #%llu goes, and %s has promised it from #%llu on",
-        neap_peer_text(sender, who), (unsigned long long)low, neap_peer_text(neap_self(giver), by),
-        (unsigned long long)row->delivered + 1);
+  char name[NEAP_ADDR_TEXT], holder_name[NEAP_ADDR_TEXT];
+  for (const struct hold *p = ((const struct check_stable *)holder)->first; p; p = p->next) {
+    const struct neap_peer *remote = neap_peer_find(holder->stack, &sender->addr);
+    const struct neap_digest_entry *entry =
+      p->digest && remote ? neap_digest_find(p->digest, remote) : NULL;
+    if (entry && highest_purged > entry->delivered)
+      neap_checker_violation(&c->layer,
+        "%s's multicasts are purged up to #%llu, but %s has a hold from #%llu",
+        neap_peer_text(sender, name), (unsigned long long)highest_purged,
+        neap_peer_text(neap_self(holder), holder_name), (unsigned long long)entry->delivered + 1);
   }
 }
 
-/* Something of this member's own was freed. */
-static void check_stable_still(struct neap_layer *layer)
+/* If this member has purged its send window, checks the purge against the holds of all members. */
+static void check_stable_end_turn(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
-  uint64_t low = c->shown ? neap_attr_get(c->keeper, c->shown).number : 0;
-  if (low == c->low) return;
-  c->low = low;
+  uint64_t highest_purged =
+    c->purged_attr ? neap_attr_get(c->purging_layer, c->purged_attr).number : 0;
+  if (highest_purged == c->highest_purged) return;
+  c->highest_purged = highest_purged;
   c->purges_checked++;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct neap_checker *there = neap_checker_find(layer, &layer->view->members[i]->addr);
-    if (there) promised(c, there->layer, neap_self(layer), low);
+    const struct neap_checker *remote = neap_checker_find(layer, &layer->view->members[i]->addr);
+    if (remote) check_holds(c, remote->layer, neap_self(layer), highest_purged);
   }
 }
 
-static void drop_promise(struct check_stable *c, const struct neap_layer *by, uint64_t number)
+/* Removes one hold, or all holds if `origin` is NULL. */
+static void remove_hold(struct check_stable *c, const struct neap_layer *origin, uint64_t hold_id)
 {
-  for (struct promise **at = &c->first; *at;) {
-    struct promise *p = *at;
-    if (by && (p->by != by || p->number != number)) {
+  for (struct hold **at = &c->first; *at;) {
+    struct hold *p = *at;
+    if (origin && (p->origin != origin || p->hold_id != hold_id)) {
       at = &p->next;
       continue;
     }
@@ -153,52 +153,54 @@ static void drop_promise(struct check_stable *c, const struct neap_layer *by, ui
   }
 }
 
-/* It may not promise what is gone already, where it counts. */
-static void take_promise(struct check_stable *c, const struct neap_event *event)
+/* Records a hold and checks that the senders have not already purged the messages it protects. */
+static void add_hold(struct check_stable *c, const struct neap_event *event)
 {
-  drop_promise(c, event->origin, event->hold.hold_id);
-  struct promise *p = calloc(1, sizeof *p);
+  remove_hold(c, event->origin, event->hold.hold_id);
+  struct hold *p = calloc(1, sizeof *p);
   NEAP_ASSERT(p);
-  *p = (struct promise){
+  *p = (struct hold){
     c->first, event->origin, event->hold.hold_id, neap_digest_ref(event->hold.digest)};
   c->first = p;
   c->holds++;
   for (uint32_t r = 0; p->digest && r < p->digest->count; r++) {
-    const struct neap_checker *there =
+    const struct neap_checker *remote =
       neap_checker_find(&c->layer, &p->digest->entries[r].peer->addr);
     const struct neap_peer *me =
-      there ? neap_peer_find(there->layer->stack, &neap_self(&c->layer)->addr) : NULL;
-    if (!me || !neap_in_view(there->layer->view, me)) continue;
-    promised(
-      c, &c->layer, p->digest->entries[r].peer, ((const struct check_stable *)there->layer)->low);
+      remote ? neap_peer_find(remote->layer->stack, &neap_self(&c->layer)->addr) : NULL;
+    if (!me || !neap_in_view(remote->layer->view, me)) continue;
+    check_holds(c, &c->layer, p->digest->entries[r].peer,
+      ((const struct check_stable *)remote->layer)->highest_purged);
   }
 }
 
-/* ---- STABLE ---- */
+/* ---- Stability ---- */
 
-/* Is this member still busy with something of `sender` up to `seqno`? */
-static void look(
-  struct check_stable *c, const struct neap_checker *there, const struct neap_digest_entry *row)
+/* Checks one entry of a stability digest against a member's holds and unapplied multicasts. */
+static void check_entry(
+  struct check_stable *c, const struct neap_checker *remote, const struct neap_digest_entry *entry)
 {
-  const struct neap_peer *sender = neap_peer_find(there->layer->stack, &row->peer->addr);
-  const struct peer *p = sender ? neap_peer_state_find(there->layer, sender) : NULL;
-  char who[NEAP_ADDR_TEXT], busy[NEAP_ADDR_TEXT];
+  const struct neap_peer *sender = neap_peer_find(remote->layer->stack, &entry->peer->addr);
+  const struct peer *p = sender ? neap_peer_state_find(remote->layer, sender) : NULL;
+  char name[NEAP_ADDR_TEXT], member_name[NEAP_ADDR_TEXT];
   c->entries_checked++;
-  promised(c, there->layer, row->peer, row->delivered);
-  for (const struct busy *b = p ? p->busy : NULL; b; b = b->next)
-    if (!b->stored && b->seqno <= row->delivered)
-      neap_checker_violation(&c->layer, "%s's #%llu is called stable, and %s is busy with #%llu",
-        neap_peer_text(row->peer, who), (unsigned long long)row->delivered,
-        neap_peer_text(neap_self(there->layer), busy), (unsigned long long)b->seqno);
+  check_holds(c, remote->layer, entry->peer, entry->delivered);
+  for (const struct pending *b = p ? p->pending : NULL; b; b = b->next)
+    if (!b->exempt && b->seqno <= entry->delivered)
+      neap_checker_violation(&c->layer,
+        "%s's multicast #%llu was declared stable, but %s has not applied #%llu",
+        neap_peer_text(entry->peer, name), (unsigned long long)entry->delivered,
+        neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
 }
 
-/* What waits for a state is reported as stored (protocols 1), what is with the application too. */
-static void awaits(struct check_stable *c)
+/* A member that fetches a state acks multicasts once they are stored, including those that the
+ * application is still processing, so they are exempt from the check. */
+static void on_state_fetch(struct check_stable *c)
 {
   struct peer *p;
-  c->awaits = true;
+  c->awaiting_state = true;
   neap_each_peer (&c->layer, p)
-    for (struct busy *b = p->busy; b; b = b->next) b->stored = true;
+    for (struct pending *b = p->pending; b; b = b->next) b->exempt = true;
 }
 
 static enum neap_verdict check_stable_event(
@@ -206,19 +208,20 @@ static enum neap_verdict check_stable_event(
 {
   struct check_stable *c = (struct check_stable *)layer;
   if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
-    done(c, &event->msg_consumed);
+    on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_OVERWRITE_DIGEST && event->overwrite_digest.replay) awaits(c);
+  if (event->kind == NEAP_EVENT_OVERWRITE_DIGEST && event->overwrite_digest.replay)
+    on_state_fetch(c);
   if (event->kind == NEAP_EVENT_COMMIT_DIGEST || event->kind == NEAP_EVENT_ABORT_DIGEST)
-    c->awaits = false;
-  if (event->kind == NEAP_EVENT_HOLD) take_promise(c, event);
-  if (event->kind == NEAP_EVENT_RELEASE) drop_promise(c, event->origin, event->release.hold_id);
+    c->awaiting_state = false;
+  if (event->kind == NEAP_EVENT_HOLD) add_hold(c, event);
+  if (event->kind == NEAP_EVENT_RELEASE) remove_hold(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct neap_checker *there = neap_checker_find(layer, &layer->view->members[i]->addr);
-    for (uint32_t r = 0; there && r < event->stable.digest->count; r++)
-      look(c, there, &event->stable.digest->entries[r]);
+    const struct neap_checker *remote = neap_checker_find(layer, &layer->view->members[i]->addr);
+    for (uint32_t r = 0; remote && r < event->stable.digest->count; r++)
+      check_entry(c, remote, &event->stable.digest->entries[r]);
   }
   return NEAP_PASS;
 }
@@ -226,7 +229,7 @@ static enum neap_verdict check_stable_event(
 static void check_stable_close(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
-  drop_promise(c, NULL, 0);
+  remove_hold(c, NULL, 0);
   neap_checker_close(&c->judge);
 }
 
@@ -235,17 +238,17 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
   struct check_stable *c = (struct check_stable *)layer;
   struct peer *p = state;
   (void)peer;
-  while (p->busy) {
-    struct busy *next = p->busy->next;
-    free(p->busy);
-    p->busy = next;
+  while (p->pending) {
+    struct pending *next = p->pending->next;
+    free(p->pending);
+    p->pending = next;
     c->unapplied--;
   }
 }
 
 const struct neap_class neap_check_stable = {
   .name = "check_stable",
-  .doc = "Watches that nothing is freed that somebody lacks, or was promised.",
+  .doc = "Checks that no multicast is purged while a member still needs it.",
   .requires = "mcast_reliable digest",
   .requires_above = "stable view",
   .size = sizeof(struct check_stable),
@@ -255,6 +258,6 @@ const struct neap_class neap_check_stable = {
   .open = check_stable_open,
   .up = check_stable_up,
   .event = check_stable_event,
-  .end_turn = check_stable_still,
+  .end_turn = check_stable_end_turn,
   .close = check_stable_close,
 };

@@ -1,37 +1,37 @@
-/* check_state: watches that a state and the messages around it fit together.
+/* check_state: checks that a transferred state is consistent with the multicasts around it.
  *
- * At the giver, numbers of multicasts that rose and are not done with yet are remembered per
- * sender.  The digest that goes down with READ must not be ahead of the application: nothing up to
- * it may be busy.  The one with WAS_READ must not be behind: it covers all that was ever done with.
+ * At the provider, the start digest must not cover a multicast that the application is still
+ * processing, and the end digest must cover every multicast that it has processed.
  *
- *     bob is busy with ann's 5     READ ann 4: right      READ ann 5: wrong
+ * At the requester, no multicast may be delivered between state_begin and state_installed. After
+ * that, multicasts up to the start digest must not be delivered, and exactly those up to the end
+ * digest must have the replayed flag.
  *
- * At the taker no multicast may rise between BEGIN and SET; afterwards none that is in the state
- * (up to D), and those that may be in it (up to E) only as replayed, and no others so.
- *
- * Put it above the layer that gives state.  What is wrong it tells the oracle. */
+ * The layer belongs above state_transfer. It reports violations to the oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
 #include <stdlib.h>
 
-struct busy {
-  struct busy *next;
+/* A multicast that was passed up and is not applied yet. */
+struct pending {
+  struct pending *next;
   uint64_t seqno;
 };
 
 struct peer {
-  struct busy *busy; /* in no order */
-  uint64_t done;     /* highest that was done with */
-  uint64_t before;   /* the same at the end of the last turn: digests are taken between turns */
+  struct pending *pending; /* Owned list, unordered. */
+  uint64_t highest_applied;
+  uint64_t
+    applied_last_turn; /* highest_applied when the last turn ended, where digests are taken. */
 };
 
 struct check_state {
   struct neap_layer layer;
   uint64_t unapplied, delivered, states_sent, states_received;
   bool fetching;
-  struct neap_digest *sure, *perhaps; /* D and E of the last state that was set */
-  struct neap_digest *next_sure, *next_perhaps;
+  struct neap_digest *start_digest, *end_digest; /* Owned. Of the last installed state. */
+  struct neap_digest *next_start, *next_end;     /* Owned. Of the transfer in progress. */
   struct neap_checker judge;
 };
 
@@ -41,8 +41,8 @@ static const struct neap_attr check_state_attrs[] = {
     .doc = "Delivered multicasts that the application has not finished processing."},
   {NEAP_COUNTER, "delivered", AT(delivered), "messages",
     .doc = "Multicasts delivered through this checker."},
-  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers",
-    .doc = "Outgoing states whose digest was checked against the applied messages."},
+  {NEAP_COUNTER, "states_sent", AT(states_sent), "digests",
+    .doc = "Digests of outgoing states that were checked; two for each complete transfer."},
   {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
     .doc = "States that were installed at this member."},
   {NEAP_END},
@@ -55,74 +55,82 @@ static void replace(struct neap_digest **at, struct neap_digest *digest)
   *at = digest;
 }
 
-/* ---- at the taker ---- */
+/* ---- Requester ---- */
 
-static void look(struct check_state *c, const struct neap_msg *m)
+static void check_delivery(struct check_state *c, const struct neap_msg *m)
 {
-  char who[NEAP_ADDR_TEXT];
-  const struct neap_digest_entry *sure = neap_digest_find(c->sure, m->from);
-  const struct neap_digest_entry *perhaps = neap_digest_find(c->perhaps, m->from);
+  char name[NEAP_ADDR_TEXT];
+  const struct neap_digest_entry *start = neap_digest_find(c->start_digest, m->from);
+  const struct neap_digest_entry *end = neap_digest_find(c->end_digest, m->from);
   bool replayed = m->marks & NEAP_REPLAYED;
-  bool may_be = perhaps && m->seqno <= perhaps->delivered;
-  const char *wrong = c->fetching                           ? "rose while a state was on its way"
-                      : sure && m->seqno <= sure->delivered ? "is in the state and rose again"
-                      : may_be && !replayed                 ? "may be in the state, unmarked"
-                      : replayed && !may_be                 ? "is marked, and not in the state"
-                                                            : NULL;
-  if (wrong)
-    neap_checker_violation(&c->layer, "%s's #%llu %s", neap_peer_text(m->from, who),
-      (unsigned long long)m->seqno, wrong);
+  bool maybe_included = end && m->seqno <= end->delivered;
+  const char *violation = NULL;
+  if (c->fetching)
+    violation = "was delivered during a state transfer";
+  else if (start && m->seqno <= start->delivered)
+    violation = "was delivered although the state includes it";
+  else if (maybe_included && !replayed)
+    violation = "may be in the state but is not flagged as replayed";
+  else if (replayed && !maybe_included)
+    violation = "is flagged as replayed but cannot be in the state";
+  if (violation)
+    neap_checker_violation(&c->layer, "%s's multicast #%llu %s", neap_peer_text(m->from, name),
+      (unsigned long long)m->seqno, violation);
 }
 
-static void told(struct check_state *c, const struct neap_event *event)
+static void on_layer_event(struct check_state *c, const struct neap_event *event)
 {
   if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     c->fetching = true;
-    replace(&c->next_sure, event->state_begin.digest);
+    replace(&c->next_start, event->state_begin.digest);
   } else if (event->kind == NEAP_EVENT_STATE_END) {
-    replace(&c->next_perhaps, event->state_end.digest);
+    replace(&c->next_end, event->state_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_ABORTED || event->kind == NEAP_EVENT_STATE_FAILED) {
     c->fetching = false;
   }
 }
 
-/* ---- at the giver ---- */
+/* ---- Provider ---- */
 
-static void given(struct check_state *c, const struct neap_digest *digest, bool sure)
+static void check_digest(struct check_state *c, const struct neap_digest *digest, bool is_start)
 {
-  char who[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT];
   c->states_sent++;
   for (uint32_t i = 0; digest && i < digest->count; i++) {
-    const struct neap_digest_entry *row = &digest->entries[i];
-    const struct peer *p = neap_peer_state_find(&c->layer, row->peer);
-    if (p && !sure && p->before > row->delivered)
-      neap_checker_violation(&c->layer, "a state that has %s's #%llu is said to end at #%llu",
-        neap_peer_text(row->peer, who), (unsigned long long)p->before,
-        (unsigned long long)row->delivered);
-    for (const struct busy *b = p && sure ? p->busy : NULL; b; b = b->next)
-      if (b->seqno <= row->delivered)
-        neap_checker_violation(&c->layer, "a digest is at %s's #%llu, and #%llu is not done with",
-          neap_peer_text(row->peer, who), (unsigned long long)row->delivered,
+    const struct neap_digest_entry *entry = &digest->entries[i];
+    const struct peer *p = neap_peer_state_find(&c->layer, entry->peer);
+    if (p && !is_start && p->applied_last_turn > entry->delivered)
+      neap_checker_violation(&c->layer,
+        "state includes %s's multicast #%llu, but its end digest stops at #%llu",
+        neap_peer_text(entry->peer, name), (unsigned long long)p->applied_last_turn,
+        (unsigned long long)entry->delivered);
+    for (const struct pending *b = p && is_start ? p->pending : NULL; b; b = b->next)
+      if (b->seqno <= entry->delivered)
+        neap_checker_violation(&c->layer,
+          "state digest covers %s's multicast #%llu, but #%llu is not applied yet",
+          neap_peer_text(entry->peer, name), (unsigned long long)entry->delivered,
           (unsigned long long)b->seqno);
   }
 }
 
-static void asked(struct check_state *c, const struct neap_event *event)
+static void on_app_event(struct check_state *c, const struct neap_event *event)
 {
-  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN) given(c, event->state_read_begin.digest, true);
-  if (event->kind == NEAP_EVENT_STATE_READ_END) given(c, event->state_read_end.digest, false);
+  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN)
+    check_digest(c, event->state_read_begin.digest, true);
+  if (event->kind == NEAP_EVENT_STATE_READ_END)
+    check_digest(c, event->state_read_end.digest, false);
   if (event->kind != NEAP_EVENT_STATE_INSTALLED || !c->fetching) return;
   c->fetching = false;
   c->states_received++;
-  replace(&c->sure, c->next_sure);
-  replace(&c->perhaps, c->next_perhaps);
+  replace(&c->start_digest, c->next_start);
+  replace(&c->end_digest, c->next_end);
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int check_state_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_state_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)trail;
+  (void)err;
   neap_checker_open(&((struct check_state *)layer)->judge, layer);
   return 0;
 }
@@ -132,12 +140,12 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
   struct check_state *c = (struct check_state *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to || !(m->receipts || m->origin)) continue;
-    look(c, m);
+    check_delivery(c, m);
     struct peer *p = neap_peer_state(layer, m->from);
-    struct busy *b = calloc(1, sizeof *b);
+    struct pending *b = calloc(1, sizeof *b);
     NEAP_ASSERT(b);
-    *b = (struct busy){p->busy, m->seqno};
-    p->busy = b;
+    *b = (struct pending){p->pending, m->seqno};
+    p->pending = b;
     c->unapplied++;
     c->delivered++;
     neap_done_attach(layer, m, m->seqno, 0);
@@ -145,14 +153,14 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-static void done(struct check_state *c, const struct neap_msg_consumed_event *event)
+static void on_consumed(struct check_state *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
-  for (struct busy **at = p ? &p->busy : NULL; at && *at; at = &(*at)->next) {
+  for (struct pending **at = p ? &p->pending : NULL; at && *at; at = &(*at)->next) {
     if ((*at)->seqno != event->tag) continue;
-    struct busy *b = *at;
+    struct pending *b = *at;
     *at = b->next;
-    if (b->seqno > p->done) p->done = b->seqno;
+    if (b->seqno > p->highest_applied) p->highest_applied = b->seqno;
     free(b);
     c->unapplied--;
     return;
@@ -165,27 +173,27 @@ static enum neap_verdict check_state_event(
   struct check_state *c = (struct check_state *)layer;
   (void)up;
   if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
-    done(c, &event->msg_consumed);
+    on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  asked(c, event);
-  told(c, event);
+  on_app_event(c, event);
+  on_layer_event(c, event);
   return NEAP_PASS;
 }
 
-static void check_state_still(struct neap_layer *layer)
+static void check_state_end_turn(struct neap_layer *layer)
 {
   struct peer *p;
-  neap_each_peer (layer, p) p->before = p->done;
+  neap_each_peer (layer, p) p->applied_last_turn = p->highest_applied;
 }
 
 static void check_state_close(struct neap_layer *layer)
 {
   struct check_state *c = (struct check_state *)layer;
-  neap_digest_unref(c->sure);
-  neap_digest_unref(c->perhaps);
-  neap_digest_unref(c->next_sure);
-  neap_digest_unref(c->next_perhaps);
+  neap_digest_unref(c->start_digest);
+  neap_digest_unref(c->end_digest);
+  neap_digest_unref(c->next_start);
+  neap_digest_unref(c->next_end);
   neap_checker_close(&c->judge);
 }
 
@@ -194,17 +202,17 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
   struct check_state *c = (struct check_state *)layer;
   struct peer *p = state;
   (void)peer;
-  while (p->busy) {
-    struct busy *next = p->busy->next;
-    free(p->busy);
-    p->busy = next;
+  while (p->pending) {
+    struct pending *next = p->pending->next;
+    free(p->pending);
+    p->pending = next;
     c->unapplied--;
   }
 }
 
 const struct neap_class neap_check_state = {
   .name = "check_state",
-  .doc = "Watches that no digest is ahead of its state, and no message comes twice.",
+  .doc = "Checks that a transferred state is consistent with the multicasts around it.",
   .requires = "state",
   .size = sizeof(struct check_state),
   .peer_size = sizeof(struct peer),
@@ -213,6 +221,6 @@ const struct neap_class neap_check_state = {
   .open = check_state_open,
   .up = check_state_up,
   .event = check_state_event,
-  .end_turn = check_state_still,
+  .end_turn = check_state_end_turn,
   .close = check_state_close,
 };

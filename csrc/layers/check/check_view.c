@@ -1,8 +1,11 @@
-/* check_view: watches what is promised by `view`.
+/* check_view: checks the `view` guarantee.
  *
- * View numbers rise; one id is one list of members everywhere; whoever installs a view is in it;
- * joined and left are the difference to the view before; no message of a member outside the view
- * rises.  Put it above the layer that gives views.  What is wrong it tells the oracle. */
+ * - View numbers increase, and a view id has the same member list at every member.
+ * - A member installs only views that include it.
+ * - The `joined` and `left` lists are the difference from the previous view.
+ * - No multicast from a non-member is delivered.
+ *
+ * The layer belongs above gms. It reports violations to the oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
@@ -10,7 +13,7 @@ struct check_view {
   struct neap_layer layer;
   uint64_t views, messages; /* counters */
   struct neap_checker judge;
-  struct neap_view *before; /* counted */
+  struct neap_view *previous; /* Owned reference; NULL before the first view. */
 };
 
 #define AT(member) offsetof(struct check_view, member)
@@ -21,7 +24,7 @@ static const struct neap_attr check_view_attrs[] = {
   {NEAP_END},
 };
 
-/* Members of `a` that are not in `b` must be exactly this list. */
+/* Returns true unless `list` has exactly the members of `a` that are not in `b`, in order. */
 static bool differs(const struct neap_view *a, const struct neap_view *b,
   struct neap_peer *const *list, uint32_t count)
 {
@@ -34,33 +37,34 @@ static bool differs(const struct neap_view *a, const struct neap_view *b,
   return found != count;
 }
 
-static void look(struct check_view *c, struct neap_view *view)
+static void verify_view(struct check_view *c, struct neap_view *view)
 {
   struct neap_layer *layer = &c->layer;
   char id[NEAP_ADDR_TEXT * 2], old[NEAP_ADDR_TEXT * 2];
   neap_view_text(view, id, sizeof id);
   c->views++;
   if (!neap_in_view(view, neap_self(layer)))
-    neap_checker_violation(layer, "installed %s and is not in it", id);
+    neap_checker_violation(layer, "installed view %s, which does not include this member", id);
   if (!neap_checker_record_view(layer, view))
-    neap_checker_violation(layer, "%s has other members somewhere else", id);
-  if (c->before) {
-    neap_view_text(c->before, old, sizeof old);
-    if (view->number <= c->before->number)
-      neap_checker_violation(layer, "installed %s after %s", id, old);
-    if (differs(view, c->before, view->joined, view->joined_count))
-      neap_checker_violation(layer, "%s tells wrong who joined since %s", id, old);
-    if (differs(c->before, view, view->left, view->left_count))
-      neap_checker_violation(layer, "%s tells wrong who left since %s", id, old);
+    neap_checker_violation(layer, "view %s has a different member list at another member", id);
+  if (c->previous) {
+    neap_view_text(c->previous, old, sizeof old);
+    if (view->number <= c->previous->number)
+      neap_checker_violation(layer, "installed view %s after %s: view numbers must increase", id, old);
+    if (differs(view, c->previous, view->joined, view->joined_count))
+      neap_checker_violation(
+        layer, "view %s has a wrong list of members that joined since %s", id, old);
+    if (differs(c->previous, view, view->left, view->left_count))
+      neap_checker_violation(layer, "view %s has a wrong list of members that left since %s", id, old);
   }
-  neap_view_unref(c->before);
-  c->before = neap_view_ref(view);
+  neap_view_unref(c->previous);
+  c->previous = neap_view_ref(view);
 }
 
-static int check_view_open(struct neap_layer *layer, struct neap_error *trail)
+static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
-  (void)trail;
+  (void)err;
   neap_checker_open(&c->judge, layer);
   return 0;
 }
@@ -68,12 +72,12 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *trail)
 static void check_view_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_view *c = (struct check_view *)layer;
-  char who[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT];
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     c->messages++;
     if (layer->view && !m->to && !neap_in_view(layer->view, m->from))
-      neap_checker_violation(
-        layer, "a multicast of %s rose, who is in no view of mine", neap_peer_text(m->from, who));
+      neap_checker_violation(layer, "delivered a multicast from %s, which is not in the view",
+        neap_peer_text(m->from, name));
   }
   neap_pass_up(layer, batch);
 }
@@ -81,7 +85,8 @@ static void check_view_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict check_view_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  if (event->kind == NEAP_EVENT_VIEW && up) look((struct check_view *)layer, event->view.view);
+  if (event->kind == NEAP_EVENT_VIEW && up)
+    verify_view((struct check_view *)layer, event->view.view);
   return NEAP_PASS;
 }
 
@@ -89,12 +94,12 @@ static void check_view_close(struct neap_layer *layer)
 {
   struct check_view *c = (struct check_view *)layer;
   neap_checker_close(&c->judge);
-  neap_view_unref(c->before);
+  neap_view_unref(c->previous);
 }
 
 const struct neap_class neap_check_view = {
   .name = "check_view",
-  .doc = "Watches that all members are told the same views, in one order.",
+  .doc = "Checks that members install consistent views in increasing order.",
   .requires = "view",
   .size = sizeof(struct check_view),
   .attrs = check_view_attrs,

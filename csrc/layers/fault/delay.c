@@ -1,13 +1,13 @@
-/* delay: holds messages up on purpose.
+/* delay: delays messages, for testing (compare DELAY in JGroups).
  *
- * Each message that passes, or each that a rule means, waits before it goes on, going up and going
- * down apart, for the time that is set or for one drawn evenly below it.  Nothing is lost: when the
- * queue is full, the one that is due first leaves early.
+ * Each selected message is queued for the time configured for its direction, or for a uniformly
+ * random part of it. For example, if messages 1, 2 and 3 get delays of 4, 9 and 6 ms:
  *
- *     up = 10ms, drawn, ordered      1 at 4 ms, 2 at 9 ms, 3 at 9 ms (drew less, stays behind 2)
- *                       not ordered  1 at 4 ms, 3 at 6 ms, 2 at 9 ms
+ *     ordered = true     1 at 4 ms, 2 at 9 ms, 3 at 9 ms
+ *     ordered = false    1 at 4 ms, 3 at 6 ms, 2 at 9 ms
  *
- * A view goes on at once, and what came before it goes before it. */
+ * No message is lost: a full queue releases the message that is due next. A view is not delayed,
+ * and releases all messages queued before it. */
 
 #include "layers/fault/selector.h"
 
@@ -18,8 +18,8 @@ struct delay {
   char *when;
   uint64_t buffered_up, buffered_down; /* gauges */
   uint64_t delayed, released_early;    /* counters */
-  struct neap_chosen chosen;
-  struct neap_held rising, falling;
+  struct neap_selector selector;
+  struct neap_delay_queue up_queue, down_queue;
 };
 
 #define AT(member) offsetof(struct delay, member)
@@ -36,11 +36,12 @@ static const struct neap_attr delay_attrs[] = {
   {NEAP_PARAM, "ordered", AT(ordered), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "Preserve message order: no message overtakes a delayed one, even if it is not "
            "delayed itself."},
-  {NEAP_PARAM, "max_queued", AT(max_queued), "messages", 1024, 1, NEAP_HELD_MAX, .live = NEAP_NOW,
+  {NEAP_PARAM, "max_queued", AT(max_queued), "messages", 1024, 1, NEAP_DELAY_QUEUE_MAX,
+    .live = NEAP_NOW,
     .doc = "Maximum number of delayed messages per direction. When the queue is full, the "
            "message that is due next is released early."},
-  NEAP_CHOSEN_WHEN(struct delay),
-  NEAP_CHOSEN_HONEST(struct delay),
+  NEAP_FAULT_ATTR_WHEN(struct delay),
+  NEAP_FAULT_ATTR_DECLARE_BREAKS(struct delay),
   {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
     .doc = "Incoming messages currently being delayed."},
   {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
@@ -51,134 +52,138 @@ static const struct neap_attr delay_attrs[] = {
   {NEAP_END},
 };
 
-static void count(struct delay *d)
+static void update_gauges(struct delay *d)
 {
-  d->buffered_up = d->rising.count;
-  d->buffered_down = d->falling.count;
+  d->buffered_up = d->up_queue.count;
+  d->buffered_down = d->down_queue.count;
 }
 
-/* What is due goes on; the next one calls again. */
-static void due(struct delay *d, struct neap_held *held)
+/* Passes on the messages that are due and schedules the timer for the next one. */
+static void release_due(struct delay *d, struct neap_delay_queue *queue)
 {
   struct neap_batch out = {0};
   uint64_t now = neap_now(&d->layer);
-  neap_held_out(held, now, UINT32_MAX, &out);
-  neap_held_pass(held, &out);
-  neap_held_again(held, neap_held_first(held) - now);
-  count(d);
+  neap_delay_queue_pop(queue, now, UINT32_MAX, &out);
+  neap_delay_queue_pass(queue, &out);
+  neap_delay_queue_schedule(queue, neap_delay_queue_min_key(queue) - now);
+  update_gauges(d);
 }
 
-static void loud_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, timer));
+  release_due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, timer));
 }
 
-static void quiet_due(struct neap_layer *layer, struct neap_timer *timer)
+static void on_background_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_held, quiet));
+  release_due(
+    (struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, background_timer));
 }
 
-static void resize(struct delay *d, struct neap_held *held)
+static void resize(struct delay *d, struct neap_delay_queue *queue)
 {
-  if (held->count > d->max_queued) d->released_early += held->count - d->max_queued;
-  neap_held_room(held, (uint32_t)d->max_queued);
+  if (queue->count > d->max_queued) d->released_early += queue->count - d->max_queued;
+  neap_delay_queue_resize(queue, (uint32_t)d->max_queued);
 }
 
-static int delay_open(struct neap_layer *layer, struct neap_error *trail)
+static int delay_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct delay *d = (struct delay *)layer;
-  neap_held_open(&d->rising, layer, true, loud_due, quiet_due);
-  neap_held_open(&d->falling, layer, false, loud_due, quiet_due);
-  resize(d, &d->rising);
-  resize(d, &d->falling);
-  return neap_chosen_open(layer, &d->chosen, d->when, trail);
+  neap_delay_queue_open(&d->up_queue, layer, true, on_timer, on_background_timer);
+  neap_delay_queue_open(&d->down_queue, layer, false, on_timer, on_background_timer);
+  resize(d, &d->up_queue);
+  resize(d, &d->down_queue);
+  return neap_selector_open(layer, &d->selector, d->when, err);
 }
 
-static void hold(struct delay *d, struct neap_held *held, struct neap_msg *m, uint64_t length)
+static void enqueue(
+  struct delay *d, struct neap_delay_queue *queue, struct neap_msg *m, uint64_t delay)
 {
-  uint64_t now = neap_now(&d->layer), at = now + length;
+  uint64_t now = neap_now(&d->layer), due_time = now + delay;
   struct neap_batch out = {0};
-  if (d->ordered && held->count && at < held->last) at = held->last;
-  if (held->count == held->room) {
-    neap_held_out(held, UINT64_MAX, 1, &out);
+  if (d->ordered && queue->count && due_time < queue->max_key) due_time = queue->max_key;
+  if (queue->count == queue->capacity) {
+    neap_delay_queue_pop(queue, UINT64_MAX, 1, &out);
     d->released_early++;
-    neap_held_pass(held, &out);
+    neap_delay_queue_pass(queue, &out);
   }
-  neap_held_put(held, m, at, at - now);
+  neap_delay_queue_push(queue, m, due_time, due_time - now);
 }
 
-static void pass(struct delay *d, struct neap_held *held, struct neap_batch *batch, uint64_t most)
+static void delay_batch(
+  struct delay *d, struct neap_delay_queue *queue, struct neap_batch *batch, uint64_t max_delay)
 {
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!most && !held->count) { /* The usual case passes whole. */
-    neap_held_pass(held, batch);
+  if (!max_delay && !queue->count) { /* The layer is disabled in this direction. */
+    neap_delay_queue_pass(queue, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    uint64_t length = most && neap_chosen_hit(&d->layer, &d->chosen, m, held->up) ? most : 0;
-    d->delayed += length != 0;
-    if (length && d->randomize) length = neap_layer_random(&d->layer, most + 1);
-    if (!length && (!d->ordered || !held->count)) {
+    uint64_t delay =
+      max_delay && neap_selector_match(&d->layer, &d->selector, m, queue->up) ? max_delay : 0;
+    d->delayed += delay != 0;
+    if (delay && d->randomize) delay = neap_layer_random(&d->layer, max_delay + 1);
+    if (!delay && (!d->ordered || !queue->count)) {
       neap_batch_push(&out, m);
       continue;
     }
-    neap_held_pass(held, &out); /* It came before, and leaves before. */
-    hold(d, held, m, length);
+    neap_delay_queue_pass(queue, &out); /* Earlier messages go before any that enqueue releases. */
+    enqueue(d, queue, m, delay);
   }
-  neap_held_pass(held, &out);
-  count(d);
+  neap_delay_queue_pass(queue, &out);
+  update_gauges(d);
 }
 
 static void delay_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct delay *d = (struct delay *)layer;
-  pass(d, &d->falling, batch, d->down);
+  delay_batch(d, &d->down_queue, batch, d->down);
 }
 
 static void delay_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct delay *d = (struct delay *)layer;
-  pass(d, &d->rising, batch, d->up);
+  delay_batch(d, &d->up_queue, batch, d->up);
 }
 
 static enum neap_verdict delay_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct delay *d = (struct delay *)layer;
-  if (event->kind == NEAP_EVENT_VIEW) neap_held_flush(up ? &d->rising : &d->falling);
-  count(d);
+  if (event->kind == NEAP_EVENT_VIEW) neap_delay_queue_flush(up ? &d->up_queue : &d->down_queue);
+  update_gauges(d);
   return NEAP_PASS;
 }
 
 static void delay_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct delay *d = (struct delay *)layer;
-  if (attr->at == AT(when)) neap_chosen_set(layer, &d->chosen, d->when);
+  if (attr->at == AT(when)) neap_selector_set(layer, &d->selector, d->when);
   if (attr->at != AT(max_queued)) return;
-  resize(d, &d->rising);
-  resize(d, &d->falling);
-  count(d);
+  resize(d, &d->up_queue);
+  resize(d, &d->down_queue);
+  update_gauges(d);
 }
 
 static void delay_close(struct neap_layer *layer)
 {
   struct delay *d = (struct delay *)layer;
-  neap_held_close(&d->rising);
-  neap_held_close(&d->falling);
-  neap_chosen_free(&d->chosen);
+  neap_delay_queue_close(&d->up_queue);
+  neap_delay_queue_close(&d->down_queue);
+  neap_selector_free(&d->selector);
 }
 
 static void delay_check(const struct neap_layer *layer)
 {
   const struct delay *d = (const struct delay *)layer;
-  neap_held_check(&d->rising);
-  neap_held_check(&d->falling);
-  NEAP_ASSERT(d->buffered_up == d->rising.count && d->buffered_down == d->falling.count);
+  neap_delay_queue_check(&d->up_queue);
+  neap_delay_queue_check(&d->down_queue);
+  NEAP_ASSERT(d->buffered_up == d->up_queue.count && d->buffered_down == d->down_queue.count);
 }
 
 const struct neap_class neap_delay = {
   .name = "delay",
-  .doc = "Holds messages up on purpose, for a time that is set or drawn.",
+  .doc = "Delays messages by a fixed or random time, for testing.",
   .breaks =
     "mcast_fifo(ordered=false,declare_breaks=true) ucast_fifo(ordered=false,declare_breaks=true) "
     "total(ordered=false,declare_breaks=true)",
@@ -188,7 +193,7 @@ const struct neap_class neap_delay = {
   .down = delay_down,
   .up = delay_up,
   .event = delay_event,
-  .validate = neap_chosen_may,
+  .validate = neap_selector_validate,
   .changed = delay_changed,
   .close = delay_close,
   .check = delay_check,

@@ -1,128 +1,133 @@
-/* held: the heap of what waits, by key and then in the order of coming. */
+/* A binary min-heap of delayed messages, ordered by key and then by arrival. See selector.h. */
 
 #include "layers/fault/selector.h"
 
 #include <stdlib.h>
 
-struct neap_held_row {
-  uint64_t key, id; /* ids break ties: in the order of coming */
-  struct neap_msg *m;
+struct neap_delay_queue_entry {
+  uint64_t key, id;   /* The id keeps messages with equal keys in arrival order. */
+  struct neap_msg *m; /* Owned. */
 };
 
-static bool before(const struct neap_held_row *a, const struct neap_held_row *b)
+static bool before(const struct neap_delay_queue_entry *a, const struct neap_delay_queue_entry *b)
 {
   return a->key != b->key ? a->key < b->key : a->id < b->id;
 }
 
-static void swap(struct neap_held_row *a, struct neap_held_row *b)
+static void swap(struct neap_delay_queue_entry *a, struct neap_delay_queue_entry *b)
 {
-  struct neap_held_row row = *a;
+  struct neap_delay_queue_entry entry = *a;
   *a = *b;
-  *b = row;
+  *b = entry;
 }
 
-static void sink(struct neap_held *held)
+static void sift_down(struct neap_delay_queue *queue)
 {
-  struct neap_held_row *heap = held->heap;
-  for (uint32_t at = 1, least = 1;; at = least) {
-    for (uint32_t child = 2 * at; child <= 2 * at + 1 && child <= held->count; child++)
-      if (before(&heap[child], &heap[least])) least = child;
-    if (least == at) return;
-    swap(&heap[at], &heap[least]);
+  struct neap_delay_queue_entry *heap = queue->heap;
+  for (uint32_t i = 1, smallest = 1;; i = smallest) {
+    for (uint32_t child = 2 * i; child <= 2 * i + 1 && child <= queue->count; child++)
+      if (before(&heap[child], &heap[smallest])) smallest = child;
+    if (smallest == i) return;
+    swap(&heap[i], &heap[smallest]);
   }
 }
 
-static struct neap_msg *take(struct neap_held *held)
+static struct neap_msg *pop_min(struct neap_delay_queue *queue)
 {
-  struct neap_msg *m = held->heap[1].m;
-  held->heap[1] = held->heap[held->count--];
-  sink(held);
+  struct neap_msg *m = queue->heap[1].m;
+  queue->heap[1] = queue->heap[queue->count--];
+  sift_down(queue);
   return m;
 }
 
-void neap_held_open(struct neap_held *held, struct neap_layer *layer, bool up, neap_timer_fn *fire,
-  neap_timer_fn *quiet)
+void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
+  neap_timer_fn *fire, neap_timer_fn *fire_background)
 {
-  *held = (struct neap_held){.layer = layer, .up = up};
-  neap_timer_init(layer, &held->timer, fire);
-  neap_timer_init_background(layer, &held->quiet, quiet);
+  *queue = (struct neap_delay_queue){.layer = layer, .up = up};
+  neap_timer_init(layer, &queue->timer, fire);
+  neap_timer_init_background(layer, &queue->background_timer, fire_background);
 }
 
-void neap_held_room(struct neap_held *held, uint32_t room)
+void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity)
 {
   struct neap_batch out = {0};
-  NEAP_ASSERT(room && room <= NEAP_HELD_MAX);
-  if (held->count > room) neap_held_out(held, UINT64_MAX, held->count - room, &out);
-  neap_held_pass(held, &out);
-  held->heap = realloc(held->heap, (room + 1u) * sizeof *held->heap);
-  NEAP_ASSERT(held->heap);
-  held->room = room;
+  NEAP_ASSERT(capacity && capacity <= NEAP_DELAY_QUEUE_MAX);
+  if (queue->count > capacity)
+    neap_delay_queue_pop(queue, UINT64_MAX, queue->count - capacity, &out);
+  neap_delay_queue_pass(queue, &out);
+  queue->heap = realloc(queue->heap, (capacity + 1u) * sizeof *queue->heap);
+  NEAP_ASSERT(queue->heap);
+  queue->capacity = capacity;
 }
 
-static void arm(struct neap_held *held, struct neap_timer *timer, uint64_t delay)
+static void arm(struct neap_delay_queue *queue, struct neap_timer *timer, uint64_t delay)
 {
-  neap_timer_reduce(held->layer, timer, delay);
+  neap_timer_reduce(queue->layer, timer, delay);
 }
 
-void neap_held_put(struct neap_held *held, struct neap_msg *m, uint64_t key, uint64_t delay)
+void neap_delay_queue_push(
+  struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay)
 {
-  NEAP_ASSERT(held->count < held->room);
-  uint32_t at = ++held->count;
-  held->heap[at] = (struct neap_held_row){key, held->next_id++, m};
-  for (; at > 1 && before(&held->heap[at], &held->heap[at / 2]); at /= 2)
-    swap(&held->heap[at], &held->heap[at / 2]);
-  if (key > held->last) held->last = key;
-  arm(held, neap_world_of(held->layer)->background ? &held->quiet : &held->timer, delay);
+  NEAP_ASSERT(queue->count < queue->capacity);
+  uint32_t i = ++queue->count;
+  queue->heap[i] = (struct neap_delay_queue_entry){key, queue->next_id++, m};
+  for (; i > 1 && before(&queue->heap[i], &queue->heap[i / 2]); i /= 2)
+    swap(&queue->heap[i], &queue->heap[i / 2]);
+  if (key > queue->max_key) queue->max_key = key;
+  arm(queue, neap_world_of(queue->layer)->background ? &queue->background_timer : &queue->timer,
+    delay);
 }
 
-uint64_t neap_held_first(const struct neap_held *held)
+uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue)
 {
-  return held->count ? held->heap[1].key : UINT64_MAX;
+  return queue->count ? queue->heap[1].key : UINT64_MAX;
 }
 
-void neap_held_out(struct neap_held *held, uint64_t until, uint32_t most, struct neap_batch *out)
+void neap_delay_queue_pop(
+  struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out)
 {
-  for (; most && held->count && held->heap[1].key <= until; most--)
-    neap_batch_push(out, take(held));
+  for (; max_count && queue->count && queue->heap[1].key <= until; max_count--)
+    neap_batch_push(out, pop_min(queue));
 }
 
-void neap_held_pass(struct neap_held *held, struct neap_batch *out)
+void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out)
 {
   if (!out->count) return;
-  if (held->up)
-    neap_pass_up(held->layer, out);
+  if (queue->up)
+    neap_pass_up(queue->layer, out);
   else
-    neap_pass_down(held->layer, out);
+    neap_pass_down(queue->layer, out);
 }
 
-void neap_held_flush(struct neap_held *held)
+void neap_delay_queue_flush(struct neap_delay_queue *queue)
 {
   struct neap_batch out = {0};
-  neap_held_out(held, UINT64_MAX, UINT32_MAX, &out);
-  neap_held_pass(held, &out);
-  neap_timer_stop(&held->timer);
-  neap_timer_stop(&held->quiet);
+  neap_delay_queue_pop(queue, UINT64_MAX, UINT32_MAX, &out);
+  neap_delay_queue_pass(queue, &out);
+  neap_timer_stop(&queue->timer);
+  neap_timer_stop(&queue->background_timer);
 }
 
-void neap_held_again(struct neap_held *held, uint64_t delay)
+void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 {
-  if (!held->count) return;
-  arm(held, neap_world_of(held->layer)->background ? &held->quiet : &held->timer, delay);
+  if (!queue->count) return;
+  arm(queue, neap_world_of(queue->layer)->background ? &queue->background_timer : &queue->timer,
+    delay);
 }
 
-void neap_held_close(struct neap_held *held)
+void neap_delay_queue_close(struct neap_delay_queue *queue)
 {
-  while (held->count) neap_msg_free(take(held));
-  neap_timer_stop(&held->timer);
-  neap_timer_stop(&held->quiet);
-  free(held->heap);
-  held->heap = NULL;
+  while (queue->count) neap_msg_free(pop_min(queue));
+  neap_timer_stop(&queue->timer);
+  neap_timer_stop(&queue->background_timer);
+  free(queue->heap);
+  queue->heap = NULL;
 }
 
-void neap_held_check(const struct neap_held *held)
+void neap_delay_queue_check(const struct neap_delay_queue *queue)
 {
-  NEAP_ASSERT(held->count <= held->room);
-  NEAP_ASSERT(!held->count || held->timer.armed || held->quiet.armed);
-  for (uint32_t at = 2; at <= held->count; at++)
-    NEAP_ASSERT(!before(&held->heap[at], &held->heap[at / 2]));
+  NEAP_ASSERT(queue->count <= queue->capacity);
+  NEAP_ASSERT(!queue->count || queue->timer.armed || queue->background_timer.armed);
+  for (uint32_t i = 2; i <= queue->count; i++)
+    NEAP_ASSERT(!before(&queue->heap[i], &queue->heap[i / 2]));
 }

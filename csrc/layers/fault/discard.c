@@ -1,12 +1,10 @@
-/* discard: loses messages on purpose.
+/* discard: drops messages at random, for testing (compare DISCARD in JGroups).
  *
- * Each message that passes is lost with a given chance, going up and going down
- * apart, drawn from the stack's own stream, so a seed repeats the same losses.
- * Messages of a packet are lost one by one, and each receiver loses for itself.
- * What members hear of the group's own beginnings is lost like everything else:
- * who stands above has to repair it.
+ * Each message is dropped independently, with the probability configured for its direction. This
+ * includes discovery and join messages. The layer uses the stack's random number generator, so a
+ * seed reproduces the losses.
  *
- *     up = 0.1, from = "ann"     one in ten of ann's messages never rises */
+ *     up = 0.1, from = "ann"     drops 10% of the messages received from ann */
 
 #include "core/layer.h"
 
@@ -35,25 +33,25 @@ static const struct neap_attr discard_attrs[] = {
   {NEAP_END},
 };
 
-static bool meant(const struct discard *d, const struct neap_peer *from)
+static bool matches_sender(const struct discard *d, const struct neap_peer *from)
 {
   char text[NEAP_ADDR_TEXT];
   return !*d->from || !strcmp(d->from, neap_peer_text(from, text)) ||
          !strcmp(d->from, neap_addr_text(&from->addr, text));
 }
 
-static bool lost(struct discard *d, double chance)
+static bool should_drop(struct discard *d, double probability)
 {
-  return neap_random_bool(&d->layer.stack->random, chance);
+  return neap_random_bool(&d->layer.stack->random, probability);
 }
 
-/* Takes out of the batch what is lost; returns how many that is. */
-static uint32_t thin_out(struct discard *d, struct neap_batch *batch, double chance)
+/* Drops each message of the batch with the given probability. Returns the number dropped. */
+static uint32_t drop_randomly(struct discard *d, struct neap_batch *batch, double probability)
 {
   struct neap_msg **at = &batch->first, *m, *last = NULL;
   uint32_t before = batch->count;
   while ((m = *at)) {
-    if (!lost(d, chance)) {
+    if (!should_drop(d, probability)) {
       last = m;
       at = &m->next;
       continue;
@@ -71,7 +69,7 @@ static uint32_t thin_out(struct discard *d, struct neap_batch *batch, double cha
 static void discard_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct discard *d = (struct discard *)layer;
-  if (d->down > 0) d->dropped_down += thin_out(d, batch, d->down);
+  if (d->down > 0) d->dropped_down += drop_randomly(d, batch, d->down);
   d->passed_down += batch->count;
   neap_pass_down(layer, batch);
 }
@@ -79,16 +77,16 @@ static void discard_down(struct neap_layer *layer, struct neap_batch *batch)
 static void discard_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct discard *d = (struct discard *)layer;
-  /* A batch has one sender. */
-  if (d->up > 0 && batch->first && meant(d, batch->first->from))
-    d->dropped_up += thin_out(d, batch, d->up);
+  /* All messages of an incoming batch have the same sender. */
+  if (d->up > 0 && batch->first && matches_sender(d, batch->first->from))
+    d->dropped_up += drop_randomly(d, batch, d->up);
   d->passed_up += batch->count;
   neap_pass_up(layer, batch);
 }
 
 const struct neap_class neap_discard = {
   .name = "discard",
-  .doc = "Loses messages on purpose, each with a given chance.",
+  .doc = "Drops messages with a given probability, for testing.",
   .breaks = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
   .size = sizeof(struct discard),
   .attrs = discard_attrs,

@@ -1,15 +1,15 @@
-/* drop: loses exactly the messages that somebody means.
+/* drop: drops the messages that match a rule, for testing (compare DROP in JGroups).
  *
- * Rules say which (layers/chosen, the words of sim:drop): by any header field, by layer, type, body
- * or end, so many times.  One comes with the stack file, others at run time; a message is lost by
- * the first that hits it.
+ * Rules have the syntax of sim:drop. They match on layer, type, header fields, payload, sender,
+ * destination or direction, optionally a limited number of times. The stack file can set one rule,
+ * and more can be added at run time. Only the first matching rule counts a hit.
  *
  *     drop { when = "layer=nakack type=msg seqno=5 way=up times=1" }
- *     ann.drop:rule { layer = "unicast", type = "ack", to = "bob" }    ->  "2"
- *     ann.drop:list()                                                  ->  "2: to=... 3 hits"
+ *     ann.drop:rule { layer = "unicast", type = "ack", to = "bob" }    -- returns the id, 2
+ *     ann.drop:list()
  *     ann.drop:clear(2)
  *
- * Invariant: ids rise along the rules. */
+ * Invariant: the rules are sorted by ascending id. */
 
 #include "layers/fault/selector.h"
 
@@ -19,10 +19,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { RULES = 32 };
+enum { RULES_MAX = 32 }; /* Arbitrary limit; the rules are searched linearly for each message. */
 
 struct entry {
-  struct neap_chosen chosen;
+  struct neap_selector selector;
   uint32_t id;
   char text[NEAP_RULE_TEXT];
 };
@@ -32,7 +32,7 @@ struct drop {
   char *when; /* params */
   uint64_t declare_breaks;
   uint64_t rules, dropped; /* metrics */
-  struct entry entries[RULES];
+  struct entry entries[RULES_MAX];
   uint32_t last_id;
 };
 
@@ -41,7 +41,7 @@ static const struct neap_attr drop_attrs[] = {
   {NEAP_PARAM, "when", AT(when), "", .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,
     .doc = "Rule that selects the messages to drop, for example layer=nakack type=msg seqno=5 "
            "times=1. Setting it replaces all existing rules. Empty means no rule."},
-  NEAP_CHOSEN_HONEST(struct drop),
+  NEAP_FAULT_ATTR_DECLARE_BREAKS(struct drop),
   {NEAP_GAUGE, "rules", AT(rules), "rules",
     .doc = "Installed drop rules, including those that have reached their `times` limit."},
   {NEAP_COUNTER, "dropped", AT(dropped), "messages",
@@ -49,28 +49,28 @@ static const struct neap_attr drop_attrs[] = {
   {NEAP_END},
 };
 
-/* ---- rules ---- */
+/* ---- Rules ---- */
 
-static void clear_at(struct drop *d, uint32_t at)
+static void remove_rule(struct drop *d, uint32_t at)
 {
-  neap_chosen_free(&d->entries[at].chosen);
+  neap_selector_free(&d->entries[at].selector);
   d->rules--;
   memmove(&d->entries[at], &d->entries[at + 1], (d->rules - at) * sizeof *d->entries);
 }
 
-/* The id of the new rule, or negative and `why`. */
-static int add(struct drop *d, const char *text, char *why, size_t size)
+/* Adds a rule and returns its id, or a negative code with an explanation in `reason`. */
+static int add_rule(struct drop *d, const char *text, char *reason, size_t size)
 {
-  if (d->rules == RULES) {
-    snprintf(why, size, "there are %d rules; clear one first", RULES);
+  if (d->rules == RULES_MAX) {
+    snprintf(reason, size, "there are %d rules; clear one first", RULES_MAX);
     return NEAP_REFUSED;
   }
   if (strlen(text) >= NEAP_RULE_TEXT) {
-    snprintf(why, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
+    snprintf(reason, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
     return NEAP_CONFIG;
   }
   struct entry *entry = &d->entries[d->rules];
-  int code = neap_chosen_read(&d->layer, &entry->chosen, text, why, size);
+  int code = neap_selector_parse(&d->layer, &entry->selector, text, reason, size);
   if (code < 0) return code;
   snprintf(entry->text, sizeof entry->text, "%s", text);
   entry->id = ++d->last_id;
@@ -80,7 +80,7 @@ static int add(struct drop *d, const char *text, char *why, size_t size)
 
 static int op_rule(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  int id = add((struct drop *)layer, argument, result->error, sizeof result->error);
+  int id = add_rule((struct drop *)layer, argument, result->error, sizeof result->error);
   if (id > 0) neap_result_int(result, NULL, id);
   return id < 0 ? id : 0;
 }
@@ -93,7 +93,7 @@ static int op_list(struct neap_layer *layer, const char *argument, struct neap_r
   for (uint32_t r = 0; r < d->rules; r++) {
     neap_result_record(result, NULL);
     neap_result_uint(result, "id", d->entries[r].id);
-    neap_result_uint(result, "hits", d->entries[r].chosen.rule.hits);
+    neap_result_uint(result, "hits", d->entries[r].selector.rule.hits);
     neap_result_string(result, "match", d->entries[r].text);
     neap_result_end(result);
   }
@@ -106,7 +106,7 @@ static int op_clear(struct neap_layer *layer, const char *argument, struct neap_
   unsigned long id = strtoul(argument, NULL, 10);
   uint64_t before = d->rules;
   for (uint32_t r = (uint32_t)d->rules; r--;)
-    if (!*argument || d->entries[r].id == id) clear_at(d, r);
+    if (!*argument || d->entries[r].id == id) remove_rule(d, r);
   if (!*argument || d->rules < before) return 0;
   snprintf(
     result->error, sizeof result->error, "cannot clear drop rule '%s': no such rule id", argument);
@@ -122,32 +122,32 @@ static const struct neap_op drop_ops[] = {
   {0},
 };
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int drop_open(struct neap_layer *layer, struct neap_error *trail)
+static int drop_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct drop *d = (struct drop *)layer;
-  char why[256] = "";
-  int code = *d->when ? add(d, d->when, why, sizeof why) : 0;
-  return code < 0 ? neap_error(trail, code, "when: %s", why) : 0;
+  char reason[256] = "";
+  int code = *d->when ? add_rule(d, d->when, reason, sizeof reason) : 0;
+  return code < 0 ? neap_error(err, code, "when: %s", reason) : 0;
 }
 
-static bool lost(struct drop *d, const struct neap_msg *m, bool up)
+static bool should_drop(struct drop *d, const struct neap_msg *m, bool up)
 {
   for (uint32_t r = 0; r < d->rules; r++) {
-    if (!neap_chosen_hit(&d->layer, &d->entries[r].chosen, m, up)) continue;
+    if (!neap_selector_match(&d->layer, &d->entries[r].selector, m, up)) continue;
     d->dropped++;
     return true;
   }
   return false;
 }
 
-/* Takes out what is lost. */
-static void sieve(struct drop *d, struct neap_batch *batch, bool up, struct neap_batch *out)
+/* Drops the messages that match a rule and moves the others to `out`. */
+static void filter_batch(struct drop *d, struct neap_batch *batch, bool up, struct neap_batch *out)
 {
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (lost(d, m, up))
+    if (should_drop(d, m, up))
       neap_drop_msg(&d->layer, m);
     else
       neap_batch_push(out, m);
@@ -158,7 +158,7 @@ static void drop_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct drop *d = (struct drop *)layer;
   struct neap_batch out = {0};
-  if (d->rules) sieve(d, batch, false, &out);
+  if (d->rules) filter_batch(d, batch, false, &out);
   neap_pass_down(layer, d->rules ? &out : batch);
 }
 
@@ -166,44 +166,45 @@ static void drop_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct drop *d = (struct drop *)layer;
   struct neap_batch out = {0};
-  if (d->rules) sieve(d, batch, true, &out);
+  if (d->rules) filter_batch(d, batch, true, &out);
   neap_pass_up(layer, d->rules ? &out : batch);
 }
 
 static void drop_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct drop *d = (struct drop *)layer;
-  char why[256];
+  char reason[256];
   (void)attr;
-  while (d->rules) clear_at(d, 0);
-  int code = *d->when ? add(d, d->when, why, sizeof why) : 0;
-  NEAP_ASSERT(code >= 0); /* It was asked about before. */
+  while (d->rules) remove_rule(d, 0);
+  int code = *d->when ? add_rule(d, d->when, reason, sizeof reason) : 0;
+  NEAP_ASSERT(code >= 0); /* drop_validate has accepted the rule. */
 }
 
-static int drop_may(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *why, size_t size)
+static int drop_validate(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *reason, size_t size)
 {
-  if (strlen(value->text) < NEAP_RULE_TEXT) return neap_chosen_may(layer, attr, value, why, size);
-  snprintf(why, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
+  if (strlen(value->text) < NEAP_RULE_TEXT)
+    return neap_selector_validate(layer, attr, value, reason, size);
+  snprintf(reason, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
   return NEAP_CONFIG;
 }
 
 static void drop_close(struct neap_layer *layer)
 {
   struct drop *d = (struct drop *)layer;
-  while (d->rules) clear_at(d, 0);
+  while (d->rules) remove_rule(d, 0);
 }
 
 static void drop_check(const struct neap_layer *layer)
 {
   const struct drop *d = (const struct drop *)layer;
-  NEAP_ASSERT(d->rules <= RULES);
+  NEAP_ASSERT(d->rules <= RULES_MAX);
   for (uint32_t r = 1; r < d->rules; r++) NEAP_ASSERT(d->entries[r].id > d->entries[r - 1].id);
 }
 
 const struct neap_class neap_drop = {
   .name = "drop",
-  .doc = "Loses exactly the messages that rules name, so many times.",
+  .doc = "Drops the messages that match a rule, for testing.",
   .breaks = "mcast_reliable(declare_breaks=true) mcast_fifo(declare_breaks=true) "
             "ucast_reliable(declare_breaks=true) "
             "ucast_fifo(declare_breaks=true) rsvp(declare_breaks=true) total(declare_breaks=true) "
@@ -215,7 +216,7 @@ const struct neap_class neap_drop = {
   .open = drop_open,
   .down = drop_down,
   .up = drop_up,
-  .validate = drop_may,
+  .validate = drop_validate,
   .changed = drop_changed,
   .close = drop_close,
   .check = drop_check,

@@ -1,13 +1,13 @@
-/* dupl: doubles messages on purpose.
+/* dupl: duplicates messages, for testing (compare DUPL in JGroups).
  *
- * Each message that passes, or each that a rule means, is followed by copies with a given chance,
- * going up and going down apart, drawn from the stack's own stream, so a seed repeats them:
+ * Each selected message is followed by copies, with the probability configured for its direction.
+ * The layer uses the stack's random number generator, so a seed reproduces the duplicates.
  *
  *     down = 1, copies = 2      1 2 3   ->   1 1 1 2 2 2 3 3 3
  *
- * A copy is a message of its own: below a layer that numbers them it has the same number and is
- * found out, above one it gets another and arrives twice.  Nobody waits for it: of a synchronous
- * send only the first answers the application. */
+ * Below a reliable layer, a copy has the seqno of the original and the receiver discards it. Above
+ * one, the application receives it as a separate message. Copies have no request id, so a
+ * synchronous send waits only for the original. */
 
 #include "layers/fault/selector.h"
 
@@ -19,7 +19,7 @@ struct dupl {
   uint64_t copies, declare_breaks;
   char *when;
   uint64_t copies_up, copies_down; /* counters */
-  struct neap_chosen chosen;
+  struct neap_selector selector;
 };
 
 #define AT(member) offsetof(struct dupl, member)
@@ -30,8 +30,8 @@ static const struct neap_attr dupl_attrs[] = {
     .doc = "Probability, from 0 to 1, of duplicating an outgoing message."},
   {NEAP_PARAM, "copies", AT(copies), "messages", 1, 1, COPIES_MAX, .live = NEAP_NOW,
     .doc = "Number of extra copies made of each duplicated message."},
-  NEAP_CHOSEN_WHEN(struct dupl),
-  NEAP_CHOSEN_HONEST(struct dupl),
+  NEAP_FAULT_ATTR_WHEN(struct dupl),
+  NEAP_FAULT_ATTR_DECLARE_BREAKS(struct dupl),
   {NEAP_COUNTER, "copies_up", AT(copies_up), "messages",
     .doc = "Extra copies made of incoming messages."},
   {NEAP_COUNTER, "copies_down", AT(copies_down), "messages",
@@ -39,22 +39,23 @@ static const struct neap_attr dupl_attrs[] = {
   {NEAP_END},
 };
 
-static int dupl_open(struct neap_layer *layer, struct neap_error *trail)
+static int dupl_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct dupl *d = (struct dupl *)layer;
-  return neap_chosen_open(layer, &d->chosen, d->when, trail);
+  return neap_selector_open(layer, &d->selector, d->when, err);
 }
 
-/* The first passes as ever, the copies behind it. */
-static void double_all(struct dupl *d, struct neap_batch *batch, bool up, struct neap_batch *out)
+/* Moves each message to `out`, followed by its copies if it is selected. */
+static void duplicate_batch(
+  struct dupl *d, struct neap_batch *batch, bool up, struct neap_batch *out)
 {
   struct neap_msg *m;
-  double chance = up ? d->up : d->down;
+  double probability = up ? d->up : d->down;
   while ((m = neap_batch_pop(batch))) {
-    bool twice = neap_random_bool(&d->layer.stack->random, chance) &&
-                 neap_chosen_hit(&d->layer, &d->chosen, m, up);
+    bool selected = neap_random_bool(&d->layer.stack->random, probability) &&
+                    neap_selector_match(&d->layer, &d->selector, m, up);
     neap_batch_push(out, m);
-    for (uint64_t c = 0; twice && c < d->copies; c++) {
+    for (uint64_t c = 0; selected && c < d->copies; c++) {
       struct neap_msg *copy = neap_msg_clone(m);
       copy->request_id = 0;
       neap_batch_push(out, copy);
@@ -67,7 +68,7 @@ static void dupl_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct dupl *d = (struct dupl *)layer;
   struct neap_batch out = {0};
-  if (d->down > 0) double_all(d, batch, false, &out);
+  if (d->down > 0) duplicate_batch(d, batch, false, &out);
   neap_pass_down(layer, d->down > 0 ? &out : batch);
 }
 
@@ -75,24 +76,24 @@ static void dupl_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct dupl *d = (struct dupl *)layer;
   struct neap_batch out = {0};
-  if (d->up > 0) double_all(d, batch, true, &out);
+  if (d->up > 0) duplicate_batch(d, batch, true, &out);
   neap_pass_up(layer, d->up > 0 ? &out : batch);
 }
 
 static void dupl_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct dupl *d = (struct dupl *)layer;
-  if (attr->at == AT(when)) neap_chosen_set(layer, &d->chosen, d->when);
+  if (attr->at == AT(when)) neap_selector_set(layer, &d->selector, d->when);
 }
 
 static void dupl_close(struct neap_layer *layer)
 {
-  neap_chosen_free(&((struct dupl *)layer)->chosen);
+  neap_selector_free(&((struct dupl *)layer)->selector);
 }
 
 const struct neap_class neap_dupl = {
   .name = "dupl",
-  .doc = "Doubles messages on purpose, each with a given chance.",
+  .doc = "Duplicates messages with a given probability, for testing.",
   .breaks =
     "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true)",
   .size = sizeof(struct dupl),
@@ -100,7 +101,7 @@ const struct neap_class neap_dupl = {
   .open = dupl_open,
   .down = dupl_down,
   .up = dupl_up,
-  .validate = neap_chosen_may,
+  .validate = neap_selector_validate,
   .changed = dupl_changed,
   .close = dupl_close,
 };

@@ -1,122 +1,129 @@
+/* Parses and evaluates the rules that select messages for fault injection. See selector.h. */
+
 #include "layers/fault/selector.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { WHY = 256 };
+enum { REASON_MAX = 256 };
 
-/* ---- members by name or address ---- */
+/* ---- Matching ---- */
 
-static bool called(const struct neap_peer *peer, const char *name)
+static bool has_name_or_addr(const struct neap_peer *peer, const char *name)
 {
   char text[NEAP_ADDR_TEXT];
   return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
 }
 
+/* Resolves a member named in a rule. Returns false unless it is this member or is in the view. */
 static bool address_of(const void *context, const char *name, struct neap_addr *addr)
 {
   const struct neap_layer *layer = context;
   const struct neap_view *view = layer->stack->view;
-  const struct neap_peer *found = called(neap_self(layer), name) ? neap_self(layer) : NULL;
+  const struct neap_peer *found =
+    has_name_or_addr(neap_self(layer), name) ? neap_self(layer) : NULL;
   for (uint32_t i = 0; view && i < view->count && !found; i++)
-    if (called(view->members[i], name)) found = view->members[i];
+    if (has_name_or_addr(view->members[i], name)) found = view->members[i];
   if (found) *addr = found->addr;
   return found != NULL;
 }
 
-static bool ends_fit(
+static bool endpoints_match(
   const struct neap_layer *layer, const struct neap_rule *rule, const struct neap_msg *m, bool up)
 {
-  if (rule->from && !called(m->from, rule->from)) return false;
+  if (rule->from && !has_name_or_addr(m->from, rule->from)) return false;
   if (!rule->to) return true;
   const struct neap_peer *to = m->to ? m->to : up ? neap_self(layer) : NULL;
-  return to && called(to, rule->to);
+  return to && has_name_or_addr(to, rule->to);
 }
 
-bool neap_chosen_hit(
-  struct neap_layer *layer, struct neap_chosen *chosen, const struct neap_msg *m, bool up)
+bool neap_selector_match(
+  struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up)
 {
-  struct neap_rule_context scene = {&layer->stack->registry, address_of, layer};
-  if (!(up ? chosen->up : chosen->down)) return false;
-  if (chosen->all) return true;
-  return ends_fit(layer, &chosen->rule, m, up) && neap_rule_matches(&chosen->rule, &scene, m) &&
-         neap_rule_hit(&chosen->rule);
+  struct neap_rule_context context = {&layer->stack->registry, address_of, layer};
+  if (!(up ? selector->up : selector->down)) return false;
+  if (selector->all) return true;
+  return endpoints_match(layer, &selector->rule, m, up) &&
+         neap_rule_matches(&selector->rule, &context, m) && neap_rule_hit(&selector->rule);
 }
 
-/* ---- reading ---- */
+/* ---- Parsing ---- */
 
-/* Takes the row `way` out of the others, which the core does not know. */
-static int take_way(
-  struct neap_chosen *chosen, struct neap_rule_term *rows, int count, char *why, size_t size)
+/* Applies and removes the `way` key, which the generic matcher does not know. Returns the number of
+ * remaining terms, or a negative code. */
+static int extract_direction(
+  struct neap_selector *selector, struct neap_rule_term *terms, int count, char *reason, size_t size)
 {
   int kept = 0;
   for (int r = 0; r < count; r++) {
-    if (strcmp(rows[r].name, "way") != 0) {
-      rows[kept++] = rows[r];
+    if (strcmp(terms[r].name, "way") != 0) {
+      terms[kept++] = terms[r];
       continue;
     }
-    bool up = rows[r].text && !strcmp(rows[r].text, "up");
-    if (!up && (!rows[r].text || strcmp(rows[r].text, "down") != 0)) {
-      snprintf(why, size, "way: up or down is expected");
+    bool up = terms[r].text && !strcmp(terms[r].text, "up");
+    if (!up && (!terms[r].text || strcmp(terms[r].text, "down") != 0)) {
+      snprintf(reason, size, "way: up or down is expected");
       return NEAP_CONFIG;
     }
-    chosen->up = up;
-    chosen->down = !up;
+    selector->up = up;
+    selector->down = !up;
   }
   return kept;
 }
 
-int neap_chosen_read(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *text, char *why, size_t size)
+int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
+  char *reason, size_t size)
 {
-  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
+  struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   char *copy = strdup(text);
   NEAP_ASSERT(copy);
-  *chosen = (struct neap_chosen){.up = true, .down = true};
-  int count = neap_rule_parse(copy, rows, why, size), code = count;
-  chosen->all = count == 0;
-  if (code > 0) code = take_way(chosen, rows, count, why, size);
+  *selector = (struct neap_selector){.up = true, .down = true};
+  int count = neap_rule_parse(copy, terms, reason, size), code = count;
+  selector->all = count == 0;
+  if (code > 0) code = extract_direction(selector, terms, count, reason, size);
   if (code >= 0)
-    code = neap_rule_init(&chosen->rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
-  if (code >= 0) neap_random_seed(&chosen->rule.random, neap_random_next(&layer->stack->random));
+    code =
+      neap_rule_init(&selector->rule, &layer->stack->registry, terms, (uint32_t)code, reason, size);
+  if (code >= 0) neap_random_seed(&selector->rule.random, neap_random_next(&layer->stack->random));
   free(copy);
   return code;
 }
 
-void neap_chosen_free(struct neap_chosen *chosen)
+void neap_selector_free(struct neap_selector *selector)
 {
-  neap_rule_free(&chosen->rule);
+  neap_rule_free(&selector->rule);
 }
 
-int neap_chosen_open(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_error *trail)
+int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
+  struct neap_error *err)
 {
-  char why[WHY] = "";
-  int code = neap_chosen_read(layer, chosen, when, why, sizeof why);
-  return code < 0 ? neap_error(trail, code, "when: %s", why) : 0;
+  char reason[REASON_MAX] = "";
+  int code = neap_selector_parse(layer, selector, when, reason, sizeof reason);
+  return code < 0 ? neap_error(err, code, "when: %s", reason) : 0;
 }
 
-void neap_chosen_set(struct neap_layer *layer, struct neap_chosen *chosen, const char *when)
+void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector, const char *when)
 {
-  char why[WHY];
-  neap_chosen_free(chosen);
-  int code = neap_chosen_read(layer, chosen, when, why, sizeof why);
-  NEAP_ASSERT(code >= 0); /* It was asked about before. */
+  char reason[REASON_MAX];
+  neap_selector_free(selector);
+  int code = neap_selector_parse(layer, selector, when, reason, sizeof reason);
+  NEAP_ASSERT(code >= 0); /* neap_selector_validate has accepted the rule. */
 }
 
-int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *why, size_t size)
+int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *reason, size_t size)
 {
-  struct neap_chosen tried;
-  struct neap_rule_term rows[NEAP_RULE_TERMS_MAX];
+  struct neap_selector candidate;
+  struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   if (strcmp(attr->name, "when") != 0) return 0;
   char *copy = strdup(value->text);
   NEAP_ASSERT(copy);
-  int code = neap_rule_parse(copy, rows, why, size);
-  if (code > 0) code = take_way(&tried, rows, code, why, size);
+  int code = neap_rule_parse(copy, terms, reason, size);
+  if (code > 0) code = extract_direction(&candidate, terms, code, reason, size);
   if (code >= 0) {
-    code = neap_rule_init(&tried.rule, &layer->stack->registry, rows, (uint32_t)code, why, size);
-    if (code >= 0) neap_chosen_free(&tried);
+    code =
+      neap_rule_init(&candidate.rule, &layer->stack->registry, terms, (uint32_t)code, reason, size);
+    if (code >= 0) neap_selector_free(&candidate);
   }
   free(copy);
   return code;

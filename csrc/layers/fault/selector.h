@@ -1,19 +1,14 @@
-/* chosen: which messages a layer that breaks things on purpose deals with, and those it holds; what
- * drop, dupl, delay and shuffle share.
+/* Helpers for the fault injection layers drop, dupl, delay and shuffle.
  *
- * A rule (debug/match.h) is asked about each message that passes, with one row more, `way` (up or
- * down).  Going down a message has only headers of the layers above; coming up it has all of them.
- * The same words as sim:drop, with two differences: `from` and `to` also take addresses, and a
- * multicast on its way down goes to nobody in particular, so no `to` fits it.
+ * A selector decides which messages a layer affects. It is a match rule (debug/match.h) with the
+ * syntax of sim:drop and one more key, `way`, which is up or down. An outgoing message has only the
+ * headers of the layers above; an incoming one has all its headers. Unlike in sim:drop, `from` and
+ * `to` also accept addresses, and `to` never matches an outgoing multicast.
  *
- * What is held waits in a bounded heap, by a key and then in the order it came:
+ * A delay queue is a bounded priority queue for the messages that travel in one direction. Its
+ * layer flushes it before passing on a view, so that messages stay in the view they belong to.
  *
- *     put(m, key)  ->  [ lowest key first ]  ->  out(up to a key): pass, as one batch
- *
- * A view lets everything pass that came before it, in either direction: it is the border of what
- * its members have got, and after it their peers may be gone.
- *
- * Invariant: while something is held, a timer is armed. */
+ * Invariant: a non-empty delay queue has an armed timer. */
 
 #ifndef NEAP_LAYERS_FAULT_SELECTOR_H
 #define NEAP_LAYERS_FAULT_SELECTOR_H
@@ -21,40 +16,47 @@
 #include "core/layer.h"
 #include "debug/match.h"
 
-enum { NEAP_HELD_MAX = 65536 };
+enum { NEAP_DELAY_QUEUE_MAX = 65536 }; /* Maximum capacity of a delay queue, in messages. */
 
-struct neap_chosen {
+struct neap_selector {
   struct neap_rule rule;
-  bool all;      /* no rule: every message */
-  bool up, down; /* the ways it is asked on */
+  bool all;      /* The rule is empty and matches every message. */
+  bool up, down; /* Directions in which the rule applies. */
 };
 
-/* Reads `text`; "" is every message.  0, or negative and `why`, and nothing to free. */
-int neap_chosen_read(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *text, char *why, size_t size);
-void neap_chosen_free(struct neap_chosen *chosen);
+/* Parses a rule; "" matches every message. Returns 0, or a negative code with an explanation in
+ * `reason`, a buffer of `size` bytes. After a failure there is nothing to free. */
+int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
+  char *reason, size_t size);
 
-/* Is this one meant?  Counts a hit of the rule. */
-bool neap_chosen_hit(
-  struct neap_layer *layer, struct neap_chosen *chosen, const struct neap_msg *m, bool up);
+/* Frees the memory owned by a selector, but not the struct itself. */
+void neap_selector_free(struct neap_selector *selector);
 
-/* For layers with one rule, in an attribute `when`: reads it as the layer opens, and when it is
- * set; says whether it may be. */
-int neap_chosen_open(
-  struct neap_layer *layer, struct neap_chosen *chosen, const char *when, struct neap_error *trail);
-void neap_chosen_set(struct neap_layer *layer, struct neap_chosen *chosen, const char *when);
-int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *why, size_t size);
+/* Returns true if m is selected, and counts the match towards the rule's `times` limit. */
+bool neap_selector_match(
+  struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up);
 
-/* The rows they have in common, of a struct with these members. */
-#define NEAP_CHOSEN_WHEN(owner)                                                                    \
+/* Parses the `when` parameter of a layer that opens. Returns 0, or a negative code and sets err. */
+int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
+  struct neap_error *err);
+
+/* Replaces the rule with `when`, which must have passed neap_selector_validate. */
+void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector, const char *when);
+
+/* A `validate` handler that checks the `when` parameter and accepts all others. Returns 0, or a
+ * negative code with an explanation in `reason`. */
+int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *reason, size_t size);
+
+/* Shared attributes. `owner` is a struct type with members `when` and `declare_breaks`. */
+#define NEAP_FAULT_ATTR_WHEN(owner)                                                                \
   {                                                                                                \
     NEAP_PARAM, "when", offsetof(owner, when), "",                                                 \
       .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,                                             \
       .doc = "Affect only messages that match this rule, for example layer=nakack type=msg "       \
              "seqno=5. Empty matches all messages. Setting it resets the rule's match count."      \
   }
-#define NEAP_CHOSEN_HONEST(owner)                                                                  \
+#define NEAP_FAULT_ATTR_DECLARE_BREAKS(owner)                                                      \
   {                                                                                                \
     NEAP_PARAM, "declare_breaks", offsetof(owner, declare_breaks), "", 1,                          \
       .type = NEAP_BOOL,                                                                           \
@@ -62,34 +64,50 @@ int neap_chosen_may(const struct neap_layer *layer, const struct neap_attr *attr
              "layers that require them. Turn it off to test how such layers cope."                 \
   }
 
-/* ---- what is held ---- */
+/* ---- Delay queue ---- */
 
-struct neap_held {
-  struct neap_layer *layer;
-  struct neap_held_row *heap; /* from 1 */
-  uint32_t count, room;
-  uint64_t next_id, last; /* last: the highest key so far */
-  bool up;
-  /* The second for what background work sends: the simulator settles without it. */
-  struct neap_timer timer, quiet;
+struct neap_delay_queue {
+  struct neap_layer *layer;            /* Borrowed. */
+  struct neap_delay_queue_entry *heap; /* Owned binary min-heap with its root at index 1. */
+  uint32_t count, capacity;
+  uint64_t next_id;
+  uint64_t max_key; /* Highest key ever pushed. */
+  bool up;          /* The queue holds incoming messages. */
+  /* Background traffic uses its own timer so that it does not keep a simulation from settling. */
+  struct neap_timer timer, background_timer;
 };
 
-void neap_held_open(struct neap_held *held, struct neap_layer *layer, bool up, neap_timer_fn *fire,
-  neap_timer_fn *quiet);
-/* Room for so many; what is beyond it passes first. */
-void neap_held_room(struct neap_held *held, uint32_t room);
-/* Takes the message, for which there must be room, and sees that its owner is called by then. */
-void neap_held_put(struct neap_held *held, struct neap_msg *m, uint64_t key, uint64_t delay);
-/* Moves those with a key of `until` and below behind `out`, the lowest first, `most` at most. */
-void neap_held_out(struct neap_held *held, uint64_t until, uint32_t most, struct neap_batch *out);
-/* Passes the batch on the way of this heap. */
-void neap_held_pass(struct neap_held *held, struct neap_batch *out);
-/* Everything leaves, lowest key first. */
-void neap_held_flush(struct neap_held *held);
-/* Calls its owner again in so long; nothing held, not at all. */
-void neap_held_again(struct neap_held *held, uint64_t delay);
-uint64_t neap_held_first(const struct neap_held *held);
-void neap_held_close(struct neap_held *held);
-void neap_held_check(const struct neap_held *held);
+/* Initializes a queue with capacity 0 and sets the callbacks of its two timers. */
+void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
+  neap_timer_fn *fire, neap_timer_fn *fire_background);
+
+/* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Excess messages are passed on, lowest key first. */
+void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
+
+/* Takes ownership of m and makes a timer fire within `delay` ns. The queue must not be full. */
+void neap_delay_queue_push(
+  struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);
+
+/* Moves up to max_count messages with a key of at most `until` to `out`, lowest key first. */
+void neap_delay_queue_pop(
+  struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out);
+
+/* Passes the messages of `out` to the next layer in the direction of the queue. */
+void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out);
+
+/* Passes on all queued messages, lowest key first, and stops the timers. */
+void neap_delay_queue_flush(struct neap_delay_queue *queue);
+
+/* Makes a timer fire within `delay` ns, unless the queue is empty. */
+void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
+
+/* Returns the lowest key, or UINT64_MAX if the queue is empty. */
+uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue);
+
+/* Frees the queued messages and the heap, and stops the timers. */
+void neap_delay_queue_close(struct neap_delay_queue *queue);
+
+/* Asserts the heap order, the capacity and that a timer runs if messages are queued. */
+void neap_delay_queue_check(const struct neap_delay_queue *queue);
 
 #endif

@@ -1,18 +1,19 @@
-/* fetch: the taker's side.
+/* The requester role of state_transfer. See state_transfer.c for the protocol.
  *
- *   GET -> ASKED ---> [VIEW] ---> [CLOSING] ---> REWIND ---> READING ---> SETTING -> SET
- *          ASK out    the digest's  mode         D goes to   parts go up  all is there
- *                     view lags     barrier      streams     held: hold.c
+ *   IDLE -> REQUESTED -> [AWAIT_VIEW] -> [CLOSING] -> REWIND -> READING -> INSTALLING -> IDLE
  *
- * SETTING is reached when the last part is here, the application is done with what rose before
- * (READY: a callback may need room that only what is held can give), and all has risen again that
- * had risen beyond D (STORED): from there nothing can break it.  Before, the end of the provider, a
- * digest that is void or of an older view, or a member that leaves whose multicasts have to come
- * again, break it: what was done is undone, and it starts over.  Who said no is not asked again
- * while there is another; when all have, and the last for good, so does this.  The application
- * alone may give up at any step (DROP), in SETTING too: its handler may fail, or its time be over.
+ * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. INSTALLING
+ * begins when END has arrived, all multicasts to be replayed have arrived, and the application has
+ * processed the messages that preceded the transfer. The last condition keeps the transfer
+ * abortable while a callback waits for send window space that buffered multicasts occupy.
  *
- * Invariant: somebody is asked exactly from ASKED on; `rewound` exactly from READING on. */
+ * Before INSTALLING, the transfer is rolled back and restarted if the provider leaves, if its
+ * digest expires or belongs to an older view, or if a member leaves before the replay is complete.
+ * A provider that refused is skipped while there is another candidate. The transfer fails when all
+ * have refused and the last refusal is permanent. The application can cancel at any step.
+ *
+ * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
+ * INSTALLING; multicasts are buffered only while `rewound` is set. */
 
 #include <stdio.h>
 
@@ -20,128 +21,292 @@
 
 #include "base/seqno.h"
 
-/* Connections that may break under one get_state; a guess.  It ends where each try takes so long
- * that its connection ages. */
-enum { BREAKS_MAX = 8 };
+/* Connection resets after which get_state fails; a guess. Without a limit, a transfer that is slow
+ * enough for its connection to expire would restart forever. */
+enum { CONNECTION_RESETS_MAX = 8 };
 
-static void ask(struct state_transfer *s);
+static void send_request(struct state_transfer *s);
 
-/* ---- the end, good or bad ---- */
+/* ---- Multicasts during and after a transfer ----
+ *
+ * For a sender with seqno 5 in the start digest and 8 in the end digest:
+ *
+ *   seqno              3 4 5   | 6 7 8                 | 9 10
+ *   state installed    dropped | delivered as replayed | delivered
+ *   transfer aborted   delivered, unless they were delivered before the transfer
+ *
+ * nakack replays the multicasts after the start digest that it had already passed up. They precede
+ * the new ones, so they are buffered separately and delivered first.
+ *
+ * During a transfer nakack acks buffered multicasts although they are not applied yet. Above
+ * max_buffered_bytes a hold stops these acks, so the senders block when their windows fill. */
 
-static void barrier_open(struct state_transfer *s)
+/* True for a reliable multicast, including one reassembled from fragments. */
+static bool is_reliable_mcast(const struct neap_msg *m)
 {
-  if (s->fetch_mode != STATE_BARRIER || s->step < FETCH_CLOSING) return;
-  neap_event_down(&s->layer, &NEAP_EVENT(open_barrier, .barrier_id = STATE_TAKER | s->number));
+  return !m->to && (m->receipts || m->origin);
 }
 
-static void clear(struct state_transfer *s)
+/* Returns true if the installed state includes m. Flags m as replayed if it only might. */
+static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
-  s->step = FETCH_NOT;
-  s->begun = s->ready = s->rewound = s->stored = s->ended = false;
-  s->taken = 0;
-  neap_timer_stop(&s->silence);
-  neap_batch_free(&s->parts);
-  neap_digest_unref(s->sure);
-  neap_digest_unref(s->perhaps);
-  s->sure = s->perhaps = NULL;
+  struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
+  m->marks &= (uint8_t)~NEAP_REPLAYED;
+  if (!p || !p->filtering) return false;
+  if (!neap_seqno_after(m->seqno, p->start_seqno)) {
+    s->skipped++;
+    return true;
+  }
+  if (!neap_seqno_after(m->seqno, p->end_seqno)) {
+    s->replayed++;
+    m->marks |= NEAP_REPLAYED;
+  } else if (!neap_oob(m)) {
+    state_stop_filtering(s, p); /* Regular multicasts are FIFO, so all later ones are new too. */
+  }
+  return false;
+}
+
+void state_stop_filtering(struct state_transfer *s, struct state_peer *p)
+{
+  s->filtered_senders -= p->filtering;
+  p->filtering = false;
+}
+
+void state_advance_digest(const struct state_transfer *s, struct neap_digest *digest, bool is_start)
+{
+  for (struct neap_digest_entry *entry = digest->entries; entry < digest->entries + digest->count;
+       entry++) {
+    const struct state_peer *p = neap_peer_state_find(&s->layer, entry->peer);
+    if (!p) continue;
+    uint64_t seqno = is_start ? p->start_seqno : p->end_seqno;
+    if (!seqno || !neap_seqno_after(seqno, entry->delivered)) continue;
+    entry->delivered = seqno;
+    if (neap_seqno_after(seqno, entry->received)) entry->received = seqno;
+  }
+}
+
+/* Passes a batch up, except multicasts included in the state and replays of an aborted transfer. */
+static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batch)
+{
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) {
+    if (is_reliable_mcast(m) && ((s->aborted && m->marks & NEAP_REPLAYED) || in_state(s, m)))
+      neap_msg_free(m);
+    else
+      neap_batch_push(&out, m);
+  }
+  neap_pass_up(&s->layer, &out);
+}
+
+static void set_backpressure(struct state_transfer *s, bool backpressure)
+{
+  if (s->backpressure == backpressure) return;
+  s->backpressure = backpressure;
+  s->backpressure_events += backpressure;
+  struct neap_event event = backpressure ? NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD)
+                                         : NEAP_EVENT(release, .hold_id = STATE_BACKPRESSURE_HOLD);
+  neap_event_down(&s->layer, &event);
+}
+
+void state_deliver(struct state_transfer *s, struct neap_batch *batch)
+{
+  if (!s->rewound) {
+    if ((s->filtered_senders || s->replaying) && !batch->first->to)
+      filter_and_pass_up(s, batch);
+    else
+      neap_pass_up(&s->layer, batch);
+    return;
+  }
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) {
+    if (is_reliable_mcast(m) && s->fetch_mode == STATE_APPLIED) {
+      s->buffered_bytes += m->len;
+      s->buffered++;
+      neap_batch_push(m->marks & NEAP_REPLAYED ? &s->replayed_msgs : &s->new_msgs, m);
+    } else {
+      neap_batch_push(&out, m);
+    }
+  }
+  neap_pass_up(&s->layer, &out);
+  if (s->buffered_bytes > s->max_buffered_bytes) set_backpressure(s, true);
+}
+
+static void flush_buffers(struct state_transfer *s)
+{
+  struct neap_batch new_msgs = s->new_msgs, replayed_msgs = s->replayed_msgs;
+  s->new_msgs = s->replayed_msgs = (struct neap_batch){0};
+  s->buffered_bytes = s->buffered = 0;
+  s->rewound = false;
+  filter_and_pass_up(s, &replayed_msgs);
+  filter_and_pass_up(s, &new_msgs);
+  set_backpressure(s, false);
+}
+
+static struct state_peer *start_filtering(struct state_transfer *s, struct neap_peer *peer)
+{
+  struct state_peer *p = neap_peer_state(&s->layer, peer);
+  s->filtered_senders += !p->filtering;
+  p->filtering = true;
+  return p;
+}
+
+/* Records the seqnos of both digests per sender. A sender that is only in the end digest keeps
+ * start_seqno 0, because the state is not certain to include any of its multicasts. */
+static void record_digests(struct state_transfer *s)
+{
+  struct state_peer *p;
+  neap_each_peer (&s->layer, p) {
+    state_stop_filtering(s, p);
+    p->start_seqno = p->end_seqno = 0;
+  }
+  for (uint32_t i = 0; i < s->end_digest->count; i++)
+    start_filtering(s, s->end_digest->entries[i].peer)->end_seqno =
+      s->end_digest->entries[i].delivered;
+  const struct neap_digest *start_digest = s->start_digest;
+  for (uint32_t i = 0; i < start_digest->count; i++)
+    start_filtering(s, start_digest->entries[i].peer)->start_seqno =
+      start_digest->entries[i].delivered;
+}
+
+/* Delivers the buffered multicasts that the new state does not include, and ends the rewind. */
+static void commit_rewind(struct state_transfer *s)
+{
+  record_digests(s);
+  flush_buffers(s);
+  neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
+}
+
+/* Delivers the buffered multicasts as if there had been no transfer, and undoes the rewind. */
+static void abort_rewind(struct state_transfer *s)
+{
+  s->aborted = true;
+  flush_buffers(s);
+  neap_event_down(&s->layer, &NEAP_EVENT(abort_digest));
+}
+
+/* ---- Abort and restart ---- */
+
+static void reopen_barrier(struct state_transfer *s)
+{
+  if (s->fetch_mode != STATE_BARRIER || s->fetch_step < FETCH_CLOSING) return;
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(open_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number));
+}
+
+static void reset_fetch(struct state_transfer *s)
+{
+  s->fetch_step = FETCH_IDLE;
+  s->begin_sent = s->app_ready = s->rewound = s->caught_up = s->end_received = false;
+  s->bytes_consumed = 0;
+  neap_timer_stop(&s->response_timer);
+  neap_batch_free(&s->early_chunks);
+  neap_digest_unref(s->start_digest);
+  neap_digest_unref(s->end_digest);
+  s->start_digest = s->end_digest = NULL;
   neap_peer_unref(s->provider);
   s->provider = NULL;
 }
 
-static void say_over(struct state_transfer *s, struct neap_peer *to, uint32_t number)
+static void send_cancel(struct state_transfer *s, struct neap_peer *to, uint32_t number)
 {
-  struct neap_state_ext_hdr head = {.type = NEAP_STATE_OVER, .number = number};
-  neap_pass_down_msg(&s->layer, state_message(s, to, head));
+  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_OVER, .number = number};
+  neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
-/* Undoes what was done. */
-static void break_off(struct state_transfer *s, const char *why)
+/* Rolls back the current attempt and notifies the provider and the application. */
+static void abort_attempt(struct state_transfer *s, const char *reason)
 {
-  if (s->provider && neap_in_view(s->layer.view, s->provider)) say_over(s, s->provider, s->number);
-  if (s->begun) {
-    struct neap_event told = NEAP_EVENT(state_aborted, .request_id = s->ticket);
-    snprintf(told.state_aborted.reason, sizeof told.state_aborted.reason, "%s", why);
+  if (s->provider && neap_in_view(s->layer.view, s->provider))
+    send_cancel(s, s->provider, s->number);
+  if (s->begin_sent) {
+    struct neap_event notification = NEAP_EVENT(state_aborted, .request_id = s->request_id);
+    snprintf(
+      notification.state_aborted.reason, sizeof notification.state_aborted.reason, "%s", reason);
     s->aborts++;
-    state_tell(s, told);
+    state_notify(s, notification);
   }
-  if (s->step >= FETCH_REWIND) state_abort(s);
-  barrier_open(s);
-  clear(s);
+  if (s->fetch_step >= FETCH_REWIND) abort_rewind(s);
+  reopen_barrier(s);
+  reset_fetch(s);
 }
 
-static void fail(struct state_transfer *s, int code, const char *why)
+static void fail(struct state_transfer *s, int code, const char *reason)
 {
-  struct neap_event told = NEAP_EVENT(state_failed, .request_id = s->ticket, .code = code);
-  snprintf(told.state_failed.reason, sizeof told.state_failed.reason, "%s", why);
-  if (state_taking(s)) break_off(s, why);
-  state_tell(s, told);
+  struct neap_event notification =
+    NEAP_EVENT(state_failed, .request_id = s->request_id, .code = code);
+  snprintf(notification.state_failed.reason, sizeof notification.state_failed.reason, "%s", reason);
+  if (state_is_fetching(s)) abort_attempt(s, reason);
+  state_notify(s, notification);
 }
 
-/* Again, at who comes next; `from` was asked last. */
-static void start_over(struct state_transfer *s, const char *why, int code)
+/* Aborts the current attempt and sends a new request. Fails if a named provider has left. */
+static void restart(struct state_transfer *s, const char *reason, int code)
 {
   struct neap_peer *last = neap_peer_ref(s->provider);
-  if (s->chosen && !neap_in_view(s->layer.view, last)) {
-    fail(s, code, why);
+  if (s->fixed_provider && !neap_in_view(s->layer.view, last)) {
+    fail(s, code, reason);
   } else {
-    bool chosen = s->chosen;
-    break_off(s, why);
+    bool fixed_provider = s->fixed_provider;
+    abort_attempt(s, reason);
     s->restarts++;
-    if (chosen) s->provider = neap_peer_ref(last);
-    ask(s);
+    if (fixed_provider) s->provider = neap_peer_ref(last);
+    send_request(s);
   }
   neap_peer_unref(last);
 }
 
-/* ---- asking ---- */
+/* ---- Request ---- */
 
-/* The first other member that has not said no. */
-static struct neap_peer *willing(const struct state_transfer *s)
+/* Returns the first other Neap member of the view that has not refused, or NULL. */
+static struct neap_peer *first_candidate(const struct state_transfer *s)
 {
   const struct neap_view *view = s->layer.view;
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    const struct place *p = neap_peer_state_find(&s->layer, peer);
+    const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
     if (!peer->self && peer->generation && !(p && p->declined)) return peer;
   }
   return NULL;
 }
 
-static void forgive(struct state_transfer *s)
+static void clear_refusals(struct state_transfer *s)
 {
-  struct place *p;
+  struct state_peer *p;
   neap_each_peer (&s->layer, p) p->declined = false;
 }
 
-static struct neap_peer *anybody(struct state_transfer *s)
+static struct neap_peer *choose_provider(struct state_transfer *s)
 {
-  struct neap_peer *peer = willing(s);
+  struct neap_peer *peer = first_candidate(s);
   if (peer) return peer;
-  forgive(s); /* All have said no, the last one for now only. */
-  return willing(s);
+  clear_refusals(s); /* Every member has refused, but a refusal may be temporary. */
+  return first_candidate(s);
 }
 
-static void ask(struct state_transfer *s)
+static void send_request(struct state_transfer *s)
 {
-  if (!s->provider) s->provider = neap_peer_ref(anybody(s));
+  if (!s->provider) s->provider = neap_peer_ref(choose_provider(s));
   if (!s->provider) {
     fail(s, NEAP_NO_ANSWER, "nobody is there to ask");
     return;
   }
-  struct place *p = neap_peer_state(&s->layer, s->provider);
-  s->step = FETCH_ASKED;
-  p->ours = ++s->number;
+  struct state_peer *p = neap_peer_state(&s->layer, s->provider);
+  s->fetch_step = FETCH_REQUESTED;
+  p->last_request_sent = ++s->number;
   s->requests_sent++;
-  neap_timer_start(&s->layer, &s->silence, s->stall_timeout);
-  neap_pass_down_msg(&s->layer, state_message(s, s->provider,
+  neap_timer_start(&s->layer, &s->response_timer, s->stall_timeout);
+  neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
                                   (struct neap_state_ext_hdr){.type = NEAP_STATE_ASK,
                                     .number = s->number,
                                     .mode = (uint8_t)s->mode,
                                     .view = s->layer.view->number}));
 }
 
-/* A queue is as silent as a stack that drops the request, so it cannot be given up. */
-void state_silence_fire(struct neap_layer *layer, struct neap_timer *timer)
+/* Only warns, because a request that waits in the provider's queue cannot be distinguished from one
+ * that its stack has dropped. */
+void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
@@ -150,408 +315,269 @@ void state_silence_fire(struct neap_layer *layer, struct neap_timer *timer)
     s->provider->name);
 }
 
-void state_get(struct state_transfer *s, const struct neap_get_state_event *event)
+/* Returns the reason why a transfer cannot start, or NULL. `provider` may be NULL. */
+static const char *validate_request(
+  const struct state_transfer *s, const struct neap_peer *provider)
 {
-  const char *why = state_taking(s)  ? "a state is on its way already"
-                    : s->give        ? "this member gives a state right now"
-                    : !s->layer.view ? "there is no view yet"
-                    : event->peer && !event->peer->generation ? "it is not a Neap member"
-                                                              : NULL;
-  if (why) {
-    struct neap_event told =
+  if (state_is_fetching(s)) return "a state is on its way already";
+  if (s->provide_step) return "this member gives a state right now";
+  if (!s->layer.view) return "cannot fetch the state before the first view is installed";
+  if (provider && !provider->generation) return "the state provider is not a Neap member";
+  return NULL;
+}
+
+void state_fetch_start(struct state_transfer *s, const struct neap_get_state_event *event)
+{
+  const char *reason = validate_request(s, event->peer);
+  if (reason) {
+    struct neap_event notification =
       NEAP_EVENT(state_failed, .request_id = event->request_id, .code = NEAP_REFUSED);
-    snprintf(told.state_failed.reason, sizeof told.state_failed.reason, "%s", why);
-    state_tell(s, told);
+    snprintf(
+      notification.state_failed.reason, sizeof notification.state_failed.reason, "%s", reason);
+    state_notify(s, notification);
     return;
   }
-  s->ticket = event->request_id;
-  s->chosen = event->peer != NULL;
-  s->breaks = 0;
-  forgive(s);
+  s->request_id = event->request_id;
+  s->fixed_provider = event->peer != NULL;
+  s->connection_resets = 0;
+  clear_refusals(s);
   s->provider = neap_peer_ref(event->peer);
   if (s->provider && !neap_in_view(s->layer.view, s->provider))
-    fail(s, NEAP_NOT_A_MEMBER, "it is not in the view");
+    fail(s, NEAP_NOT_A_MEMBER, "the state provider is not in the view");
   else
-    ask(s);
+    send_request(s);
 }
 
-void state_drop(struct state_transfer *s, uint32_t ticket)
+void state_fetch_cancel(struct state_transfer *s, uint32_t request_id)
 {
-  if (state_taking(s) && ticket == s->ticket) break_off(s, "given up");
+  if (state_is_fetching(s) && request_id == s->request_id)
+    abort_attempt(s, "the application cancelled the state transfer");
 }
 
-/* ---- the digest ---- */
+/* ---- Start digest ---- */
 
 static void rewind_streams(struct state_transfer *s)
 {
-  s->step = FETCH_REWIND;
-  s->replays = true;
-  neap_event_down(
-    &s->layer, &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->sure), .replay = true));
+  s->fetch_step = FETCH_REWIND;
+  s->replaying = true;
+  neap_event_down(&s->layer,
+    &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->start_digest), .replay = true));
 }
 
-/* The digest is here, and perhaps its view: what stands between it and the streams? */
-static void go_on(struct state_transfer *s)
+/* Takes the next step towards the rewind. The digest is valid only in the provider's view. */
+static void prepare_rewind(struct state_transfer *s)
 {
-  uint64_t mine = s->layer.view->number;
-  if (mine > s->provider_view) {
-    start_over(s, "the view changed", NEAP_RESET);
-  } else if (mine < s->provider_view) {
-    s->step = FETCH_VIEW;
+  uint64_t local_view = s->layer.view->number;
+  if (local_view > s->provider_view) {
+    restart(s, "the view changed during the state transfer", NEAP_RESET);
+  } else if (local_view < s->provider_view) {
+    s->fetch_step = FETCH_AWAIT_VIEW;
     neap_event_down(&s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->provider)));
   } else if (s->fetch_mode == STATE_BARRIER) {
-    s->step = FETCH_CLOSING;
-    neap_query_down(&s->layer, &NEAP_EVENT(close_barrier, .barrier_id = STATE_TAKER | s->number,
-                                 .peer = neap_peer_ref(s->provider), .timeout = s->drain_timeout));
+    s->fetch_step = FETCH_CLOSING;
+    neap_query_down(
+      &s->layer, &NEAP_EVENT(close_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number,
+                   .peer = neap_peer_ref(s->provider), .timeout = s->drain_timeout));
   } else {
     rewind_streams(s);
   }
 }
 
-static void digest(
-  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *head)
+static void on_start_digest(
+  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
-  neap_timer_stop(&s->silence);
-  s->sure = state_read_digest(s, m);
-  if (!s->sure) {
+  neap_timer_stop(&s->response_timer);
+  s->start_digest = state_read_digest(s, m);
+  if (!s->start_digest) {
     fail(s, NEAP_NO_ANSWER, "its digest makes no sense");
     return;
   }
-  s->fetch_mode = head->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
-  s->provider_view = head->view;
-  go_on(s);
+  s->fetch_mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
+  s->provider_view = hdr->view;
+  prepare_rewind(s);
 }
 
-void state_fetch_closed(struct state_transfer *s, int code)
+void state_fetch_on_barrier(struct state_transfer *s, int code)
 {
-  if (code < 0 && (s->step == FETCH_REWIND || s->step == FETCH_READING)) {
+  if (code < 0 && (s->fetch_step == FETCH_REWIND || s->fetch_step == FETCH_READING)) {
     fail(s, code, "this member's barrier was closed for too long");
     return;
   }
-  if (s->step != FETCH_CLOSING) return;
+  if (s->fetch_step != FETCH_CLOSING) return;
   if (code < 0)
     fail(s, code,
-      code == NEAP_REFUSED ? "this stack has no layer that closes"
-                           : "callbacks have not returned in time");
+      code == NEAP_REFUSED
+        ? "this stack has no layer that closes"
+        : "the state requester's message callbacks did not return within drain_timeout");
   else
     rewind_streams(s);
 }
 
-/* ---- parts ---- */
+/* ---- Chunks and installation ---- */
 
-static void piece(struct state_transfer *s, struct neap_msg *m)
+/* Passes a chunk of state to the application. Takes ownership of m. */
+static void deliver_chunk(struct state_transfer *s, struct neap_msg *m)
 {
-  const struct neap_state_ext_hdr *head = neap_state_ext_hdr_get(m, &s->layer);
+  const struct neap_state_ext_hdr *hdr = neap_state_ext_hdr_get(m, &s->layer);
   s->bytes_received += m->len;
-  state_tell(
-    s, NEAP_EVENT(state_chunk, .request_id = s->ticket, .total_bytes = head->total, .msg = m));
+  state_notify(
+    s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = hdr->total, .msg = m));
 }
 
-/* Is all there?  Then it is the application's turn. */
-static void whole(struct state_transfer *s)
+/* Tells the application to install the state once nothing else is outstanding. */
+static void install_if_complete(struct state_transfer *s)
 {
-  if (s->step != FETCH_READING || !s->ended || !s->ready) return;
-  if (!s->stored) return;
-  s->step = FETCH_SETTING;
-  state_tell(
-    s, NEAP_EVENT(state_end, .request_id = s->ticket, .digest = neap_digest_ref(s->perhaps)));
+  if (s->fetch_step != FETCH_READING || !s->end_received || !s->app_ready) return;
+  if (!s->caught_up) return;
+  s->fetch_step = FETCH_INSTALLING;
+  state_notify(s,
+    NEAP_EVENT(state_end, .request_id = s->request_id, .digest = neap_digest_ref(s->end_digest)));
 }
 
-void state_fetch_rewound(struct state_transfer *s)
+void state_fetch_on_rewound(struct state_transfer *s)
 {
   struct neap_msg *m;
-  if (s->step != FETCH_REWIND) return;
+  if (s->fetch_step != FETCH_REWIND) return;
   if (s->layer.view->number > s->provider_view) {
-    start_over(s, "the view changed", NEAP_RESET);
+    restart(s, "the view changed during the state transfer", NEAP_RESET);
     return;
   }
-  s->rewound = s->begun = true;
-  s->step = FETCH_READING;
-  state_tell(s, NEAP_EVENT(state_begin, .request_id = s->ticket, .peer = neap_peer_ref(s->provider),
-                  .digest = neap_digest_ref(s->sure)));
-  while ((m = neap_batch_pop(&s->parts))) piece(s, m);
-  whole(s);
+  s->rewound = s->begin_sent = true;
+  s->fetch_step = FETCH_READING;
+  state_notify(
+    s, NEAP_EVENT(state_begin, .request_id = s->request_id, .peer = neap_peer_ref(s->provider),
+         .digest = neap_digest_ref(s->start_digest)));
+  while ((m = neap_batch_pop(&s->early_chunks))) deliver_chunk(s, m);
+  install_if_complete(s);
 }
 
-void state_fetch_stored(struct state_transfer *s, int code)
+void state_fetch_on_caught_up(struct state_transfer *s, int code)
 {
-  if (s->step != FETCH_READING) return;
+  if (s->fetch_step != FETCH_READING) return;
   if (code < 0) {
-    start_over(s, "what the digest promised is gone", code);
+    restart(s, "what the digest promised is gone", code);
     return;
   }
-  s->stored = true;
+  s->caught_up = true;
   neap_pass_down_msg(
-    &s->layer, state_message(s, s->provider,
+    &s->layer, state_msg_new(s, s->provider,
                  (struct neap_state_ext_hdr){.type = NEAP_STATE_STORED, .number = s->number}));
-  whole(s);
+  install_if_complete(s);
 }
 
-void state_ready(struct state_transfer *s, uint32_t ticket)
+void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id)
 {
-  if (!s->begun || ticket != s->ticket) return;
-  s->ready = true;
-  whole(s);
+  if (!s->begin_sent || request_id != s->request_id) return;
+  s->app_ready = true;
+  install_if_complete(s);
 }
 
-void state_took(struct state_transfer *s, const struct neap_state_consumed_event *event)
+void state_fetch_on_consumed(
+  struct state_transfer *s, const struct neap_state_consumed_event *event)
 {
-  if (!s->begun || event->request_id != s->ticket || event->bytes <= s->taken) return;
-  s->taken = event->bytes;
+  if (!s->begin_sent || event->request_id != s->request_id || event->bytes <= s->bytes_consumed)
+    return;
+  s->bytes_consumed = event->bytes;
   neap_pass_down_msg(
-    &s->layer, state_message(s, s->provider,
+    &s->layer, state_msg_new(s, s->provider,
                  (struct neap_state_ext_hdr){
-                   .type = NEAP_STATE_TAKEN, .number = s->number, .bytes = s->taken}));
+                   .type = NEAP_STATE_TAKEN, .number = s->number, .bytes = s->bytes_consumed}));
 }
 
-void state_set(struct state_transfer *s, uint32_t ticket)
+void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
 {
-  if (s->step != FETCH_SETTING || ticket != s->ticket) return;
+  if (s->fetch_step != FETCH_INSTALLING || request_id != s->request_id) return;
   s->states_received++;
-  state_commit(s);
-  barrier_open(s);
+  commit_rewind(s);
+  reopen_barrier(s);
   neap_event_down(
     &s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->layer.view->members[0])));
-  clear(s);
+  reset_fetch(s);
 }
 
-/* ---- what arrives ---- */
+/* ---- Messages and views ---- */
 
-static void refused(
-  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *head)
+/* Handles a NO message. NEAP_RESET marks a temporary refusal, which is always retried. */
+static void on_refusal(
+  struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
-  char why[NEAP_EVENT_TEXT];
-  int code = -(int)head->code;
-  snprintf(why, sizeof why, "%.*s", (int)m->len, m->len ? (const char *)m->body : "");
-  struct place *p = neap_peer_state(&s->layer, m->from);
+  char reason[NEAP_EVENT_TEXT];
+  int code = -(int)hdr->code;
+  snprintf(reason, sizeof reason, "%.*s", (int)m->len, m->len ? (const char *)m->body : "");
+  struct state_peer *p = neap_peer_state(&s->layer, m->from);
   p->declined = true;
-  if (code == NEAP_RESET || (!s->chosen && willing(s)))
-    start_over(s, why, code);
+  if (code == NEAP_RESET || (!s->fixed_provider && first_candidate(s)))
+    restart(s, reason, code);
   else
-    fail(s, code < 0 ? code : NEAP_REFUSED, why);
+    fail(s, code < 0 ? code : NEAP_REFUSED, reason);
 }
 
-/* Takes over the message. */
-void state_fetch_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head)
+void state_fetch_on_msg(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
-  bool mine = state_taking(s) && m->from == s->provider && head->number == s->number;
-  bool reading = mine && s->step > FETCH_ASKED && s->step < FETCH_SETTING && !s->ended;
-  if (reading && head->type == NEAP_STATE_PART) {
-    if (s->step == FETCH_READING)
-      piece(s, m);
+  bool is_current = state_is_fetching(s) && m->from == s->provider && hdr->number == s->number;
+  bool reading = is_current && s->fetch_step > FETCH_REQUESTED &&
+                 s->fetch_step < FETCH_INSTALLING && !s->end_received;
+  if (reading && hdr->type == NEAP_STATE_PART) {
+    if (s->fetch_step == FETCH_READING)
+      deliver_chunk(s, m);
     else
-      neap_batch_push(&s->parts, m);
+      neap_batch_push(&s->early_chunks, m);
     return;
   }
-  if (mine && s->step == FETCH_ASKED && head->type == NEAP_STATE_DIGEST) {
-    digest(s, m, head);
-  } else if (reading && head->type == NEAP_STATE_END) {
-    s->perhaps = state_read_digest(s, m);
-    s->ended = s->perhaps != NULL;
-    whole(s);
-  } else if (mine && s->step < FETCH_SETTING && head->type == NEAP_STATE_NO) {
-    refused(s, m, head);
+  if (is_current && s->fetch_step == FETCH_REQUESTED && hdr->type == NEAP_STATE_DIGEST) {
+    on_start_digest(s, m, hdr);
+  } else if (reading && hdr->type == NEAP_STATE_END) {
+    s->end_digest = state_read_digest(s, m);
+    s->end_received = s->end_digest != NULL;
+    install_if_complete(s);
+  } else if (is_current && s->fetch_step < FETCH_INSTALLING && hdr->type == NEAP_STATE_NO) {
+    on_refusal(s, m, hdr);
   } else {
-    s->stale++; /* Of a transfer that is over. */
+    s->stale++; /* The message belongs to an earlier transfer. */
   }
   neap_msg_free(m);
 }
 
-void state_fetch_view(struct state_transfer *s)
+void state_fetch_on_view(struct state_transfer *s)
 {
   const struct neap_view *view = s->layer.view;
-  if (!state_taking(s) || s->step == FETCH_SETTING) return;
-  bool early = s->step > FETCH_ASKED && s->step < FETCH_READING;
+  if (!state_is_fetching(s) || s->fetch_step == FETCH_INSTALLING) return;
+  bool early = s->fetch_step > FETCH_REQUESTED && s->fetch_step < FETCH_READING;
   if (!neap_in_view(view, s->provider))
-    start_over(s, "who gave it has left", NEAP_LEFT);
+    restart(s, "who gave it has left", NEAP_LEFT);
   else if (view->merged)
-    start_over(s, "groups have merged", NEAP_RESET);
-  else if (s->step == FETCH_READING && !s->stored && view->left_count)
-    start_over(s, "a member left whose messages were to come again", NEAP_RESET);
-  else if (s->step == FETCH_VIEW)
-    go_on(s);
+    restart(s, "groups have merged", NEAP_RESET);
+  else if (s->fetch_step == FETCH_READING && !s->caught_up && view->left_count)
+    restart(s, "a member left whose messages were to come again", NEAP_RESET);
+  else if (s->fetch_step == FETCH_AWAIT_VIEW)
+    prepare_rewind(s);
   else if (early && view->number > s->provider_view)
-    start_over(s, "the view changed", NEAP_RESET);
+    restart(s, "the view changed during the state transfer", NEAP_RESET);
 }
 
-/* ---- connections ---- */
+/* ---- Connection resets ---- */
 
-static void broke(struct state_transfer *s)
+static void on_connection_lost(struct state_transfer *s)
 {
-  if (++s->breaks < BREAKS_MAX)
-    start_over(s, "its connection broke", NEAP_RESET);
+  if (++s->connection_resets < CONNECTION_RESETS_MAX)
+    restart(s, "the connection to the state provider was reset", NEAP_RESET);
   else
     fail(s, NEAP_RESET, "its connection broke again and again");
 }
 
-/* Words to a member are lost: of the transfer that runs, or the last ones of one before. */
-void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer)
+void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
-  const struct place *p = neap_peer_state_find(&s->layer, peer);
-  if (peer == s->provider && s->step < FETCH_SETTING)
-    broke(s);
-  else if (p && p->ours)
-    say_over(s, peer, p->ours);
+  const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
+  if (peer == s->provider && s->fetch_step < FETCH_INSTALLING)
+    on_connection_lost(s);
+  else if (p && p->last_request_sent)
+    send_cancel(s, peer, p->last_request_sent); /* An earlier STORED or OVER may have been lost. */
 }
 
-/* Parts have no numbers: only within one connection is none missing, and none there twice. */
-void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer)
+/* Chunks are not numbered, so a change of connection could lose or repeat one unnoticed. */
+void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer)
 {
-  if (peer == s->provider && s->step > FETCH_ASKED && !s->ended) broke(s);
-}
-
-/* hold: multicasts that rise while a state is on its way, and what counts of them afterwards.
- *
- *     D = 5, E = 8 of ann's:    3 4 5 | 6 7 8 | 9 10
- *     the state is set          gone    rise,   rise
- *                                       marked
- *     it came to nothing        all rise, except what came again
- *
- * What had risen before the digest was set, and is not in it, comes again, marked, beside what is
- * new (nakack/replay.c): it is held apart, and rises first.
- *
- * What is held is not applied, so nobody is told that it is; `nakack` reports it as stored.  Beyond
- * `max_buffered_bytes` nothing is reported any more: the windows of the senders fill, and they wait.
- *
- * Invariant: `held` counts the bytes of what is held; nothing is held unless a state is on its
- * way. */
-
-/* A numbered multicast, or one that was put together from such. */
-static bool numbered(const struct neap_msg *m)
-{
-  return !m->to && (m->receipts || m->origin);
-}
-
-/* Is it in the state?  Marks it when it may be; forgets what no longer matters. */
-static bool in_state(struct state_transfer *s, struct neap_msg *m)
-{
-  struct place *p = neap_peer_state_find(&s->layer, m->from);
-  m->marks &= (uint8_t)~NEAP_REPLAYED;
-  if (!p || !p->known) return false;
-  if (!neap_seqno_after(m->seqno, p->skip)) {
-    s->skipped++;
-    return true;
-  }
-  if (!neap_seqno_after(m->seqno, p->replay)) {
-    s->replayed++;
-    m->marks |= NEAP_REPLAYED;
-  } else if (!neap_oob(m)) {
-    state_forget(s, p); /* Regular ones come in order. */
-  }
-  return false;
-}
-
-void state_forget(struct state_transfer *s, struct place *p)
-{
-  s->places -= p->known;
-  p->known = false;
-}
-
-void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure)
-{
-  for (struct neap_digest_entry *row = digest->entries; row < digest->entries + digest->count;
-       row++) {
-    const struct place *p = neap_peer_state_find(&s->layer, row->peer);
-    uint64_t at = !p ? 0 : sure ? p->skip : p->replay;
-    if (!at || !neap_seqno_after(at, row->delivered)) continue;
-    row->delivered = at;
-    if (neap_seqno_after(at, row->received)) row->received = at;
-  }
-}
-
-/* Passes what counts. */
-static void sift(struct state_transfer *s, struct neap_batch *batch)
-{
-  struct neap_batch out = {0};
-  struct neap_msg *m;
-  while ((m = neap_batch_pop(batch))) {
-    if (numbered(m) && ((s->aborted && m->marks & NEAP_REPLAYED) || in_state(s, m)))
-      neap_msg_free(m);
-    else
-      neap_batch_push(&out, m);
-  }
-  neap_pass_up(&s->layer, &out);
-}
-
-static void push_back(struct state_transfer *s, bool full)
-{
-  if (s->full == full) return;
-  s->full = full;
-  s->backpressure_events += full;
-  struct neap_event event =
-    full ? NEAP_EVENT(hold, .hold_id = STATE_PUSH) : NEAP_EVENT(release, .hold_id = STATE_PUSH);
-  neap_event_down(&s->layer, &event);
-}
-
-void state_rise(struct state_transfer *s, struct neap_batch *batch)
-{
-  if (!s->rewound) {
-    if ((s->places || s->replays) && !batch->first->to)
-      sift(s, batch);
-    else
-      neap_pass_up(&s->layer, batch);
-    return;
-  }
-  struct neap_batch out = {0};
-  struct neap_msg *m;
-  while ((m = neap_batch_pop(batch))) {
-    if (numbered(m) && s->fetch_mode == STATE_APPLIED) {
-      s->buffered_bytes += m->len;
-      s->buffered++;
-      neap_batch_push(m->marks & NEAP_REPLAYED ? &s->again : &s->waiting, m);
-    } else {
-      neap_batch_push(&out, m);
-    }
-  }
-  neap_pass_up(&s->layer, &out);
-  if (s->buffered_bytes > s->max_buffered_bytes) push_back(s, true);
-}
-
-static void let_go(struct state_transfer *s)
-{
-  struct neap_batch waiting = s->waiting, again = s->again;
-  s->waiting = s->again = (struct neap_batch){0};
-  s->buffered_bytes = s->buffered = 0;
-  s->rewound = false;
-  sift(s, &again);
-  sift(s, &waiting);
-  push_back(s, false);
-}
-
-static struct place *place_of(struct state_transfer *s, struct neap_peer *peer)
-{
-  struct place *p = neap_peer_state(&s->layer, peer);
-  s->places += !p->known;
-  p->known = true;
-  return p;
-}
-
-/* Of a member that only the second digest knows nothing is in the state for sure. */
-static void learn(struct state_transfer *s)
-{
-  struct place *p;
-  neap_each_peer (&s->layer, p) {
-    state_forget(s, p);
-    p->skip = p->replay = 0;
-  }
-  for (uint32_t i = 0; i < s->perhaps->count; i++)
-    place_of(s, s->perhaps->entries[i].peer)->replay = s->perhaps->entries[i].delivered;
-  const struct neap_digest *sure = s->sure;
-  for (uint32_t i = 0; i < sure->count; i++)
-    place_of(s, sure->entries[i].peer)->skip = sure->entries[i].delivered;
-}
-
-void state_commit(struct state_transfer *s)
-{
-  learn(s);
-  let_go(s);
-  neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
-}
-
-void state_abort(struct state_transfer *s)
-{
-  s->aborted = true;
-  let_go(s);
-  neap_event_down(&s->layer, &NEAP_EVENT(abort_digest));
+  if (peer == s->provider && s->fetch_step > FETCH_REQUESTED && !s->end_received)
+    on_connection_lost(s);
 }

@@ -1,36 +1,45 @@
-/* state_transfer: a member gets the state of the group from another one, while all go on.
+/* state_transfer: copies the application state from one member (the provider) to another (the
+ * requester) while the group keeps sending.
  *
- *   taker                     giver
- *     | ASK ------------------->|   HOLD: nothing more is reported
- *     |<--------- DIGEST D -----|   the application reads its state, D is what it contains
- *     | what rises is held, and |
- *     | what is beyond D comes  |
- *     | again                   |
- *     | STORED ---------------->|   all that was ever reported here is stored: the hold ends
- *     |<--------- PART ... -----|   as fast as the taker's application takes them
- *     | TAKEN ----------------->|
- *     |<--------- END E --------|   what the state may contain
- *     | state set, held rises   |
+ * The requester must learn which multicasts the state already includes, so the provider sends two
+ * digests. The start digest D lists the multicasts that it had applied when it began to read its
+ * state. The end digest E lists those that had reached a callback when it finished.
  *
- * Of what is held, messages up to D are in the state and vanish; those up to E may be in it and are
- * marked as replayed; the others come once.  E is D when the application reads its state in one go
- * and no callback is at work.  In mode applied nothing stops anywhere else; in mode barrier both
- * sides close the barrier below while D is taken and while the state is set.  The taker's mode
- * holds.  Parts: see state_transfer/state_transfer.h.
+ *   requester                 provider
+ *     |------- ASK ------------->|  stops advancing its acks and stability votes (a hold)
+ *     |<------ DIGEST (D) -------|  the application starts to read its state
+ *     | buffers multicasts and   |
+ *     | refetches those after D  |
+ *     |------- STORED ---------->|  the refetch is complete, so the provider releases the hold
+ *     |<------ PART ... ---------|  chunks of state, at most window_bytes unacknowledged
+ *     |------- TAKEN ----------->|  acks the chunks that the application has consumed
+ *     |<------ END (E) ----------|
+ *     | installs the state and   |  At any time, the provider can abort with NO and the requester
+ *     | delivers its buffer      |  can cancel with OVER.
  *
- * A state comes within one life of a unicast connection.  Where that ends, reset or by age while
- * the giver is silent, the transfer starts over.
+ * After installing the state, the requester discards the multicasts up to D, delivers those in
+ * (D, E] with the replayed flag, and delivers later ones normally. E equals D if the application
+ * reads its state without yielding and no message callback is running.
  *
- * Deviations from the reference: messages are held, not dropped; the digest is what is applied; a
- * hold in place of the suspension of `stable`; the state comes in parts, few at a time.
+ * The requester chooses the mode. In applied mode the provider keeps delivering. In barrier mode
+ * the provider closes the `barrier` layer while it takes D, and the requester closes it until the
+ * state is installed.
  *
- * Invariant: a digest is never ahead of the state that comes with it, nor below a report. */
+ * Chunks are not numbered, so a transfer must complete within one unicast connection. It restarts
+ * if the connection is reset or expires.
+ *
+ * Invariant: D never covers a multicast that is missing from the state, and is never lower than an
+ * ack or a stability vote that the provider has sent.
+ *
+ * Source: STATE_TRANSFER in JGroups, and JGRP-1742. Unlike that protocol, this one buffers messages
+ * instead of dropping them, takes the digest of applied messages, uses a hold instead of suspending
+ * STABLE, and sends the state in chunks. The wire formats are not compatible. */
 
 #include "layers/state_transfer/state_transfer.h"
 
 static const struct neap_header state_transfer_headers[] = {
   NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
-    "state in parts, digest and promises"),
+    "state request, digest, chunk or acknowledgement"),
   {0},
 };
 
@@ -83,12 +92,12 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes", .doc = "Bytes of state received."},
   {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Bytes of state sent."},
   {NEAP_COUNTER, "restarts", AT(restarts), "transfers",
-    .doc = "Transfers restarted because the provider left or refused, or its digest was "
-           "unusable."},
+    .doc = "Transfers restarted because the provider left or refused, the connection was reset, "
+           "or the digest became unusable."},
   {NEAP_COUNTER, "aborts", AT(aborts), "transfers",
     .doc = "Incoming transfers aborted after the application had started to receive the state."},
   {NEAP_COUNTER, "refused", AT(refused), "requests",
-    .doc = "State requests that this member refused."},
+    .doc = "State requests that this member refused or aborted as the provider."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
     .doc = "Outgoing transfers invalidated because hold_timeout expired."},
   {NEAP_COUNTER, "skipped", AT(skipped), "messages",
@@ -97,7 +106,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Multicasts delivered with the replayed flag because the received state may already "
            "include them."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
-    .doc = "Times the buffer reached max_buffered_bytes."},
+    .doc = "Times the buffer exceeded max_buffered_bytes."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
     .doc = "Messages dropped because they do not belong to a current transfer."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
@@ -105,40 +114,36 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_END},
 };
 
-/* ---- what the parts share ---- */
+/* ---- Helpers ---- */
 
-void state_tell(struct state_transfer *s, struct neap_event event)
+void state_notify(struct state_transfer *s, struct neap_event event)
 {
   neap_event_up(&s->layer, &event);
 }
 
-/* A word of this side; who hears it in a closed barrier needs it. */
-struct neap_msg *state_message(
-  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr head)
+struct neap_msg *state_msg_new(
+  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, NEAP_NO_FC | NEAP_SKIP_BARRIER);
-  *neap_state_ext_hdr_put(m, &s->layer) = head;
+  *neap_state_ext_hdr_put(m, &s->layer) = hdr;
   return m;
 }
 
-static void update(struct state_transfer *s)
+/* Updates the gauges and the stall timer after a protocol step. */
+static void update_status(struct state_transfer *s)
 {
-  s->fetching = state_taking(s);
-  s->providing = s->give != GIVE_NOT;
-  state_watch_taker(s);
+  s->fetching = state_is_fetching(s);
+  s->providing = s->provide_step != PROVIDE_IDLE;
+  state_update_stall_timer(s);
 }
 
-/* wire: a digest as the messages of a transfer carry it.
- *
- *     digest     as everywhere: members, then a pair for each
- *     epochs     u32 epoch and u8 mode for each row, in the same order */
-
-/* NEAP_MEMBERS_MAX rows of a digest take less. */
-enum { SCRATCH = NEAP_SLAB_BYTES };
+/* A digest in a DIGEST or END payload has the standard encoding, followed by a u32 epoch and a u8
+ * mode for each entry, in the same order. This size is enough for NEAP_MEMBERS_MAX entries. */
+enum { DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
 {
-  uint8_t bytes[SCRATCH];
+  uint8_t bytes[DIGEST_BYTES_MAX];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_digest(&w, digest);
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -149,7 +154,6 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
 }
 
-/* NULL: it made no sense. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
@@ -164,40 +168,41 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
   return NULL;
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int state_transfer_open(struct neap_layer *layer, struct neap_error *trail)
+static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)trail;
-  neap_timer_init(layer, &s->patience, state_patience_fire);
-  neap_timer_init(layer, &s->stall, state_stall_fire);
-  neap_timer_init_background(layer, &s->silence, state_silence_fire);
+  (void)err;
+  neap_timer_init(layer, &s->hold_timer, state_on_hold_timeout);
+  neap_timer_init(layer, &s->stall_timer, state_on_stall_timeout);
+  neap_timer_init_background(layer, &s->response_timer, state_on_response_timeout);
   return 0;
 }
 
-static void take(struct state_transfer *s, struct neap_msg *m)
+/* Dispatches a protocol message to the requester or the provider role. Takes ownership of m. */
+static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
-  const struct neap_state_ext_hdr head = *neap_state_ext_hdr_get(m, &s->layer);
+  const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
   if (!s->layer.view || !m->to) {
     s->malformed++;
     neap_msg_free(m);
     return;
   }
-  switch ((enum neap_state_type)head.type) {
+  switch ((enum neap_state_type)hdr.type) {
   case NEAP_STATE_DIGEST:
   case NEAP_STATE_PART:
   case NEAP_STATE_END:
   case NEAP_STATE_NO:
-    state_fetch_msg(s, m, &head);
+    state_fetch_on_msg(s, m, &hdr);
     return;
   case NEAP_STATE_ASK:
-    state_request(s, m, &head);
+    state_provide_on_request(s, m, &hdr);
     break;
   case NEAP_STATE_STORED:
   case NEAP_STATE_TAKEN:
   case NEAP_STATE_OVER:
-    state_give_msg(s, m, &head);
+    state_provide_on_msg(s, m, &hdr);
     break;
   default:
     s->malformed++;
@@ -211,7 +216,7 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
   struct neap_batch out = {0};
   struct neap_msg *m;
   if (!neap_batch_has(batch, layer, 0)) {
-    state_rise(s, batch);
+    state_deliver(s, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
@@ -219,17 +224,17 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
       neap_batch_push(&out, m);
       continue;
     }
-    if (out.first) state_rise(s, &out);
-    take(s, m);
+    if (out.first) state_deliver(s, &out);
+    on_protocol_msg(s, m);
   }
-  if (out.first) state_rise(s, &out);
-  update(s);
+  if (out.first) state_deliver(s, &out);
+  update_status(s);
 }
 
-static void closed(struct state_transfer *s, uint64_t number, int code)
+static void on_barrier_closed(struct state_transfer *s, uint64_t barrier_id, int code)
 {
-  if (number == (STATE_TAKER | s->number)) state_fetch_closed(s, code);
-  if (number == s->give_ticket) state_give_closed(s, code);
+  if (barrier_id == (STATE_REQUESTER_BARRIER | s->number)) state_fetch_on_barrier(s, code);
+  if (barrier_id == s->provide_id) state_provide_on_barrier(s, code);
 }
 
 static enum neap_verdict state_transfer_event(
@@ -239,116 +244,117 @@ static enum neap_verdict state_transfer_event(
   enum neap_verdict verdict = NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_GET_STATE:
-    state_get(s, &event->get_state);
+    state_fetch_start(s, &event->get_state);
     break;
   case NEAP_EVENT_STATE_CANCEL:
-    state_drop(s, event->state_cancel.request_id);
+    state_fetch_cancel(s, event->state_cancel.request_id);
     break;
   case NEAP_EVENT_STATE_READY:
-    state_ready(s, event->state_ready.request_id);
+    state_fetch_on_ready(s, event->state_ready.request_id);
     break;
   case NEAP_EVENT_STATE_CONSUMED:
-    state_took(s, &event->state_consumed);
+    state_fetch_on_consumed(s, &event->state_consumed);
     break;
   case NEAP_EVENT_STATE_INSTALLED:
-    state_set(s, event->state_installed.request_id);
+    state_fetch_on_installed(s, event->state_installed.request_id);
     break;
   case NEAP_EVENT_STATE_READ_BEGIN:
   case NEAP_EVENT_STATE_READ_END:
   case NEAP_EVENT_STATE_WRITE:
   case NEAP_EVENT_STATE_WRITE_END:
   case NEAP_EVENT_STATE_REFUSE:
-    state_give_do(s, event);
+    state_provide_on_event(s, event);
     break;
   case NEAP_EVENT_VIEW:
-    if (up) state_fetch_view(s);
-    if (up) state_give_view(s);
+    if (up) state_fetch_on_view(s);
+    if (up) state_provide_on_view(s);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_CONNECTION_RESET:
     if (!neap_in_view(layer->view, event->connection_reset.peer)) return NEAP_PASS;
-    state_fetch_reset(s, event->connection_reset.peer);
-    state_give_reset(s, event->connection_reset.peer);
+    state_fetch_on_reset(s, event->connection_reset.peer);
+    state_provide_on_reset(s, event->connection_reset.peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_CONNECTION_OPENED:
-    state_fetch_begun(s, event->connection_opened.peer);
+    state_fetch_on_connection(s, event->connection_opened.peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_REPLAY_BEGIN:
-    state_fetch_rewound(s);
+    state_fetch_on_rewound(s);
     break;
   case NEAP_EVENT_REPLAY_END:
-    s->replays = s->aborted = false;
+    s->replaying = s->aborted = false;
     break;
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
-    state_fetch_stored(s, event->replay_caught_up.code);
+    state_fetch_on_caught_up(s, event->replay_caught_up.code);
     break;
   case NEAP_EVENT_CLOSE_BARRIER:
     if (event->unhandled || event->close_barrier.code < 0)
-      closed(s, event->close_barrier.barrier_id, NEAP_REFUSED);
+      on_barrier_closed(s, event->close_barrier.barrier_id, NEAP_REFUSED);
     break;
   case NEAP_EVENT_BARRIER_CLOSED:
-    closed(s, event->barrier_closed.barrier_id, event->barrier_closed.code);
+    on_barrier_closed(s, event->barrier_closed.barrier_id, event->barrier_closed.code);
     break;
-  default: /* Not ours. */
+  default:
     return NEAP_PASS;
   }
-  update(s);
+  update_status(s);
   return verdict;
 }
 
 static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  neap_timer_stop(&s->patience);
-  neap_timer_stop(&s->stall);
-  neap_timer_stop(&s->silence);
-  neap_batch_free(&s->parts);
-  neap_batch_free(&s->waiting);
-  neap_batch_free(&s->again);
-  neap_digest_unref(s->sure);
-  neap_digest_unref(s->perhaps);
-  neap_digest_unref(s->given_digest);
+  neap_timer_stop(&s->hold_timer);
+  neap_timer_stop(&s->stall_timer);
+  neap_timer_stop(&s->response_timer);
+  neap_batch_free(&s->early_chunks);
+  neap_batch_free(&s->new_msgs);
+  neap_batch_free(&s->replayed_msgs);
+  neap_digest_unref(s->start_digest);
+  neap_digest_unref(s->end_digest);
+  neap_digest_unref(s->provided_digest);
   neap_peer_unref(s->provider);
-  neap_peer_unref(s->now.peer);
+  neap_peer_unref(s->current.peer);
   for (uint64_t i = 0; i < s->queued; i++) neap_peer_unref(s->queue[i].peer);
 }
 
 static void state_transfer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   (void)peer;
-  state_forget((struct state_transfer *)layer, state);
-  *(struct place *)state = (struct place){0};
+  state_stop_filtering((struct state_transfer *)layer, state);
+  *(struct state_peer *)state = (struct state_peer){0};
 }
 
 static void state_transfer_check(const struct neap_layer *layer)
 {
   const struct state_transfer *s = (const struct state_transfer *)layer;
-  const struct place *p;
-  uint64_t held = 0, places = 0;
-  neap_each_peer (layer, p) places += p->known;
-  for (const struct neap_msg *m = s->waiting.first; m; m = m->next) held += m->len;
-  for (const struct neap_msg *m = s->again.first; m; m = m->next) held += m->len;
-  NEAP_ASSERT(places == s->places && held == s->buffered_bytes);
-  NEAP_ASSERT(s->buffered == s->waiting.count + s->again.count);
-  NEAP_ASSERT((s->rewound || !s->buffered) && (s->replays || !s->aborted));
-  NEAP_ASSERT(s->rewound == (s->step >= FETCH_READING));
-  NEAP_ASSERT(!s->provider == !state_taking(s));
-  NEAP_ASSERT(!s->sure == (s->step <= FETCH_ASKED));
-  NEAP_ASSERT(!s->hold == !s->patience.armed && !s->now.peer == !s->give);
-  NEAP_ASSERT(!s->hold || s->give >= GIVE_TOLD);
-  NEAP_ASSERT(s->queued <= STATE_QUEUE && (s->give || state_first_due(s) == s->queued));
+  const struct state_peer *p;
+  uint64_t bytes = 0, filtered_senders = 0;
+  neap_each_peer (layer, p) filtered_senders += p->filtering;
+  for (const struct neap_msg *m = s->new_msgs.first; m; m = m->next) bytes += m->len;
+  for (const struct neap_msg *m = s->replayed_msgs.first; m; m = m->next) bytes += m->len;
+  NEAP_ASSERT(filtered_senders == s->filtered_senders && bytes == s->buffered_bytes);
+  NEAP_ASSERT(s->buffered == s->new_msgs.count + s->replayed_msgs.count);
+  NEAP_ASSERT((s->rewound || !s->buffered) && (s->replaying || !s->aborted));
+  NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING));
+  NEAP_ASSERT(!s->provider == !state_is_fetching(s));
+  NEAP_ASSERT(!s->start_digest == (s->fetch_step <= FETCH_REQUESTED));
+  NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
+  NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);
+  NEAP_ASSERT(
+    s->queued <= STATE_QUEUE_MAX && (s->provide_step || state_next_request(s) == s->queued));
 }
 
 const struct neap_class neap_state_transfer = {
   .name = "state_transfer",
-  .doc = "A member gets the state of the group, and nothing twice or never.",
+  .doc = "Transfers the application state between members while the group keeps sending.",
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view",
   .provides = "state",
   .breaks = "jgroups5",
   .size = sizeof(struct state_transfer),
-  .peer_size = sizeof(struct place),
+  .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,
   .headers = state_transfer_headers,
   .attrs = state_transfer_attrs,

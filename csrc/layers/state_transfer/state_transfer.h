@@ -1,9 +1,10 @@
-/* state_transfer, private: what the parts of the layer share.
+/* Private declarations of the state_transfer layer.
  *
- *   provide.c   the giver's side: a queue, one request at a time
- *   fetch.c     the taker's side: ask, store, set, and over again when it breaks
- *   hold.c      what rises while a state is on its way, and what of it counts afterwards
- *   wire.c      digests with epochs, as the messages carry them */
+ *   state_transfer.c   protocol description, attributes, digest encoding, dispatch
+ *   requester.c        fetches a state and buffers the multicasts that arrive meanwhile
+ *   provider.c         queues requests and serves them one at a time
+ *
+ * Functions borrow their pointer arguments unless stated otherwise. */
 
 #ifndef NEAP_LAYERS_STATE_TRANSFER_H
 #define NEAP_LAYERS_STATE_TRANSFER_H
@@ -13,46 +14,47 @@
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 
-enum { STATE_APPLIED, STATE_BARRIER };
+enum { STATE_APPLIED, STATE_BARRIER }; /* Values of the `mode` parameter. */
 
-enum { STATE_QUEUE = 64 }; /* requests that wait at most */
+enum { STATE_QUEUE_MAX = 64 }; /* Capacity of the provider's request queue; a guess. */
 
-/* The taker's side, in the order of events. */
+/* Steps of the requester. The code relies on their order. */
 enum fetch_step {
-  FETCH_NOT,     /* nobody wants a state */
-  FETCH_ASKED,   /* the request is out */
-  FETCH_VIEW,    /* the digest is here; its view is not */
-  FETCH_CLOSING, /* the barrier is about to close */
-  FETCH_REWIND,  /* streams hear of the digest */
-  FETCH_READING, /* parts go up, multicasts are held */
-  FETCH_SETTING, /* all is there and was told; the rest is up to the application */
+  FETCH_IDLE,       /* No transfer is in progress. */
+  FETCH_REQUESTED,  /* The request was sent; waiting for the start digest. */
+  FETCH_AWAIT_VIEW, /* Waiting for the view in which the start digest was taken. */
+  FETCH_CLOSING,    /* Waiting for the barrier to close. */
+  FETCH_REWIND,     /* Waiting for nakack to rewind to the start digest. */
+  FETCH_READING,    /* Passing chunks to the application and buffering multicasts. */
+  FETCH_INSTALLING, /* Waiting for the application to install the complete state. */
 };
 
-/* The giver's side. */
-enum give_step {
-  GIVE_NOT,     /* nobody is served */
-  GIVE_VIEW,    /* the taker is in a view that is not here yet */
-  GIVE_CLOSING, /* the barrier is about to close */
-  GIVE_TOLD,    /* the application was asked */
-  GIVE_READING, /* the digest was sent, parts follow */
-  GIVE_ENDED,   /* all was sent; the taker has not stored what it has to */
+/* Steps of the provider. The code relies on their order. */
+enum provide_step {
+  PROVIDE_IDLE,       /* No request is being served. */
+  PROVIDE_AWAIT_VIEW, /* Waiting to install the requester's newer view. */
+  PROVIDE_CLOSING,    /* Waiting for the barrier to close. */
+  PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
+  PROVIDE_READING,    /* The start digest was sent; sending chunks. */
+  PROVIDE_ENDED,      /* END was sent; waiting for the requester's STORED. */
 };
 
-/* A member that wants the state. */
+/* A state request received by the provider. */
 struct request {
-  struct neap_peer *peer; /* counted */
-  uint64_t view;
-  uint32_t number;
-  uint8_t mode;
+  struct neap_peer *peer; /* The requester; owned reference. */
+  uint64_t view;          /* Number of the requester's view when it sent the request. */
+  uint32_t number;        /* Transfer number, chosen by the requester. */
+  uint8_t mode;           /* STATE_APPLIED or STATE_BARRIER. */
 };
 
-/* What counts of a member's multicasts after a state was set; and who asked whom. */
-struct place {
-  bool declined;         /* it was asked for the state that is wanted now, and gave none */
-  uint32_t ours, theirs; /* the last transfer that it was asked for, that it asked for; 0: none */
-  bool known;            /* some of these may still rise: */
-  uint64_t skip;         /* up to here they are in the state */
-  uint64_t replay;       /* up to here they may be */
+/* Per-member state. */
+struct state_peer {
+  bool declined;                  /* The member refused during the current get_state call. */
+  uint32_t last_request_sent;     /* Number of the last transfer requested from it, or 0. */
+  uint32_t last_request_received; /* Number of the last transfer requested by it, or 0. */
+  bool filtering;                 /* Multicasts up to end_seqno may still arrive. */
+  uint64_t start_seqno;           /* The installed state includes its multicasts up to here. */
+  uint64_t end_seqno;             /* The installed state may include its multicasts up to here. */
 };
 
 struct state_transfer {
@@ -68,106 +70,161 @@ struct state_transfer {
     aborts, refused, hold_timeouts;
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
-  /* taking: fetch.c */
-  uint8_t step; /* enum fetch_step */
-  bool chosen;  /* the application said from whom */
-  bool begun;   /* it was told of a beginning */
-  bool ready;   /* it is done with what rose before that */
-  bool rewound; /* the digest is set: what rises from here on is held */
-  bool stored;  /* what this member ever reported has risen */
-  bool ended;   /* the last part is here */
-  uint8_t fetch_mode;
-  uint8_t breaks; /* times that a connection broke under what is wanted now */
-  uint32_t ticket;
-  uint32_t number; /* of the last transfer that was asked for */
-  uint64_t provider_view, taken;
-  struct neap_peer *provider;  /* counted */
-  struct neap_digest *sure;    /* D: what the state contains */
-  struct neap_digest *perhaps; /* E: what it may contain */
-  struct neap_batch parts;     /* came before the application could be told to begin */
-  struct neap_timer silence;   /* ASKED, and nobody was told yet how long that takes */
+  /* Requester */
+  uint8_t fetch_step;         /* enum fetch_step */
+  bool fixed_provider;        /* The application named the provider. */
+  bool begin_sent;            /* state_begin was sent to the application. */
+  bool app_ready;             /* The application has processed the messages before state_begin. */
+  bool rewound;               /* nakack has rewound to the start digest; multicasts are buffered. */
+  bool caught_up;             /* All multicasts that must be replayed have arrived. */
+  bool end_received;          /* The provider's END has arrived. */
+  uint8_t fetch_mode;         /* Mode of the transfer, as confirmed by the provider. */
+  uint8_t connection_resets;  /* During the current get_state call. */
+  uint32_t request_id;        /* The application's id for the get_state call. */
+  uint32_t number;            /* Transfer number, incremented for each request sent. */
+  uint64_t provider_view;     /* Number of the view in which the start digest was taken. */
+  uint64_t bytes_consumed;    /* Bytes of state that the application has processed. */
+  struct neap_peer *provider; /* Owned reference. */
+  struct neap_digest *start_digest; /* Owned. Multicasts that the state includes. */
+  struct neap_digest *end_digest;   /* Owned. Multicasts that the state may include. */
+  struct neap_batch early_chunks;   /* Chunks that arrived before FETCH_READING. */
+  struct neap_timer response_timer; /* Warns once if the provider does not respond. */
 
-  /* what is held: hold.c */
-  struct neap_batch waiting;
-  struct neap_batch again; /* had risen before, and rises again */
-  bool full;               /* too much is held: nothing more is reported */
-  bool replays;            /* some may rise that had risen before, and are marked */
-  bool aborted;            /* it came to nothing: they do not count */
-  uint64_t places;         /* members whose multicasts are in the state or may be */
+  /* Requester: multicasts buffered during a transfer */
+  struct neap_batch new_msgs;      /* Multicasts received for the first time. */
+  struct neap_batch replayed_msgs; /* Earlier multicasts, replayed by nakack. */
+  bool backpressure;               /* The buffer is full, so acks and votes are withheld. */
+  bool replaying;                  /* Replayed multicasts may still arrive from below. */
+  bool aborted;                    /* The transfer was aborted, so replays are dropped. */
+  uint64_t filtered_senders;       /* Number of members with `filtering` set. */
 
-  /* giving: provide.c */
-  uint8_t give; /* enum give_step */
-  struct request now, queue[STATE_QUEUE];
-  uint32_t give_ticket;
-  uint64_t hold; /* number of the hold that stands; 0: none */
-  uint64_t last_hold;
-  uint64_t sent, allowed; /* bytes of parts: passed down; may be written, in all */
-  uint64_t ahead;         /* `window` as it was when reading began */
-  struct neap_digest *given_digest;
-  struct neap_timer patience;
-  struct neap_timer stall; /* others wait, and the taker has parts that it has not taken */
+  /* Provider */
+  uint8_t provide_step; /* enum provide_step */
+  struct request current, queue[STATE_QUEUE_MAX];
+  uint32_t provide_id;  /* Identifies the current request to the application and the barrier. */
+  uint64_t hold_id;     /* The active hold, or 0. */
+  uint64_t last_hold;   /* Counter from which hold ids are made. */
+  uint64_t send_offset; /* Bytes of the current state sent so far. */
+  uint64_t send_limit;  /* The application may write the state up to this offset. */
+  uint64_t send_window; /* Value of window_bytes when the transfer started. */
+  struct neap_digest *provided_digest; /* Owned. The start digest, later the end digest. */
+  struct neap_timer hold_timer;        /* Enforces hold_timeout. */
+  struct neap_timer stall_timer;       /* Enforces stall_timeout. */
 };
 
-/* Numbers of holds and barriers; the upper bits keep them apart from those of other layers. */
-#define STATE_HOLD ((uint64_t)1 << 40)
-#define STATE_PUSH ((uint64_t)1 << 41)
-#define STATE_TAKER ((uint64_t)1 << 42) /* of a barrier: closed for taking, not for giving */
+/* High bits that keep this layer's hold and barrier ids distinct from those of other layers. */
+#define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
+#define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
+#define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
 
-static inline bool state_taking(const struct state_transfer *s)
+/* True while this member is fetching a state. */
+static inline bool state_is_fetching(const struct state_transfer *s)
 {
-  return s->step != FETCH_NOT;
+  return s->fetch_step != FETCH_IDLE;
 }
 
-/* To the application. */
-void state_tell(struct state_transfer *s, struct neap_event event);
-struct neap_msg *state_message(
-  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr head);
+/* ---- state_transfer.c ---- */
 
-/* wire.c */
+/* Sends an event up to the application. Takes ownership of the references in the event. */
+void state_notify(struct state_transfer *s, struct neap_event event);
+
+/* Returns a new protocol message, owned by the caller. It bypasses flow control and the receiver's
+ * barrier, which may stay closed until the transfer ends. */
+struct neap_msg *state_msg_new(
+  struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
+
+/* Encodes a digest, with the epoch and mode of each entry, as the payload of m. */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
+
+/* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
+ * as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m);
 
-/* hold.c */
-void state_forget(struct state_transfer *s, struct place *p);
-/* The state that was taken here may be ahead of the streams: raises a digest of theirs to what is
- * in it for `sure`, else to what may be. */
-void state_raise(const struct state_transfer *s, struct neap_digest *digest, bool sure);
-void state_rise(struct state_transfer *s, struct neap_batch *batch);
-/* The state is set: what is held rises as far as it is not in it. */
-void state_commit(struct state_transfer *s);
-/* There is none: what is held rises as if nothing had been. */
-void state_abort(struct state_transfer *s);
+/* ---- requester.c ---- */
 
-/* fetch.c */
-void state_get(struct state_transfer *s, const struct neap_get_state_event *event);
-void state_drop(struct state_transfer *s, uint32_t ticket);
-void state_ready(struct state_transfer *s, uint32_t ticket);
-void state_took(struct state_transfer *s, const struct neap_state_consumed_event *event);
-void state_set(struct state_transfer *s, uint32_t ticket);
-void state_fetch_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
-void state_fetch_view(struct state_transfer *s);
-void state_fetch_closed(struct state_transfer *s, int code);
-void state_fetch_reset(struct state_transfer *s, struct neap_peer *peer);
-void state_fetch_begun(struct state_transfer *s, const struct neap_peer *peer);
-void state_fetch_rewound(struct state_transfer *s);
-void state_fetch_stored(struct state_transfer *s, int code);
-neap_timer_fn state_silence_fire;
+/* Handles get_state: starts a transfer, or replies with state_failed. */
+void state_fetch_start(struct state_transfer *s, const struct neap_get_state_event *event);
 
-/* provide.c */
-void state_request(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
-void state_give_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *head);
-void state_give_view(struct state_transfer *s);
-void state_give_reset(struct state_transfer *s, struct neap_peer *peer);
-void state_give_closed(struct state_transfer *s, int code);
-void state_give_do(struct state_transfer *s, struct neap_event *event);
-void state_give_stop(struct state_transfer *s);
-/* Where the first request of a member stands in the queue; `queued`: nowhere. */
-uint64_t state_first_due(const struct state_transfer *s);
-/* Starts or stops `stall`, as things are now. */
-void state_watch_taker(struct state_transfer *s);
-neap_timer_fn state_patience_fire, state_stall_fire;
+/* Handles state_cancel: aborts the transfer, unless request_id is stale. */
+void state_fetch_cancel(struct state_transfer *s, uint32_t request_id);
+
+/* Handles state_ready: the application has processed the messages that preceded state_begin. */
+void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id);
+
+/* Handles state_consumed: acks the consumed bytes to the provider. */
+void state_fetch_on_consumed(
+  struct state_transfer *s, const struct neap_state_consumed_event *event);
+
+/* Handles state_installed: completes the transfer and resumes delivery. */
+void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id);
+
+/* Handles a DIGEST, PART, END or NO message. Takes ownership of m. */
+void state_fetch_on_msg(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Continues a transfer that waited for the new view, or restarts one that the view invalidates. */
+void state_fetch_on_view(struct state_transfer *s);
+
+/* Continues once the barrier has closed (code 0), or fails the transfer with a negative code. */
+void state_fetch_on_barrier(struct state_transfer *s, int code);
+
+/* Recovers from a reset of the connection to `peer`, which may have lost messages sent to it. */
+void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer);
+
+/* Restarts the transfer if `peer` is the provider and opens a new connection in the middle. */
+void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer);
+
+/* Handles replay_begin: nakack has rewound, so the application can start to receive the state. */
+void state_fetch_on_rewound(struct state_transfer *s);
+
+/* Handles replay_caught_up: sends STORED, or restarts the transfer if `code` is negative. */
+void state_fetch_on_caught_up(struct state_transfer *s, int code);
+
+/* Warns that the provider has not responded within stall_timeout. */
+neap_timer_fn state_on_response_timeout;
+
+/* Takes ownership of a non-empty batch of application messages and passes them up. Multicasts are
+ * buffered during a transfer, and dropped if the installed state includes them. */
+void state_deliver(struct state_transfer *s, struct neap_batch *batch);
+
+/* Stops comparing a member's multicasts with the digests of the installed state. */
+void state_stop_filtering(struct state_transfer *s, struct state_peer *p);
+
+/* Advances `digest` to at least the start digest (if is_start) or the end digest of the last state
+ * installed here. That state may include multicasts that this member has not received yet. */
+void state_advance_digest(
+  const struct state_transfer *s, struct neap_digest *digest, bool is_start);
+
+/* ---- provider.c ---- */
+
+/* Handles an ASK message: queues or refuses the request. */
+void state_provide_on_request(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Handles a STORED, TAKEN or OVER message. */
+void state_provide_on_msg(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Drops the requests of members that left, and starts a request that waited for the new view. */
+void state_provide_on_view(struct state_transfer *s);
+
+/* Tells `peer` to restart its last transfer after the connection to it was reset. */
+void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer);
+
+/* Continues once the barrier has closed (code 0), or refuses the request with a negative code. */
+void state_provide_on_barrier(struct state_transfer *s, int code);
+
+/* Handles the application's state_read_*, state_write* and state_refuse events. Moves the message
+ * out of a state_write event if it sends it. */
+void state_provide_on_event(struct state_transfer *s, struct neap_event *event);
+
+/* Returns the index of the first queued request from a member of the view, or s->queued if none. */
+uint64_t state_next_request(const struct state_transfer *s);
+
+/* Runs the stall timer while chunks are unacknowledged and another requester is waiting. */
+void state_update_stall_timer(struct state_transfer *s);
+
+/* Abort the outgoing transfer when hold_timeout or stall_timeout expires. */
+neap_timer_fn state_on_hold_timeout, state_on_stall_timeout;
 
 #endif

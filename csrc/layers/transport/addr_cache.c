@@ -1,36 +1,36 @@
-/* places: where the members are.
+/* The cache of members' physical addresses (the logical address cache in JGroups).
  *
- * Discovery says so by PLACE; nobody else does, for a packet may carry somebody
- * else's message.  A message to a member whose place is unknown is dropped (who
- * needs it sends it again) and LOCATE goes up, at most once per
- * `who_has_cache_timeout`.
+ * Addresses come only from the discovery layer's add_physical_addr events. The source address of a
+ * packet is not used, because the packet may retransmit another member's message. A unicast to an
+ * unknown address is dropped and starts a lookup; a reliable layer retransmits it later.
  *
- * A place outlives the view that its member was in, and comes before the first
- * one that it is in: the layer holds the peer while its place is known.  Once a
- * minute those outside the view that were not used for
- * `logical_addr_cache_expiration` are forgotten, and of the rest the longest
- * unused if they are more than `logical_addr_cache_max_size`.  Before they
- * take the slots that joiners need, one goes for each that comes. */
+ * An address is needed before its member joins and after it leaves, so each entry holds its peer.
+ * Once a minute, the entries of non-members are evicted if they have expired, and then in LRU order
+ * down to logical_addr_cache_max_size. Beyond NEAP_NONMEMBERS_MAX they are evicted immediately, so
+ * that they cannot use up the peer slots that joiners need.
+ *
+ * Invariant: cached_addresses is the number of entries with `known` set. */
 
 #include "layers/transport/transport.h"
 
 #include <stdio.h>
 
-#define ROUND NEAP_S(60)
+#define REAP_INTERVAL NEAP_S(60) /* Coarse, because entries expire after minutes by default. */
 
-static void learn(struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *at)
+static void add_address(
+  struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *addr)
 {
-  struct neap_place *p = neap_peer_state(&t->layer, peer);
+  struct neap_addr_entry *p = neap_peer_state(&t->layer, peer);
   if (!p->known) t->cached_addresses++;
   p->peer = peer;
-  p->at = *at;
+  p->physical_addr = *addr;
   p->known = true;
-  p->used = neap_now(&t->layer);
+  p->last_used = neap_now(&t->layer);
   neap_peer_hold(&t->layer, peer);
-  if (p->bundle) t->bundles[p->bundle].place = *at;
+  if (p->bundle) t->bundles[p->bundle].physical_addr = *addr;
 }
 
-static void forget(struct neap_transport *t, struct neap_place *p)
+static void evict(struct neap_transport *t, struct neap_addr_entry *p)
 {
   NEAP_ASSERT(p->known);
   p->known = false;
@@ -38,56 +38,56 @@ static void forget(struct neap_transport *t, struct neap_place *p)
   neap_peer_release(&t->layer, p->peer);
 }
 
-struct neap_place *neap_transport_place(struct neap_transport *t, struct neap_peer *to)
+struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to)
 {
-  struct neap_place *p = neap_peer_state(&t->layer, to);
+  struct neap_addr_entry *p = neap_peer_state(&t->layer, to);
   uint64_t now = neap_now(&t->layer);
   if (p->known) {
-    p->used = now;
+    p->last_used = now;
     return p;
   }
-  if (!p->asked || now - p->asked >= t->ask_pause) {
+  if (!p->last_lookup || now - p->last_lookup >= t->lookup_interval) {
     struct neap_event event = NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(to));
-    p->asked = now;
+    p->last_lookup = now;
     t->address_lookups++;
     neap_event_up(&t->layer, &event);
   }
   return NULL;
 }
 
-static bool stranger(const struct neap_transport *t, const struct neap_place *p)
+static bool is_non_member(const struct neap_transport *t, const struct neap_addr_entry *p)
 {
   return p->known && !neap_in_view(t->layer.view, p->peer);
 }
 
-static void forget_oldest(struct neap_transport *t)
+static void evict_oldest(struct neap_transport *t)
 {
-  struct neap_place *p, *oldest = NULL;
+  struct neap_addr_entry *p, *oldest = NULL;
   neap_each_peer (&t->layer, p)
-    if (stranger(t, p) && (!oldest || p->used < oldest->used)) oldest = p;
-  forget(t, oldest);
+    if (is_non_member(t, p) && (!oldest || p->last_used < oldest->last_used)) oldest = p;
+  evict(t, oldest);
 }
 
 static void reap(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
-  struct neap_place *p;
-  uint64_t now = neap_now(layer), strangers = 0;
+  struct neap_addr_entry *p;
+  uint64_t now = neap_now(layer), non_members = 0;
   neap_each_peer (layer, p) {
-    if (!stranger(t, p)) continue;
-    if (now - p->used >= t->places_expiry)
-      forget(t, p);
+    if (!is_non_member(t, p)) continue;
+    if (now - p->last_used >= t->cache_expiration)
+      evict(t, p);
     else
-      strangers++;
+      non_members++;
   }
-  for (; strangers > t->places_max; strangers--) forget_oldest(t);
-  neap_timer_start(layer, timer, ROUND);
+  for (; non_members > t->cache_max_size; non_members--) evict_oldest(t);
+  neap_timer_start(layer, timer, REAP_INTERVAL);
 }
 
-void neap_transport_places_begin(struct neap_transport *t)
+void neap_transport_cache_open(struct neap_transport *t)
 {
   neap_timer_init_background(&t->layer, &t->reaper, reap);
-  neap_timer_start(&t->layer, &t->reaper, ROUND);
+  neap_timer_start(&t->layer, &t->reaper, REAP_INTERVAL);
 }
 
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -96,13 +96,13 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     if (!event->add_physical_addr.peer->self)
-      learn(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
+      add_address(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
     while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
-      forget_oldest(t);
+      evict_oldest(t);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->query) {
-    event->get_physical_addr.addr = t->place;
+    event->get_physical_addr.addr = t->physical_addr;
     return NEAP_ANSWER;
   }
   return NEAP_PASS;
@@ -111,27 +111,26 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
-  struct neap_place *p = state;
+  struct neap_addr_entry *p = state;
   (void)peer;
-  neap_transport_forsake(t, p);
+  neap_transport_flush_peer(t, p);
   if (p->known) t->cached_addresses--;
 }
 
-/* Implements the `list_addresses` operation. */
-int neap_transport_places(
+int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   char address[NEAP_ADDR_TEXT];
-  struct neap_place *p;
+  struct neap_addr_entry *p;
   (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     if (!p->known) continue;
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", p->peer);
-    neap_result_string(result, "physical_address", neap_addr_text(&p->at, address));
-    neap_result_bool(result, "non_member", stranger(t, p));
+    neap_result_string(result, "physical_address", neap_addr_text(&p->physical_addr, address));
+    neap_result_bool(result, "non_member", is_non_member(t, p));
     neap_result_end(result);
   }
   return 0;

@@ -1,15 +1,10 @@
-/* transport: what every transport layer does over the world's door, whatever
- * the wire is.
+/* Code shared by transport layers, independent of the socket type (TP in JGroups).
  *
- *   down   send.c      a datagram per destination stays open; each message is
- * encoded straight into it and freed.  It leaves when the next message does not
- * fit, when a message asks for it (DONT_BUNDLE), and when the stack stands
- * still. place  places.c    where the members are: told by discovery, forgotten
- * with age up     receive.c   each packet is checked, decoded into pooled
- * descriptors whose bodies are slices of the packet, and passed up as a batch
+ *   bundler.c      encodes outgoing messages into one open packet per destination
+ *   addr_cache.c   maps members to their physical addresses
+ *   receive.c      validates and decodes incoming packets; opens and closes the shared state
  *
- * A transport is a layer whose first member is a struct neap_transport; it
- * brings `leave`, which puts a finished packet on its wire. */
+ * A transport layer has a struct neap_transport as its first member and supplies send_packet. */
 
 #ifndef NEAP_LAYERS_TRANSPORT_H
 #define NEAP_LAYERS_TRANSPORT_H
@@ -19,48 +14,44 @@
 #include "wire/packet.h"
 #include "core/view.h"
 
-/* 64 kB is the largest packet there is; 61 440 leaves room for a full fragment
- * and its headers. 512 hold the head of a list and the longest cluster name;
- * 1 024 that and the headers of one message of the application. 32
- * destinations can have a packet open at once; the oldest leaves when another
- * one is needed. */
 enum {
-  NEAP_PACKET_LEAST = 512,
-  NEAP_PACKET_HEADS = 1024,
-  NEAP_PACKET_MOST = 65507,
-  NEAP_PACKET_LOCAL = 61440,
-  NEAP_BUNDLES = 32
+  NEAP_PACKET_MIN = 512,        /* Fits a message list header with the longest cluster name. */
+  NEAP_PACKET_OVERHEAD = 1024,  /* Reserved for the packet header and one message's headers. */
+  NEAP_PACKET_MAX = 65507,      /* Largest UDP payload over IPv4. */
+  NEAP_PACKET_AUTO_MAX = 61440, /* Limit for max_packet=auto; fits a full fragment. */
+  NEAP_BUNDLES = 32             /* Packets open at once; one bit each in `open`. */
 };
 
 /* A packet being written. */
 struct neap_bundle {
-  struct neap_peer *to; /* counted; NULL: everybody, or free */
-  struct neap_addr place;
-  struct neap_slab *slab; /* NULL: not open */
+  struct neap_peer *to;           /* Owned reference; NULL for multicast or an unused bundle. */
+  struct neap_addr physical_addr; /* Destination of a unicast packet. */
+  struct neap_slab *slab;         /* Owned; NULL if no packet is open. */
   struct neap_writer w;
-  uint8_t *begin;            /* of the list form */
-  uint8_t *count_at, *first; /* where its count and its first message stand */
-  uint32_t count;            /* messages */
-  bool background;           /* so is each of them */
+  uint8_t *begin;            /* Start of the message list header. */
+  uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
+  uint32_t count;            /* Messages in the packet. */
+  bool background;           /* All messages in the packet are background traffic. */
 };
 
-/* What is known of a member. */
-struct neap_place {
-  struct neap_peer *peer; /* not counted: the layer holds it while the place is known */
-  struct neap_addr at;
-  bool known;
-  uint8_t bundle;       /* index of its open packet, 0 none */
-  uint64_t used, asked; /* when a message last went there; when it was last looked for */
+/* Per-member state: an entry of the address cache. */
+struct neap_addr_entry {
+  struct neap_peer *peer; /* Held with neap_peer_hold while the address is known. */
+  struct neap_addr physical_addr;
+  bool known;           /* physical_addr is valid. */
+  uint8_t bundle;       /* Index of the bundle open for this member, or 0. */
+  uint64_t last_used;   /* Time at which the address was last learned or used. */
+  uint64_t last_lookup; /* Time of the last resolve_peer event, or 0. */
 };
 
 struct neap_transport {
   struct neap_layer layer;
-  /* Puts bytes of `slab` on the wire, to a place or (NULL) to everybody. */
-  void (*leave)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
+  /* Sends `len` bytes at `at`, inside the borrowed `slab`. Multicasts them if `to` is NULL. */
+  void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
 
   /* params */
-  uint64_t max_packet, places_max, places_expiry, ask_pause;
+  uint64_t max_packet, cache_max_size, cache_expiration, lookup_interval;
   /* gauges and counters */
   uint64_t effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
@@ -68,49 +59,51 @@ struct neap_transport {
     probes_ignored;
   uint64_t bad[NEAP_FAULTS];
 
-  struct neap_addr place; /* of this member */
+  struct neap_addr physical_addr; /* This member's own address. */
   uint16_t version;
-  bool loops;             /* nobody above hands a sender its own multicasts */
-  uint32_t auto_packet;   /* what max_packet = auto means here */
-  uint32_t datagram_most; /* the largest that the wire takes at all */
+  bool loopback;         /* No layer above delivers this member's multicasts locally. */
+  uint32_t auto_packet;  /* Largest packet that fits the MTU, in bytes. */
+  uint32_t max_datagram; /* Largest packet that the socket accepts, in bytes. */
   struct neap_slice cluster;
-  struct neap_bundle bundles[NEAP_BUNDLES]; /* [0]: to everybody */
-  uint32_t open, next;      /* bit per open packet; which bundle was given away last */
-  bool urgent;              /* something must not wait for the end of the turn */
-  struct neap_slab *rest;   /* the unused end of a slab whose packet was short */
-  struct neap_peer *sender; /* counted; of the last packet: the next is mostly its too */
-  struct neap_fastpath reading, writing;
-  uint8_t all[NEAP_PACKET_LEAST], one[NEAP_PACKET_LEAST]; /* heads of lists, to all and to one */
-  uint32_t all_len, one_len;
-  struct neap_timer reaper;
+  struct neap_bundle bundles[NEAP_BUNDLES]; /* Bundle 0 is for multicasts. */
+  uint32_t open;                            /* Bit i is set if bundle i has an open packet. */
+  uint32_t last_assigned;                   /* Unicast bundles are assigned round-robin. */
+  bool urgent;                  /* Flush the socket without waiting for the turn to end. */
+  struct neap_slab *spare_slab; /* Owned, or NULL. Has space left for another packet. */
+  struct neap_peer *sender;     /* Owned. Caches the sender of the previous packet. */
+  struct neap_fastpath rx_fastpath, tx_fastpath;
+  /* Pre-encoded message list headers. */
+  uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
+  uint32_t mcast_hdr_len, ucast_hdr_len;
+  struct neap_timer reaper; /* Evicts unused entries from the address cache. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
 
 extern const struct neap_header neap_transport_headers[];
 
-/* Rows that every transport shows. */
+/* Attributes common to all transports. */
 #define NEAP_TRANSPORT_AT(member) offsetof(struct neap_transport, member)
-#define NEAP_TRANSPORT_BAD(word, fault, why)                                                       \
+#define NEAP_TRANSPORT_BAD(name, fault, reason)                                                    \
   {                                                                                                \
-    NEAP_COUNTER, "bad_" word, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
-      .doc = "Packets dropped, entirely or in part, because " why "."                              \
+    NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
+      .doc = "Packets dropped, entirely or in part, because " reason "."                           \
   }
 #define NEAP_TRANSPORT_ATTRS                                                                       \
-  {NEAP_PARAM, "max_packet", NEAP_TRANSPORT_AT(max_packet), "bytes", 0, 0, NEAP_PACKET_MOST,       \
+  {NEAP_PARAM, "max_packet", NEAP_TRANSPORT_AT(max_packet), "bytes", 0, 0, NEAP_PACKET_MAX,        \
     .live = NEAP_NOW, .words = "auto=0",                                                           \
     .doc = "Maximum size of a packet of bundled messages, at least 512 bytes. A larger "           \
            "message is sent alone and may be fragmented by IP. auto (0): the largest size "        \
            "that fits the interface MTU, up to 61440. A change applies to the next packet."},      \
-    {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(places_max), "members", 2000, 1, \
-      4096, .live = NEAP_TICK,                                                                     \
+    {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(cache_max_size), "members",      \
+      2000, 1, 4096, .live = NEAP_TICK,                                                            \
       .doc = "Maximum number of cached physical addresses of non-members. The least recently "     \
              "used are evicted once a minute, or immediately beyond 1024."},                       \
-    {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(places_expiry), "ns",          \
+    {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(cache_expiration), "ns",       \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
       .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
              "cache."},                                                                            \
-    {NEAP_PARAM, "who_has_cache_timeout", NEAP_TRANSPORT_AT(ask_pause), "ns", NEAP_S(2),           \
+    {NEAP_PARAM, "who_has_cache_timeout", NEAP_TRANSPORT_AT(lookup_interval), "ns", NEAP_S(2),     \
       NEAP_MS(1), NEAP_S(60), .live = NEAP_NOW,                                                    \
       .doc = "Minimum interval between lookups of the same unknown physical address."},            \
     {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(effective_max_packet), "bytes",         \
@@ -152,43 +145,66 @@ extern const struct neap_header neap_transport_headers[];
     NEAP_TRANSPORT_BAD("target", NEAP_FAULT_TARGET, "they were addressed to another member"),      \
     NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "decoding the payload requires Java")
 
-/* ---- life: receive.c ---- */
+/* ---- receive.c ---- */
 
-/* After the wire is open and place, version, auto_packet and datagram_most are known. */
-void neap_transport_begin(struct neap_transport *t);
-void neap_transport_end(struct neap_transport *t);
+/* Initializes the shared state. The caller has opened its socket and set send_packet,
+ * physical_addr, version, auto_packet and max_datagram. */
+void neap_transport_open(struct neap_transport *t);
+
+/* Sends the open packets and releases the shared state. Call it before closing the socket. */
+void neap_transport_close(struct neap_transport *t);
+
+/* Asserts the invariants of the address cache and the bundler. */
 void neap_transport_check(const struct neap_transport *t);
-/* max_packet was set. */
-void neap_transport_limit(struct neap_transport *t);
 
-/* "5.5.6" as it stands in a packet; false when it is no such thing. */
-bool neap_transport_version(const char *text, uint16_t *version);
+/* Recomputes effective_max_packet after a change of max_packet. */
+void neap_transport_update_max_packet(struct neap_transport *t);
 
-/* ---- up: receive.c ---- */
+/* Converts a JGroups version such as "5.5.6" to its wire form. Returns false if it is invalid. */
+bool neap_transport_parse_version(const char *text, uint16_t *version);
 
-void neap_transport_arrived(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
+/* Decodes the packet of `len` bytes at `at`, received from the physical address `from`, and passes
+ * its messages up. Each message takes its own reference to `slab`, which contains the packet. */
+void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 
-/* ---- down: send.c ---- */
+/* ---- bundler.c ---- */
 
+/* The `down` handler: encodes and frees the messages, and loops back those for this member. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
-/* Every open packet leaves. */
+
+/* Sends all open packets. */
 void neap_transport_flush(struct neap_transport *t);
-/* The open packet to a member that is going away leaves. */
-void neap_transport_forsake(struct neap_transport *t, struct neap_place *p);
-void neap_transport_bundles_begin(struct neap_transport *t);
-void neap_transport_bundles_end(struct neap_transport *t);
-void neap_transport_bundles_check(const struct neap_transport *t);
 
-/* ---- places: places.c ---- */
+/* Sends the open packet for one member, if there is one. */
+void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
 
-void neap_transport_places_begin(struct neap_transport *t);
+/* Pre-encodes the message list headers. `cluster` and `version` must be set. */
+void neap_transport_bundler_open(struct neap_transport *t);
+
+/* Sends all open packets and frees the spare slab. */
+void neap_transport_bundler_close(struct neap_transport *t);
+
+/* Asserts the invariants of the bundler. */
+void neap_transport_bundler_check(const struct neap_transport *t);
+
+/* ---- addr_cache.c ---- */
+
+/* Starts the periodic eviction of unused addresses. */
+void neap_transport_cache_open(struct neap_transport *t);
+
+/* The `event` handler: handles add_physical_addr and get_physical_addr, and passes other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
+
+/* The `peer_gone` handler: sends the member's open packet and removes its cache entry. */
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-/* The place of `to`; NULL when it is not known: the member is then looked for.
- */
-struct neap_place *neap_transport_place(struct neap_transport *t, struct neap_peer *to);
-int neap_transport_places(
+
+/* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the
+ * discovery layer for it, at most once per who_has_cache_timeout. */
+struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to);
+
+/* Implements the `list_addresses` operation. Always returns 0. */
+int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 #endif

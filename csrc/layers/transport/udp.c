@@ -1,17 +1,16 @@
-/* udp: datagrams, to one or to everybody at once.
+/* udp: transport over UDP unicast and IP multicast.
  *
- * Each member has a socket of its own, whose address discovery tells the
- * others; what goes to everybody leaves from it too, so that the source of a
- * packet says where its sender is.  The group comes in by a second socket bound
- * to the group's address.  Both are the world's (a port): this layer packs,
- * sends, checks and unpacks, in the real world and in the simulated one.
+ * Each member sends all its packets from one unicast socket, whose address the discovery layer
+ * announces. A second socket receives the multicasts of the group. The world provides the pair as a
+ * struct neap_port, so the same code runs on a real network and in the simulator.
  *
- *   down   [m][m][m] -> packet to the group | packet per member     layers/transport/send.c
- *   up     packet -> [m][m][m], or a counted reason                  layers/transport/receive.c
+ * Outgoing messages are bundled into packets per destination (bundler.c), and incoming packets are
+ * validated and decoded (receive.c). Packets may be lost, duplicated or reordered; reliability is
+ * left to the layers above.
  *
- * Packets get lost, doubled and overtaken; reliable layers stand above.
+ * Invariant: no packet is open while the stack is idle.
  *
- * Invariant: nothing is left in an open packet once the stack stands still. */
+ * Source: UDP in JGroups, with the same wire format. */
 
 #include "debug/capture.h"
 #include "layers/transport/transport.h"
@@ -26,66 +25,67 @@ struct udp {
   uint64_t bind_port, port_range, ip_ttl, receive_buffer, send_buffer;
   bool offload;
   uint64_t local_port, effective_receive_buffer, effective_send_buffer; /* gauges */
-  struct neap_port_counts counts, told; /* counters; as they were when their loss was last told */
-  struct neap_port *port;
-  struct neap_timer telling;
+  struct neap_port_counts counts;                                       /* counters */
+  struct neap_port_counts warned; /* The counters at the last packet loss warning. */
+  struct neap_port *port;         /* Owned. */
+  struct neap_timer warning_timer;
 };
 
-/* An address without a port: "127.0.0.1", "::1". */
-static bool read_address(const char *text, struct neap_addr *addr)
+/* Parses an IP address without a port, such as "127.0.0.1" or "::1". Returns false if invalid. */
+static bool parse_ip(const char *text, struct neap_addr *addr)
 {
   char with_port[NEAP_ADDR_TEXT];
-  const char *form = strchr(text, ':') ? "[%s]:0" : "%s:0";
-  int len = snprintf(with_port, sizeof with_port, form, text);
+  const char *format = strchr(text, ':') ? "[%s]:0" : "%s:0";
+  int len = snprintf(with_port, sizeof with_port, format, text);
   return len > 0 && (size_t)len < sizeof with_port && neap_addr_parse(with_port, addr) &&
          addr->kind == NEAP_ADDR_IP;
 }
 
-static bool multicast(const struct neap_addr *a)
+static bool is_multicast(const struct neap_addr *a)
 {
   return a->kind == NEAP_ADDR_IP && a->port &&
          (a->size == 4 ? (a->bytes[0] & 0xf0) == 0xe0 : a->bytes[0] == 0xff);
 }
 
-/* ---- what the texts of a stack file must be ---- */
+/* Parameter validators: each returns NULL for valid text, or describes what is expected. */
 
-static const char *refuse_group(const char *text)
+static const char *validate_group(const char *text)
 {
   struct neap_addr addr;
-  bool good = neap_addr_parse(text, &addr) && multicast(&addr);
-  return good ? NULL : "a multicast address and port such as \"239.7.7.7:7600\"";
+  bool valid = neap_addr_parse(text, &addr) && is_multicast(&addr);
+  return valid ? NULL : "a multicast address and port such as \"239.7.7.7:7600\"";
 }
 
-static const char *refuse_bind(const char *text)
+static const char *validate_bind_addr(const char *text)
 {
   struct neap_addr addr;
-  bool good = !strcmp(text, "auto") || read_address(text, &addr);
-  return good ? NULL : "an address such as \"127.0.0.1\", or \"auto\"";
+  bool valid = !strcmp(text, "auto") || parse_ip(text, &addr);
+  return valid ? NULL : "an address such as \"127.0.0.1\", or \"auto\"";
 }
 
-static const char *refuse_interface(const char *text)
+static const char *validate_interface(const char *text)
 {
   return strlen(text) < INTERFACE_NAME ? NULL : "the name of an interface such as \"eth0\"";
 }
 
-static const char *refuse_version(const char *text)
+static const char *validate_version(const char *text)
 {
   uint16_t version;
-  return neap_transport_version(text, &version) ? NULL : "a version such as \"5.5.6\"";
+  return neap_transport_parse_version(text, &version) ? NULL : "a version such as \"5.5.6\"";
 }
 
 #define AT(member) offsetof(struct udp, member)
 static const struct neap_attr udp_attrs[] = {
   {NEAP_PARAM, "group", AT(group), "", .type = NEAP_TEXT, .text = "239.7.7.7:7600",
-    .validate_text = refuse_group,
+    .validate_text = validate_group,
     .doc = "IP multicast address and port shared by all members (mcast_addr and mcast_port in "
            "JGroups)."},
   {NEAP_PARAM, "bind_addr", AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",
-    .validate_text = refuse_bind,
+    .validate_text = validate_bind_addr,
     .doc = "Local IP address of the unicast socket. auto: the address of `interface`, or "
            "127.0.0.1 if that is not set."},
   {NEAP_PARAM, "interface", AT(interface), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = refuse_interface,
+    .validate_text = validate_interface,
     .doc = "Network interface for multicast, for example eth0. Empty selects the interface that "
            "has bind_addr."},
   {NEAP_PARAM, "bind_port", AT(bind_port), "port", 0, 0, 65535,
@@ -102,7 +102,7 @@ static const struct neap_attr udp_attrs[] = {
   {NEAP_PARAM, "offload", AT(offload), "", 1, .type = NEAP_BOOL,
     .doc = "Use UDP segmentation and receive offload (GSO and GRO) if the kernel supports them."},
   {NEAP_PARAM, "version", AT(version), "", .type = NEAP_TEXT, .text = "5.5.6",
-    .validate_text = refuse_version,
+    .validate_text = validate_version,
     .doc = "JGroups version written into each packet. Packets with a different major or minor "
            "version are dropped."},
   NEAP_TRANSPORT_ATTRS,
@@ -137,37 +137,37 @@ static const struct neap_attr udp_attrs[] = {
   {NEAP_END},
 };
 
-static uint64_t lost_here(const struct neap_port_counts *c)
+static uint64_t local_losses(const struct neap_port_counts *c)
 {
   return c->send_dropped + c->send_refused + c->send_errors + c->receive_overflow;
 }
 
-/* One line a second at most, however much is lost. */
-static void tell(struct neap_layer *layer, struct neap_timer *timer)
+/* Warns about the packets lost on this host since the last warning, at most once per second. */
+static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
-  struct neap_port_counts before = u->told;
+  struct neap_port_counts before = u->warned;
   (void)timer;
-  u->told = u->counts = u->port->counts;
+  u->warned = u->counts = u->port->counts;
   neap_warn(layer, NULL,
-    "packets lost on this host: %llu had no room to leave, %llu were forbidden, %llu failed, "
-    "%llu had no room to come in",
-    (unsigned long long)(u->told.send_dropped - before.send_dropped),
-    (unsigned long long)(u->told.send_refused - before.send_refused),
-    (unsigned long long)(u->told.send_errors - before.send_errors),
-    (unsigned long long)(u->told.receive_overflow - before.receive_overflow));
+    "packets lost on this host: %llu send queue full, %llu refused by the kernel, "
+    "%llu send errors, %llu receive buffer full",
+    (unsigned long long)(u->warned.send_dropped - before.send_dropped),
+    (unsigned long long)(u->warned.send_refused - before.send_refused),
+    (unsigned long long)(u->warned.send_errors - before.send_errors),
+    (unsigned long long)(u->warned.receive_overflow - before.receive_overflow));
 }
 
-/* Gauges and counters as they are now. */
-static void show(struct udp *u)
+/* Copies the counters from the port and schedules a warning if they show new losses. */
+static void update_counters(struct udp *u)
 {
   u->counts = u->port->counts;
-  if (lost_here(&u->counts) != lost_here(&u->told) && !u->telling.armed)
-    neap_timer_start(&u->t.layer, &u->telling, NEAP_S(1));
+  if (local_losses(&u->counts) != local_losses(&u->warned) && !u->warning_timer.armed)
+    neap_timer_start(&u->t.layer, &u->warning_timer, NEAP_S(1));
 }
 
-static void leave(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
-  const uint8_t *at, uint32_t len, bool background)
+static void send_packet(struct neap_transport *t, const struct neap_addr *to,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, bool background)
 {
   struct neap_world *world = neap_world_of(&t->layer);
   struct neap_port *port = ((struct udp *)t)->port;
@@ -175,17 +175,17 @@ static void leave(struct neap_transport *t, const struct neap_addr *to, struct n
   world->class->port_send(port, to, slab, at, len, background);
 }
 
-static void arrived(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
+static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
   struct udp *u = (struct udp *)layer;
   if (neap_world_of(layer)->capture) neap_capture_received(u->port, from, at, len);
-  neap_transport_arrived(&u->t, slab, at, len, from);
-  show(u);
+  neap_transport_receive(&u->t, slab, at, len, from);
+  update_counters(u);
 }
 
-/* The texts were looked at when the stack file was read. */
-static void read_spec(struct udp *u, struct neap_port_spec *spec)
+/* Converts the parameters, which were validated when the stack was loaded, to a port spec. */
+static void make_port_spec(struct udp *u, struct neap_port_spec *spec)
 {
   *spec = (struct neap_port_spec){
     .bind.kind = NEAP_ADDR_NONE,
@@ -195,33 +195,33 @@ static void read_spec(struct udp *u, struct neap_port_spec *spec)
     .send_buffer = (uint32_t)u->send_buffer,
     .offload = u->offload,
   };
-  bool good = neap_addr_parse(u->group, &spec->group);
-  good &= neap_transport_version(u->version, &u->t.version);
+  bool valid = neap_addr_parse(u->group, &spec->group);
+  valid &= neap_transport_parse_version(u->version, &u->t.version);
   if (strcmp(u->bind_addr, "auto"))
-    good &= read_address(u->bind_addr, &spec->bind);
+    valid &= parse_ip(u->bind_addr, &spec->bind);
   else if (!*u->interface)
-    good &= read_address("127.0.0.1", &spec->bind);
-  NEAP_ASSERT(good);
+    valid &= parse_ip("127.0.0.1", &spec->bind);
+  NEAP_ASSERT(valid);
   snprintf(spec->interface, sizeof spec->interface, "%s", u->interface);
 }
 
-/* ---- life ---- */
+/* ---- Handlers ---- */
 
-static int udp_open(struct neap_layer *layer, struct neap_error *trail)
+static int udp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct udp *u = (struct udp *)layer;
   struct neap_world *world = neap_world_of(layer);
   struct neap_port_spec spec;
   int code = 0;
-  read_spec(u, &spec);
+  make_port_spec(u, &spec);
   uint64_t last = u->bind_port ? u->bind_port + u->port_range : 0;
   if (last > 65535) last = 65535;
   for (uint64_t port = u->bind_port; port <= last; port++) {
-    struct neap_error why = {0};
+    struct neap_error port_err = {0};
     spec.bind.port = (uint16_t)port;
-    code = world->class->port_open(world, layer, &spec, arrived, &u->port, &why);
+    code = world->class->port_open(world, layer, &spec, on_packet, &u->port, &port_err);
     if (!code || code != NEAP_ADDRESS || port == last) {
-      *trail = why;
+      *err = port_err;
       break;
     }
   }
@@ -230,16 +230,16 @@ static int udp_open(struct neap_layer *layer, struct neap_error *trail)
   u->local_port = u->port->local.port;
   u->effective_receive_buffer = layer->stack->rx_buffer = u->port->receive_granted;
   u->effective_send_buffer = u->port->send_granted;
-  u->t.leave = leave;
-  u->t.place = u->port->local;
+  u->t.send_packet = send_packet;
+  u->t.physical_addr = u->port->local;
   u->t.auto_packet = u->port->mtu;
-  u->t.datagram_most = u->port->max_datagram;
-  neap_timer_init_background(layer, &u->telling, tell);
-  neap_transport_begin(&u->t);
+  u->t.max_datagram = u->port->max_datagram;
+  neap_timer_init_background(layer, &u->warning_timer, warn_losses);
+  neap_transport_open(&u->t);
   return 0;
 }
 
-static void push(struct udp *u)
+static void flush_port(struct udp *u)
 {
   neap_world_of(&u->t.layer)->class->port_flush(u->port);
   u->t.urgent = false;
@@ -249,7 +249,7 @@ static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_down(layer, batch);
-  if (u->t.urgent) push(u);
+  if (u->t.urgent) flush_port(u);
 }
 
 static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -257,32 +257,32 @@ static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *
   struct udp *u = (struct udp *)layer;
   const struct neap_world_class *world = neap_world_of(layer)->class;
   if (up || event->kind != NEAP_EVENT_PROBE_PORT) return neap_transport_event(layer, event, up);
-  const struct neap_place *p = neap_peer_state_find(layer, event->probe_port.peer);
+  const struct neap_addr_entry *p = neap_peer_state_find(layer, event->probe_port.peer);
   event->probe_port.is_closed =
-    world->port_vacant && p && p->known && world->port_vacant(u->port, &p->at);
+    world->port_vacant && p && p->known && world->port_vacant(u->port, &p->physical_addr);
   return NEAP_ANSWER;
 }
 
-static void udp_still(struct neap_layer *layer)
+static void udp_end_turn(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_flush(&u->t);
-  push(u);
-  show(u);
+  flush_port(u);
+  update_counters(u);
 }
 
 static void udp_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   (void)attr;
-  neap_transport_limit((struct neap_transport *)layer);
+  neap_transport_update_max_packet((struct neap_transport *)layer);
 }
 
 static void udp_close(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
-  neap_transport_end(&u->t);
-  push(u);
-  neap_timer_stop(&u->telling);
+  neap_transport_close(&u->t);
+  flush_port(u);
+  neap_timer_stop(&u->warning_timer);
   neap_world_of(layer)->class->port_close(u->port);
   u->port = NULL;
 }
@@ -297,16 +297,16 @@ static void udp_check(const struct neap_layer *layer)
 static const struct neap_op udp_ops[] = {
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view).",
-    neap_transport_places},
+    neap_transport_list_addresses},
   {0},
 };
 
 const struct neap_class neap_udp = {
   .name = "udp",
-  .doc = "Datagrams to one member or to all; they may be lost, doubled or overtaken.",
+  .doc = "Sends messages over UDP and IP multicast, without reliability or ordering.",
   .provides = "unicast multicast jgroups5",
   .size = sizeof(struct udp),
-  .peer_size = sizeof(struct neap_place),
+  .peer_size = sizeof(struct neap_addr_entry),
   .peer_gone = neap_transport_peer_gone,
   .headers = neap_transport_headers,
   .attrs = udp_attrs,
@@ -315,7 +315,7 @@ const struct neap_class neap_udp = {
   .open = udp_open,
   .down = udp_down,
   .event = udp_event,
-  .end_turn = udp_still,
+  .end_turn = udp_end_turn,
   .changed = udp_changed,
   .close = udp_close,
   .check = udp_check,
