@@ -204,7 +204,9 @@ static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer
   (void)timer;
   b->forced_opens++;
   if (b->barrier_id & MANUAL_CLOSE) {
-    neap_warn(layer, NULL, "nobody opened it in time: it is open now");
+    neap_warn(layer, NULL,
+      "barrier was closed for longer than max_close_time (%llu ms); reopened automatically",
+      (unsigned long long)(b->max_close_time / NEAP_MS(1)));
     open_barrier(b);
   } else {
     /* The layer that closed the barrier opens it, after rolling back its operation. Opening it here

@@ -82,8 +82,7 @@ struct frag {
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
 
 static const struct neap_header frag_headers[] = {
-  NEAP_HEADER_DEF("identifies a fragment and the message it belongs to", NEAP_P_FRAG, 52,
-    neap_frag_hdr, "one piece of a message"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "identifies a fragment and its message"),
   {0},
 };
 #define AT(member) offsetof(struct frag, member)
@@ -174,7 +173,8 @@ static void evict_oldest(struct frag *f, const char *bound)
   uint64_t now = neap_now(&f->layer);
   if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && now >= f->next_warning_time) {
     f->next_warning_time = now + NEAP_S(1);
-    neap_warn(&f->layer, t->peer->sender, "a reliable message is lost: %s is too low", bound);
+    neap_warn(&f->layer, t->peer->sender,
+      "discarded a partially reassembled reliable message; increase %s", bound);
   }
   abandon(f, t);
 }
@@ -304,7 +304,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Fragmentation ---- */
 
-/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. The amount that
+/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. The amount
  * the send gate charged for m is divided among the fragments. */
 static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
@@ -446,7 +446,7 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   return whole;
 }
 
-/* True if fragment 0 precedes the seqno at which this member joined the sender's stream, so that the
+/* True if fragment 0 precedes the seqno at which this member joined the sender's stream, so the
  * message can never be completed. A digest can fall inside a message because a member that fetches
  * a state acks fragments individually. The fragments of a message have consecutive seqnos. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)

@@ -1,4 +1,4 @@
--- barrier: while it is closed messages wait and none is lost; what layers say passes.
+-- The barrier layer: buffering while closed, timeouts and backpressure.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -9,25 +9,25 @@ local function members(options)
   return group.new(options)
 end
 
-local function talk(g, from, to)
+local function send_range(g, from, to)
   for i = from, to do g.ann:send(tostring(i)) end
 end
 
 describe("barrier", function()
-  it("holds what rises and lets it rise again, in order, whatever the wire does", function()
+  it("buffers messages while closed and delivers them in order, despite network faults", function()
     group.each_seed(20, function(seed)
       local g = members { seed = seed, loss = 0.1, jitter = "2ms", duplicate = 0.05 }
-      talk(g, 1, 20)
+      send_range(g, 1, 20)
       g.sim:run "300ms"
       g.bob.barrier:close()
-      local had = g:got "bob"
-      talk(g, 21, 60)
+      local before = g:got "bob"
+      send_range(g, 21, 60)
       g.sim:run "300ms"
       g.cho:send "from cho"
       g.cho:send("to bob", { to = "bob" })
       g.sim:run "2s"
-      assert.equal(had, g:got "bob")
-      assert.equal(42 + 20 - select(2, had:gsub("%d+", "")), tonumber(g.bob.barrier.buffered))
+      assert.equal(before, g:got "bob")
+      assert.equal(42 + 20 - select(2, before:gsub("%d+", "")), tonumber(g.bob.barrier.buffered))
       assert.is_true(g.bob.barrier.drained)
       g.bob.barrier:open()
       g:quiesce()
@@ -39,7 +39,7 @@ describe("barrier", function()
     end)
   end)
 
-  it("lets unicasts pass that may overtake, but no multicasts", group.seeds(function()
+  it("lets OOB unicasts pass, but not OOB multicasts", group.seeds(function()
     local g = members()
     g.bob.barrier:close()
     g.ann:send("one", { to = "bob", oob = true })
@@ -52,21 +52,21 @@ describe("barrier", function()
     assert.equal("one all later", g:got "bob")
   end))
 
-  it("opens by itself when nobody does, and says so", group.seeds(function()
+  it("reopens with a warning after max_close_time", group.seeds(function()
     local g = members { with = { barrier = { max_close_time = "300ms" } } }
-    local trouble
-    g.bob:on("warning", function(t) trouble = t.text end)
+    local warning
+    g.bob:on("warning", function(t) warning = t.text end)
     g.bob.barrier:close()
-    talk(g, 1, 3)
+    send_range(g, 1, 3)
     g.sim:run "200ms"
     assert.equal("", g:got "bob")
     g.sim:run "200ms"
     assert.equal("1 2 3", g:got "bob")
     assert.equal(1, tonumber(g.bob.barrier.forced_opens))
-    assert.matches("nobody opened it", trouble)
+    assert.matches("closed for longer than max_close_time %(300 ms%); reopened", warning)
   end))
 
-  it("is of use after callbacks have not returned in time", group.seeds(function()
+  it("remains usable after a drain timeout", group.seeds(function()
     local g = members { with = { barrier = { drain_timeout = "200ms" } },
       message = function(self, name, msg)
         if msg.body == "wait" then neap.sleep "1s" end
@@ -80,10 +80,10 @@ describe("barrier", function()
     assert.is_true(g.bob.barrier.closed)
     assert.is_false(g.bob.barrier.drained)
     g.sim:run "1s"
-    assert.is_true(g.bob.barrier.drained) -- Late, but they have.
+    assert.is_true(g.bob.barrier.drained) -- The callback returned after the timeout.
     g.bob.barrier:open()
     g.bob.barrier:close()
-    talk(g, 1, 2)
+    send_range(g, 1, 2)
     g.sim:run "100ms"
     assert.is_true(g.bob.barrier.drained)
     g.bob.barrier:open()
@@ -91,7 +91,7 @@ describe("barrier", function()
     assert.equal("wait 1 2", g:got "bob")
   end))
 
-  it("is closed once: a second closing by hand is refused", function()
+  it("refuses the close operation if it is already closed", function()
     local g = members()
     assert.is_true(g.bob.barrier:close())
     local ok, code = g.bob.barrier:close()
@@ -99,7 +99,7 @@ describe("barrier", function()
     assert.equal("refused", code)
   end)
 
-  it("makes senders wait when too much is held, and loses nothing", group.seeds(function()
+  it("blocks senders above max_buffered_bytes and loses no message", group.seeds(function()
     local g = members { with = { barrier = { max_buffered_bytes = "20kB" },
       nakack = { window_bytes = "100kB", retransmission = "ack" } } }
     g.bob.barrier:close()
@@ -111,7 +111,7 @@ describe("barrier", function()
       end
     end)
     g.sim:run "5s"
-    assert(sent < 250, ("%d were sent to a member that takes nothing"):format(sent))
+    assert(sent < 250, ("%d messages were sent despite the closed barrier"):format(sent))
     assert.equal(1, tonumber(g.bob.barrier.backpressure_events))
     g.bob.barrier:open()
     g.sim:run "5s"

@@ -1,9 +1,9 @@
--- frag: pieces become wholes in their place, free with them, and leave nothing behind.
+-- The frag layer: reassembly, interaction with acks and credits, and cleanup of partial messages.
 
 local group = require "support.group"
 local neap = require "neap"
 
--- A body in which every byte depends on its place and on the seed.
+-- Returns a payload in which each byte depends on its offset and on the seed.
 local function body_of(len, seed)
   local block = {}
   for i = 1, 251 do block[i] = string.char((i * 7 + seed * 13) % 256) end
@@ -20,7 +20,7 @@ local function assert_drained(g, names)
 end
 
 describe("frag", function()
-  it("gives up what a connection left incomplete, and its credits with it", function()
+  it("discards a partial message of a previous connection and returns its credits", function()
     local g = group.new { with = { frag = { frag_size = "1KB" }, ufc = { max_credits = "4KB" } } }
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
     g.ann:send(body_of(3900, 1), { to = "bob" })
@@ -28,15 +28,15 @@ describe("frag", function()
     assert.equal(1, g.bob.stack.frag.partials)
     g.ann.stack.unicast:drop_sender "bob"
     g.sim:clear(rule)
-    local taken
-    g.sim:spawn(function() taken = g.ann:send(body_of(3900, 2), { to = "bob" }) end)
+    local accepted
+    g.sim:spawn(function() accepted = g.ann:send(body_of(3900, 2), { to = "bob" }) end)
     g.sim:settle()
-    assert.is_true(taken)
+    assert.is_true(accepted)
     assert.equal(body_of(3900, 2), g:got "bob")
     assert_drained(g)
   end)
 
-  it("makes of any body around the size of a piece the same body again", function()
+  it("preserves payloads with sizes around multiples of frag_size", function()
     local g = group.new { with = { frag = { frag_size = "1000B" } } }
     local sent = {}
     for _, len in ipairs { 0, 1, 999, 1000, 1001, 1999, 2000, 2001, 10000, 123457 } do
@@ -56,7 +56,7 @@ describe("frag", function()
     assert_drained(g)
   end)
 
-  it("gives each sender's messages in order, large and small, whatever the network does", function()
+  it("keeps large and small messages in FIFO order despite network faults", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, loss = 0.1, duplicate = 0.1, reorder = 0.1,
         with = { frag = { frag_size = "1KB" } } }
@@ -70,7 +70,7 @@ describe("frag", function()
       end
       g.sim:settle()
       assert.same(sent, g.bodies.bob)
-      -- cho has both streams: each is there once, and in its order.
+      -- cho receives the streams of both senders, each in order and without duplicates.
       local seen = { 0, 0 }
       for _, body in ipairs(g.bodies.cho) do
         local number = tonumber(body:match "^%d+")
@@ -85,7 +85,7 @@ describe("frag", function()
     end)
   end)
 
-  it("puts the headers of the layers above on the first piece only", function()
+  it("puts the headers of upper layers on the first fragment only", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     for layer, hits in pairs { frag = 5, rsvp = 1 } do
       local rule = g.sim:delay { from = "ann", to = "bob", layer = layer, by = "1us" }
@@ -97,7 +97,7 @@ describe("frag", function()
     end
   end)
 
-  it("frees pieces with their whole: reports and credits wait for the callback", function()
+  it("withholds acks and credits for fragments until the callback returns", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     local done = false
     g.bob:on("message", function() neap.sleep "300ms"; done = true end)
@@ -112,7 +112,7 @@ describe("frag", function()
     assert.equal(0, g.bob.stack.ufc.unapplied_bytes.bytes)
   end)
 
-  it("hands the charge on, so that the gate gets back what a message took", function()
+  it("returns the full charge of a fragmented message to the send gate", function()
     local g = group.new { loss = 0.1, with = { frag = { frag_size = "1KB" },
       unicast = { window_bytes = "20KB" }, nakack = { window_bytes = "20KB" } } }
     local sent = g:call(function()
@@ -128,7 +128,7 @@ describe("frag", function()
     assert.equal(30, #g.bodies.cho)
   end)
 
-  it("tells of a tagged message once, when all its pieces are there", function()
+  it("completes synchronous sends of fragmented messages at every ack_on level", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, loss = 0.15, with = { frag = { frag_size = "1KB" } } }
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
@@ -149,7 +149,7 @@ describe("frag", function()
     end)
   end)
 
-  it("does not say that a message is there while a piece of it is missing", function()
+  it("does not ack a synchronous send while a fragment is missing", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
     local handle = g.ann:send(body_of(6000, 1), { to = "bob", rsvp = "reception", wait = false })
@@ -161,7 +161,7 @@ describe("frag", function()
     assert_drained(g)
   end)
 
-  it("forgets in time what a leaver did not finish", function()
+  it("discards a departed member's partial unicast after partial_timeout", function()
     local g = group.new { with = { frag = { frag_size = "1KB", partial_timeout = "30s" },
       fd_all = { timeout = "4s", interval = "1s" } } }
     g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
@@ -171,13 +171,13 @@ describe("frag", function()
     g.sim:kill "ann"
     g.sim:run "20s"
     assert.equal(2, #g.bob:view().members)
-    assert.equal(0, g.bob.stack.frag.abandoned) -- It may be heard again.
+    assert.equal(0, g.bob.stack.frag.abandoned) -- The rest of the message may still arrive.
     g.sim:run "40s"
     assert.equal(1, g.bob.stack.frag.abandoned)
     assert_drained(g, { "bob", "cho" })
   end)
 
-  it("leaves no hole in what a member sends that was given up and is heard again", function()
+  it("completes a partial unicast if its excluded sender resumes", function()
     local g = group.new { with = { frag = { frag_size = "1KB" },
       fd_all = { timeout = "4s", interval = "1s" } } }
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
@@ -189,13 +189,13 @@ describe("frag", function()
     g.sim:run "20s"
     assert.equal(2, #g.bob:view().members)
     g.sim:clear(rule)
-    g.sim:resume "ann" -- It sends again what was not acknowledged, before it learns of its fate.
+    g.sim:resume "ann" -- ann retransmits before she learns that she was excluded.
     g.sim:run "20s"
     assert.same(bodies, g.bodies.bob)
     assert.equal(0, g.bob.stack.frag.partials)
   end)
 
-  it("forgets what a reset connection did not finish, with the next message", function()
+  it("discards a partial message of a closed connection when the next message arrives", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
     g.ann:send(body_of(6000, 1), { to = "bob" })
@@ -209,7 +209,7 @@ describe("frag", function()
     assert_drained(g)
   end)
 
-  it("keeps no more partial messages than it may", function()
+  it("enforces max_partials and max_partial_bytes", function()
     local g = group.new { with = { frag = { frag_size = "1KB", max_partials = 3 } } }
     g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 1 }
     for i = 1, 5 do g.ann:send(body_of(3000, i), { to = "bob", oob = true }) end
@@ -224,16 +224,17 @@ describe("frag", function()
     assert.equal(0, g.bob.stack.frag.partials)
   end)
 
-  it("says so when a bound costs a reliable message", function()
+  it("warns when a limit forces it to discard a reliable message", function()
     local g = group.new { with = { frag = { frag_size = "1KB", max_partial_bytes = "2KB" } } }
-    local said = {}
-    g.bob:on("warning", function(trouble) table.insert(said, trouble.text) end)
+    local warnings = {}
+    g.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
     g.ann:send(body_of(9000, 1), { to = "bob" })
     g.sim:settle()
-    assert.same({ "frag: a reliable message is lost: max_partial_bytes is too low" }, said)
+    assert.same({ "frag: discarded a partially reassembled reliable message; "
+      .. "increase max_partial_bytes" }, warnings)
   end)
 
-  it("drops a piece that comes twice", function()
+  it("drops a duplicate fragment", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     g.sim:delay { from = "ann", to = "bob", layer = "frag", index = 4, by = "9ms" }
     g.sim:duplicate { from = "ann", to = "bob", layer = "frag", index = 3, by = "5ms" }
@@ -243,7 +244,7 @@ describe("frag", function()
     assert.same({ body_of(5000, 1) }, g.bodies.bob)
   end)
 
-  it("refuses what is longer than max_message, and says so", function()
+  it("rejects a payload larger than max_message", function()
     local g = group.new { with = { frag = { max_message = "100KB" } } }
     local ok, code = g.ann:send(body_of(100001, 1), { to = "bob" })
     assert.is_nil(ok)
@@ -255,16 +256,16 @@ describe("frag", function()
     assert.equal(2, #g.bodies.bob)
   end)
 
-  it("sends what is more than a plain body as the bytes of the whole message", function()
+  it("serializes a message that is not a plain byte payload", function()
     local direct = neap.layer "direct" {
-      doc = "Makes of every body one that its sender wants in direct memory.",
+      doc = "Marks large payloads as direct NIO buffers.",
       each_down = function(self, m)
         if m.len > 1000 then m.m.type, m.m.marks = 1, bit.bor(m.m.marks, 2) end
         self:pass_down(m)
       end,
     }
     local stack = neap.stack(function(s)
-      return s.extend("lan", { "With it.", s.before("frag", direct {}) })
+      return s.extend("lan", { "Sends direct buffers.", s.before("frag", direct {}) })
     end)
     local g = group.new { stack = stack, loss = 0.1, with = { frag = { frag_size = "1KB" } } }
     for i = 1, 5 do g.ann:send(body_of(5000, i)) end

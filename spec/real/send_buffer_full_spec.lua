@@ -90,7 +90,7 @@ describe("full send buffers #real", function()
     assert(#told >= 1 and #told <= 3, #told)
     local sum = 0
     for _, text in ipairs(told) do
-      sum = sum + tonumber(text:match "(%d+) had no room to come in")
+      sum = sum + tonumber(text:match "(%d+) receive buffer full")
     end
     assert.equal(lost, sum)
   end)

@@ -97,8 +97,8 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
   if (!rx->started) rx->next = position; /* This member may have joined mid-stream. */
   rx->started = true;
   if (position < rx->next)
-    neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu", name,
-      kind, (unsigned long long)position, (unsigned long long)rx->next);
+    neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",
+      name, kind, (unsigned long long)position, (unsigned long long)rx->next);
   else if (position > rx->next && !m->from->self) /* Local messages may skip loopback. */
     neap_checker_violation(layer, "%s's %s #%llu was delivered after a gap, expected #%llu", name,
       kind, (unsigned long long)position, (unsigned long long)rx->next);

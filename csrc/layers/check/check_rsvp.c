@@ -144,9 +144,9 @@ static bool is_target(const struct request *req, const struct neap_peer *member)
 static const char *describe_violation(const struct request *req, const struct record *rec)
 {
   if (!rec || (req->ack_on >= NEAP_ACK_ON_COMPLETION && !rec->in_order && !rec->passed_up))
-    return "has not got it";
+    return "has not received it";
   if (req->ack_on < NEAP_ACK_ON_DELIVERY || rec->applied) return NULL;
-  return rec->passed_up ? "is not done with it" : "has not got it";
+  return rec->passed_up ? "is still processing it" : "has not received it";
 }
 
 /* Checks one target and reports any violation. Returns false if it must be checked again later. */

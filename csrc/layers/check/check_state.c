@@ -22,8 +22,7 @@ struct pending {
 struct peer {
   struct pending *pending; /* Owned list, unordered. */
   uint64_t highest_applied;
-  uint64_t
-    applied_last_turn; /* highest_applied when the last turn ended, where digests are taken. */
+  uint64_t applied_last_turn; /* Saved because digests are taken between turns. */
 };
 
 struct check_state {

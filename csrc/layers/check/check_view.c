@@ -50,12 +50,14 @@ static void verify_view(struct check_view *c, struct neap_view *view)
   if (c->previous) {
     neap_view_text(c->previous, old, sizeof old);
     if (view->number <= c->previous->number)
-      neap_checker_violation(layer, "installed view %s after %s: view numbers must increase", id, old);
+      neap_checker_violation(
+        layer, "installed view %s after %s: view numbers must increase", id, old);
     if (differs(view, c->previous, view->joined, view->joined_count))
       neap_checker_violation(
         layer, "view %s has a wrong list of members that joined since %s", id, old);
     if (differs(c->previous, view, view->left, view->left_count))
-      neap_checker_violation(layer, "view %s has a wrong list of members that left since %s", id, old);
+      neap_checker_violation(
+        layer, "view %s has a wrong list of members that left since %s", id, old);
   }
   neap_view_unref(c->previous);
   c->previous = neap_view_ref(view);

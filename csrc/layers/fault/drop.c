@@ -62,11 +62,11 @@ static void remove_rule(struct drop *d, uint32_t at)
 static int add_rule(struct drop *d, const char *text, char *reason, size_t size)
 {
   if (d->rules == RULES_MAX) {
-    snprintf(reason, size, "there are %d rules; clear one first", RULES_MAX);
+    snprintf(reason, size, "cannot add a drop rule: the limit of %d rules is reached", RULES_MAX);
     return NEAP_REFUSED;
   }
   if (strlen(text) >= NEAP_RULE_TEXT) {
-    snprintf(reason, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
+    snprintf(reason, size, "a drop rule must be at most %d bytes long", NEAP_RULE_TEXT - 1);
     return NEAP_CONFIG;
   }
   struct entry *entry = &d->entries[d->rules];
@@ -185,7 +185,7 @@ static int drop_validate(const struct neap_layer *layer, const struct neap_attr 
 {
   if (strlen(value->text) < NEAP_RULE_TEXT)
     return neap_selector_validate(layer, attr, value, reason, size);
-  snprintf(reason, size, "a rule has at most %d bytes", NEAP_RULE_TEXT - 1);
+  snprintf(reason, size, "a drop rule must be at most %d bytes long", NEAP_RULE_TEXT - 1);
   return NEAP_CONFIG;
 }
 

@@ -51,8 +51,8 @@ bool neap_selector_match(
 
 /* Applies and removes the `way` key, which the generic matcher does not know. Returns the number of
  * remaining terms, or a negative code. */
-static int extract_direction(
-  struct neap_selector *selector, struct neap_rule_term *terms, int count, char *reason, size_t size)
+static int extract_direction(struct neap_selector *selector, struct neap_rule_term *terms,
+  int count, char *reason, size_t size)
 {
   int kept = 0;
   for (int r = 0; r < count; r++) {
@@ -62,7 +62,7 @@ static int extract_direction(
     }
     bool up = terms[r].text && !strcmp(terms[r].text, "up");
     if (!up && (!terms[r].text || strcmp(terms[r].text, "down") != 0)) {
-      snprintf(reason, size, "way: up or down is expected");
+      snprintf(reason, size, "rule key 'way' must be 'up' or 'down'");
       return NEAP_CONFIG;
     }
     selector->up = up;

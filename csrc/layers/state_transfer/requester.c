@@ -289,7 +289,7 @@ static void send_request(struct state_transfer *s)
 {
   if (!s->provider) s->provider = neap_peer_ref(choose_provider(s));
   if (!s->provider) {
-    fail(s, NEAP_NO_ANSWER, "nobody is there to ask");
+    fail(s, NEAP_NO_ANSWER, "no other Neap member is available to provide the state");
     return;
   }
   struct state_peer *p = neap_peer_state(&s->layer, s->provider);
@@ -311,7 +311,8 @@ void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *time
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
   neap_warn(layer, s->provider,
-    "%.32s gives no state yet: it serves others, or its stack has no state_transfer",
+    "%.32s has not answered the state request: it is serving other members "
+    "or has no state_transfer layer",
     s->provider->name);
 }
 
@@ -319,8 +320,8 @@ void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *time
 static const char *validate_request(
   const struct state_transfer *s, const struct neap_peer *provider)
 {
-  if (state_is_fetching(s)) return "a state is on its way already";
-  if (s->provide_step) return "this member gives a state right now";
+  if (state_is_fetching(s)) return "a state transfer is already in progress";
+  if (s->provide_step) return "cannot fetch the state while providing it to another member";
   if (!s->layer.view) return "cannot fetch the state before the first view is installed";
   if (provider && !provider->generation) return "the state provider is not a Neap member";
   return NULL;
@@ -389,7 +390,7 @@ static void on_start_digest(
   neap_timer_stop(&s->response_timer);
   s->start_digest = state_read_digest(s, m);
   if (!s->start_digest) {
-    fail(s, NEAP_NO_ANSWER, "its digest makes no sense");
+    fail(s, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
     return;
   }
   s->fetch_mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
@@ -400,14 +401,14 @@ static void on_start_digest(
 void state_fetch_on_barrier(struct state_transfer *s, int code)
 {
   if (code < 0 && (s->fetch_step == FETCH_REWIND || s->fetch_step == FETCH_READING)) {
-    fail(s, code, "this member's barrier was closed for too long");
+    fail(s, code, "the state requester's barrier was closed for longer than max_close_time");
     return;
   }
   if (s->fetch_step != FETCH_CLOSING) return;
   if (code < 0)
     fail(s, code,
       code == NEAP_REFUSED
-        ? "this stack has no layer that closes"
+        ? "the state requester's barrier layer is missing or already closed"
         : "the state requester's message callbacks did not return within drain_timeout");
   else
     rewind_streams(s);
@@ -455,7 +456,7 @@ void state_fetch_on_caught_up(struct state_transfer *s, int code)
 {
   if (s->fetch_step != FETCH_READING) return;
   if (code < 0) {
-    restart(s, "what the digest promised is gone", code);
+    restart(s, "multicasts that follow the state are no longer available", code);
     return;
   }
   s->caught_up = true;
@@ -545,11 +546,11 @@ void state_fetch_on_view(struct state_transfer *s)
   if (!state_is_fetching(s) || s->fetch_step == FETCH_INSTALLING) return;
   bool early = s->fetch_step > FETCH_REQUESTED && s->fetch_step < FETCH_READING;
   if (!neap_in_view(view, s->provider))
-    restart(s, "who gave it has left", NEAP_LEFT);
+    restart(s, "the state provider left the group", NEAP_LEFT);
   else if (view->merged)
-    restart(s, "groups have merged", NEAP_RESET);
+    restart(s, "groups merged during the state transfer", NEAP_RESET);
   else if (s->fetch_step == FETCH_READING && !s->caught_up && view->left_count)
-    restart(s, "a member left whose messages were to come again", NEAP_RESET);
+    restart(s, "a member left before its multicasts could be replayed", NEAP_RESET);
   else if (s->fetch_step == FETCH_AWAIT_VIEW)
     prepare_rewind(s);
   else if (early && view->number > s->provider_view)
@@ -563,7 +564,7 @@ static void on_connection_lost(struct state_transfer *s)
   if (++s->connection_resets < CONNECTION_RESETS_MAX)
     restart(s, "the connection to the state provider was reset", NEAP_RESET);
   else
-    fail(s, NEAP_RESET, "its connection broke again and again");
+    fail(s, NEAP_RESET, "the connection to the state provider was reset too many times");
 }
 
 void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)

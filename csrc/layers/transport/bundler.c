@@ -275,7 +275,7 @@ void neap_transport_bundler_open(struct neap_transport *t)
 {
   t->mcast_hdr_len = write_list_hdr(t, t->mcast_hdr, NULL);
   t->ucast_hdr_len = write_list_hdr(t, t->ucast_hdr, &t->layer.stack->self->addr);
-  /* The transport header never changes, so the fast path need not compare it. */
+  /* The transport header never changes, so the fast path need not set it on each message. */
   t->tx_fastpath.implicit = t->rx_fastpath.implicit = t->layer.hdr_mask;
 }
 

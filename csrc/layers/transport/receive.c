@@ -1,20 +1,19 @@
 /* The receive path of a transport, and the lifecycle of struct neap_transport.
  *
  * Packets are untrusted, and every drop is counted by reason. An invalid packet header drops the
- * whole packet; an invalid message drops the rest of the packet. Payloads and variable-length header
+ * whole packet; an invalid message drops the rest of the packet. Payloads and variable-length
  * fields point into the packet, so each message holds a reference to its slab. */
 
 #include "layers/transport/transport.h"
 
 #include <stdio.h>
 
-/* Messages passed up per batch. A packet may contain hundreds; smaller batches stay in the CPU cache
+/* Messages passed up per batch. A packet may hold hundreds; smaller batches stay in the CPU cache
  * from one layer to the next. */
 enum { BATCH = 64 };
 
 const struct neap_header neap_transport_headers[] = {
-  NEAP_HEADER_DEF("cluster name; present on every message", NEAP_P_TP, 60, neap_tp_hdr,
-    "on every message: the group's name"),
+  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
   {0},
 };
 

@@ -1,4 +1,4 @@
--- The checkers: silent while promises are kept, and each loud about a layer that breaks one.
+-- The check_* layers report nothing for a correct stack and detect deliberately faulty layers.
 
 local bit = require "bit"
 local build = require "support.build"
@@ -8,36 +8,37 @@ local neap = require "neap"
 
 local CHECKED = "spec/fixtures/checked.lua"
 
--- Layers that break a promise and say nothing of it.
-local function liar(name, up)
-  return neap.layer(name) { doc = "Breaks a promise on its way up.", attrs = {}, each_up = up }
+-- Defines a layer that violates a guarantee without declaring it.
+local function faulty_layer(name, up)
+  return neap.layer(name) { doc = "Mishandles incoming messages.", attrs = {}, each_up = up }
 end
 
-local function nth(body, act)
+local function on_body(body, act)
   return function(self, m)
     if m.body == body then act(self, m) else self:pass_up(m) end
   end
 end
 
-liar("loses", nth("lost", function() end))
-liar("repeats", nth("twice", function(self, m)
+faulty_layer("loses", on_body("lost", function() end))
+faulty_layer("repeats", on_body("twice", function(self, m)
   self:pass_up(self:clone(m))
   self:pass_up(m)
 end))
-liar("alters", nth("other", function(self, m)
+faulty_layer("alters", on_body("other", function(self, m)
   ffi.cast("uint8_t *", m.m.body)[0] = 0
   self:pass_up(m)
 end))
-liar("shortens", nth("less", function(self, m)
+faulty_layer("shortens", on_body("less", function(self, m)
   m.m.len = 1
   self:pass_up(m)
 end))
-liar("empties", nth("", function(self, m)
-  m.m.marks = bit.bor(m.m.marks, 1) -- No body at all.
+faulty_layer("empties", on_body("", function(self, m)
+  m.m.marks = bit.bor(m.m.marks, 1) -- Sets NEAP_NULL_BODY.
   self:pass_up(m)
 end))
-liar("hurries", nth("slow", function(self, m) self:pass_up(self:clone(m)) end)) -- m is done with.
-liar("swaps", nth("late", function(self, m)
+-- Frees the original, so the message counts as applied while its clone is still being processed.
+faulty_layer("hurries", on_body("slow", function(self, m) self:pass_up(self:clone(m)) end))
+faulty_layer("swaps", on_body("late", function(self, m)
   if self.kept then
     self:pass_up(m)
     self:pass_up(self.kept)
@@ -46,31 +47,31 @@ liar("swaps", nth("late", function(self, m)
 end))
 
 neap.layer "forgets" {
-  doc = "Those below never hear of a promise.",
+  doc = "Drops hold events.",
   attrs = {},
   event = function(_, event) return event.kind == "hold" and "stop" or nil end,
 }
 
--- Nobody above hears that something is stored; `some`: that all before it is.
-local function deaf(name, some)
+-- Defines a layer that drops `stored` events: all of them, or only those with in_order set.
+local function stored_filter(name, in_order_only)
   return neap.layer(name) {
-    doc = "Keeps to itself what is stored.", attrs = {}, each_up = nth("lost", function() end),
+    doc = "Drops stored events.", attrs = {}, each_up = on_body("lost", function() end),
     event = function(_, event)
-      if event.kind == "stored" and (event.in_order or not some) then return "stop" end
+      if event.kind == "stored" and (event.in_order or not in_order_only) then return "stop" end
     end,
   }
 end
-deaf "hides"
-deaf("belittles", true)
+stored_filter "hides"
+stored_filter("hides_order", true)
 
--- checked.lua with a liar between the checker and who it watches.
-local function lying(liar_name, before)
-  return build.write(liar_name .. ".lua",
-    ('return extend("%s", { "One layer lies.", before("%s", %s {}) })\n'):format(CHECKED, before,
-      liar_name))
+-- Writes a variant of checked.lua with a faulty layer above `before`. Returns its path.
+local function stack_with(layer_name, before)
+  return build.write(layer_name .. ".lua",
+    ('return extend("%s", { "Faulty stack.", before("%s", %s {}) })\n'):format(CHECKED, before,
+      layer_name))
 end
 
-local function complaints_of(stack, body, options)
+local function violations_of(stack, body, options)
   local g = group.new { stack = stack }
   g.ann:send(body, options)
   g.sim:run "1s"
@@ -79,8 +80,8 @@ local function complaints_of(stack, body, options)
   return table.concat(g.sim:violations(), "\n")
 end
 
-describe("the checkers", function()
-  it("are silent over seeds in which all promises are kept", function()
+describe("checker layers", function()
+  it("report no violation for a correct stack on a faulty network", function()
     group.each_seed(20, function(seed)
       local g = group.new {
         seed = seed, stack = CHECKED, loss = 0.1, reorder = 0.1, duplicate = 0.1, jitter = "2ms",
@@ -114,11 +115,12 @@ describe("the checkers", function()
     end)
   end)
 
-  it("see a message that never comes", function()
-    local stack = lying("loses", "check_stable")
-    assert.matches("of ann's multicasts #%d+ came, #%d+ was due", complaints_of(stack, "lost"))
-    assert.matches("of ann's unicasts #%d+ came, #%d+ was due",
-      complaints_of(stack, "lost", { to = "bob" }))
+  it("detect a lost message", function()
+    local stack = stack_with("loses", "check_stable")
+    assert.matches("ann's multicast #%d+ was delivered after a gap, expected #%d+",
+      violations_of(stack, "lost"))
+    assert.matches("ann's unicast #%d+ was delivered after a gap, expected #%d+",
+      violations_of(stack, "lost", { to = "bob" }))
     local g = group.new { stack = stack }
     g.ann:send "first"
     g.sim:run "1s"
@@ -126,61 +128,65 @@ describe("the checkers", function()
     g.sim:run "1s"
     assert.same({}, g.sim:violations())
     g.ann.stack.check_fifo:check_complete()
-    assert.matches("of ann's %d+ multicasts #%d+ never came", g.sim:violations()[1])
+    assert.matches("ann sent %d+ multicasts, but #%d+ was never delivered", g.sim:violations()[1])
   end)
 
-  it("see unicasts that never come", function()
-    local g = group.new { stack = lying("loses", "check_stable") }
+  it("detect the loss of the last unicast", function()
+    local g = group.new { stack = stack_with("loses", "check_stable") }
     g.ann:send("first", { to = "bob" })
     g.sim:run "1s"
     g.ann:send("lost", { to = "bob" })
     g.sim:run "1s"
     assert.same({}, g.sim:violations())
     g.ann.stack.check_fifo:check_complete()
-    assert.matches("of ann's %d+ unicasts #%d+ never came", g.sim:violations()[1])
+    assert.matches("ann sent %d+ unicasts, but #%d+ was never delivered", g.sim:violations()[1])
   end)
 
-  it("see bodies that come out otherwise", function()
-    assert.matches("4 bytes of ann came out as 1", complaints_of(lying("shortens", "frag"), "less"))
-    assert.matches("5 bytes of ann are other ones now", complaints_of(lying("alters", "frag"),
-      "other"))
-    assert.matches("ann sent an empty body", complaints_of(lying("empties", "frag"), ""))
+  it("detect a modified payload", function()
+    assert.matches("payload of 4 bytes from ann was delivered with 1 bytes",
+      violations_of(stack_with("shortens", "frag"), "less"))
+    assert.matches("payload of 5 bytes from ann has a wrong checksum",
+      violations_of(stack_with("alters", "frag"), "other"))
+    assert.matches("ann sent an empty payload", violations_of(stack_with("empties", "frag"), ""))
   end)
 
-  it("see a message that comes twice", function()
-    local stack = lying("repeats", "check_stable")
-    assert.matches("of ann's multicasts #%d+ came again or late", complaints_of(stack, "twice"))
-    assert.matches("of ann's multicasts out of band #%d+ came again",
-      complaints_of(stack, "twice", { oob = true }))
+  it("detect a duplicate", function()
+    local stack = stack_with("repeats", "check_stable")
+    assert.matches("ann's multicast #%d+ is a duplicate or out of order",
+      violations_of(stack, "twice"))
+    assert.matches("ann's OOB multicast #%d+ was delivered twice",
+      violations_of(stack, "twice", { oob = true }))
   end)
 
-  it("see messages in another order", function()
-    local g = group.new { stack = lying("swaps", "check_stable"), names = { "ann", "bob" } }
+  it("detect reordered messages", function()
+    local g = group.new { stack = stack_with("swaps", "check_stable"), names = { "ann", "bob" } }
     for _, body in ipairs { "first", "late", "late" } do g.ann:send(body) end
     g.sim:run "1s"
     local text = table.concat(g.sim:violations(), "\n")
-    assert.matches("bob check_fifo: of ann's multicasts #%d+ came, #%d+ was due", text)
-    assert.matches("bob check_fifo: of ann's multicasts #%d+ came again or late", text)
+    assert.matches("bob check_fifo: ann's multicast #%d+ was delivered after a gap, expected #%d+",
+      text)
+    assert.matches("bob check_fifo: ann's multicast #%d+ is a duplicate or out of order", text)
   end)
 
-  it("see a synchronous send that returns without having been delivered", function()
-    local g = group.new { stack = lying("loses", "rsvp") }
+  it("detect a synchronous send that succeeds without delivery", function()
+    local g = group.new { stack = stack_with("loses", "rsvp") }
     assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "delivery" }) end)))
-    assert.matches("send 1 ended, and %a+ has not got it", table.concat(g.sim:violations(), "\n"))
-  end)
-
-  it("see what was said to be complete and never rises", function()
-    local g = group.new { stack = lying("loses", "rsvp") }
-    assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "completion" }) end)))
-    assert.same({}, g.sim:violations())
-    g.sim:run "3s" -- It could have been in a buffer.
-    assert.matches("send 1 ended, and %a+ still has not got what came before it",
+    assert.matches("send 1 succeeded, but %a+ has not received it",
       table.concat(g.sim:violations(), "\n"))
   end)
 
-  it("see a synchronous send that returns though the message is nowhere, or alone", function()
-    for liar_name, ack_on in pairs { hides = "reception", belittles = "completion" } do
-      local g = group.new { stack = lying(liar_name, "rsvp") }
+  it("detect a message that was acked on completion but is never delivered", function()
+    local g = group.new { stack = stack_with("loses", "rsvp") }
+    assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "completion" }) end)))
+    assert.same({}, g.sim:violations())
+    g.sim:run "3s" -- The checker allows the message to stay buffered for 2 s.
+    assert.matches("send 1 succeeded, but %a+ is still missing earlier messages",
+      table.concat(g.sim:violations(), "\n"))
+  end)
+
+  it("detect an ack for a message that is not stored, or is stored after a gap", function()
+    for layer_name, ack_on in pairs { hides = "reception", hides_order = "completion" } do
+      local g = group.new { stack = stack_with(layer_name, "rsvp") }
       local gap = g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "1" }
       g.ann:send "1"
       local handle = g.ann:send("lost", { rsvp = ack_on, wait = false })
@@ -188,23 +194,23 @@ describe("the checkers", function()
       g.sim:clear(gap)
       g.sim:run "2s"
       assert.same({}, handle.missing)
-      assert.matches("send 1 ended, and bob has not got it",
+      assert.matches("send 1 succeeded, but bob has not received it",
         table.concat(g.sim:violations(), "\n"))
     end
   end)
 
-  it("see a synchronous send that returns while a callback runs", function()
-    local g = group.new { stack = lying("hurries", "rsvp"), message = function(_, _, msg)
+  it("detect a synchronous send that succeeds while the callback is running", function()
+    local g = group.new { stack = stack_with("hurries", "rsvp"), message = function(_, _, msg)
       if msg.body == "slow" then neap.sleep "5s" end
     end }
     assert.is_true((g:call(function() return g.ann:send("slow", { rsvp = "delivery" }) end)))
-    assert.matches("send 1 ended, and %a+ is not done with it",
+    assert.matches("send 1 succeeded, but %a+ is still processing it",
       table.concat(g.sim:violations(), "\n"))
   end)
 
-  -- Dee joins, and nobody tells the coordinator that the view is there: its digest stays promised.
-  -- Then everybody has what the others sent after it, and is asked how far it is.
-  local function promised(stack, mode)
+  -- dee joins while view acks are dropped, so the coordinator keeps its hold on the join digest.
+  -- All members then send and run stability rounds. Returns the violations.
+  local function run_with_hold(stack, mode)
     local with = { nakack = { retransmission = mode },
       stable = { interval = "50ms", max_bytes = "1GB" } }
     local g = group.new { stack = stack, with = with }
@@ -221,17 +227,19 @@ describe("the checkers", function()
     return table.concat(g.sim:violations(), "\n")
   end
 
-  it("see what is freed though it was promised", function()
-    for _, mode in ipairs { "nak", "ack" } do assert.equal("", promised(CHECKED, mode)) end
-    assert.matches("check_stable: %a+'s #%d+ goes, and %a+ has promised it from #%d+ on",
-      promised(lying("forgets", "unicast"), "ack"))
+  it("detect a purge of messages that a hold protects", function()
+    for _, mode in ipairs { "nak", "ack" } do assert.equal("", run_with_hold(CHECKED, mode)) end
+    assert.matches(
+      "check_stable: %a+'s multicasts are purged up to #%d+, but %a+ has a hold from #%d+",
+      run_with_hold(stack_with("forgets", "unicast"), "ack"))
   end)
 
-  it("see a view that another member has otherwise", function()
+  it("detect different member lists for one view id", function()
     local g = group.new { stack = CHECKED }
     g.sim:inject_view("bob", { "bob" })
     g.sim:inject_view("cho", { "bob", "cho" })
     g.sim:run "10ms"
-    assert.matches("check_view: bob|%d+ has other members somewhere else", g.sim:violations()[1])
+    assert.matches("check_view: view bob|%d+ has a different member list at another member",
+      g.sim:violations()[1])
   end)
 end)

@@ -1,5 +1,5 @@
--- check_state is silent while a state fits the messages around it, and loud where layers lie.
--- (That it sees a digest ahead of its state is shown by mutant 541.)
+-- check_state reports nothing for a correct transfer and detects deliberately faulty layers.
+-- Mutant 541 covers the detection of a digest that is ahead of its state.
 
 local bit = require "bit"
 local build = require "support.build"
@@ -7,12 +7,12 @@ local neap = require "neap"
 
 local CHECKED = "spec/fixtures/checked_state.lua"
 
--- Layers that spoil what rises, between the one that gives state and the application.
-local function liar(name, up)
-  return neap.layer(name) { doc = "Spoils what rises.", attrs = {}, each_up = up }
+-- Defines a faulty layer, to be placed between state_transfer and check_state.
+local function faulty_layer(name, up)
+  return neap.layer(name) { doc = "Mishandles incoming messages.", attrs = {}, each_up = up }
 end
 
-liar("remembers", function(self, m)
+faulty_layer("remembers", function(self, m)
   if m.body == "new" then self:pass_up(self.kept) end
   if m.body == "old" then
     self.kept = self:hold(m)
@@ -20,24 +20,24 @@ liar("remembers", function(self, m)
   end
   self:pass_up(m)
 end)
-liar("unmarks", function(self, m)
+faulty_layer("unmarks", function(self, m)
   m.m.marks = bit.band(m.m.marks, bit.bnot(128))
   self:pass_up(m)
 end)
-liar("marks", function(self, m)
+faulty_layer("marks", function(self, m)
   m.m.marks = bit.bor(m.m.marks, 128)
   self:pass_up(m)
 end)
 
--- Ann gives the state to cho, one of whose layers (`name`) lies.
-local function story(name)
+-- cho fetches the state from ann. `name` is an optional faulty layer for cho's stack.
+local function run_transfer(name)
   local sim, members = neap.sim { seed = 1, latency = "1ms" }, {}
   local stack = name and build.write(name .. ".lua",
-    ('return extend("%s", { "One layer lies.", before("state_transfer", %s {}) })\n'):format(
+    ('return extend("%s", { "Faulty stack.", before("state_transfer", %s {}) })\n'):format(
       CHECKED, name))
-  for _, who in ipairs { "ann", "bob", "cho" } do
-    members[who] = sim:join("check", {
-      stack = who == "cho" and stack or CHECKED, name = who,
+  for _, member in ipairs { "ann", "bob", "cho" } do
+    members[member] = sim:join("check", {
+      stack = member == "cho" and stack or CHECKED, name = member,
       on = {
         message = function(msg) if msg.body == "slow" then neap.sleep "200ms" end end,
         state_request = function()
@@ -64,25 +64,25 @@ local function story(name)
   return table.concat(sim:violations(), "\n"), members
 end
 
-local function complaints_of(name)
-  return (story(name))
+local function violations_of(name)
+  return (run_transfer(name))
 end
 
 describe("check_state", function()
-  it("is silent where all is well, and has looked", function()
-    local text, m = story()
+  it("checks a correct transfer and reports no violation", function()
+    local text, m = run_transfer()
     assert.equal("", text)
     assert(m.ann.stack.check_state.states_sent == 2
       and m.cho.stack.check_state.states_received == 1)
     assert(m.cho.stack.check_state.delivered > 2)
   end)
 
-  it("sees what is in the state and rises again, and marks that are wrong", function()
-    assert.matches("bob's #1 is in the state and rose again",
-      complaints_of "remembers")
-    assert.matches("bob's #2 may be in the state, unmarked",
-      complaints_of "unmarks")
-    assert.matches("bob's #%d is marked, and not in the state",
-      complaints_of "marks")
+  it("detects wrong replayed flags and delivery of a multicast included in the state", function()
+    assert.matches("bob's multicast #1 was delivered although the state includes it",
+      violations_of "remembers")
+    assert.matches("bob's multicast #2 may be in the state but is not flagged as replayed",
+      violations_of "unmarks")
+    assert.matches("bob's multicast #%d is flagged as replayed but cannot be in the state",
+      violations_of "marks")
   end)
 end)

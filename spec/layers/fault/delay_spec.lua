@@ -1,4 +1,4 @@
--- delay: how long, in which order, and that nothing is lost.
+-- The delay layer: timing, ordering and queue overflow.
 
 local group = require "support.group"
 local members = require "support.members"
@@ -8,10 +8,10 @@ local seeds = require "support.seeds"
 local MS = 1e6
 
 local bare = neap.stack(function(s)
-  return s.stack "slow" { "A wire that takes its time.", s.delay {}, s.udp {} }
+  return s.stack "slow" { "UDP with delays.", s.delay {}, s.udp {} }
 end)
 
--- bob notes when each message came, since the last pour.
+-- bob records each message's delay in ms since send_sequence, minus the network latency.
 local function world(seed, with)
   local sim, m = members.new({ "ann", "bob" }, { seed = seed, latency = "1ms" }, bare,
     { delay = with or {} })
@@ -24,7 +24,7 @@ local function world(seed, with)
   return sim, m
 end
 
-local function pour(sim, m, count)
+local function send_sequence(sim, m, count)
   m.since = sim:now()
   sim:spawn(function()
     for n = 1, count do assert(m.ann:send(tostring(n))) end
@@ -32,7 +32,7 @@ local function pour(sim, m, count)
   sim:run "2s"
 end
 
-local function rises(list)
+local function is_sorted(list)
   for n = 2, #list do
     if list[n] < list[n - 1] then return false end
   end
@@ -40,53 +40,53 @@ local function rises(list)
 end
 
 describe("delay", function()
-  it("lets everything pass until it is told otherwise", function()
+  it("does not delay messages by default", function()
     local sim, m = world(1)
-    pour(sim, m, 3)
+    send_sequence(sim, m, 3)
     assert.same({ 0, 0, 0 }, m.bob.times)
     assert.equal(0, m.bob.delay.delayed)
   end)
 
-  it("holds up going up and going down", function()
+  it("delays incoming and outgoing messages", function()
     local sim, m = world(2, { up = "20ms" })
-    pour(sim, m, 2)
+    send_sequence(sim, m, 2)
     assert.same({ 20, 20 }, m.bob.times)
     m.ann.stack.delay.down = "5ms"
     m.bob.times = {}
-    pour(sim, m, 2)
+    send_sequence(sim, m, 2)
     assert.same({ 25, 25 }, m.bob.times)
     assert.equal(4, m.bob.delay.delayed)
     assert.equal("1 2 1 2", table.concat(m.bob.got, " "))
   end)
 
-  it("draws times, in order or not", function()
+  it("randomizes delays and reorders messages only if ordered is false", function()
     for _, ordered in ipairs { true, false } do
-      local passed = 0
+      local reordered = 0
       seeds.all(20, function(seed)
         local sim, m = world(seed, { up = "100ms", randomize = true, ordered = ordered })
-        pour(sim, m, 20)
+        send_sequence(sim, m, 20)
         assert.equal(20, #m.bob.got)
         for _, time in ipairs(m.bob.times) do assert(time >= 0 and time <= 100, time) end
         local numbers = {}
         for n, body in ipairs(m.bob.got) do numbers[n] = tonumber(body) end
-        if not rises(numbers) then passed = passed + 1 end
+        if not is_sorted(numbers) then reordered = reordered + 1 end
         sim:close()
       end)
-      assert.equal(ordered and 0 or 20, passed)
+      assert.equal(ordered and 0 or 20, reordered)
     end
   end)
 
-  it("lets nothing overtake what a rule holds, or everything", function()
+  it("lets other messages overtake a selected one only if ordered is false", function()
     for _, ordered in ipairs { true, false } do
       local sim, m = world(3, { up = "50ms", ordered = ordered, when = 'body="2"' })
-      pour(sim, m, 3)
+      send_sequence(sim, m, 3)
       assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bob.got, " "))
       assert.same(ordered and { 0, 50, 50 } or { 0, 0, 50 }, m.bob.times)
       assert.equal(1, m.bob.delay.delayed)
     end
   end)
 
-  it("loses nothing when its queue is full: who is due first leaves early", function()
+  it("releases the next due message early when the queue is full", function()
     local sim, m = world(4, { up = "100ms", max_queued = 10 })
     m.since = sim:now()
     sim:spawn(function()
@@ -103,7 +103,7 @@ describe("delay", function()
     assert.equal(0, m.bob.delay.buffered_up)
   end)
 
-  it("keeps what waits when it is turned off, and loses it with the member", function()
+  it("keeps queued messages when disabled and discards them on close", function()
     local sim, m = world(5, { up = "100ms" })
     m.since = sim:now()
     m.ann:send "1"
@@ -111,7 +111,7 @@ describe("delay", function()
     m.bob.stack.delay.up = 0
     m.ann:send "2"
     sim:run "10ms"
-    assert.equal("", table.concat(m.bob.got, " ")) -- In order, behind the first.
+    assert.equal("", table.concat(m.bob.got, " ")) -- The second is queued behind the first.
     sim:run "100ms"
     assert.equal("1 2", table.concat(m.bob.got, " "))
     m.bob.stack.delay.up = "100ms"
@@ -123,9 +123,9 @@ describe("delay", function()
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("is mended below layers that put things in order, whatever it draws: " .. mode, function()
+    it("preserves FIFO delivery when placed below the reliable layers: " .. mode, function()
       local slow = neap.stack(function(s)
-        return s.extend("lan", { "Takes its time.", s.before("udp",
+        return s.extend("lan", { "Adds delays.", s.before("udp",
           s.delay { up = "20ms", down = "5ms", randomize = true, ordered = false }) })
       end)
       group.each_seed(20, function(seed)
@@ -142,9 +142,9 @@ describe("delay", function()
     end)
   end
 
-  it("lets a view pass only behind what came before it", function()
+  it("releases queued messages before it passes a view", function()
     local slow = neap.stack(function(s)
-      return s.extend("lan", { "Takes its time.", s.before("rsvp", s.delay { up = "10s" }) })
+      return s.extend("lan", { "Adds delays.", s.before("rsvp", s.delay { up = "10s" }) })
     end)
     local g = group.new { stack = slow }
     local seen = {}
@@ -158,17 +158,17 @@ describe("delay", function()
     assert.same({ "before", 2 }, seen)
   end)
 
-  it("breaks the order above it only when it may", function()
-    local function built(with)
+  it("declares that it breaks FIFO order only if ordered is false", function()
+    local function try_stack(with)
       return pcall(group.new, { stack = neap.stack(function(s)
-        return s.extend("lan", { "Takes its time.", s.before("ufc", s.delay(with)) })
+        return s.extend("lan", { "Adds delays.", s.before("ufc", s.delay(with)) })
       end) })
     end
-    local ok, text = built { ordered = false }
+    local ok, text = try_stack { ordered = false }
     assert.is_false(ok)
     assert.truthy(text:find("frag requires 'mcast_fifo'", 1, true), text)
     assert.truthy(text:find("delay breaks it", 1, true), text)
-    local _, g = built { ordered = true, up = "1ms" }
+    local _, g = try_stack { ordered = true, up = "1ms" }
     assert.has_error(function() g.ann.stack.delay.ordered = false end)
     g.ann:send "1"
     g.sim:settle()

@@ -1,23 +1,23 @@
--- drop: the words of sim:drop, inside a member.
+-- The drop layer: rule matching, rule management and error messages.
 
 local group = require "support.group"
 local neap = require "neap"
 
--- lan with drop somewhere in it.
+-- Returns the lan stack with drop inserted above the layer named `before`.
 local function stack(before, with)
   return neap.stack(function(s)
-    return s.extend("lan", { "Loses what it is told to.", s.before(before, s.drop(with or {})) })
+    return s.extend("lan", { "Drops selected messages.", s.before(before, s.drop(with or {})) })
   end)
 end
 
-local function told(f, ...)
+local function error_of(f, ...)
   local ok, text = pcall(f, ...)
   assert.is_false(ok)
   return text
 end
 
 describe("drop", function()
-  it("lets everything pass without a rule", function()
+  it("drops nothing without a rule", function()
     local g = group.new { stack = stack "udp" }
     for n = 1, 20 do g.ann:send(tostring(n)) end
     g.sim:settle()
@@ -27,7 +27,7 @@ describe("drop", function()
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("loses one message below nakack, which is asked for and comes again: " .. mode, function()
+    it("drops a message below nakack, which then retransmits it: " .. mode, function()
       group.each_seed(20, function(seed)
         local g = group.new { stack = stack "udp", seed = seed,
           with = { nakack = { retransmission = mode } } }
@@ -49,7 +49,7 @@ describe("drop", function()
     end)
   end
 
-  it("knows the fields of headers, types by name, and members by name or address", function()
+  it("matches header fields, type names, and members by name or address", function()
     local g = group.new { stack = stack "udp" }
     local drop = g.bob.stack.drop
     drop:rule { layer = "nakack", type = "msg", seqno = 1000000 }
@@ -73,7 +73,7 @@ describe("drop", function()
     assert.equal(3, g.bob.drop.rules)
   end)
 
-  it("has rules for one way", function()
+  it("restricts a rule to one direction", function()
     for _, way in ipairs { "up", "down" } do
       local g = group.new { stack = stack "udp" }
       g.bob.stack.drop:rule { body = "x", way = way }
@@ -87,7 +87,7 @@ describe("drop", function()
     end
   end)
 
-  it("stops when rules are cleared, one or all", function()
+  it("clears one rule or all rules", function()
     local g = group.new { stack = stack "udp" }
     local drop = g.bob.stack.drop
     for _ = 1, 3 do drop:rule { layer = "nakack", body = "x" } end
@@ -101,21 +101,21 @@ describe("drop", function()
     assert.same({ { id = 4, match = "", hits = 0 } }, drop:list())
   end)
 
-  it("has a rule from the stack file, which may be set anew", function()
-    local rule = "layer=nakack body=lost way=down" -- Whatever type: what is sent again, too.
+  it("takes a rule from the `when` parameter, which can be changed at run time", function()
+    local rule = "layer=nakack body=lost way=down" -- No type, so retransmissions match too.
     local g = group.new { stack = stack("udp", { when = rule }) }
     g.ann:send "lost"
     g.ann:send "found"
     g.sim:run "50ms"
-    assert.equal("", g:got "bob") -- The second waits for the first, which is sent again in vain.
+    assert.equal("", g:got "bob") -- The second message waits for the first.
     assert.is_true(g.ann.drop.dropped >= 1)
     g.ann.stack.drop.when = ""
     g.sim:run "10s"
     assert.equal("lost found", g:got "bob")
   end)
 
-  it("loses for good above what would have repaired it, and says so", function()
-    local text = told(group.new, { stack = stack "stable" })
+  it("loses messages permanently above nakack and declares that it breaks reliability", function()
+    local text = error_of(group.new, { stack = stack "stable" })
     assert.truthy(text:find("gms requires 'mcast_reliable'", 1, true), text)
     assert.truthy(text:find("drop breaks it", 1, true), text)
     local g = group.new { stack = stack("rsvp", { when = "body=two way=up" }) }
@@ -124,7 +124,7 @@ describe("drop", function()
     assert.equal("one three", g:got "bob")
   end)
 
-  it("stands between layers that rely on each other when it is not declare_breaks", function()
+  it("is accepted between dependent layers if declare_breaks is false", function()
     local g = group.new { stack = stack("stable", { declare_breaks = false }) }
     g.bob.stack.drop:rule { body = "two", way = "up" }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
@@ -133,7 +133,7 @@ describe("drop", function()
     assert.equal("one two three", g:got "cho")
   end)
 
-  it("says what it expected", function()
+  it("explains why a rule is invalid", function()
     local g = group.new { stack = stack "udp" }
     local drop = g.ann.stack.drop
     local function refused(rule)
@@ -142,22 +142,26 @@ describe("drop", function()
       assert.equal("config", code)
       return detail
     end
-    local function says(wanted, text) assert.truthy(text:find(wanted, 1, true), text) end
-    says("no layer called 'nakak' has a header (did you mean 'nakack'?)",
+    local function contains(expected, text)
+      assert.truthy(text:find(expected, 1, true), text)
+    end
+    contains("no layer called 'nakak' has a header (did you mean 'nakack'?)",
       refused { layer = "nakak" })
-    says("no header of nakack has a field 'seqn' (did you mean 'seqno'?)",
+    contains("no header of nakack has a field 'seqn' (did you mean 'seqno'?)",
       refused { layer = "nakack", seqn = 1 })
-    says("way: up or down is expected", refused { way = "left" })
-    says("invalid rule term, expected name=value", refused "seqno")
-    says("unterminated quoted string", refused 'body="x')
-    says("invalid escape sequence", refused 'body="\\y"')
-    says("expected a space after the closing quote", refused 'body="x"y')
-    says("at most 32 name=value terms", refused(("x=1 "):rep(33)))
-    says("at most 511 bytes", refused(('body="%s"'):format(("x"):rep(600))))
-    says("a number of at least 1", told(function() drop.when = "times=0" end))
-    local _, _, why = g.sim:join("chat", { stack = stack("udp", { when = "seqn=1" }) })
-    says("drop: cannot open: when: no header has a field 'seqn' (did you mean 'seqno'?)", why)
+    contains("rule key 'way' must be 'up' or 'down'", refused { way = "left" })
+    contains("invalid rule term, expected name=value", refused "seqno")
+    contains("unterminated quoted string", refused 'body="x')
+    contains("invalid escape sequence", refused 'body="\\y"')
+    contains("expected a space after the closing quote", refused 'body="x"y')
+    contains("at most 32 name=value terms", refused(("x=1 "):rep(33)))
+    contains("at most 511 bytes", refused(('body="%s"'):format(("x"):rep(600))))
+    contains("a number of at least 1", error_of(function() drop.when = "times=0" end))
+    local _, _, detail = g.sim:join("chat", { stack = stack("udp", { when = "seqn=1" }) })
+    contains("drop: cannot open: when: no header has a field 'seqn' (did you mean 'seqno'?)",
+      detail)
     for _ = 1, 32 do drop:rule {} end
-    assert.same({ nil, "refused", "there are 32 rules; clear one first" }, { drop:rule {} })
+    assert.same({ nil, "refused", "cannot add a drop rule: the limit of 32 rules is reached" },
+      { drop:rule {} })
   end)
 end)

@@ -1,11 +1,11 @@
--- shuffle: who overtakes whom, by seed, and that nobody waits for ever.
+-- The shuffle layer: batching, timeouts and reproducibility.
 
 local group = require "support.group"
 local members = require "support.members"
 local neap = require "neap"
 
 local bare = neap.stack(function(s)
-  return s.stack "mixed" { "A wire where messages overtake each other.", s.shuffle {}, s.udp {} }
+  return s.stack "mixed" { "UDP with reordering.", s.shuffle {}, s.udp {} }
 end)
 
 local function world(seed, with)
@@ -15,7 +15,7 @@ local function world(seed, with)
   return sim, m
 end
 
-local function pour(sim, channel, count)
+local function send_sequence(sim, channel, count)
   sim:spawn(function()
     for n = 1, count do assert(channel:send(tostring(n))) end
   end)
@@ -29,21 +29,21 @@ local function sorted(list)
 end
 
 describe("shuffle", function()
-  it("lets everything pass until it is told otherwise", function()
+  it("preserves the order by default", function()
     local sim, m = world(1)
-    pour(sim, m.ann, 100)
+    send_sequence(sim, m.ann, 100)
     assert.equal(group.sequence(100), table.concat(m.bob.got, " "))
     assert.equal(0, m.bob.shuffle.shuffled)
   end)
 
-  it("collects so many, and lets them go in a drawn order", function()
+  it("collects messages and releases each batch in random order", function()
     group.each_seed(20, function(seed)
       local sim, m = world(seed)
       m.bob.stack.shuffle.up = 8
-      pour(sim, m.ann, 20)
+      send_sequence(sim, m.ann, 20)
       assert.equal(16, #m.bob.got)
       assert.equal(4, m.bob.shuffle.buffered_up)
-      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.got, 1, 8) }) -- in each collection
+      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.got, 1, 8) }) -- The first batch.
       sim:run "20ms"
       assert.equal(group.sequence(20), sorted(m.bob.got))
       assert.equal(3, m.bob.shuffle.batches)
@@ -53,47 +53,47 @@ describe("shuffle", function()
     end)
   end)
 
-  it("draws the same again with the same seed, for everybody when it is on the way down", function()
-    local function story(seed)
+  it("reorders outgoing messages alike for all receivers, reproducibly for a seed", function()
+    local function run(seed)
       local sim, m = world(seed, { down = 10 })
-      pour(sim, m.ann, 30)
+      send_sequence(sim, m.ann, 30)
       sim:run "20ms"
       assert.same(m.bob.got, m.cho.got)
       return m.bob.got, sim:hash()
     end
-    local got, hash = story(6)
-    local again, hash_again = story(6)
+    local got, hash = run(6)
+    local again, hash_again = run(6)
     assert.same(got, again)
     assert.equal(hash, hash_again)
-    assert.not_same(got, (story(7)))
+    assert.not_same(got, (run(7)))
   end)
 
-  it("mixes only what a rule means", function()
+  it("reorders only the messages that match the rule", function()
     local sim, m = world(8, { up = 2 })
     m.bob.stack.shuffle.when = "from=" .. m.ann.address
-    pour(sim, m.cho, 5)
+    send_sequence(sim, m.cho, 5)
     assert.equal(group.sequence(5), table.concat(m.bob.got, " "))
-    pour(sim, m.ann, 2)
+    send_sequence(sim, m.ann, 2)
     assert.equal(2, m.bob.shuffle.shuffled)
   end)
 
-  it("lets go what waits when it is turned off or made smaller", function()
+  it("releases collected messages when it is disabled or the batch size shrinks", function()
     local sim, m = world(9, { up = 100, max_time = "1s" })
-    pour(sim, m.ann, 5)
+    send_sequence(sim, m.ann, 5)
     assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 6
     assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 4
     sim:run "1ms"
     assert.equal(5, #m.bob.got)
-    pour(sim, m.ann, 3)
+    send_sequence(sim, m.ann, 3)
     m.bob.stack.shuffle.up = 0
     sim:run "1ms"
     assert.equal(8, #m.bob.got)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("is mended below layers that put things in order: " .. mode, function()
+    it("preserves FIFO delivery when placed below the reliable layers: " .. mode, function()
       local mixed = neap.stack(function(s)
         return s.extend("lan", { "Mixes.", s.before("udp", s.shuffle { up = 6, down = 4 }) })
       end)
@@ -119,7 +119,7 @@ describe("shuffle", function()
     end)
   end
 
-  it("lets a view pass only behind what came before it", function()
+  it("releases collected messages before it passes a view", function()
     local mixed = neap.stack(function(s)
       return s.extend("lan", { "Mixes.", s.before("rsvp", s.shuffle { up = 9, max_time = "10s" }) })
     end)

@@ -1,12 +1,12 @@
--- state_transfer, provide: what a giver has promised stays until the taker has it.
+-- The provider role of state_transfer: holds, flow control and failover.
 
 local counters = require "support.counters"
 local neap = require "neap"
 
 local ALL = { "ann", "bob", "cho" }
 
--- ann gives and is behind; cho is ahead of her, and what has to come again from bob does not.
-local function behind(seed, mode)
+-- The provider ann lags behind cho, so cho must refetch bob's multicasts; the rule drops them.
+local function lagging_provider(seed, mode)
   local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
     with = { state_transfer = { mode = mode }, stable = { interval = "20ms" },
       nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
@@ -16,13 +16,13 @@ local function behind(seed, mode)
   return c, rule
 end
 
-describe("a giver", function()
+describe("state provider", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    it("keeps what its digest promised until the taker has stored it, mode " .. mode, function()
+    it("holds back purging until the requester catches up, mode " .. mode, function()
       counters.each_seed(20, function(seed)
-        local c, rule = behind(seed, mode)
+        local c, rule = lagging_provider(seed, mode)
         local result = c:get("cho", { from = "ann", timeout = "1min" })
-        c.sim:run "500ms" -- ann is done with everything by then, and says no more.
+        c.sim:run "500ms" -- ann has now applied everything, but the hold caps her acks.
         assert(c.sim:hits(rule) > 0)
         assert.is_nil(result.at)
         c.sim:clear(rule)
@@ -35,36 +35,36 @@ describe("a giver", function()
     end)
   end
 
-  it("gives 256 MB in bounded memory #once, and both know how far it is", function()
+  it("sends 256 MB in bounded memory and reports progress #once", function()
     local sim = neap.sim { latency = "100us" }
-    local chunk, got, members = ("x"):rep(1000000), 0, {}
+    local chunk, received, members = ("x"):rep(1000000), 0, {}
     for _, name in ipairs { "ann", "bob" } do
       members[name] = sim:join("large", { stack = "state", name = name, on = {
         state_request = function(out)
           out:size(256e6)
           for _ = 1, 256 do out:write(chunk) end
         end,
-        state = { chunk = function(text) got = got + #text end },
+        state = { chunk = function(text) received = received + #text end },
       } })
       sim:run "1s"
     end
-    local ok, steps, most = nil, 0, 0
+    local ok, steps, max_in_flight = nil, 0, 0
     sim:spawn(function()
       ok = members.bob:get_state { progress = function(done, total)
-        assert(done == got and total == 256e6)
-        local ahead = tonumber(members.ann.state_transfer.bytes_sent) - done
-        steps, most = steps + 1, math.max(most, ahead)
+        assert(done == received and total == 256e6)
+        local in_flight = tonumber(members.ann.state_transfer.bytes_sent) - done
+        steps, max_in_flight = steps + 1, math.max(max_in_flight, in_flight)
       end }
     end)
     sim:run "1min"
     assert(ok)
-    assert.equal(256e6, got)
-    assert(steps > 10000 and most <= 256000, most)
+    assert.equal(256e6, received)
+    assert(steps > 10000 and max_in_flight <= 256000, max_in_flight)
     assert(sim.world.pointer.slab_count < 100, sim.world.pointer.slab_count) -- 64 kB each.
     sim:close()
   end)
 
-  it("may be paused, and goes on where it was", function()
+  it("continues a transfer after being paused", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "20ms",
         with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
@@ -82,8 +82,8 @@ describe("a giver", function()
     end)
   end)
 
-  for _, way in ipairs { "dies", "leaves", "is reborn" } do
-    it(("that %s is followed by another one, and no state is mixed"):format(way), function()
+  for _, failure in ipairs { "dies", "leaves", "restarts" } do
+    it(("that %s does not leave the requester with a mixed state"):format(failure), function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "20ms",
           with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" },
@@ -94,12 +94,12 @@ describe("a giver", function()
         local result = c:get("cho", { timeout = "1min" })
         c.sim:run((seed * 2) .. "ms")
         assert.is_nil(result.at)
-        if way == "leaves" then c.members.ann:leave { wait = false } else c.sim:kill "ann" end
-        if way == "is reborn" then c:join "ann" end
+        if failure == "leaves" then c.members.ann:leave { wait = false } else c.sim:kill "ann" end
+        if failure == "restarts" then c:join "ann" end
         c:quiesce "2s"
         assert(result.ok, result.code)
-        -- Who leaves first sees to it that all has come which it sent, a state as well.
-        if way ~= "leaves" then assert.equal("bob", result.from) end
+        -- A leaving member flushes what it has sent, so ann may complete the transfer.
+        if failure ~= "leaves" then assert.equal("bob", result.from) end
         c:check { "bob", "cho" }
       end)
     end)

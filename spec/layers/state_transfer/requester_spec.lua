@@ -1,11 +1,11 @@
--- state_transfer, fetch: the view that belongs to a state (JGRP-1751).
+-- The requester role of state_transfer: fetching the view that belongs to a state (JGRP-1751).
 
 local counters = require "support.counters"
 
 local ALL = { "ann", "bob", "cho" }
 
--- Eve joins, and no view that ann says reaches cho.
-local function joined_unseen(c)
+-- Adds eve to the group while dropping all views sent to cho. Returns the drop rule.
+local function join_without_view(c)
   local rule = c.sim:drop { layer = "gms", type = "view", to = "cho" }
   c:join "eve"
   for _ = 1, 50 do
@@ -24,14 +24,14 @@ local function new(seed, filler)
     with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
 end
 
--- By itself the lost view comes when nakack asks for it again, every half of a second.
+-- Much shorter than the 500 ms after which nakack would recover the lost view anyway.
 local SOON = "10ms"
 
-describe("a taker", function()
-  it("asks for the view of a giver that is ahead of its own, before it goes on", function()
+describe("state requester", function()
+  it("fetches the provider's newer view before it continues", function()
     counters.each_seed(20, function(seed)
       local c = new(seed)
-      local rule = joined_unseen(c)
+      local rule = join_without_view(c)
       c.sim:clear(rule)
       local result = c:get("cho", { from = "ann", timeout = "10s" })
       c.sim:run(SOON)
@@ -41,12 +41,12 @@ describe("a taker", function()
     end)
   end)
 
-  it("asks the coordinator for its view when the state is set", function()
+  it("fetches the coordinator's view after installing the state", function()
     counters.each_seed(20, function(seed)
       local c = new(seed, 2000000)
       local result = c:get("cho", { from = "bob", timeout = "1min" })
       c.sim:run "100ms"
-      local rule = joined_unseen(c)
+      local rule = join_without_view(c)
       assert.is_nil(result.at)
       for _ = 1, 20000 do
         if result.at then break end

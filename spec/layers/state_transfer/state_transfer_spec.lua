@@ -1,4 +1,4 @@
--- state_transfer: what a joiner has is what everybody has, whatever goes on meanwhile.
+-- state_transfer: the requester ends with the same state as the others, under traffic and faults.
 
 local build = require "support.build"
 local counters = require "support.counters"
@@ -6,8 +6,8 @@ local neap = require "neap"
 
 local ALL = { "ann", "bob", "cho" }
 
--- Two members talk, a third comes and takes the state in the middle of it.
-local function story(options)
+-- A third member joins and fetches the state while two members are sending.
+local function run_scenario(options)
   local c = counters.new(options)
   c:start_sender("ann", 20, "2ms")
   c:start_sender("bob", 20, "3ms")
@@ -29,9 +29,9 @@ end
 
 describe("state_transfer", function()
   each_mode(function(mode)
-    it("gives a joiner the state, and each message counts once, mode " .. mode, function()
+    it("gives a joiner the state and applies each multicast once, mode " .. mode, function()
       counters.each_seed(20, function(seed)
-        local c, result = story { seed = seed, chatty = seed % 2 == 0,
+        local c, result = run_scenario { seed = seed, chatty = seed % 2 == 0,
           with = { state_transfer = { mode = mode } } }
         assert(result.ok, result.code)
         assert.equal("ann", result.from)
@@ -40,8 +40,8 @@ describe("state_transfer", function()
       end)
     end)
 
-    it("sets streams back at a member that is ahead of the giver, mode " .. mode, function()
-      local again = 0
+    it("rewinds a requester that is ahead of the provider, mode " .. mode, function()
+      local refetched = 0
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "5ms" },
           faults = { loss = 0.05 }, with = { state_transfer = { mode = mode } } }
@@ -51,13 +51,13 @@ describe("state_transfer", function()
         c:quiesce()
         assert(result.ok, result.code)
         c:check(ALL)
-        again = again + tonumber(c.members.cho.barrier.duplicates) +
+        refetched = refetched + tonumber(c.members.cho.barrier.duplicates) +
           tonumber(c.members.cho.nakack.repaired)
       end)
-      assert(again > 0)
+      assert(refetched > 0)
     end)
 
-    it("serves two at once, one after the other, mode " .. mode, function()
+    it("serves concurrent requests one at a time, mode " .. mode, function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
           filler = 50000, write_delay = "5ms", with = { state_transfer = { mode = mode } } }
@@ -75,16 +75,17 @@ describe("state_transfer", function()
     end)
   end)
 
-  it("does so while one packet in ten is lost, in either way of repair", function()
+  it("transfers the state with 10% packet loss, in ack and nak mode", function()
     counters.each_seed(20, function(seed)
-      local c, result = story { seed = seed, chatty = true, faults = { loss = 0.1, jitter = "2ms" },
+      local c, result = run_scenario { seed = seed, chatty = true,
+        faults = { loss = 0.1, jitter = "2ms" },
         with = { nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
       assert(result.ok, result.code)
       c:check(ALL)
     end)
   end)
 
-  it("takes the mode of the taker, which can be set while it runs", function()
+  it("uses the requester's mode, which can be changed at run time", function()
     local c = counters.new { names = ALL, with = { state_transfer = { mode = "applied" } } }
     c.members.cho.state_transfer.mode = "barrier"
     local result = c:get("cho", { timeout = "5s" })
@@ -98,7 +99,7 @@ describe("state_transfer", function()
     assert.equal(1, tonumber(c.members.ann.barrier.closes))
   end)
 
-  it("closes a giver for as long as the callbacks at work, whatever waits behind them", function()
+  it("keeps the provider's barrier closed only for running callbacks, not the backlog", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "40ms" },
         with = { state_transfer = { mode = "barrier", drain_timeout = "500ms" } } }
@@ -121,8 +122,9 @@ describe("state_transfer", function()
     end)
   end)
 
-  it("goes on as before at a giver whose callbacks have not returned in time", function()
-    for _, delivery_delay in ipairs { "300ms", "3s" } do -- Then the taker's word that it gave up is earlier.
+  it("resumes delivery at a provider whose callbacks do not return in time", function()
+    -- With the longer delay, the requester cancels before the provider has drained.
+    for _, delivery_delay in ipairs { "300ms", "3s" } do
       local c = counters.new { names = ALL, delivery_delay = { ann = delivery_delay }, with = {
         state_transfer = { mode = "barrier", drain_timeout = "1s" } } }
       c:start_sender("bob", 5, "1ms")
@@ -138,7 +140,7 @@ describe("state_transfer", function()
     end
   end)
 
-  it("lets the application choose from whom, and says who it was", function()
+  it("fetches from a named provider and returns its name", function()
     local c = counters.new { names = ALL }
     local result = c:get("cho", { from = "bob" })
     c.sim:run "1s"
@@ -148,7 +150,7 @@ describe("state_transfer", function()
     assert.equal("not a member", problem.code)
   end)
 
-  it("is done at once for who is alone, and for a state from oneself", function()
+  it("succeeds immediately if the requester is alone or names itself", function()
     local c = counters.new { names = { "ann" } }
     local alone = c:get "ann"
     c.sim:run "10ms"
@@ -158,9 +160,9 @@ describe("state_transfer", function()
     assert.is_nil(c.got.ann)
   end)
 
-  it("carries large states in bounded memory, and says how far it is", function()
+  it("transfers a large state within the window and reports progress", function()
     local c = counters.new { names = ALL, filler = 3000000, write_delay = "1ms" }
-    local steps, most, last = 0, 0, 0
+    local steps, max_in_flight, last = 0, 0, 0
     c.sim:spawn(function()
       assert(c.members.cho:get_state { progress = function(done, total)
         steps, last = steps + 1, done
@@ -170,15 +172,15 @@ describe("state_transfer", function()
     end)
     while not c.finished do
       c.sim:run "10ms"
-      local ahead = tonumber(c.members.ann.state_transfer.bytes_sent) - last
-      most = math.max(most, ahead)
+      local in_flight = tonumber(c.members.ann.state_transfer.bytes_sent) - last
+      max_in_flight = math.max(max_in_flight, in_flight)
     end
     assert(steps > 180 and last > 3000000)
-    assert(most <= 256000, ("%d bytes were under way"):format(most))
+    assert(max_in_flight <= 256000, ("%d bytes were in flight"):format(max_in_flight))
     assert.equal(1, c.got.cho)
   end)
 
-  it("waits for an application that takes its time", function()
+  it("slows the provider down to the pace of the requester's application", function()
     local c = counters.new { names = ALL, filler = 500000 }
     local chunks = 0
     c.members.cho:on("state", { chunk = function()
@@ -194,8 +196,8 @@ describe("state_transfer", function()
   end)
 end)
 
-describe("what waits for a state", function()
-  it("makes senders wait when it is too much, and all of it comes", function()
+describe("buffering during a state transfer", function()
+  it("blocks senders above max_buffered_bytes and loses no message", function()
     counters.each_seed(6, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 400000, write_delay = "100ms",
         with = { state_transfer = { max_buffered_bytes = "2kB" },
@@ -205,9 +207,9 @@ describe("what waits for a state", function()
       c.sim:run "50ms"
       c:start_sender("bob", 3000, "0ms")
       c.sim:run "500ms"
-      local held = c.members.cho.state_transfer.buffered_bytes.bytes
-      assert(held > 2000ULL and held < 20000ULL, tostring(held))
-      assert(c.sent.bob < 2500, "bob was not held back")
+      local buffered = c.members.cho.state_transfer.buffered_bytes.bytes
+      assert(buffered > 2000ULL and buffered < 20000ULL, tostring(buffered))
+      assert(c.sent.bob < 2500, "backpressure did not block bob")
       c:quiesce "3s"
       assert(result.ok)
       assert.equal(1, tonumber(c.members.cho.state_transfer.backpressure_events))
@@ -216,7 +218,7 @@ describe("what waits for a state", function()
     end)
   end)
 
-  it("lets unicasts pass", function()
+  it("does not delay unicasts", function()
     local c = counters.new { names = ALL, filler = 500000, write_delay = "50ms" }
     local got
     c.members.cho:on("message", function(msg) got = msg.body end)
@@ -231,8 +233,8 @@ describe("what waits for a state", function()
   end)
 end)
 
-describe("a state that does not come", function()
-  local function after(c, name, options, meanwhile)
+describe("state request", function()
+  local function fetch(c, name, options, meanwhile)
     local result = c:get(name, options)
     c.sim:run "20ms"
     if meanwhile then meanwhile() end
@@ -240,40 +242,41 @@ describe("a state that does not come", function()
     return result
   end
 
-  it("is refused by who has none to give, with the reason", function()
+  it("is refused, with a reason, by a member without a state_request handler", function()
     local c = counters.new { names = ALL }
     c.members.ann:on("state_request", nil)
-    local result = after(c, "cho", { from = "ann" })
+    local result = fetch(c, "cho", { from = "ann" })
     assert.equal("refused", result.code)
     assert.matches("no state_request handler", result.detail)
   end)
 
-  it("is refused when the handler fails, and the error is told there", function()
+  it("is refused if the handler raises, and the provider reports the error", function()
     local c = counters.new { names = ALL }
-    local told
-    c.members.ann:on("error", function(text) told = text end)
+    local reported
+    c.members.ann:on("error", function(text) reported = text end)
     c.members.ann:on("state_request", function() error "no state today" end)
-    local result = after(c, "cho", { from = "ann" })
+    local result = fetch(c, "cho", { from = "ann" })
     assert.equal("refused", result.code)
-    assert.matches("no state today", told)
+    assert.matches("no state today", reported)
     c:check(ALL)
   end)
 
-  it("is refused in mode barrier where a stack has none, at either side", function()
+  it("is refused in barrier mode if either side has no barrier layer", function()
     local path = build.write("no_barrier.lua",
       'return extend("spec/fixtures/checked_state.lua", { "No barrier.", remove "barrier" })')
     for _, side in ipairs { "ann", "cho" } do
       local c = counters.new { names = ALL, with = { state_transfer = { mode = "barrier" } },
         stacks = { [side] = path } }
       c:start_sender("bob", 50, "2ms")
-      local result = after(c, "cho", { from = "ann" })
+      local result = fetch(c, "cho", { from = "ann" })
       assert.equal("refused", result.code)
-      assert.matches("no layer that closes", result.detail)
+      local role = side == "ann" and "provider" or "requester"
+      assert.matches(role .. "'s barrier layer is missing", result.detail)
       c:check(ALL)
     end
   end)
 
-  it("is asked of another when one says no, and refused when all do", function()
+  it("goes to the next member after a refusal, and fails if all refuse", function()
     for _, mode in ipairs { "applied", "barrier" } do
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
@@ -282,15 +285,15 @@ describe("a state that does not come", function()
         c.members.ann:on("state_request", nil)
         c.members.bob:on("error", function() end)
         c.members.bob:on("state_request", function(out)
-          out:write "the beginning of one"
-          error "no more of it"
+          out:write "first chunk"
+          error "cannot read the second chunk"
         end)
-        local result = after(c, "dee", { timeout = "10s" })
+        local result = fetch(c, "dee", { timeout = "10s" })
         assert(result.ok, result.code)
         assert.equal("cho", result.from)
         assert.equal(2, tonumber(c.members.dee.state_transfer.restarts))
         c.members.cho:on("state_request", nil)
-        result = after(c, "dee", { timeout = "10s" })
+        result = fetch(c, "dee", { timeout = "10s" })
         assert.equal("refused", result.code)
         assert.equal(6, tonumber(c.members.dee.state_transfer.requests_sent))
         c:check { "ann", "bob", "cho", "dee" }
@@ -298,7 +301,7 @@ describe("a state that does not come", function()
     end
   end)
 
-  it("is asked of a third where two want it of each other", function()
+  it("goes to a third member if two members request the state from each other", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "5ms" }
       c:start_sender("cho", 40, "3ms")
@@ -311,16 +314,16 @@ describe("a state that does not come", function()
     end)
   end)
 
-  it("is refused by a member that waits for one itself", function()
+  it("is refused by a member that is fetching the state itself", function()
     local c = counters.new { names = ALL, filler = 500000, write_delay = "20ms" }
     c:get("bob", { from = "ann", timeout = "10s" })
     c.sim:run "50ms"
-    local result = after(c, "cho", { from = "bob" })
+    local result = fetch(c, "cho", { from = "bob" })
     assert.equal("refused", result.code)
     assert.matches("waits for a state", result.detail)
   end)
 
-  it("times out, and everything goes on as if nobody had asked", function()
+  it("times out without affecting message delivery", function()
     for _, mode in ipairs { "applied", "barrier" } do
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, filler = 500000, write_delay = "50ms",
@@ -339,7 +342,7 @@ describe("a state that does not come", function()
     end
   end)
 
-  it("takes nothing of a long message of which the taker has a part", function()
+  it("does not lose a partially reassembled message when it is aborted", function()
     counters.each_seed(10, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "50ms",
         with = { frag = { frag_size = "1KB" } }, faults = { loss = 0.1 } }
@@ -359,7 +362,7 @@ describe("a state that does not come", function()
     end)
   end)
 
-  it("leaves nothing that waits for callbacks when it is given up", function()
+  it("can be repeated after it timed out waiting for a callback", function()
     local c = counters.new { names = ALL, delivery_delay = { cho = "300ms" } }
     c.members.bob:send "x"
     c.sim:run "20ms"
@@ -376,26 +379,26 @@ describe("a state that does not come", function()
     c:check(ALL)
   end)
 
-  it("is given up where a callback waits for what is held until it is there", function()
+  it("times out instead of deadlocking if a callback waits for a buffered multicast", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local c = counters.new { names = ALL, with = { state_transfer = { mode = mode } } }
-      local came, done
+      local arrived, done
       c.members.cho:on("message", function(msg)
         if msg.body == "nap" then neap.sleep "50ms" end
-        if msg.body == "I am here" then came = true end
-        while msg.body == "wait" and not came do neap.sleep "10ms" end
+        if msg.body == "I am here" then arrived = true end
+        while msg.body == "wait" and not arrived do neap.sleep "10ms" end
         done = done or msg.body == "wait"
       end)
       c.members.bob:send "nap"
       if mode == "applied" then c.members.ann:send("wait", { to = "cho" }) end
       c.sim:run "10ms"
       local result = c:get("cho", { from = "ann", timeout = "1s" })
-      c.sim:run "10ms" -- A barrier closes now, and lets unicasts of the giver pass.
+      c.sim:run "10ms" -- The barrier closes now, but lets the provider's unicasts pass.
       if mode == "barrier" then c.members.ann:send("wait", { to = "cho" }) end
       c.sim:run "100ms"
       c.members.bob:send "I am here"
       c.sim:run "500ms"
-      assert(not result.code and not result.ok and not came)
+      assert(not result.code and not result.ok and not arrived)
       c.sim:run "1s"
       assert.equal("timeout", result.code)
       assert(done)
@@ -404,14 +407,14 @@ describe("a state that does not come", function()
     end
   end)
 
-  it("is void when it is not stored in time, and asked for again", function()
+  it("is retried if the provider's hold expires", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "3ms" },
         filler = 100000,
         with = { state_transfer = { hold_timeout = "200ms" }, fd_all = { timeout = "60s" } } }
       for _, name in ipairs(ALL) do c:start_sender(name, 60, "3ms") end
       c.sim:run "100ms"
-      c.sim:cut { from = "bob", to = "cho" } -- What has to come again from bob does not.
+      c.sim:cut { from = "bob", to = "cho" } -- cho cannot refetch bob's multicasts.
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "2s"
       c.sim:heal()
@@ -421,7 +424,7 @@ describe("a state that does not come", function()
     end)
   end)
 
-  it("is not taken before all is here that was ever reported: who promised it may die", function()
+  it("restarts if the provider crashes before the replay is complete", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
         with = { nakack = { retransmission = "ack" },
@@ -429,7 +432,7 @@ describe("a state that does not come", function()
           verify_suspect = { timeout = "200ms" } } }
       c:start_sender("bob", 150, "2ms")
       c.sim:run "100ms"
-      -- What has to come again from bob does not, as long as ann lives.
+      -- cho cannot refetch bob's multicasts until after ann has crashed.
       local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "100ms"
@@ -443,7 +446,7 @@ describe("a state that does not come", function()
     end)
   end)
 
-  it("is given up when who wanted it leaves, also in the queue", function()
+  it("is dropped when the requester leaves, whether active or queued", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
         filler = 500000, write_delay = "300ms",
@@ -465,10 +468,10 @@ describe("a state that does not come", function()
     end)
   end)
 
-  it("is waited for while the giver is paused", function()
+  it("completes after a paused provider resumes", function()
     local c = counters.new { names = ALL, filler = 500000, write_delay = "5ms" }
     c:start_sender("bob", 100, "3ms")
-    local result = after(c, "cho", { timeout = "1min" }, function()
+    local result = fetch(c, "cho", { timeout = "1min" }, function()
       c.sim:pause "ann"
       c.sim:run "3s"
       c.sim:resume "ann"
@@ -477,7 +480,7 @@ describe("a state that does not come", function()
     c:check(ALL)
   end)
 
-  it("is refused where it could never come", function()
+  it("is refused inside a message callback or without a state handler", function()
     local c = counters.new { names = ALL }
     local code, detail
     c.members.cho:on("message", function()
@@ -489,7 +492,7 @@ describe("a state that does not come", function()
     assert.equal("refused", code)
     assert.matches("callback would wait for itself", detail)
     c.members.cho:on("state", nil)
-    local result = after(c, "cho")
+    local result = fetch(c, "cho")
     assert.equal("refused", result.code)
     assert.matches("no state handler", result.detail)
   end)
