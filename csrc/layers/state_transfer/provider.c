@@ -101,8 +101,8 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   (void)timer;
-  refuse_current(
-    (struct state_transfer *)layer, NEAP_REFUSED, "nothing was taken while others waited");
+  refuse_current((struct state_transfer *)layer, NEAP_REFUSED,
+    "the state requester stalled while others were waiting (stall_timeout)");
 }
 
 void state_update_stall_timer(struct state_transfer *s)
@@ -211,7 +211,7 @@ void state_provide_on_request(
   if (state_is_fetching(s)) {
     send_refusal(s, peer, hdr->number, NEAP_REFUSED, "it waits for a state itself");
   } else if (s->queued >= capacity) {
-    send_refusal(s, peer, hdr->number, NEAP_REFUSED, "too many ask at once");
+    send_refusal(s, peer, hdr->number, NEAP_REFUSED, "the state provider's request queue is full");
   } else {
     s->queue[s->queued++] =
       (struct request){neap_peer_ref(peer), hdr->view, hdr->number, hdr->mode == STATE_BARRIER};
@@ -246,7 +246,7 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
     notify_application(s);
   else
     refuse_current(s, code,
-      code == NEAP_REFUSED ? "its stack has no layer that closes"
+      code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
                            : "callbacks have not returned in time");
 }
 
@@ -256,7 +256,8 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
 {
   if (!digest) {
-    refuse_current(s, NEAP_REFUSED, "it has told more than it has applied");
+    refuse_current(
+      s, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return;
   }
   state_advance_digest(s, digest, true);
