@@ -164,7 +164,8 @@ describe("a recording", function()
       has(player.notes[1], "the last line is truncated")
       player.sim:close()
     end
-    assert.error_matches(function() replay.parse(text:sub(1, -9) .. "\n") end, "is no entry")
+    assert.error_matches(function() replay.parse(text:sub(1, -9) .. "\n") end,
+      "is not a valid recording entry")
     t:close()
   end)
 end)
@@ -190,15 +191,15 @@ end)
 
 describe("a filter flag set to false", function()
   it("is rejected rather than treated as true", function()
-    has(output { "trace { dropped = false }" }, "leave it out")
-    has(output { "stop.when { timer = false }" }, "leave it out")
+    has(output { "trace { dropped = false }" }, "cannot be false; omit it")
+    has(output { "stop.when { timer = false }" }, "cannot be false; omit it")
   end)
 end)
 
 describe("step() after all members have crashed", function()
   it("is replayed without advancing the clock", function()
     local t = repl_session.new { "ann" }
-    has(t:ask "kill(ann) run '1s' return step()", "nothing is left")
+    has(t:ask "kill(ann) run '1s' return step()", "the simulation has no pending work")
     t:ask "join 'bob' run '1s'"
     local player = require("neap.sim.replay").play(t.sim.world.recorder:contents())
     assert.is_true(player.same)

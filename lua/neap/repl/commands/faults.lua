@@ -40,8 +40,8 @@ faults.usage = {
 -- attached session. Rules in a live process also have the functions `hits` and `clear`.
 local function rules_of(session)
   local owner = session.sim or session.world or session
-  owner.ruled = owner.ruled or {}
-  return owner.ruled
+  owner.rules = owner.rules or {}
+  return owner.rules
 end
 
 local function each_rule(session, f)
