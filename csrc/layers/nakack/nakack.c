@@ -286,7 +286,7 @@ static struct neap_member_list *pending_members(const struct nakack *n)
     struct neap_peer *peer = view->members[i];
     const struct stream *s = neap_peer_state_find(&n->layer, peer);
     if (peer->self || !neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked)) continue;
-    neap_member_list_add(members, (struct neap_member_info){.peer = neap_peer_ref(peer)});
+    neap_member_list_add(members, (struct neap_member_info){.peer = peer});
   }
   return members;
 }
@@ -502,7 +502,7 @@ static void add_if_lagging(
   if (!neap_seqno_after(event->highest_sent, acked)) return;
   uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
   struct neap_member_info info = {
-    .peer = neap_peer_ref(s->peer),
+    .peer = s->peer,
     .is_exact = own || nakack_solicits_acks(n),
     .seqno = acked,
     .stalled_for = neap_now(&n->layer) - since,

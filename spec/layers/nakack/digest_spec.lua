@@ -1,5 +1,6 @@
 -- The effect of digest events on nakack's streams. The tests are in spec/fixtures/digest_events.c,
--- a C program that sends the events directly, without a membership layer.
+-- a C program that sends the events directly, without a membership layer. It also checks that the
+-- member lists in nakack's events do not leak peer references.
 
 local build = require "support.build"
 
