@@ -221,7 +221,7 @@ struct neap_bind_layer {
     (struct neap_layer * layer, struct neap_msg * m, struct neap_peer * to))                       \
   X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
   X(void, neap_bind_done_attach,                                                                   \
-    (struct neap_layer * layer, struct neap_msg * m, uint64_t number, uint64_t time))              \
+    (struct neap_layer * layer, struct neap_msg * m, uint64_t tag, uint64_t seqno))                \
   X(const struct neap_header *, neap_bind_known_header,                                            \
     (int protocol, int class, const struct neap_field **fields, unsigned *count))                  \
   X(struct neap_peer *, neap_bind_peer_find, (struct neap_layer * layer, const char *text))        \

@@ -233,14 +233,14 @@ static struct neap_trace_entry *next_entry(struct neap_trace *trace)
 }
 
 void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
-  enum neap_trace_kind kind, const char *label, uint32_t count, uint64_t seqno)
+  enum neap_trace_kind kind, const char *detail, uint32_t count, uint64_t seqno)
 {
   if (!world->trace) return;
   struct neap_trace_entry *entry = next_entry(world->trace);
   init_entry_with_view(world, layer ? layer->stack : NULL, layer, kind, entry);
   entry->first = entry->last = seqno;
   entry->count = count;
-  copy_string(entry->detail, sizeof entry->detail, label);
+  copy_string(entry->detail, sizeof entry->detail, detail);
   if (!world->taps) return;
   struct neap_trace_point point = {.kind = kind, .member = entry->member, .layer = entry->layer};
   offer_to_taps(world, &point, entry);
