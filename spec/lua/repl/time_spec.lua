@@ -112,7 +112,7 @@ return extend("lan", { "lan with a FIFO checker above a layer that duplicates me
     before("unicast", dupl { declare_breaks = false, as = "dupl2" }) })]])
     local text, code = run_repl({ "bob.dupl2.up = 1", 'ann:send "x"', 'run "1s"', "21 * 2",
       'run "1s"', "now()" }, stack)
-    has(text, "stopped at", "guarantee violated: bob check_fifo: of ann's multicasts", "; stop 1",
+    has(text, "stopped at", "guarantee violated: bob check_fifo: ann's multicast #0", "; stop 1",
       "42\n", "2.2")
     assert.equal(0, code)
   end)
