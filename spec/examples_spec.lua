@@ -108,7 +108,7 @@ describe("examples", function()
     file:close()
     local kinds = {}
     for _, mark in ipairs(run.marks) do kinds[mark[2]] = (kinds[mark[2]] or 0) + 1 end
-    assert.same({}, run.verdicts.complaints)
+    assert.same({}, run.verdicts.violations)
     return text, kinds, run
   end
 

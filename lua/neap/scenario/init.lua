@@ -98,8 +98,8 @@ local function check_spec(spec)
   end
   Options.check("scenario", spec, OPTIONS)
   for _, key in ipairs { "always", "never", "eventually" } do
-    -- any order: only validates
-    for _, f in pairs(type(spec[key]) == "table" and spec[key] or {}) do
+    local functions = type(spec[key]) == "table" and spec[key] or {}
+    for _, f in pairs(functions) do -- any order: only validates
       if type(f) ~= "function" then
         errors.raise("scenario: option '%s' must contain only functions, got %s", key, type(f))
       end

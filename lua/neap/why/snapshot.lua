@@ -146,7 +146,9 @@ end
 function Snapshot:inboxes(channel) return core.inboxes(self.world.handle, channel[PRIVATE].id) end
 
 --- Returns "paused" or "killed" if the simulator has stopped the named member, otherwise nil.
-function Snapshot:stopped(name) return self.sim and core.sim_member_state(self.world.handle, name) end
+function Snapshot:stopped(name)
+  return self.sim and core.sim_member_state(self.world.handle, name)
+end
 
 --- Returns true if the simulated link from one named member to another is cut.
 function Snapshot:is_cut(from, to)

@@ -52,7 +52,7 @@ describe("inspection", function()
     assert.is_true(gate.wanted)
     for _, owner in ipairs(gate) do
       assert.equal(owner.layer == "mfc", owner.bytes == 0, owner.layer)
-      assert(owner.best > 0)
+      assert(owner.max_space > 0)
     end
     local to_bob = core.gate(g.sim.world.handle, id, g.bob.address)
     assert.is_false(to_bob.wanted)
