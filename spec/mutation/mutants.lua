@@ -141,7 +141,8 @@ return {
   },
   ["csrc/debug/trace.c"] = {
     { id = 707, specs = { "lua/debug/trace_spec" },
-      from = "if (tap->seen < tap->max_entries) return world->tap_pending = true; tap->suppressed++;",
+      from = "if (tap->seen < tap->max_entries) return world->tap_pending = true; "
+        .. "tap->suppressed++;",
       to = "if (tap->seen < tap->max_entries) return world->tap_pending = true;" },
     { id = 710, specs = { "lua/debug/trace_spec" },
       from = "if (world->now > tap->until) {",
