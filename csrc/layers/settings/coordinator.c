@@ -91,9 +91,10 @@ void settings_on_request(struct settings *s, struct neap_peer *requester,
   if (!s->is_coordinator)
     fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
   else if (s->queued > s->max_queued)
-    fail_request(s, r, NEAP_WOULD_BLOCK, "as many changes as may be wait at the coordinator");
+    fail_request(
+      s, r, NEAP_WOULD_BLOCK, "too many group changes at the coordinator (settings.max_queued)");
   else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || !settings_is_valid(r->text))
-    fail_request(s, r, NEAP_REFUSED, "the request cannot be read");
+    fail_request(s, r, NEAP_REFUSED, "malformed group change request");
   settings_process_queue(s);
 }
 
@@ -263,7 +264,8 @@ void settings_process_queue(struct settings *s)
       if (!refuse_if_layer_missing(s, r)) return;
     } else if (!settings_merge(&s->current, r->text, &s->round.table) ||
                s->round.table.len > s->max_bytes || s->round.table.len > s->max_payload) {
-      fail_request(s, r, NEAP_TOO_BIG, "what the group would have set is longer than max_bytes");
+      fail_request(s, r, NEAP_TOO_BIG,
+        "the group settings would exceed settings.max_bytes or the packet size");
     } else {
       start_round(s, r);
     }

@@ -172,8 +172,8 @@ static void add_change(struct plan *plan, struct neap_change change, struct neap
   plan->used += value.len + 1;
   const char *separator = plan->problems.len ? "\n" : "";
   if (plan->count == SETTINGS_MAX_CHANGES)
-    neap_text_add(
-      &plan->problems, "%smore than %d changes at once", separator, SETTINGS_MAX_CHANGES);
+    neap_text_add(&plan->problems, "%sa group change can modify at most %d parameters", separator,
+      SETTINGS_MAX_CHANGES);
   else if (neap_attr_parse(change.attr, text, &change.value, reason, sizeof reason) < 0)
     neap_text_add(
       &plan->problems, "%s%s.%s: %s", separator, change.layer->name, change.attr->name, reason);

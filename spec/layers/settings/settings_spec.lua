@@ -363,7 +363,7 @@ describe("settings refuses a change", function()
     g.ann.stack.gms:inject_view(table.concat({ g.ann.address, g.bob.address, foreign }, " "))
     g.sim:run "300ms" -- The view is deferred for name_timeout.
     local ok, code, reason = set_all(g, "ann", { stable = { interval = "5s" } })
-    assert.same({ nil, "refused", foreign .. ": is not a Neap member and could not follow" },
+    assert.same({ nil, "refused", foreign .. ": does not run Neap and cannot apply group settings" },
       { ok, code, reason })
   end)
 
