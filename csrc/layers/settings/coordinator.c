@@ -324,7 +324,7 @@ void settings_on_done(
 static void send_table(struct settings *s, struct neap_peer *to, bool has_all_statuses)
 {
   struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_TABLE, &s->current);
-  if (has_all_statuses) hdr.bits |= NEAP_SETTINGS_ALL_TOLD;
+  if (has_all_statuses) hdr.bits |= NEAP_SETTINGS_ALL_STATUSES;
   settings_send(s, to, &hdr, settings_table_body(&s->current));
 }
 
@@ -362,7 +362,7 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
     return;
   }
   p->has_layer = p->has_status = true;
-  p->has_orphans = hdr->bits & NEAP_SETTINGS_WAITS;
+  p->has_orphans = hdr->bits & NEAP_SETTINGS_HAS_ORPHANS;
   s->missing_statuses--;
   s->statuses_received++;
   int order = settings_compare(table, &s->current);

@@ -188,7 +188,7 @@ void settings_send_status(struct settings *s)
   struct neap_peer *coordinator = s->layer.view->members[0];
   struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_HERE, &s->current);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
-    if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_WAITS;
+    if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_HAS_ORPHANS;
   if (coordinator->self)
     settings_on_status(s, coordinator, &hdr, &s->current);
   else if (coordinator->generation)

@@ -215,7 +215,7 @@ static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
     settings_send(s, m->from, &done, (struct neap_slice){0});
   } else if (hdr->type == NEAP_SETTINGS_TABLE) {
     if (newer) settings_adopt(s, table);
-    if (same_view && hdr->bits & NEAP_SETTINGS_ALL_TOLD) settings_resolve_orphans(s);
+    if (same_view && hdr->bits & NEAP_SETTINGS_ALL_STATUSES) settings_resolve_orphans(s);
   } else {
     s->stale++;
   }
