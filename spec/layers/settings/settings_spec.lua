@@ -363,7 +363,8 @@ describe("settings refuses a change", function()
     g.ann.stack.gms:inject_view(table.concat({ g.ann.address, g.bob.address, foreign }, " "))
     g.sim:run "300ms" -- The view is deferred for name_timeout.
     local ok, code, reason = set_all(g, "ann", { stable = { interval = "5s" } })
-    assert.same({ nil, "refused", foreign .. ": does not run Neap and cannot apply group settings" },
+    assert.same({ nil, "refused",
+      foreign .. ": does not run Neap and cannot apply group settings" },
       { ok, code, reason })
   end)
 
