@@ -2,9 +2,9 @@ std = "luajit"
 max_line_length = 100
 self = false
 files["spec"] = { std = "+busted" }
-files["examples/11-plugin/timed.lua"] = { ignore = { "113" } } -- as below
+files["examples/11-plugin/timed.lua"] = { ignore = { "113" } } -- a stack file
 files["stacks"] = { ignore = { "113" } } -- layer names are looked up by the loader
-files["lua/neap/wire/wireshark/tree.lua"] = { -- what Wireshark's own Lua has
+files["lua/neap/wire/wireshark/tree.lua"] = { -- globals that Wireshark defines
   read_globals = { "Proto", "ProtoField", "ProtoExpert", "DissectorTable", "Int64", "UInt64",
     "base", "expert", "DESEGMENT_ONE_MORE_SEGMENT" },
 }

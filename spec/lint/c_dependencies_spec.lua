@@ -59,7 +59,7 @@ describe("C dependencies #once", function()
         end
       end
     end
-    assert(defined_in.neap_msg_free and #uses > 0, "the output of nm was not understood")
+    assert(defined_in.neap_stack_open and #uses > 0, "the output of nm was not understood")
     for _, use in ipairs(uses) do
       local definition = defined_in[use.symbol]
       if definition and not may_use(use.file, definition) then

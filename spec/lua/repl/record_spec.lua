@@ -42,7 +42,7 @@ local function content(path)
 end
 
 local function busted(path)
-  return (build.run(("luajit \"$(command -v busted)\" --ignore-lua -o spec/support/closing.lua %s")
+  return (build.run(("luajit \"$(command -v busted)\" --ignore-lua -o spec/support/tap_summary.lua %s")
     :format(path)))
 end
 

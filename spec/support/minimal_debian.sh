@@ -1,13 +1,13 @@
 #!/bin/sh
-# fresh: what a newcomer has.  Makes a minimal Debian 12 with only git, make and ca-certificates, clones
-# this repository into it and runs the README's two commands there.  As root, with debootstrap.
+# Runs `make run` and `make test` on a clone of this repository, in a minimal Debian 12 that has
+# only git and make. Needs root and debootstrap.
 #
-#     sh spec/support/fresh.sh [FOLDER]        keeps FOLDER if it is given
+#     sh spec/support/minimal_debian.sh [DIR]      DIR is kept, and reused if it exists
 set -eu
 here=$(cd "$(dirname "$0")/../.." && pwd)
 root=${1:-}
-[ "$(id -u)" = 0 ] || { echo "fresh: needs root for chroot" >&2; exit 1; }
-command -v debootstrap >/dev/null || { echo "fresh: please install debootstrap" >&2; exit 1; }
+[ "$(id -u)" = 0 ] || { echo "minimal_debian: needs root for chroot" >&2; exit 1; }
+command -v debootstrap >/dev/null || { echo "minimal_debian: please install debootstrap" >&2; exit 1; }
 keep=yes
 [ -n "$root" ] || { root=$(mktemp -d); keep=no; }
 
@@ -32,7 +32,7 @@ inside() { chroot "$root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp LC
 inside "make run"
 began=$(date +%s)
 inside "make run"
-echo "fresh: make run after installation took $(($(date +%s) - began)) s"
+echo "minimal_debian: make run after installation took $(($(date +%s) - began)) s"
 began=$(date +%s)
 inside "make test"
-echo "fresh: make test took $(($(date +%s) - began)) s"
+echo "minimal_debian: make test took $(($(date +%s) - began)) s"

@@ -1,4 +1,4 @@
--- closing: busted's TAP output with the closing line "N passed, N failed, N skipped".
+-- A busted output handler: TAP, followed by the line "N passed, N failed, N skipped".
 
 local busted = require "busted"
 
