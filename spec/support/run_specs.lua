@@ -46,7 +46,7 @@ end
 local function plan_jobs(variant, log_dir)
   local jobs = {}
   local function add(path, real)
-    local name = path:sub(#"spec/" + 1, -#"_spec.lua" - 1):gsub("/", "-") .. (real and "-real" or "")
+    local name = path:match("^spec/(.*)_spec%.lua$"):gsub("/", "-") .. (real and "-real" or "")
     local log = ("%s/%s.txt"):format(log_dir, name)
     local filter = (real and "--tags=real" or "--exclude-tags=real")
       .. (variant.exclude and " --exclude-tags=" .. variant.exclude or "")
@@ -68,7 +68,8 @@ local function run_jobs(jobs, parallelism)
   for _, job in ipairs(jobs) do table.insert(job.real and real or simulated, job.command) end
   local xargs = "xargs -r -d '\\n' -n 1 -a "
   -- The pipe carries no data. Unlike `&`, it lets Ctrl-C reach both sides.
-  os.execute(("SLOT=real %s sh -c </dev/null | nice %s -P %d --process-slot-var=SLOT sh -c </dev/null")
+  os.execute(("SLOT=real %s sh -c </dev/null | "
+    .. "nice %s -P %d --process-slot-var=SLOT sh -c </dev/null")
     :format(xargs .. build.write("jobs-real", table.concat(real, "\n")),
       xargs .. build.write("jobs-simulated", table.concat(simulated, "\n")), parallelism))
 end

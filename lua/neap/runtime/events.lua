@@ -69,8 +69,11 @@ end
 --- Lists all events: the built-in ones in declaration order, then the registered ones.
 ---@return table[] definitions as returned by events.describe
 function events.list()
-  local list = {}
-  while events.describe(#list) do list[#list + 1] = events.describe(#list) end
+  local list, kind = {}, 0
+  while events.describe(kind) do
+    list[kind + 1] = events.describe(kind)
+    kind = kind + 1
+  end
   return list
 end
 
