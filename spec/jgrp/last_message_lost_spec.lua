@@ -1,10 +1,10 @@
--- JGRP-1904: the last message of a burst is lost and nobody sends anything more (H01, G8, G9, G27).
+-- The last multicast of a burst is lost and nothing follows it (JGRP-1904).
 --
--- The issue's own story: a receiver whose application is behind drops what it has no room for.
--- If that was the last message, nak mode leaves no gap to see, and a round of stability that would
--- show it may be minutes away.  So the sender says how far its stream goes, soon after the last
--- send, a few times, or after so many bytes, or when told to by hand, and is then silent; in ack
--- mode it goes on until all have reported.
+-- The network may lose it, or a receiver may drop it because its inbox is full. The receiver sees
+-- no gap and sends no NAK, and the stability round that would reveal the loss may be minutes away.
+-- The sender therefore announces its highest seqno shortly after its last send, after a configured
+-- number of bytes, or on request. In NAK mode it announces a limited number of times; in ACK mode
+-- it continues until all members have acked.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
@@ -12,7 +12,7 @@ local neap = require "neap"
 
 local SECOND = 1e9
 
-local function new(seed, mode, nakack)
+local function new_group(seed, mode, nakack)
   local with = { retransmission = mode, xmit_interval = "200ms" }
   for key, value in pairs(nakack or {}) do with[key] = value end
   local g = group.new { seed = seed, with = { nakack = with, stable = { interval = "60s" } } }
@@ -24,46 +24,47 @@ local function burst(g)
   for i = 1, 5 do g.ann:send(tostring(i)) end
 end
 
--- What ann announces while f runs.
+-- Returns the number of announcements that ann sends while `f` runs.
 local function announcements(g, f)
   local before = g.ann.stack.nakack.announcements_sent
   f()
   return g.ann.stack.nakack.announcements_sent - before
 end
 
--- A group in which cho takes two kilobytes, and nothing while it sleeps.
-local function with_sleeper(seed, mode)
-  local story = { awake = true }
+-- Returns a group in which cho has a 2 kB inbox, and a control table. cho's message callback blocks
+-- until control.awake is set.
+local function group_with_slow_receiver(seed, mode)
+  local control = { awake = true }
   local g = group.new {
     seed = seed, with = {
       nakack = { retransmission = mode, xmit_interval = "200ms" }, stable = { interval = "1h" },
     },
     message = function(g, name, msg)
-      while name == "cho" and not story.awake do neap.sleep "10ms" end
+      while name == "cho" and not control.awake do neap.sleep "10ms" end
       table.insert(g.bodies[name], tonumber(msg.body:match "%d+"))
     end,
   }
   g.cho[PRIVATE].pointer.rx_limit = 2000
   g.ann:send "0"
   g.sim:run "1s"
-  story.awake = false
-  return g, story
+  control.awake = false
+  return g, control
 end
 
-describe("JGRP-1904", function()
+describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("delivers the last message that a full receiver dropped, in %s mode"):format(mode),
       function()
         group.each_seed(20, function(seed)
-          local g, story = with_sleeper(seed, mode)
+          local g, control = group_with_slow_receiver(seed, mode)
           local cho = g.cho.stack
           for i = 1, 5 do g.ann:send(i .. ("."):rep(600)) end
-          g.sim:run "3s" -- ann has announced the 5th, cho has no room for it: nothing helps.
+          g.sim:run "3s" -- ann announces message 5, but cho's inbox is still full.
           assert.equal("0 1 2 3 4 5", g:got "bob")
           assert.equal("0", g:got "cho")
           assert(cho.nakack.dropped_backpressure >= 1)
 
-          story.awake = true -- The application takes what waits; ann says nothing new.
+          control.awake = true -- cho drains its inbox; ann sends no further message.
           g.sim:run "200ms"
           assert.equal("0 1 2 3 4 5", g:got "cho")
           assert.equal(0, cho.stable.stability_received)
@@ -73,16 +74,16 @@ describe("JGRP-1904", function()
   end
 
   for _, mode in ipairs { "nak", "ack" } do
-    it(("finds the lost end of a burst within a second, then is quiet, in %s mode"):format(mode),
+    it(("repairs the loss promptly and then stops announcing, in %s mode"):format(mode),
       function()
         group.each_seed(20, function(seed)
-          local g = new(seed, mode)
+          local g = new_group(seed, mode)
           local lost = g.sim:drop {
             from = "ann", to = "cho", layer = "nakack", body = "5", times = 1,
           }
           local rounds = g.cho.stack.stable.stability_received
           burst(g)
-          -- announce_delay, the way of the announcement, the request and the message, its spread.
+          -- Allow for announce_delay, the random NAK delay and three one-way trips.
           g.sim:run "9ms"
           assert.equal("1 2 3 4 5", g:got "cho")
           assert.equal(1, g.sim:hits(lost))
@@ -95,10 +96,10 @@ describe("JGRP-1904", function()
       end)
   end
 
-  it("announces twice in nak mode, and in ack mode until all have reported", group.seeds(function()
-    local nak = new(nil, "nak")
+  it("announces twice in NAK mode, and until all have acked in ACK mode", group.seeds(function()
+    local nak = new_group(nil, "nak")
     assert.equal(2, announcements(nak, function() burst(nak); nak.sim:run "10s" end))
-    local g = new(nil, "ack")
+    local g = new_group(nil, "ack")
     local acks = g.sim:drop { from = "cho", to = "ann", layer = "nakack", type = "ack", times = 6 }
     local count = announcements(g, function() burst(g); g.sim:run "10s" end)
     assert(g.sim:hits(acks) == 6 and count >= 4 and count <= 8, count)
@@ -106,8 +107,8 @@ describe("JGRP-1904", function()
     assert.equal(0, g.ann.stack.nakack.retained)
   end))
 
-  it("finds it by the second announcement when the first is lost too", group.modes(function(mode)
-    local g = new(nil, mode)
+  it("uses the second announcement if the first is lost too", group.modes(function(mode)
+    local g = new_group(nil, mode)
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     local lost = g.sim:drop {
       from = "ann", to = "cho", layer = "nakack", type = "highest", times = 1,
@@ -118,7 +119,7 @@ describe("JGRP-1904", function()
     assert.equal("1 2 3 4 5", g:got "cho")
   end))
 
-  it("leaves it to a stability round when every announcement is lost", group.modes(function()
+  it("falls back on a stability round if all announcements are lost", group.modes(function()
     local g = group.new { with = { stable = { interval = "1h" } } }
     g.sim:settle()
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
@@ -131,24 +132,25 @@ describe("JGRP-1904", function()
     assert.equal("1 2 3 4 5", g:got "cho")
   end))
 
-  it("goes on until all have reported when resend_last_seqno_max_times is 0", group.seeds(function()
-    local g = new(nil, "nak", { resend_last_seqno_max_times = 0 })
+  it("announces until all have acked if resend_last_seqno_max_times is 0", group.seeds(function()
+    local g = new_group(nil, "nak", { resend_last_seqno_max_times = 0 })
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "highest", times = 5 }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     burst(g)
     g.sim:run "5s"
     assert.equal("1 2 3 4 5", g:got "cho")
-    assert.equal(0, g.ann.stack.nakack.retained) -- They have reported, though it is nak mode.
+    assert.equal(0, g.ann.stack.nakack.retained) -- All members acked, even in NAK mode.
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
   end))
 
-  it("announces as often as is set, and takes N while it runs", group.seeds(function()
-    local g = new(nil, "nak", { resend_last_seqno_max_times = 1 })
+  it("follows run-time changes of resend_last_seqno_max_times", group.seeds(function()
+    local g = new_group(nil, "nak", { resend_last_seqno_max_times = 1 })
     assert.equal(1, announcements(g, function() burst(g); g.sim:run "10s" end))
     g.ann.stack.nakack.resend_last_seqno_max_times = 4
     assert.equal(4, announcements(g, function() g.ann:send "6"; g.sim:run "20s" end))
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
-    assert.equal(3, announcements(g, function() -- Anew with each send, and two of them less.
+    -- A new send restarts the count, and a lowered limit applies to the series in progress.
+    assert.equal(3, announcements(g, function()
       g.ann:send "7"
       g.sim:run "20ms"
       g.ann.stack.nakack.resend_last_seqno_max_times = 3
@@ -156,9 +158,9 @@ describe("JGRP-1904", function()
     end))
   end))
 
-  it("is left to a stability round where resend_last_seqno is off, until it is on again",
+  it("does not announce while resend_last_seqno is off, and catches up when it is enabled",
     group.seeds(function()
-    local g = new(nil, "nak", { resend_last_seqno = false })
+    local g = new_group(nil, "nak", { resend_last_seqno = false })
     local lost = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     assert.equal(0, announcements(g, function() burst(g); g.sim:run "5s" end))
     assert.equal(1, g.sim:hits(lost))
@@ -171,7 +173,7 @@ describe("JGRP-1904", function()
   end))
 
   it("does not announce while messages are being sent", group.seeds(function()
-    local g = new(nil, "nak")
+    local g = new_group(nil, "nak")
     local sent = announcements(g, function()
       for i = 1, 100 do
         g.ann:send(tostring(i))
@@ -182,8 +184,8 @@ describe("JGRP-1904", function()
     assert.equal(2, announcements(g, function() g.sim:run "5s" end))
   end))
 
-  it("announces by bytes and by hand", group.seeds(function()
-    local g = new(nil, "nak", { announce_delay = "60s", resend_last_seqno_bytes = "10KB" })
+  it("announces after resend_last_seqno_bytes and on announce_now()", group.seeds(function()
+    local g = new_group(nil, "nak", { announce_delay = "60s", resend_last_seqno_bytes = "10KB" })
     assert.equal(2, announcements(g, function()
       for _ = 1, 20 do
         g.ann:send(("x"):rep(1024))
@@ -196,7 +198,7 @@ describe("JGRP-1904", function()
     end))
   end))
 
-  it("repairs what a full receiver dropped within one announcement once there is room",
+  it("recovers messages dropped by a full inbox within one xmit_interval after it drains",
     group.seeds(function()
     local awake = false
     local stack = neap.stack(function(s)
@@ -211,7 +213,7 @@ describe("JGRP-1904", function()
         table.insert(g.bodies[name], #msg.body)
       end,
     }
-    for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB; 16 MB may wait.
+    for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB; the inbox holds 16 MB.
     g.sim:run "2s"
     local dropped = g.cho.stack.nakack.dropped_backpressure
     assert(dropped > 0)

@@ -1,10 +1,15 @@
--- JGRP-1742: state transfer by a digest of what was applied.  Its numbers, replayed.
+-- The digest that accompanies a state must describe what the application has applied (JGRP-1742).
+--
+-- If it counted a message whose callback is still running, the requester would skip an update that
+-- the state lacks. Messages applied after the digest was taken may already be in the state, so the
+-- requester gets them marked as replayed. The seqnos are those of the examples in the issue.
 
 local group = require "support.group"
 local neap = require "neap"
 
--- dee looks on, so that the streams of the others begin with what is said here.
-local function observed(on)
+-- Creates a group in which dee has the handlers `on`. dee is the coordinator, so views use up none
+-- of the seqnos of ann, bob and cho.
+local function new_group(on)
   local sim = neap.sim { seed = 1, latency = "1ms" }
   local m = { sim = sim }
   for _, name in ipairs { "dee", "ann", "bob", "cho" } do
@@ -15,24 +20,26 @@ local function observed(on)
   return m
 end
 
+-- Returns the highest seqnos that dee has applied from ann (A), bob (B) and cho (C).
 local function applied(m)
   local positions = m.dee.stack:applied()
   return { A = positions.ann, B = positions.bob, C = positions.cho }
 end
 
-local function say(channel, count)
+local function send_messages(channel, count)
   for i = 1, count do channel:send(tostring(i)) end
 end
 
--- The digest is taken when 5 are applied, the state when 8 are.
-local function five_and_eight(seed, mode)
-  local state, got, again = 0, {}, {}
+-- The provider takes the digest after applying 5 messages, but reads the state after 8.
+local function check_replay(seed, mode)
+  local state, fresh, replayed = 0, {}, {}
   local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
   local with = { state_transfer = { mode = mode } }
   sim:join("state", { stack = "state", name = "dee", with = with, on = {
     message = function() state = state + 1 end,
     state_request = function()
-      neap.sleep "50ms" -- D is taken; what comes now is in S.
+      -- Messages applied during this sleep are in the state but not in the digest.
+      neap.sleep "50ms"
       return tostring(state)
     end,
   } })
@@ -41,93 +48,93 @@ local function five_and_eight(seed, mode)
   sim:run "2s"
   local cho = sim:join("state", { stack = "state", name = "cho", with = with, on = {
     message = function(msg)
-      table.insert(msg.replayed and again or got, msg.seqno)
+      table.insert(msg.replayed and replayed or fresh, msg.seqno)
     end,
     state = function(text)
-      state, got, again = text, {}, {}
+      state, fresh, replayed = text, {}, {}
     end,
   } })
   sim:run "2s"
-  say(bob, 5)
+  send_messages(bob, 5)
   sim:run "100ms"
   sim:spawn(function() assert(cho:get_state { from = "dee", timeout = "5s" }) end)
   sim:run "20ms"
-  say(bob, 3)
+  send_messages(bob, 3)
   sim:run "1s"
   assert.equal("8", state)
-  assert.same({ 6, 7, 8 }, again)
-  assert.same({}, got)
-  say(bob, 1)
+  assert.same({ 6, 7, 8 }, replayed)
+  assert.same({}, fresh)
+  send_messages(bob, 1)
   sim:run "1s"
-  assert.same({ 9 }, got)
+  assert.same({ 9 }, fresh)
   sim:close()
 end
 
-describe("JGRP-1742", function()
-  it("counts a batch when it is done, and {A:10, B:2, C:16} becomes {A:10, B:2, C:17}", function()
-    local took
-    local m = observed { batch = function(list)
+describe("the digest for state transfer (JGRP-1742)", function()
+  it("counts a batch only after its callback has returned, separately for each sender", function()
+    local batch_range
+    local m = new_group { batch = function(list)
       if list[1].from == "bob" and list[1].seqno == 3 then
-        took = { list[1].seqno, list[#list].seqno }
+        batch_range = { list[1].seqno, list[#list].seqno }
         neap.sleep "100ms"
       end
     end }
-    say(m.ann, 10)
-    say(m.bob, 2)
-    say(m.cho, 16)
+    send_messages(m.ann, 10)
+    send_messages(m.bob, 2)
+    send_messages(m.cho, 16)
     m.sim:run "50ms"
     assert.same({ A = 10, B = 2, C = 16 }, applied(m))
-    say(m.bob, 8)
+    send_messages(m.bob, 8)
     m.sim:run "20ms"
-    assert.same({ 3, 10 }, took)
+    assert.same({ 3, 10 }, batch_range)
     assert.same({ A = 10, B = 2, C = 16 }, applied(m))
-    say(m.cho, 1)
+    send_messages(m.cho, 1)
     m.sim:run "20ms"
     assert.same({ A = 10, B = 2, C = 17 }, applied(m))
     m.sim:run "100ms"
     assert.same({ A = 10, B = 10, C = 17 }, applied(m))
   end)
 
-  it("counts each message when its callback has returned, where there is one for each", function()
-    local m = observed { message = function(msg)
+  it("counts each message when its message callback has returned", function()
+    local m = new_group { message = function(msg)
       if msg.from == "bob" and msg.seqno >= 3 then neap.sleep "10ms" end
     end }
-    say(m.bob, 2)
-    say(m.cho, 16)
+    send_messages(m.bob, 2)
+    send_messages(m.cho, 16)
     m.sim:run "50ms"
-    say(m.bob, 8)
+    send_messages(m.bob, 8)
     m.sim:run "36ms"
     assert.same({ A = 0, B = 5, C = 16 }, applied(m))
     m.sim:run "100ms"
     assert.same({ A = 0, B = 10, C = 16 }, applied(m))
   end)
 
-  it("counts what came out of band when the run reaches it", function()
-    local got = {}
-    local m = observed { message = function(msg)
-      if msg.from == "bob" then got[#got + 1] = msg.seqno end
+  it("counts an OOB message only after all earlier messages are applied", function()
+    local fresh = {}
+    local m = new_group { message = function(msg)
+      if msg.from == "bob" then fresh[#fresh + 1] = msg.seqno end
     end }
-    say(m.bob, 5)
+    send_messages(m.bob, 5)
     m.sim:run "50ms"
     m.sim:drop { from = "bob", to = "dee", layer = "nakack", type = "msg", seqno = 6, times = 1 }
     m.bob:send "6"
     m.bob:send("7", { oob = true })
     m.bob:send("8", { oob = true })
     m.sim:run "2ms"
-    assert.equal("1 2 3 4 5 7 8", table.concat(got, " "))
+    assert.equal("1 2 3 4 5 7 8", table.concat(fresh, " "))
     assert.equal(5, applied(m).B)
     m.sim:run "100ms"
-    assert.equal("1 2 3 4 5 7 8 6", table.concat(got, " "))
+    assert.equal("1 2 3 4 5 7 8 6", table.concat(fresh, " "))
     assert.equal(8, applied(m).B)
   end)
 
   for _, mode in ipairs { "barrier", "applied" } do
-    it("has 6, 7 and 8 applied a second time where D is 5 and S is 8, mode " .. mode, function()
-      group.each_seed(20, function(seed) five_and_eight(seed, mode) end)
+    it("causes messages applied after it was taken to be replayed, mode " .. mode, function()
+      group.each_seed(20, function(seed) check_replay(seed, mode) end)
     end)
   end
 
-  it("lets views and stability pass a closed barrier, the coordinator's own view too",
+  it("excludes messages held by a closed barrier, which views and stability rounds still pass",
     group.modes(function()
     local options = { stack = "state", with = { stable = { interval = "100ms" } } }
     local g = group.new(options)
@@ -140,11 +147,11 @@ describe("JGRP-1742", function()
     assert.equal("dee", g.ann:view().members[4])
     assert.is_true(g.ann.barrier.closed)
     assert.equal("", g:got "ann")
-    assert(g.ann.stable.rounds > rounds, "stability is found out meanwhile")
+    assert(g.ann.stable.rounds > rounds, "no stability round ran while the barrier was closed")
     local low = g.bob.nakack.highest_purged
     g.ann.barrier:open()
     g.sim:run "3s"
     assert.equal("held", g:got "ann")
-    assert(g.bob.nakack.highest_purged > low, "what was held was not reported, now it is")
+    assert(g.bob.nakack.highest_purged > low, "the held message was not purged after delivery")
   end))
 end)

@@ -1,23 +1,20 @@
--- JGRP-1389: synchronous messages, with the numbers of that issue.
+-- Synchronous (RSVP) sends, with the examples from JGRP-1389.
 --
--- It begins with a view: the coordinator multicasts it, a member does not get it, and nothing
--- follows that would show the loss.  Nak-based repair finds a loss by the gap that it leaves; at
--- the end of a stream there is none.  So the coordinator should be able to wait until all have the
--- view, and so should everybody be who sends:
+-- NAK-based retransmission detects a loss by the gap that it leaves, so it misses the last message
+-- of a stream, for example a view. A synchronous send waits until all members have acked.
 --
---     1 2 3 4 5       5 is synchronous and lost at one receiver.  The request is made again, as #6:
---                     that shows the gap, repair fetches 5, the send returns.
---     what is #6?     only a word that 5 is asked for (a beacon), or 5 itself once more (the
---                     sender's flush), which the receiver drops: it has 5 before it gets to 6
---     over ack        the sender finds the loss by itself, and #6 need not be
---     5 6 7 8         who waits for 8 has waited for all four
---     how far         received (in the buffer), complete (and all before it), or delivered
+-- Suppose that the sender multicasts 1 to 5, and that 5 is synchronous and lost at one receiver.
+-- In NAK mode, rsvp repeats its request as message 6. This reveals the gap, 5 is retransmitted and
+-- the send returns. Message 6 is either an empty "beacon" or a copy of 5, which receivers discard.
+-- In ACK mode the sender detects the loss itself and needs no message 6.
+--
+-- With the ack policies "completion" and "delivery", an ack also covers all earlier messages.
 
 local group = require "support.group"
 local neap = require "neap"
 
--- Announcements are off, so that only the request of rsvp can show a loss at the tail.
-local function new(seed, mode, ack_on, resend, view_ack)
+-- In NAK mode, announcements are delayed by 60 s so that only rsvp can reveal the loss.
+local function new_group(seed, mode, ack_on, resend, view_ack)
   local g = group.new {
     seed = seed,
     with = {
@@ -34,58 +31,58 @@ local function new(seed, mode, ack_on, resend, view_ack)
   return g
 end
 
--- Sends 1 .. last, only the last one synchronously, after these were dropped on the way to cho.
+-- Multicasts `first` to `last`, dropping those listed in `lost` once on the way to cho. Only the
+-- last send is synchronous. Returns its duration in milliseconds.
 local function send(g, first, last, lost)
   local rules = {}
   for index, n in ipairs(lost) do
     rules[index] = g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg",
       body = tostring(n), times = 1 }
   end
-  local took, ok, code
+  local elapsed, ok, code
   g:call(function()
     for n = first, last - 1 do g.ann:send(tostring(n)) end
-    local began = neap.now()
+    local started = neap.now()
     ok, code = g.ann:send(tostring(last), { rsvp = true })
-    took = (neap.now() - began) / 1e6
+    elapsed = (neap.now() - started) / 1e6
   end)
   for _, id in ipairs(rules) do assert.equal(1, g.sim:hits(id)) end
   assert.is_true(ok, code)
-  return took
+  return elapsed
 end
 
-describe("JGRP-1389", function()
-  it("1 2 3 4 5, the last lost: the request becomes #6, which shows the gap", function()
+describe("a synchronous send (JGRP-1389)", function()
+  it("reveals its own loss with a beacon in NAK mode", function()
     group.each_seed(20, function(seed)
-      local g = new(seed, "nak", "delivery")
-      local took = send(g, 1, 5, { 5 })
+      local g = new_group(seed, "nak", "delivery")
+      local elapsed = send(g, 1, 5, { 5 })
       assert.equal("1 2 3 4 5", g:got "cho")
       assert.equal(g.base + 6, tonumber(g.ann.stack.nakack.current_seqno))
       assert.equal(1, tonumber(g.ann.stack.rsvp.beacons_sent))
-      -- Not before the beacon, and soon after it: gap delay, request, answer, response.
-      assert(took >= 200 and took < 220, took)
+      -- One resend_interval, plus the gap delay, the NAK, the retransmission and the ack.
+      assert(elapsed >= 200 and elapsed < 220, elapsed)
       g.sim:close()
     end)
   end)
 
-  it("over ack the sender finds the loss, and rsvp sends nothing again", function()
+  it("needs no beacon in ACK mode", function()
     group.each_seed(20, function(seed)
-      local g = new(seed, "ack", "delivery")
-      local took = send(g, 1, 5, { 5 })
+      local g = new_group(seed, "ack", "delivery")
+      local elapsed = send(g, 1, 5, { 5 })
       assert.equal("1 2 3 4 5", g:got "cho")
       assert.equal(g.base + 5, tonumber(g.ann.stack.nakack.current_seqno))
       assert.equal(0, tonumber(g.ann.stack.rsvp.beacons_sent))
-      assert(took < 100, took)
+      assert(elapsed < 100, elapsed)
       g.sim:close()
     end)
   end)
 
-  -- The sender's flush: who waits for 8 has waited for 5 6 7 as well.
   for _, ack_on in ipairs { "completion", "delivery" } do
     for _, mode in ipairs { "nak", "ack" } do
-      it(("5 6 7 8 with only 8 tagged, on %s over %s: when it returns, all four are there")
+      it(("also waits for earlier lost messages, with ack on %s in %s mode")
         :format(ack_on, mode), function()
           group.each_seed(20, function(seed)
-            local g = new(seed, mode, ack_on)
+            local g = new_group(seed, mode, ack_on)
             send(g, 5, 8, { 5, 7 })
             assert.equal("5 6 7 8", g:got "cho")
             assert.equal("5 6 7 8", g:got "bob")
@@ -95,15 +92,16 @@ describe("JGRP-1389", function()
     end
   end
 
-  it("5 itself again as #6: the sender's flush, over both, and delivered once", function()
+  it("is delivered only once when it resends its payload instead of a beacon", function()
     for _, mode in ipairs { "nak", "ack" } do
       group.each_seed(20, function(seed)
-        local g = new(seed, mode, "delivery", "payload")
-        local took = send(g, 1, 5, { 5 })
-        local again = mode == "nak" and 1 or 0 -- Over ack it was there before the time had come.
-        assert.equal(again, g.ann.stack.rsvp.payloads_sent)
-        assert.equal(g.base + 5 + again, tonumber(g.ann.stack.nakack.current_seqno))
-        assert(mode == "ack" or took >= 200 and took < 220, took)
+        local g = new_group(seed, mode, "delivery", "payload")
+        local elapsed = send(g, 1, 5, { 5 })
+        -- In ACK mode the loss is repaired before resend_interval expires.
+        local resends = mode == "nak" and 1 or 0
+        assert.equal(resends, g.ann.stack.rsvp.payloads_sent)
+        assert.equal(g.base + 5 + resends, tonumber(g.ann.stack.nakack.current_seqno))
+        assert(mode == "ack" or elapsed >= 200 and elapsed < 220, elapsed)
         g.sim:run "1s"
         for _, name in ipairs(g.names) do assert.equal("1 2 3 4 5", g:got(name)) end
         g.sim:close()
@@ -111,17 +109,17 @@ describe("JGRP-1389", function()
     end
   end)
 
-  it("1 2 3 4 5, none tagged, then flush_sent: when it returns, all five are there", function()
+  it("can be replaced by flush_sent, which waits for all earlier sends", function()
     for _, mode in ipairs { "nak", "ack" } do
       group.each_seed(20, function(seed)
-        local g = new(seed, mode, "delivery")
+        local g = new_group(seed, mode, "delivery")
         for _, body in ipairs { "3", "5" } do
           g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = body, times = 1 }
         end
         g:call(function()
           for n = 1, 5 do g.ann:send(tostring(n)) end
           assert(g.ann:flush_sent())
-          neap.sleep "1us" -- Complete in the buffer: the callbacks come now.
+          neap.sleep "1us" -- cho has received all messages; let its callbacks run.
         end)
         assert.equal("1 2 3 4 5", g:got "cho")
         g.sim:close()
@@ -129,49 +127,55 @@ describe("JGRP-1389", function()
     end
   end)
 
-  -- The view that dee comes with does not get to cho, and neither does `lost` of what follows.
+  -- Joins dee and drops the new view on the way to cho; if `lost` is set, the first beacon too.
+  -- Returns the group, the time until cho had the view (ms), the number of fully acked views and
+  -- the coordinator's install_time (ms).
   local function install(seed, view_ack, lost)
-    local g = new(seed, "nak", "delivery", "auto", view_ack)
+    local g = new_group(seed, "nak", "delivery", "auto", view_ack)
     local rule = g.sim:drop { from = "ann", to = "cho", layer = "gms", type = "view", times = 1 }
     if lost then
       g.sim:drop { from = "ann", to = "cho", layer = "rsvp", type = "beacon", times = 1 }
     end
     local before, installs = g.sim:now(), g.ann.stack.gms.views_acked
     g:join "dee"
-    local got
-    g.cho:on("view", function() got = got or (g.sim:now() - before) / 1e6 end)
+    local view_delay
+    g.cho:on("view", function() view_delay = view_delay or (g.sim:now() - before) / 1e6 end)
     g.sim:run "5s"
     assert.equal(1, g.sim:hits(rule))
     assert.equal(4, #g.cho:view().members)
-    return g, got, g.ann.stack.gms.views_acked - installs, g.ann.stack.gms.install_time.ns / 1e6
+    local gms = g.ann.stack.gms
+    return g, view_delay, gms.views_acked - installs, gms.install_time.ns / 1e6
   end
 
-  it("a view that is lost at one member: its installation returns when all have it", function()
+  it("lets the coordinator wait until a lost view has reached all members", function()
     group.each_seed(20, function(seed)
       local g, _, installs, time = install(seed, "rsvp", false)
       assert.equal(1, installs)
-      assert(time > 2 and time < 20, time) -- The word behind the view shows the gap at once.
+      -- The beacon that follows the view reveals the gap immediately.
+      assert(time > 2 and time < 20, time)
       assert.is_false(g.ann.stack.gms.installing)
       g.sim:close()
     end)
     group.each_seed(20, function(seed)
-      local g, got, installs, time = install(seed, "rsvp", true)
+      local g, view_delay, installs, time = install(seed, "rsvp", true)
       assert.equal(1, installs)
-      assert(time >= 200 and time < 220, time) -- Both were lost: asked again.
-      assert(got < 1000, got)
+      -- The beacon was lost too, and is repeated after resend_interval.
+      assert(time >= 200 and time < 220, time)
+      assert(view_delay < 1000, view_delay)
       g.sim:close()
     end)
   end)
 
-  it("and without that it does not know, and cho has the view when patience is over", function()
-    local g, got, installs = install(1, "message", false)
+  it("is not used with view_ack = 'message', so a lost view waits for a timeout", function()
+    local g, view_delay, installs = install(1, "message", false)
     assert.equal(0, installs)
-    assert(got >= 2000, got) -- view_ack_collection_timeout; then each gets the view to itself.
+    -- After view_ack_collection_timeout, the coordinator unicasts the view.
+    assert(view_delay >= 2000, view_delay)
     g.sim:close()
   end)
 
-  it("releases who waits when the missing member leaves the view", function()
-    local g = new(1, "nak", "delivery")
+  it("returns when the member that has not acked is excluded", function()
+    local g = new_group(1, "nak", "delivery")
     g.sim:kill "cho"
     local ok, result
     g:call(function() ok, result = g.ann:send("x", { rsvp = true, timeout = "60s" }) end)

@@ -1,33 +1,33 @@
--- JGRP-1875, with 1873 and 1874: the tables of a unicast sender A and its receiver B come apart and
--- find each other again.
+-- A unicast receiver loses its window and resynchronizes with the sender (JGRP-1875).
 --
---     A sends 1..560.  B has applied all of it and said so, but only "100" has come to A.
---     B loses its table: it no longer knows A.
---     A sends 561..565.  B has no place for them and asks where A's window begins.
+--   1. ann sends 1..560. bob delivers and acks them all, but only the ack for 100 has arrived.
+--   2. bob loses its receive window for ann.
+--   3. ann sends 561..565. bob asks for the first seqno, and ann answers 101, its lowest unacked.
+--   4. The delayed ack for 560 arrives.
 --
--- A's answer is 101, the lowest that is not reported.  Then the old report comes, "560".  If A
--- believes it, it frees 101..560, which the new B never saw; B asks for them for ever, and A sends
--- its lowest for ever (1873).  And if B asks for each message that comes, and A answers with all it
--- has, 1000 messages in flight make a million (1874).
+-- If ann accepted that ack, it would purge 101..560 and bob would request them forever (JGRP-1873).
+-- If bob sent a resync request for every message and ann answered each with its whole window,
+-- 1000 messages in flight would cause a million retransmissions (JGRP-1874).
 --
--- A report has a timestamp, and so has the question: what is older than the question is void.  Or
--- the question makes A give the window another connection id: reports of the old id are void.
+-- With sync = "timestamp", ann ignores acks that are older than the resync request. With
+-- sync = "handshake", it assigns a new connection id and ignores acks that carry the old one.
 
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-local say, assert_drained, await_count = pair.send, pair.assert_drained, pair.await_count
+local send, assert_drained, await_count = pair.send, pair.assert_drained, pair.await_count
 
-local KINDS, MODES = { "timestamp", "handshake" }, { "ack", "nak" }
-local QUESTION = { timestamp = "send_first", handshake = "sync" }
-local REPORT = { ack = "ack", nak = "stable" }
+local SYNC_METHODS, MODES = { "timestamp", "handshake" }, { "ack", "nak" }
+-- Header types of the resync request, by unicast.sync, and of the ack, by retransmission mode.
+local RESYNC_TYPE = { timestamp = "send_first", handshake = "sync" }
+local ACK_TYPE = { ack = "ack", nak = "stable" }
 
-local function new(kind, mode, seed)
+local function new_group(sync, mode, seed)
   local g = pair.new { seed = seed, with = { unicast = {
-    sync = kind, retransmission = mode, stable_interval = "20ms", sync_min_interval = "100ms",
+    sync = sync, retransmission = mode, stable_interval = "20ms", sync_min_interval = "100ms",
   } } }
   g.sim:settle()
-  say(g, "ann", "bob", 1, 100)
+  send(g, "ann", "bob", 1, 100)
   g.sim:settle()
   return g
 end
@@ -38,11 +38,11 @@ local function numbers(first, last)
   return table.concat(list, " ")
 end
 
--- bob's reports are on their way for so long while it applies 101..560; then its table is gone.
-local function lose_table(g, mode, by)
-  local slow = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = REPORT[mode],
+-- Delivers 101..560 while bob's acks are delayed by `by`, then drops bob's receive window.
+local function lose_window(g, mode, by)
+  local slow = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = ACK_TYPE[mode],
     by = by }
-  say(g, "ann", "bob", 101, 560)
+  send(g, "ann", "bob", 101, 560)
   g.sim:run "30ms"
   g.sim:clear(slow)
   assert.equal(560, #g.bodies.bob)
@@ -52,59 +52,60 @@ local function lose_table(g, mode, by)
   g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
 end
 
--- Twenty seeds for each story: each kind and mode has five.
 local SEEDS = 20
 
-local function each(f)
-  for _, kind in ipairs(KINDS) do
-    for _, mode in ipairs(MODES) do f(kind, mode) end
+local function each_variant(f)
+  for _, sync in ipairs(SYNC_METHODS) do
+    for _, mode in ipairs(MODES) do f(sync, mode) end
   end
 end
 
-describe("JGRP-1875", function()
-  each(function(kind, mode)
-    it(("a late report does not free what the new table never saw, by %s in %s mode"):format(
-      kind, mode), function()
+describe("unicast resynchronization (JGRP-1875)", function()
+  each_variant(function(sync, mode)
+    it(("ignores an ack from before the window was lost, with %s sync in %s mode"):format(
+      sync, mode), function()
       group.each_seed(SEEDS, function(seed)
-        local g = new(kind, mode, seed)
-        lose_table(g, mode, "60ms")
-        say(g, "ann", "bob", 561, 565)
+        local g = new_group(sync, mode, seed)
+        lose_window(g, mode, "60ms")
+        send(g, "ann", "bob", 561, 565)
         g.sim:run "10ms"
         local stale = g.ann.stack.unicast.stale
         g.sim:run "100ms"
-        assert.is_true(g.ann.stack.unicast.stale > stale) -- The late ones were seen, and ignored.
+        -- The delayed acks arrived and were ignored.
+        assert.is_true(g.ann.stack.unicast.stale > stale)
         g.sim:settle()
-        assert.equal(numbers(101, 565), g:got "bob") -- From the lowest on: nothing is missing.
+        -- Delivery restarts at the lowest unacked seqno.
+        assert.equal(numbers(101, 565), g:got "bob")
         assert_drained(g)
         g.sim:close()
       end)
     end)
 
-    it(("a report that is there before the question counts, by %s in %s mode"):format(kind, mode),
+    it(("accepts an ack that precedes the request, with %s sync in %s mode"):format(sync, mode),
       function()
         group.each_seed(SEEDS, function(seed)
-          local g = new(kind, mode, seed)
-          lose_table(g, mode, "35ms")
-          g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = QUESTION[kind],
+          local g = new_group(sync, mode, seed)
+          lose_window(g, mode, "35ms")
+          g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = RESYNC_TYPE[sync],
             by = "70ms", times = 1 }
-          say(g, "ann", "bob", 561, 565)
+          send(g, "ann", "bob", 561, 565)
           g.sim:settle()
-          assert.equal(numbers(561, 565), g:got "bob") -- The lowest is 561: nothing comes twice.
+          assert.equal(numbers(561, 565), g:got "bob") -- Nothing is delivered twice.
           assert_drained(g)
           g.sim:close()
         end)
       end)
 
-    it(("the lowest opens the window and the highest shows the rest, by %s in %s mode"):format(
-      kind, mode), group.seeds(function()
-      local g = new(kind, mode)
+    it(("recovers when the window and a whole burst are lost, with %s sync in %s mode"):format(
+      sync, mode), group.seeds(function()
+      local g = new_group(sync, mode)
       g.bob.stack.unicast:drop_receiver "ann"
       local lost = g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data" }
-      say(g, "ann", "bob", 101, 120)
+      send(g, "ann", "bob", 101, 120)
       g.sim:run "1ms"
       g.sim:clear(lost)
       local xmits, tails = g.ann.stack.unicast.xmit_rsps_sent, g.ann.stack.unicast.tail_xmits
-      -- A while of silence, the highest; question, answer; request, what is missing.
+      -- Allow for ann's timeout and resend of its highest seqno, the resync and one NAK round.
       assert.is_true(await_count(g, "bob", 120) < (mode == "ack" and 30 or 60))
       assert.equal(numbers(1, 120), g:got "bob")
       g.sim:settle()
@@ -113,13 +114,13 @@ describe("JGRP-1875", function()
       assert_drained(g)
     end))
 
-    it(("a thousand messages in flight move one question and one answer, by %s in %s mode"):format(
-      kind, mode), group.seeds(function()
-      local g = new(kind, mode)
+    it(("sends one request for 1000 messages in flight, with %s sync in %s mode"):format(
+      sync, mode), group.seeds(function()
+      local g = new_group(sync, mode)
       g.bob.stack.unicast:drop_receiver "ann"
       local xmits = g.ann.stack.unicast.xmit_rsps_sent
       for i = 101, 1100 do g.ann:send(tostring(i), { to = "bob" }) end
-      g.sim:run "3ms" -- There, gap_delay, there: the question has come, its answer has not.
+      g.sim:run "3ms" -- The resync request has reached ann, but the response has not reached bob.
       local unicast = g.bob.stack.unicast
       assert.equal(1, unicast.first_seqno_reqs_sent + unicast.syncs_sent)
       assert.is_true(g.ann.stack.unicast.xmit_rsps_sent - xmits <= 1)
@@ -129,19 +130,20 @@ describe("JGRP-1875", function()
       assert_drained(g)
     end))
 
-    it(("whatever gets lost, traffic stays bounded, by %s in %s mode"):format(kind, mode),
+    it(("bounds traffic if all responses are lost, with %s sync in %s mode"):format(sync, mode),
       group.seeds(function()
-        local g = new(kind, mode)
+        local g = new_group(sync, mode)
         g.bob.stack.unicast:drop_receiver "ann"
         g.sim:drop { from = "ann", to = "bob", layer = "unicast", first = true }
         g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok" }
-        say(g, "ann", "bob", 101, 110)
+        send(g, "ann", "bob", 101, 110)
         g.sim:run "30s"
         local ann, bob = g.ann.stack.unicast, g.bob.stack.unicast
-        assert.is_true(bob.first_seqno_reqs_sent + bob.syncs_sent <= 301) -- One each 100 ms.
+        -- At most one request per sync_min_interval (100 ms).
+        assert.is_true(bob.first_seqno_reqs_sent + bob.syncs_sent <= 301)
         assert.is_true(ann.first_seqno_rsps_sent <= 301)
         assert.is_true(ann.xmit_rsps_sent <= 301)
-        assert.is_true(ann.tail_xmits <= 2 * 80, ann.tail_xmits) -- One pair each half second.
+        assert.is_true(ann.tail_xmits <= 2 * 80, ann.tail_xmits) -- About two every 500 ms.
         assert.equal(numbers(1, 100), g:got "bob")
       end))
   end)

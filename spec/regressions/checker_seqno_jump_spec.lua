@@ -1,41 +1,41 @@
--- A message in somebody's name whose checker says it is the 2^40th: what the checker remembers was
--- moved on one by one, for hours.  (make fuzz-live, seed 13302899.)
+-- A forged check_fifo header claims position 2^40. The checker used to advance its history one
+-- position at a time, which hung the process for hours. Found by make fuzz-live, seed 13302899.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 
--- The first packet from ann to cho that carries this body, its place changed.
-local function changed(sim, body, place)
+-- Returns the first packet from ann to cho that carries `body`, with a forged position.
+local function forge_position(sim, body, position)
   for n = 1, core.sim_log_count(sim.handle) do
-    local row = core.sim_log(sim.handle, n)
-    local packet = row.from == "ann" and row.to == "cho" and dissect.packet(row.bytes)
+    local entry = core.sim_log(sim.handle, n)
+    local packet = entry.from == "ann" and entry.to == "cho" and dissect.packet(entry.bytes)
     for _, message in ipairs(packet and packet.messages or {}) do
-      for _, head in ipairs(message.headers) do
-        if head.name == "check_fifo" and message.body == body then
-          head.fields.position = place
+      for _, header in ipairs(message.headers) do
+        if header.name == "check_fifo" and message.body == body then
+          header.fields.position = position
           return (dissect.encode(packet))
         end
       end
     end
   end
-  error("ann sent no such packet")
+  error("ann sent cho no packet with the body " .. body)
 end
 
-describe("a place far ahead", function()
-  it("costs nothing to remember", function()
-    for _, place in ipairs { 5000, 2 ^ 40 } do
+describe("check_fifo", function()
+  it("handles a position far ahead of the stream without hanging", function()
+    for _, position in ipairs { 5000, 2 ^ 40 } do
       local g = group.new { stack = "spec/fixtures/checked.lua" }
       core.sim_log_start(g.sim.handle, 1000)
       g.sim:drop { from = "ann", to = "bob", body = "far", times = 1 }
       g.ann:send("far", { oob = true })
       g.sim:run "1us"
-      local bytes = changed(g.sim, "far", place)
-      local began = os.clock()
+      local bytes = forge_position(g.sim, "far", position)
+      local started = os.clock()
       g.sim:inject { from = "ann", to = "bob", bytes = bytes }
       g.sim:run "100ms"
       assert.equal("far", g:got "bob")
-      assert.is_true(os.clock() - began < 5)
+      assert.is_true(os.clock() - started < 5)
       g.sim:close()
     end
   end)

@@ -1,35 +1,36 @@
--- A coordinator that was away wakes, serves what waited for it, and makes views of its own before
--- it hears that the others went on without it.  (Swarm seed 314: both parts stayed as they were.)
+-- A paused coordinator resumes after the others have excluded it. It processes a queued leave
+-- request and creates views of its own before it learns of the exclusion. The group used to stay
+-- split forever. Found by swarm seed 314.
 
 local neap = require "neap"
 
-describe("a coordinator that was away", function()
-  it("yields to those who went on without it", function()
+describe("a coordinator that was excluded while paused", function()
+  it("rejoins the group even after creating views of its own", function()
     for seed = 1, 5 do
       local sim = neap.sim { seed = seed, loss = 0.1 }
-      local chans = {}
+      local channels = {}
       for _, name in ipairs { "ann", "bob", "cho", "dee" } do
-        chans[name] = sim:join("back", { stack = "spec/fixtures/basic.lua", name = name })
+        channels[name] = sim:join("back", { stack = "spec/fixtures/basic.lua", name = name })
         sim:run "2s"
       end
-      assert.equal("ann", chans.dee:view().coordinator)
+      assert.equal("ann", channels.dee:view().coordinator)
       sim:spawn(function()
         for _ = 1, 300 do
           for _, name in ipairs { "ann", "bob", "dee" } do
-            chans[name]:send("on and on", { block = false })
+            channels[name]:send("on and on", { block = false })
           end
           neap.sleep "50ms"
         end
       end)
       sim:pause "ann"
-      chans.cho:leave { wait = false }
+      channels.cho:leave { wait = false }
       sim:run "15s"
-      assert.equal(2, #chans.bob:view().members)
+      assert.equal(2, #channels.bob:view().members)
       sim:resume "ann"
       sim:run "100s"
       for _, name in ipairs { "ann", "bob", "dee" } do
-        assert.equal(3, #chans[name]:view().members)
-        assert.equal(chans.bob:view().id, chans[name]:view().id)
+        assert.equal(3, #channels[name]:view().members)
+        assert.equal(channels.bob:view().id, channels[name]:view().id)
       end
     end
   end)

@@ -1,21 +1,23 @@
--- Members come and go, each under an address of its own: what stays of them has a bound.
+-- Every join uses a new logical address, so state kept for departed members must be freed or
+-- bounded. Otherwise it would grow with each rejoin until the peer table had no space for joiners.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 
-describe("of members that left", function()
-  it("a sender keeps no queue and no note", function()
+describe("state for departed members", function()
+  it("is removed from the channel's send queues", function()
     local g = group.new { with = { unicast = { window_messages = 8 } } }
     repeat until not g.ann:send("x", { to = "cho", block = false })
     g:call(function() g.cho:leave() end)
-    local sending = g.ann[PRIVATE].sender
+    local sender = g.ann[PRIVATE].sender
     assert.same({ {}, {}, {}, {} },
-      { sending.used, sending.is_used, sending.streams, sending.queues })
+      { sender.used, sender.is_used, sender.streams, sender.queues })
   end)
 
-  it("so few are remembered that joiners find room #once", function()
+  it("is bounded in unicast and in the address cache #once", function()
     local g = group.new { names = { "ann" }, direct = true }
-    g.sim.world.pointer.checking = false -- It walks all peers in each turn.
+    -- The invariant checks would visit all peers on every turn.
+    g.sim.world.pointer.checking = false
     for _ = 1, 1030 do
       g:join "bob"
       g.sim:run "20ms"

@@ -1,19 +1,19 @@
--- An inbox that is full refuses what would come again, and nothing else.  (Swarm seeds 19 and 268:
--- a message put together from pieces has no receipt of its own; it was dropped as if unreliable,
--- and everybody counted it as applied.)
+-- A full inbox may drop a reliable message only if it will be retransmitted. A reassembled message
+-- has no receipt of its own, so it used to be dropped as if it were unreliable, while its fragments
+-- counted as applied. Found by swarm seeds 19 and 268.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
 describe("a full inbox", function()
-  it("loses no message, whole or in pieces", function()
+  it("loses neither fragmented nor unfragmented messages", function()
     local asleep = true
-    local got = {}
+    local received = {}
     local g = group.new { with = { frag = { frag_size = "1KB" } }, message = function(_, name, m)
       if name == "bob" then
         if asleep then neap.sleep "2s" end
-        got[#got + 1] = m.body:match "^%d+"
+        received[#received + 1] = m.body:match "^%d+"
       end
     end }
     g.bob[PRIVATE].pointer.rx_limit = 5000
@@ -21,11 +21,11 @@ describe("a full inbox", function()
       g.ann:send(n .. (" "):rep(n % 2 == 0 and 3000 or 300), n % 4 == 0 and { to = "bob" } or nil)
     end
     g.sim:run "1s"
-    assert.equal(0, #got)
+    assert.equal(0, #received)
     asleep = false
     g.sim:run "20s"
-    table.sort(got, function(a, b) return tonumber(a) < tonumber(b) end)
-    assert.equal(40, #got)
-    for n = 1, 40 do assert.equal(tostring(n), got[n]) end
+    table.sort(received, function(a, b) return tonumber(a) < tonumber(b) end)
+    assert.equal(40, #received)
+    for n = 1, 40 do assert.equal(tostring(n), received[n]) end
   end)
 end)

@@ -1,4 +1,5 @@
--- Ways in which the maps of members in one view came to differ, and stayed so.
+-- Each case used to leave the replicas of a neap.map permanently different, although their members
+-- shared a view.
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -11,7 +12,7 @@ local function join(sim, maps, name, options)
   sim:spawn(function() maps[name] = neap.map("prices", options) end)
 end
 
-local function new(seed, names)
+local function new_group(seed, names)
   local sim, maps = neap.sim { seed = seed, latency = "1ms" }, {}
   for _, name in ipairs(names) do
     join(sim, maps, name)
@@ -20,9 +21,9 @@ local function new(seed, names)
   return sim, maps
 end
 
-describe("neap.map is the same everywhere", function()
-  it("when a put meets a removal that many have followed", function()
-    local sim, maps = new(1, { "ann", "bob" })
+describe("neap.map keeps its replicas equal", function()
+  it("when a delayed put arrives after its key and 2100 others were removed", function()
+    local sim, maps = new_group(1, { "ann", "bob" })
     sim:cut { from = "bob", to = "ann" }
     maps.bob:put("tea", "3")
     maps.ann:put("tea", "4")
@@ -35,9 +36,9 @@ describe("neap.map is the same everywhere", function()
     assert.is_nil(maps.ann:get "tea")
   end)
 
-  it("when its only holder joins a newcomer that began alone, or the other way round", function()
+  it("when two members that each wrote in a group of their own come together", function()
     seeds.each(20, function(seed)
-      local sim, maps = new(seed, { "ann" })
+      local sim, maps = new_group(seed, { "ann" })
       maps.ann:put("tea", "3")
       sim:run "1s"
       sim:pause "ann"
@@ -53,9 +54,9 @@ describe("neap.map is the same everywhere", function()
     end)
   end)
 
-  it("when a coordinator dies that has told some what a dead writer left", function()
+  it("when the coordinator crashes while relaying a crashed member's last write", function()
     seeds.each(20, function(seed)
-      local sim, maps = new(seed, { "ann", "bob", "cho", "dee" })
+      local sim, maps = new_group(seed, { "ann", "bob", "cho", "dee" })
       sim:cut { from = "dee", to = "cho" }
       maps.dee:put("half", "heard")
       sim:run "20ms"
@@ -71,9 +72,9 @@ describe("neap.map is the same everywhere", function()
     end)
   end)
 
-  it("when newcomers ask each other, for who has it cannot give it now", function()
+  it("when only other joiners, which have no state yet, could provide the state", function()
     seeds.each(20, function(seed)
-      local sim, maps = new(seed, { "ann" })
+      local sim, maps = new_group(seed, { "ann" })
       maps.ann:put("tea", "3")
       maps.ann.channel:on("state_request", nil)
       join(sim, maps, "bob")
@@ -85,8 +86,8 @@ describe("neap.map is the same everywhere", function()
     end)
   end)
 
-  it("when a watcher raises", function()
-    local sim, maps = new(1, { "ann" })
+  it("when a watch callback raises while the state is installed", function()
+    local sim, maps = new_group(1, { "ann" })
     local errors = 0
     maps.ann:put("rum", "9")
     maps.ann:put("tea", "3")
@@ -97,10 +98,11 @@ describe("neap.map is the same everywhere", function()
     assert.equal(2, errors)
   end)
 
-  it("since a put that would not reach all is a mistake", function()
-    local _, maps = new(1, { "ann", "bob" })
+  it("by rejecting put options that could skip a member", function()
+    local _, maps = new_group(1, { "ann", "bob" })
     for _, options in ipairs { { to = "bob" }, { loopback = false }, { reliable = false } } do
-      assert.error_matches(function() maps.ann:put("tea", "3", options) end, "must reach every member")
+      assert.error_matches(function() maps.ann:put("tea", "3", options) end,
+        "must reach every member")
     end
   end)
 end)

@@ -1,6 +1,6 @@
--- What a newcomer and its coordinator tell each other of the group's settings was said once.  Lost
--- with a connection, the newcomer went without them, and the group could set nothing until the next
--- view: "its stack has no layer settings".  (make sim, seed 2758.)
+-- A connection reset discards the group settings messages between a joiner and the coordinator.
+-- They used to be sent only once, so the joiner ran without the settings, and group-wide changes
+-- were refused until the next view. Found by make sim, seed 2758.
 
 local settings_group = require "support.settings_group"
 local seeds = require "support.seeds"
@@ -12,11 +12,12 @@ local function set_interval(g, interval)
 end
 
 describe("a connection that is reset while a member joins", function()
-  for _, way in ipairs { { "dee", "ann" }, { "ann", "dee" } } do
-    local from, to = unpack(way)
-    it(("takes none of the group's settings along, from %s to %s"):format(from, to), function()
+  for _, direction in ipairs { { "dee", "ann" }, { "ann", "dee" } } do
+    local from, to = unpack(direction)
+    it(("does not lose the group settings, from %s to %s"):format(from, to), function()
       seeds.each(20, function(seed)
-        local g = settings_group.group { seed = seed, jitter = "500us", stack = "lan" } -- No check_fifo.
+        -- Use a stack without check_fifo, which would report the messages lost in the reset.
+        local g = settings_group.group { seed = seed, jitter = "500us", stack = "lan" }
         assert(set_interval(g, "5s"))
         local rule = g.sim:drop { from = from, to = to, layer = "settings" }
         g:join("dee", { stack = "lan" })

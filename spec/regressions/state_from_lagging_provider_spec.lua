@@ -1,29 +1,31 @@
--- A member whose state was ahead of what had reached it gave that state on with the digest of its
--- own streams: the next taker applied the difference twice, and unmarked.  (make sim, seed 1090.)
+-- bob misses dee's multicasts, fetches a state that includes them, and then provides that state to
+-- cho. It used to send the digest of its own lagging windows, so cho applied the messages again
+-- without their being marked as replayed. Found by make sim, seed 1090.
 
 local counters = require "support.counters"
 
-describe("a state that is passed on by one who lags behind it", function()
+describe("a state from a provider whose windows lag behind it", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    for _, waits in ipairs { false, "20ms" } do
-      it(("has each message once, mode %s, read %s"):format(mode, waits and "slowly" or "at once"),
+    for _, delay in ipairs { false, "20ms" } do
+      local speed = delay and "slowly" or "without yielding"
+      it(("counts each message once, mode %s, read %s"):format(mode, speed),
         function()
           counters.each_seed(20, function(seed)
             local names = { "ann", "bob", "cho", "dee" }
-            local c = counters.new { seed = seed, names = names, write_delay = waits,
+            local c = counters.new { seed = seed, names = names, write_delay = delay,
               with = { state_transfer = { mode = mode } } }
             local lag = c.sim:drop { from = "dee", to = "bob", layer = "nakack" }
             c:start_sender("dee", 50, "2ms")
             c.sim:run(seed * 3 .. "ms")
-            for _, way in ipairs { { "bob", "ann" }, { "cho", "bob" } } do
-              local result = c:get(way[1], { from = way[2] })
+            for _, transfer in ipairs { { "bob", "ann" }, { "cho", "bob" } } do
+              local result = c:get(transfer[1], { from = transfer[2] })
               c.sim:run "500ms"
               assert(result.ok, result.code)
             end
             c.sim:clear(lag)
             c:quiesce()
             assert.matches("^dee=50/", c:check(names))
-            assert(waits or c.replayed == 0)
+            assert(delay or c.replayed == 0)
             c.sim:close()
           end)
         end)

@@ -1,24 +1,24 @@
--- Parts of a state have no numbers of their own.  Where a connection lost some or brought them
--- twice, get_state said true of a state that nobody had given, or never returned.
+-- The unicast connection is reset during a state transfer. Chunks have no seqnos of their own, so
+-- the reset can lose or duplicate some. get_state used to succeed with a corrupt state, or hang.
 
 local state_group = require "support.state_group"
 local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
-local TWO = { "ann", "bob" }
+local NAMES = { "ann", "bob" }
 
-describe("a state whose connection breaks", function()
+describe("a state transfer whose connection is reset", function()
   for _, op in ipairs { "drop_sender", "drop_receiver", "close" } do
-    for rank, name in ipairs(TWO) do
-      it(("comes whole: %s at %s"):format(op, name), function()
+    for rank, name in ipairs(NAMES) do
+      it(("delivers an intact state after %s at %s"):format(op, name), function()
         seeds.each(20, function(seed)
-          local g = state_group.new { seed = seed, names = TWO, loss = 0.3, jitter = "500us",
+          local g = state_group.new { seed = seed, names = NAMES, loss = 0.3, jitter = "500us",
             with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" },
               unicast = { retransmission = seed % 3 == 0 and "nak" or "ack" } } }
           local result = state_group.get(g, "bob")
           g.sim:run(("%dus"):format((seed % 20 + 1) ^ 2 * 100))
-          g[name].unicast[op](g[name].unicast, TWO[3 - rank])
+          g[name].unicast[op](g[name].unicast, NAMES[3 - rank])
           g.sim:set { loss = 0 }
           state_group.assert_transferred(g, result)
           g.sim:close()
@@ -27,8 +27,8 @@ describe("a state whose connection breaks", function()
     end
   end
 
-  it("comes whole when the end was lost, and the giver is done", group.seeds(function()
-    local g = state_group.new { names = TWO }
+  it("completes if the provider's end message was lost", group.seeds(function()
+    local g = state_group.new { names = NAMES }
     local rule = g.sim:drop { layer = "state_transfer", type = "end" }
     local result = state_group.get(g, "bob")
     g.sim:run "1s"
@@ -37,7 +37,7 @@ describe("a state whose connection breaks", function()
     state_group.assert_transferred(g, result)
   end))
 
-  it("is not given on to a taker that has given up", group.seeds(function()
+  it("frees the provider if the requester's cancellation was lost", group.seeds(function()
     local g = state_group.new {}
     local rule = g.sim:drop { layer = "state_transfer", type = "over" }
     state_group.get(g, "bob", { timeout = "5ms" })
@@ -47,8 +47,8 @@ describe("a state whose connection breaks", function()
     state_group.assert_transferred(g, state_group.get(g, "cho"))
   end))
 
-  it("comes whole while a view waits for names", group.seeds(function()
-    local g = state_group.new { names = TWO, with = { gms = { name_timeout = "2s" } } }
+  it("completes while a view is waiting for name resolution", group.seeds(function()
+    local g = state_group.new { names = NAMES, with = { gms = { name_timeout = "2s" } } }
     g.sim:drop { layer = "ping", to = "bob" }
     g.sim:drop { from = "cho", to = "bob" }
     g:join("cho", { stack = "state" })
@@ -61,15 +61,15 @@ describe("a state whose connection breaks", function()
     state_group.assert_transferred(g, result)
   end))
 
-  it("is given up when that happens each time", function()
-    local g = state_group.new { names = TWO }
+  it("fails with 'reset' if every attempt is reset", function()
+    local g = state_group.new { names = NAMES }
     g.ann:on("state_request", function()
       neap.sleep "100ms"
       g.ann.unicast:close "bob"
       return "late"
     end)
     local result = state_group.get(g, "bob")
-    g.sim:run "30s" -- Each try waits for unicast.sync_min_interval.
+    g.sim:run "30s" -- Each attempt waits for unicast.sync_min_interval.
     assert.equal("reset", result.code)
   end)
 end)

@@ -1,11 +1,12 @@
--- Transfers that stood still for good among healthy members; a time limit used to hide them.
+-- Each case used to stall a state transfer between healthy members forever. The requests have no
+-- timeout, because a timeout would hide the stall.
 
 local state_group = require "support.state_group"
 local group = require "support.group"
 local neap = require "neap"
 
-describe("a state without a time limit", function()
-  it("comes from a giver that has yet to hear of the taker", group.seeds(function()
+describe("a state transfer without a timeout", function()
+  it("completes if the provider's view does not yet contain the requester", group.seeds(function()
     local g = state_group.new {}
     local rule = g.sim:drop { to = "bob", layer = "gms", type = "view" }
     g:join("dee", { stack = "state" })
@@ -18,7 +19,7 @@ describe("a state without a time limit", function()
     state_group.assert_transferred(g, result)
   end))
 
-  it("comes though the giver's window is lowered meanwhile", group.seeds(function()
+  it("completes if the provider's window_bytes is lowered midway", group.seeds(function()
     local g = state_group.new {}
     g.ann.state_transfer.chunk_size = "2kB"
     local result = state_group.get(g, "bob")
@@ -27,7 +28,7 @@ describe("a state without a time limit", function()
     state_group.assert_transferred(g, result)
   end))
 
-  it("comes from the next giver when one left while a chunk was taken", group.seeds(function()
+  it("switches provider if the first leaves during a progress callback", group.seeds(function()
     local g = state_group.new {}
     state_group.assert_transferred(g, state_group.get(g, "cho", { progress = function(done)
       if done < 20000 or not g.ann:is_open() then return end
@@ -37,12 +38,12 @@ describe("a state without a time limit", function()
   end))
 
   for _, case in ipairs { { "stuck", "10min", "refused" }, { "slow", "5s", true } } do
-    it("comes behind a taker that is " .. case[1], function()
+    it("completes when queued behind a requester that is " .. case[1], function()
       local g = state_group.new {}
       local first = state_group.get(g, "bob",
         { from = "ann", progress = function() neap.sleep(case[2]) end })
       g.sim:run "70s"
-      assert.equal(0, g.ann.state_transfer.refused) -- It was in nobody's way.
+      assert.equal(0, g.ann.state_transfer.refused) -- No other requester is waiting yet.
       local second = state_group.get(g, "cho")
       g.sim:run "3min"
       state_group.assert_transferred(g, second)
@@ -51,14 +52,14 @@ describe("a state without a time limit", function()
     end)
   end
 
-  it("says once whom it waits for where the giver has no such layer", function()
-    local g, blamed = group.new {}, {}
+  it("warns once, naming the provider, if that has no state_transfer layer", function()
+    local g, peers = group.new {}, {}
     g:join("dee", { stack = "state" })
     g.sim:run "2s"
     state_group.serve(g, "dee")
-    g.dee:on("warning", function(trouble) table.insert(blamed, trouble.peer) end)
+    g.dee:on("warning", function(warning) table.insert(peers, warning.peer) end)
     state_group.get(g, "dee")
     g.sim:run "3min"
-    assert.same({ "ann" }, blamed)
+    assert.same({ "ann" }, peers)
   end)
 end)

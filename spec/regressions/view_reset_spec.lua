@@ -1,5 +1,6 @@
--- The ack of a view was said once.  Lost with a connection, the join digest was held for a minute,
--- in which nothing was purged, and then the newcomer was put out.
+-- A connection reset discards a view or its ack during a join. These used to be sent only once, so
+-- the coordinator held the join digest for a minute, which prevented purging, and then excluded
+-- the joiner.
 
 local group = require "support.group"
 
@@ -7,10 +8,10 @@ describe("a connection that is reset while a view is installed", function()
   for _, case in ipairs {
     { "bob", "ann", "view_ack" }, { "dee", "ann", "view_ack" }, { "ann", "bob", "view" },
   } do
-    local from, to, what = unpack(case)
-    it(("costs nobody its place: %s from %s"):format(what, from), group.seeds(function()
+    local from, to, msg_type = unpack(case)
+    it(("recovers from a lost %s from %s"):format(msg_type, from), group.seeds(function()
       local g = group.new {}
-      local rule = g.sim:drop { from = from, to = to, layer = "gms", type = what }
+      local rule = g.sim:drop { from = from, to = to, layer = "gms", type = msg_type }
       g:join "dee"
       g.sim:run "3s"
       assert.equal(1, g.ann.gms.holds)

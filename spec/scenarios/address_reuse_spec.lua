@@ -1,13 +1,16 @@
--- H03: a new process on the address of a dead one, to which old messages still come
--- (JGroups PR 515, JGRP-2599).
+-- A new process takes over the host and port of a crashed member (JGroups PR 515, JGRP-2599).
+--
+-- ann is still retransmitting 50 unicasts to bob, which has crashed, when cho starts. cho must drop
+-- and count the packets addressed to bob, join normally and deliver the unicasts addressed to
+-- itself. ann must stop retransmitting once bob has been excluded from the view.
 
 local group = require "support.group"
 local core = require "neap.core"
 local pair = require "support.unicast_pair"
 
-describe("H03", function()
+describe("a new member at the physical address of a crashed one (H03)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("gives who comes to a dead one's place nothing that was sent to it, in " .. mode, function()
+    it("delivers nothing that was sent to its predecessor, mode " .. mode, function()
       group.each_seed(20, function(seed)
         local g = group.new { names = { "ann", "bob" }, seed = seed,
           with = { fd_all = { timeout = "3s", interval = "500ms" },
@@ -21,16 +24,17 @@ describe("H03", function()
         end
         g.sim:run "1s"
         g:join "cho"
-        -- Whatever was on its way to bob comes to cho, who sits where bob sat.
-        local old = 0
-        for _, row in ipairs(g.sim:log()) do
-          if row.from == "ann" and not row.multicast and row.bytes:find("old", 1, true) then
-            g.sim:inject { from = "ann", to = "cho", bytes = row.bytes }
-            old = old + 1
+        -- Simulate the reused port by injecting the packets for bob into cho.
+        local stale_packets = 0
+        for _, packet in ipairs(g.sim:log()) do
+          if packet.from == "ann" and not packet.multicast
+            and packet.bytes:find("old", 1, true) then
+            g.sim:inject { from = "ann", to = "cho", bytes = packet.bytes }
+            stale_packets = stale_packets + 1
           end
         end
-        assert(old > 1)
-        g.sim:run "1s" -- join_timeout
+        assert(stale_packets > 1)
+        g.sim:run "1s" -- The join must complete within join_timeout.
         assert.matches("cho", table.concat(g.ann:view().members, " "))
         g.sim:run "9s"
         assert.equal(2, #g.cho:view().members)
@@ -38,10 +42,10 @@ describe("H03", function()
         pair.send(g, "ann", "cho", 1, 20)
         g.sim:settle()
         assert.equal(group.sequence(20), g:got "cho")
-        assert.equal(old, g.cho.stack.udp.bad_target)
+        assert.equal(stale_packets, g.cho.stack.udp.bad_target)
         local resent = g.ann.stack.unicast.tail_xmits
         g.sim:run "30s"
-        assert.equal(resent, g.ann.stack.unicast.tail_xmits) -- Nobody goes on sending to bob.
+        assert.equal(resent, g.ann.stack.unicast.tail_xmits) -- Retransmission to bob has stopped.
         g.sim:close()
       end)
     end)

@@ -1,36 +1,37 @@
--- H37: errors in callbacks of the user.  They go to the channel's error hook, once each and with
--- their traceback; the next message is delivered.  Without a hook they come out of sim:run, or out
--- of neap.run when it ends, so a script ends with another exit code than 0.
+-- An application callback raises an error (luv issues 99, 192, 433 and 735).
+--
+-- Each error must reach the channel's "error" handler once, with a traceback, and delivery must
+-- continue. Without a handler, sim:run or neap.run raises the error, so a script exits nonzero.
 
 local build = require "support.build"
 local members = require "support.members"
 
 local function overflow() return 1 + overflow() end
 
-local kinds = {
+local ERROR_KINDS = {
   { "a string", function() error "oops" end, "oops" },
   { "a table", function() error { message = "in a table" } end, "in a table" },
-  { "nothing", function() error(nil) end, "nil" },
-  { "a full stack", overflow, "overflow" },
+  { "nil", function() error(nil) end, "nil" },
+  { "a stack overflow", overflow, "overflow" },
   { "a boolean", function() error(false) end, "false" },
 }
 
-describe("h37", function()
-  for _, kind in ipairs(kinds) do
+describe("a channel with a failing callback (H37)", function()
+  for _, kind in ipairs(ERROR_KINDS) do
     local name, fail, text = unpack(kind)
 
-    it("delivers the other 99 when the 50th callback raises " .. name, function()
+    it("delivers the other 99 messages when the 50th callback raises " .. name, function()
       local sim, m = members.group { "ann", "bob" }
-      local got, errors = 0, {}
+      local delivered, errors = 0, {}
       m.bob:on("message", function(msg)
         if msg.body == "50" then fail() end
-        got = got + 1
+        delivered = delivered + 1
       end)
       m.bob:on("error", function(problem) errors[#errors + 1] = problem end)
       local view = m.bob:view().id
       for i = 1, 100 do m.ann:send(i) end
       sim:run "5s"
-      assert.equal(99, got)
+      assert.equal(99, delivered)
       assert.equal(1, #errors)
       assert.equal("string", type(errors[1]))
       assert.truthy(errors[1]:find(text, 1, true), errors[1])
@@ -38,7 +39,7 @@ describe("h37", function()
     end)
   end
 
-  it("gives a traceback into the callback", function()
+  it("reports a traceback that includes the callback", function()
     local sim, m = members.group { "ann", "bob" }
     local problem
     local function deep() error "oops" end
@@ -50,7 +51,7 @@ describe("h37", function()
     assert.truthy(problem:find("in function 'deep'", 1, true))
   end)
 
-  it("goes on with the batch's successor when a batch handler raises", function()
+  it("delivers the next batch after a batch handler raises", function()
     local sim, m = members.group { "ann", "bob" }
     local errors, calls = 0, 0
     m.bob:on("message", nil)
@@ -67,7 +68,7 @@ describe("h37", function()
     assert.equal(1, errors)
   end)
 
-  it("counts an error in a view callback, and the view is there all the same", function()
+  it("reports an error in a view callback and still installs the view", function()
     local sim, m = members.group { "ann", "bob", "cho" }
     local errors = 0
     m.ann:on("view", function() error "oops" end)
@@ -78,7 +79,7 @@ describe("h37", function()
     assert.equal(2, #m.ann:view().members)
   end)
 
-  it("counts an error after a wait", function()
+  it("reports an error raised after the callback has yielded", function()
     local neap = require "neap"
     local sim, m = members.group { "ann", "bob" }
     local errors = 0
@@ -93,7 +94,7 @@ describe("h37", function()
     assert.equal(2, errors)
   end)
 
-  it("comes out of sim:run when nobody handles it", function()
+  it("raises from sim:run if there is no error handler", function()
     local sim, m = members.group { "ann", "bob" }
     m.bob:on("message", function() error "unhandled" end)
     m.ann:send "x"
@@ -102,10 +103,10 @@ describe("h37", function()
     assert.is_false(ok)
     assert.truthy(problem:find("unhandled", 1, true))
     assert.truthy(problem:find("(and 1 more)", 1, true))
-    assert.is_true(sim:run "1s") -- said once
+    assert.is_true(sim:run "1s") -- The errors are raised only once.
   end)
 
-  it("comes out of sim:run when the error hook itself fails", function()
+  it("raises from sim:run if the error handler fails too", function()
     local sim, m = members.group { "ann", "bob" }
     m.bob:on("message", function() error "first" end)
     m.bob:on("error", function() error "in the hook" end)
@@ -115,7 +116,7 @@ describe("h37", function()
     assert.truthy(problem:find("in the hook", 1, true))
   end)
 
-  it("ends a script with another exit code than 0 #real", function()
+  it("makes a script exit with status 1 #real", function()
     local text, code = build.script("h37.lua", [[
       local neap = require "neap"
       neap.run(function()

@@ -1,36 +1,38 @@
--- H38: closing inside one's own callback.  Sends under way end with "closed" once; twice is fine;
--- everything that was in hand comes back, which the world asserts at its end.
+-- A channel is closed from one of its own callbacks (compare libuv issue 2030).
+--
+-- Pending sends must fail with "closed" exactly once, and closing twice must be harmless.
+-- sim:close() detects leaks: it asserts that all messages and buffers have been released.
 
 local members = require "support.members"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho" }
 
--- What a callback does to its own channel.
-local ends = {
+-- The ways of shutting down a channel, as { description, action }.
+local SHUTDOWNS = {
   { "closes", function(channel) channel:close() end },
   { "closes twice", function(channel)
     channel:close()
     channel:close()
   end },
-  { "leaves", function(channel) channel:leave { wait = false } end },
+  { "leaves without waiting", function(channel) channel:leave { wait = false } end },
   { "leaves and waits", function(channel) channel:leave() end },
   { "leaves, then closes", function(channel)
     channel:leave { wait = false }
     channel:close()
   end },
-  { "closes after a wait", function(channel)
+  { "sleeps, then closes", function(channel)
     neap.sleep "5ms"
     channel:close()
   end },
-  { "closes and waits", function(channel)
+  { "closes, then sleeps", function(channel)
     channel:close()
     neap.sleep "5ms"
   end },
 }
 
--- Where from.
-local places = {
+-- The contexts from which bob runs the action, as { description, driver }.
+local CONTEXTS = {
   { "the message callback", function(sim, m, act)
     m.bob:on("message", function() act(m.bob) end)
     for i = 1, 20 do m.ann:send(i) end
@@ -54,7 +56,7 @@ local places = {
     end)
     sim:run "1s"
   end },
-  { "the error hook", function(sim, m, act)
+  { "a coroutine spawned by the error handler", function(sim, m, act)
     m.bob:on("error", function()
       neap.spawn(function() act(m.bob) end)
     end)
@@ -64,12 +66,12 @@ local places = {
   end },
 }
 
-describe("h38", function()
-  for _, place in ipairs(places) do
-    for _, ending in ipairs(ends) do
-      it(("%s in %s"):format(ending[1], place[1]), function()
+describe("a channel shut down from its own callback (H38)", function()
+  for _, context in ipairs(CONTEXTS) do
+    for _, shutdown in ipairs(SHUTDOWNS) do
+      it(("%s in %s"):format(shutdown[1], context[1]), function()
         local sim, m = members.group(NAMES, { seed = 5 })
-        place[2](sim, m, ending[2])
+        context[2](sim, m, shutdown[2])
         assert.is_false(m.bob:is_open())
         assert.same({ nil, "closed" }, { m.bob:send "x" })
         sim:run "40s"
@@ -79,7 +81,7 @@ describe("h38", function()
     end
   end
 
-  it("ends 100 sends that wait with closed, once each", function()
+  it("fails each of 100 blocked sends with 'closed' exactly once", function()
     local sim, m = members.group(NAMES, { seed = 5 })
     local results = {}
     sim:pause "cho"
@@ -101,7 +103,7 @@ describe("h38", function()
     sim:close()
   end)
 
-  it("ends synchronous sends with closed", function()
+  it("fails a pending synchronous send with 'closed'", function()
     local sim, m = members.group(NAMES, { seed = 5 }, nil, "lan")
     local result
     sim:pause "cho"
@@ -117,17 +119,17 @@ describe("h38", function()
     sim:close()
   end)
 
-  it("opens again at once", function()
+  it("can be replaced by a new channel in the same callback", function()
     local sim, m = members.group(NAMES, { seed = 5 })
-    local again
+    local replacement
     m.bob:on("message", function(msg)
       if msg.from ~= "ann" then return end
       m.bob:close()
-      again = sim:join("spec", { stack = members.grouped(), name = "bob2" })
+      replacement = sim:join("spec", { stack = members.grouped(), name = "bob2" })
     end)
     m.ann:send "x"
     sim:run "60s"
-    assert.equal(3, #again:view().members)
+    assert.equal(3, #replacement:view().members)
     assert.equal(3, #m.ann:view().members)
     sim:close()
   end)

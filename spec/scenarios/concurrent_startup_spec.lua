@@ -1,10 +1,12 @@
--- H32: everybody starts at once (Keycloak 41290, ISPN-15586); discovery by multicast.  There are
--- never two who lead.
+-- All members start at the same time (Keycloak issue 41290, ISPN-15586).
+--
+-- Multicast discovery finds no coordinator, so each member could found a group of its own. They
+-- must instead agree on one view within 10 s, without ever having two coordinators.
 
 local membership = require "support.membership"
 
--- How many think that they lead.
-local function leaders(group, names)
+-- Returns the number of members that consider themselves coordinator.
+local function count_coordinators(group, names)
   local count = 0
   for _, name in ipairs(names) do
     local channel = group.channels[name]
@@ -15,9 +17,9 @@ local function leaders(group, names)
   return count
 end
 
--- Returns for how long there were two or more, in ms.
-local function story(seed, count)
-  local names, both = {}, 0
+-- Starts `count` members. Returns the milliseconds spent with more than one coordinator.
+local function run_scenario(seed, count)
+  local names, split_ms = {}, 0
   local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", stack = "lan" }
   for i = 1, count do
     names[i] = ("m%02d"):format(i)
@@ -25,21 +27,21 @@ local function story(seed, count)
     group:run(("%dus"):format(seed * 7919 * i % math.floor(10000 / count)))
   end
   while not group:agrees(names) do
-    assert(group.sim:now() < 10e9, "no agreement")
+    assert(group.sim:now() < 10e9, "the members have no common view after 10 s")
     group:run "4ms"
-    if leaders(group, names) > 1 then both = both + 4 end
+    if count_coordinators(group, names) > 1 then split_ms = split_ms + 4 end
   end
   group:run("12s"):agree(names)
   group:close()
-  return both
+  return split_ms
 end
 
-describe("H32", function()
+describe("concurrent startup (H32)", function()
   for _, count in ipairs { 2, 5, 10 } do
-    it(("makes one group of %d that begin within 10 ms"):format(count), function()
-      local both = 0
-      membership.each_seed(100, function(seed) both = both + story(seed, count) end)
-      assert.equal(0, both)
+    it(("forms one group from %d members that start within 10 ms"):format(count), function()
+      local split_ms = 0
+      membership.each_seed(100, function(seed) split_ms = split_ms + run_scenario(seed, count) end)
+      assert.equal(0, split_ms)
     end)
   end
 end)

@@ -1,14 +1,17 @@
--- H10: the coordinator leaves and its last view is lost (JGRP-2277, JGRP-2293).  Here who leaves
--- asks the next one, who makes the view: what is lost is that question, for good, or that view.
+-- The coordinator leaves and a message of the handover is lost (JGRP-2277, JGRP-2293).
+--
+-- A leaving coordinator (ann) sends a leave request to its successor (bob), which creates the next
+-- view. Either the request or the view is dropped. The leave must still return, and the group must
+-- converge and admit a new member long before failure detection would notice that ann is gone.
 
 local membership = require "support.membership"
 
 local LOST = {
-  { "ann's word to bob", { type = "leave_req", from = "ann", to = "bob" }, for_good = true },
-  { "bob's view to cho", { type = "view", to = "cho" } }, -- Until dee comes: bob says it again.
+  { "ann's leave request", { type = "leave_req", from = "ann", to = "bob" }, permanent = true },
+  { "bob's view to cho", { type = "view", to = "cho" } }, -- Dropped until dee starts to join.
 }
 
-local function story(seed, mode, lost)
+local function run_scenario(seed, mode, lost)
   local group = membership.group {
     seed = seed, latency = "1ms", jitter = "1ms",
     with = { nakack = { retransmission = mode }, fd_all = { timeout = "40s", interval = "8s" } },
@@ -20,27 +23,27 @@ local function story(seed, mode, lost)
   group:leave("ann"):run "1s"
   assert(group.sim:hits(rule) > 0)
   assert.is_true(group.left.ann.ok and group.left.ann.time <= 1e9)
-  if not lost.for_good then group.sim:clear(rule) end
+  if not lost.permanent then group.sim:clear(rule) end
   group:join "dee":wait({ "bob", "cho", "dee" }, 2e9)
   assert.equal("bob", group.channels.cho:view().coordinator)
-  local raised = 0
+  local suspicions = 0
   for _, name in ipairs { "bob", "cho", "dee" } do
-    raised = raised + group.channels[name].stack.fd_all.suspected
+    suspicions = suspicions + group.channels[name].stack.fd_all.suspected
   end
-  assert.is_true(raised <= 3)
+  assert.is_true(suspicions <= 3)
   group:close()
 end
 
-describe("H10", function()
+describe("a leave with lost messages (H10)", function()
   for _, lost in ipairs(LOST) do
     for _, mode in ipairs { "nak", "ack" } do
       it(("ends in one view when %s is lost, in %s mode"):format(lost[1], mode), function()
-        membership.each_seed(20, function(seed) story(seed, mode, lost) end)
+        membership.each_seed(20, function(seed) run_scenario(seed, mode, lost) end)
       end)
     end
   end
 
-  it("does not wait for the ack of one whose leave it hears of through another", function()
+  it("does not wait for a view ack from a member whose leave request was relayed", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
       group:form { "ann", "bob", "cho" }

@@ -1,24 +1,26 @@
--- H33: answers without a coordinator (JGRP-2262, JGRP-2506): of the dead, of nobody, of those who
--- search themselves.
+-- Discovery returns responses but no usable coordinator (JGRP-2262, JGRP-2506).
+--
+-- The coordinator has crashed, the only responder is itself joining, or the responses are truncated
+-- or duplicated. The joiner must become a member in bounded time instead of retrying forever.
 
 local membership = require "support.membership"
 local neap = require "neap"
 
-local LIMIT = 4 * 1000 -- ms: attempts times join_timeout
+local JOIN_LIMIT_MS = 4 * 1000 -- max_join_attempts * join_timeout
 
-local function group_of(seed, stack)
+local function new_group(seed, stack)
   return membership.group { seed = seed, latency = "1ms", jitter = "1ms", stack = stack,
     with = { gms = { join_timeout = "1s", max_join_attempts = 4 } } }
 end
 
-describe("H33", function()
-  it("begins alone when only members answer whose coordinator died, and others follow", function()
+describe("a joiner that discovers no coordinator (H33)", function()
+  it("joins the surviving member after the coordinator has crashed", function()
     membership.each_seed(20, function(seed)
-      local group = group_of(seed)
+      local group = new_group(seed)
       group:form { "ann", "eve" }
       group.sim:cut { from = "ann", to = "bob" }
       group:kill "ann"
-      -- Eve still believes in ann, and says so; until she sees it bob finds no coordinator.
+      -- bob finds no live coordinator until eve has detected ann's crash.
       group:join "bob"
       assert.is_true(group:wait({ "eve", "bob" }, 20e9) < 10e9)
       group:join "cho"
@@ -27,16 +29,16 @@ describe("H33", function()
     end)
   end)
 
-  it("begins alone when nobody who answers stays, in the time of its attempts", function()
+  it("founds a group within its join attempts if the only responder crashes", function()
     membership.each_seed(20, function(seed)
-      local group = group_of(seed)
-      group:join "ann" -- Searches, is seen by bob, and is gone before it has a view.
+      local group = new_group(seed)
+      group:join "ann" -- bob discovers ann, but ann crashes before it has a view.
       group:run "10ms"
       group:join "bob"
       group:run "500ms"
       group:kill "ann"
-      group:run(LIMIT .. "ms"):agree { "bob" }
-      assert(group.channels.bob.stack.udp.packets_sent < 50) -- It was not busy with it.
+      group:run(JOIN_LIMIT_MS .. "ms"):agree { "bob" }
+      assert(group.channels.bob.stack.udp.packets_sent < 50) -- No busy retry loop.
       group:join "cho"
       group:wait({ "bob", "cho" }, 3e9)
       assert.equal("bob", group.channels.cho:view().coordinator)
@@ -44,9 +46,9 @@ describe("H33", function()
     end)
   end)
 
-  it("takes nothing of words that are cut short, counts them, and goes by the next", function()
+  it("drops and counts truncated discovery messages, then retries", function()
     local cut = neap.layer "cut_short" {
-      doc = "Cuts the first two bodies from each member short.",
+      doc = "Truncates the first two payloads received from each member.",
       each_up = function(self, box, peer)
         if box.m.len > 1 and peer.cut < 2 then
           peer.cut = peer.cut + 1
@@ -57,21 +59,21 @@ describe("H33", function()
       peer = function() return { cut = 0 } end,
     }
     membership.each_seed(20, function(seed)
-      local group = group_of(seed, membership.stack_with(cut {}, "ping"))
+      local group = new_group(seed, membership.stack_with(cut {}, "ping"))
       group:form { "ann" }
       group:join "bob"
-      group:wait({ "ann", "bob" }, LIMIT * 1e6)
+      group:wait({ "ann", "bob" }, JOIN_LIMIT_MS * 1e6)
       local function malformed(name) return group.channels[name].stack.ping.malformed end
-      assert.equal(2, malformed "ann") -- What was asked,
-      assert.equal(2, malformed "bob") -- and what was answered.
-      group:join "cho":wait({ "ann", "bob", "cho" }, LIMIT * 1e6)
+      assert.equal(2, malformed "ann") -- Two requests.
+      assert.equal(2, malformed "bob") -- Two responses.
+      group:join "cho":wait({ "ann", "bob", "cho" }, JOIN_LIMIT_MS * 1e6)
       group:close()
     end)
   end)
 
-  it("is not confused by answers that come twice", function()
+  it("tolerates duplicated discovery responses", function()
     membership.each_seed(20, function(seed)
-      local group = group_of(seed)
+      local group = new_group(seed)
       group:form { "ann" }
       local rule = group.sim:duplicate { layer = "ping", from = "ann" }
       group:join "bob"

@@ -1,4 +1,8 @@
--- H17: a member that most cannot hear returns with accusations (Consul 5928, serf 336).
+-- A partly isolated member suspects healthy members (Consul issue 5928, serf issue 336).
+--
+-- One of 12 members can reach only two others for 40 s, so it suspects the remaining nine. Its
+-- suspicions must not get a healthy member excluded, either during the fault or afterwards. Once
+-- the network heals, the group must reunite with at most two view changes per member.
 
 local membership = require "support.membership"
 
@@ -6,16 +10,16 @@ local NAMES = {}
 for i = 1, 12 do NAMES[i] = ("m%02d"):format(i) end
 local VICTIM = NAMES[7]
 
--- Cut both ways from nine of the eleven others; it still reaches two, which the seed chooses.
--- In half of the seeds both are younger than it: then it is the oldest that it hears, and acts.
+-- Cuts the victim's links to all but two members, chosen by the seed. With an even seed both are
+-- younger than the victim, so it is the oldest member it can reach and acts as coordinator.
 local function cut_off(group, seed)
-  local kept = { [(seed - 1) % 11 + 1] = true, [(seed + 3) % 11 + 1] = true }
-  if seed % 2 == 0 then kept = { [7 + seed % 5] = true, [7 + (seed + 2) % 5] = true } end
-  local place = 0
+  local reachable = { [(seed - 1) % 11 + 1] = true, [(seed + 3) % 11 + 1] = true }
+  if seed % 2 == 0 then reachable = { [7 + seed % 5] = true, [7 + (seed + 2) % 5] = true } end
+  local index = 0
   for _, name in ipairs(NAMES) do
     if name ~= VICTIM then
-      place = place + 1
-      if not kept[place] then
+      index = index + 1
+      if not reachable[index] then
         group.sim:cut { from = name, to = VICTIM }
         group.sim:cut { from = VICTIM, to = name }
       end
@@ -23,44 +27,46 @@ local function cut_off(group, seed)
   end
 end
 
--- The numbers of views that each saw since.
-local function views_of(group)
+-- Returns the number of views that each member has installed, by name.
+local function view_counts(group)
   local counts = {}
   for _, name in ipairs(NAMES) do counts[name] = group:gms(name).views end
   return counts
 end
 
-local function story(seed, mode)
+local function run_scenario(seed, mode)
   local group = membership.group {
     seed = seed, latency = "1ms", jitter = "1ms",
     with = { fd_all = { timeout = "4s", interval = "1s" }, nakack = { retransmission = mode } },
   }
-  for _, name in ipairs(NAMES) do group:form { name }:run(seed * 37 .. "ms") end -- Ticks differ.
+  -- Stagger the joins so that the members' heartbeat timers are out of phase.
+  for _, name in ipairs(NAMES) do group:form { name }:run(seed * 37 .. "ms") end
   group:agree(NAMES)
-  local shown = #group.history
+  local initial_views = #group.history
   cut_off(group, seed)
   group:run "40s"
-  local before = views_of(group)
+  local before = view_counts(group)
   group.sim:heal()
   group:wait(NAMES, 12e9)
   group:run("20s"):agree(NAMES)
-  for n = shown + 1, #group.history do -- Nobody but the victim was ever missed.
-    local who, members = group.history[n]:match "^(%S+) at .*{(.*)}"
+  -- Every view installed by a healthy member must contain all healthy members.
+  for n = initial_views + 1, #group.history do
+    local installer, members = group.history[n]:match "^(%S+) at .*{(.*)}"
     for _, name in ipairs(NAMES) do
-      assert(name == VICTIM or who == VICTIM or members:find(name, 1, true), group.history[n])
+      assert(name == VICTIM or installer == VICTIM or members:find(name, 1, true), group.history[n])
     end
   end
-  local after = views_of(group)
+  local after = view_counts(group)
   for _, name in ipairs(NAMES) do
     assert(after[name] - before[name] <= 2, name)
   end
   group:close()
 end
 
-describe("H17", function()
+describe("a group with a partly isolated member (H17)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("loses nobody but the one that is cut off, in " .. mode .. " mode", function()
-      membership.each_seed(20, function(seed) story(seed, mode) end)
+    it("excludes no healthy member, in " .. mode .. " mode", function()
+      membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 end)

@@ -1,13 +1,15 @@
--- H39, over UDP: a process runs out of file descriptors.  Members that are there stay, one that
--- cannot open says why, and once there are descriptors again it can.
+-- The process runs out of file descriptors while it uses real UDP sockets.
+--
+-- Existing members must keep working without spinning. A new join must fail with the system's
+-- error, leak no descriptor, and succeed once descriptors are available again.
 
 local namespace = require "support.namespace"
 local neap = require "neap"
 
 local PORT = 20000 + require("neap.core").pid() % 20000
 
--- Read while files can be.
-local LAN = neap.stack(function(s) return s.extend("lan", { "The shipped stack, in hand." }) end)
+-- Load the stack file now, while files can still be opened.
+local LAN = neap.stack(function(s) return s.extend("lan", { "The lan stack, preloaded." }) end)
 
 local function join(name)
   return neap.join("h39", { stack = LAN, name = name, with = {
@@ -17,21 +19,21 @@ local function join(name)
   } })
 end
 
--- Of one core; the sanitizers make everything dearer.
-local SHARE = os.getenv "NEAP_SAN" and 0.6 or 0.2
+-- Maximum CPU usage as a fraction of one core. Sanitizer builds are slower.
+local MAX_CPU = os.getenv "NEAP_SAN" and 0.6 or 0.2
 
--- Opens what can be opened.
+-- Opens files until no descriptor is left, and returns them.
 local function exhaust()
   local files = {}
   while true do
     local file = io.open "/dev/null"
     if not file then return files end
     files[#files + 1] = file
-    assert(#files < 100000, "there is no end of descriptors")
+    assert(#files < 100000, "opened 100000 files without reaching the descriptor limit")
   end
 end
 
--- The last one first: the C library looks for each of them from there.
+-- Closes the newest file first, because fclose searches libc's list of streams from that end.
 local function release(files)
   while #files > 0 do table.remove(files):close() end
 end
@@ -40,12 +42,13 @@ describe("out of file descriptors (H39) #real", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("a member opens with what is left, or says why not, and leaves nothing open then", function()
+  it("a join succeeds or reports the system error, and leaks no descriptor", function()
     local refused, files = 0, nil
     neap.run(function()
       local ann = assert(join "ann")
       files = exhaust()
-      for left = 0, 19 do -- At each of the calls that take one, and with enough for all.
+      -- Fail each descriptor allocation in turn, until there are enough for the join.
+      for available = 0, 19 do
         local cho, code, detail = join "cho"
         if cho then
           cho:leave()
@@ -55,7 +58,7 @@ describe("out of file descriptors (H39) #real", function()
           assert.truthy(detail:find("too many open files", 1, true), detail)
         end
         local free = exhaust()
-        assert.equal(left, #free)
+        assert.equal(available, #free)
         release(free)
         table.remove(files):close()
       end
@@ -64,11 +67,11 @@ describe("out of file descriptors (H39) #real", function()
       ann:close()
     end)
     release(files)
-    assert(refused >= 2 and refused <= 18, refused .. " of 20 refused")
+    assert(refused >= 2 and refused <= 18, refused .. " of 20 joins failed, expected 2 to 18")
   end)
 
-  it("the members stay, a join says why not, and comes when it can", function()
-    local inside, files = 0, nil
+  it("existing members keep working, and a join succeeds once descriptors are free", function()
+    local view_size, files = 0, nil
     neap.run(function()
       local ann, bob = assert(join "ann"), assert(join "bob")
       files = exhaust()
@@ -77,8 +80,8 @@ describe("out of file descriptors (H39) #real", function()
       assert.is_nil(none)
       assert.equal("system", code)
       assert.truthy(detail:find("too many open files", 1, true), detail)
-      neap.sleep "1500ms" -- Longer than it takes to put somebody out.
-      assert.is_true(os.clock() - cpu < SHARE * (neap.now() - since) / 1e9)
+      neap.sleep "1500ms" -- Longer than it takes to exclude a silent member.
+      assert.is_true(os.clock() - cpu < MAX_CPU * (neap.now() - since) / 1e9)
       assert.equal(2, #ann:view().members)
       assert.equal(2, #bob:view().members)
       assert.is_true(ann:send("still here", { rsvp = "reception", timeout = "2s" }))
@@ -86,10 +89,10 @@ describe("out of file descriptors (H39) #real", function()
       local released = neap.now()
       local cho = assert(join "cho")
       assert.is_true(neap.now() - released < 5e9)
-      inside = #cho:view().members
+      view_size = #cho:view().members
       for _, channel in ipairs { cho, bob, ann } do channel:close() end
     end)
     release(files)
-    assert.equal(3, inside)
+    assert.equal(3, view_size)
   end)
 end)

@@ -1,5 +1,7 @@
--- H20: a reassembled message keeps its place (JGRP-1648).  1 and 2 are small, 3 is three pieces,
--- 4 and 5 are small, 6 is two: they arrive as 1 2 3 4 5 6.
+-- Reassembly must not reorder messages within a batch (JGRP-1648).
+--
+-- ann sends six messages, of which the third has three fragments and the sixth has two. bob must
+-- deliver them intact and in order, whether the fragments arrive in one batch or in several.
 
 local group = require "support.group"
 
@@ -15,15 +17,16 @@ local function bodies()
   return list
 end
 
--- The same six, `rounds` times, all in one batch or with time between any two.
-local function story(seed, mode, options)
+-- Sends the six messages options.rounds times to options.to (nil for a multicast). They are sent
+-- back to back unless options.spread is set.
+local function run_scenario(seed, mode, options)
   local sent = bodies()
   local g = group.new {
     names = { "ann", "bob" }, seed = seed, loss = options.loss,
     with = {
       frag = { frag_size = "1000B" }, nakack = { retransmission = mode },
       unicast = { retransmission = mode },
-      -- Spread: a packet takes one piece, so that batches end inside a message.
+      -- Allow one full fragment per packet, so that batches end in the middle of a message.
       udp = options.spread and { max_packet = "1200B" } or nil,
     },
   }
@@ -41,19 +44,19 @@ local function story(seed, mode, options)
   g.sim:close()
 end
 
-describe("H20", function()
+describe("fragmented messages among small ones (H20)", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, to in ipairs { "bob", "all" } do
-      local name = ("keeps large messages in their place, %s mode, to %s"):format(mode, to)
+      local name = ("are delivered in order, %s mode, to %s"):format(mode, to)
       it(name .. ", in one batch", function()
         group.each_seed(20, function(seed)
-          story(seed, mode, { to = to ~= "all" and to or nil, rounds = 1 })
+          run_scenario(seed, mode, { to = to ~= "all" and to or nil, rounds = 1 })
         end)
       end)
 
       it(name .. ", under loss and over many batches", function()
         group.each_seed(20, function(seed)
-          story(seed, mode, { to = to ~= "all" and to or nil, rounds = 10, loss = 0.1,
+          run_scenario(seed, mode, { to = to ~= "all" and to or nil, rounds = 10, loss = 0.1,
             spread = seed % 2 == 0 })
         end)
       end)

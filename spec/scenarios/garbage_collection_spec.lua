@@ -1,5 +1,7 @@
--- H41: handles, user data and the collector.  What is in use stays alive; what is dropped is
--- closed, at the latest with its world.
+-- Lua's garbage collector runs while C objects are in use (luv PR 654, LuaJIT issue 1017).
+--
+-- A connected channel must stay alive even if the application drops its reference. An unreachable
+-- world must be collected with everything it owns, and exiting with open channels must be safe.
 
 local build = require "support.build"
 local members = require "support.members"
@@ -10,30 +12,30 @@ local function collect()
   collectgarbage()
 end
 
-local function kilobytes()
+local function resident_kb()
   local file = assert(io.open("/proc/self/statm"))
   local resident = select(2, file:read("*n", "*n"))
   file:close()
   return resident * 4
 end
 
-describe("h41", function()
+describe("garbage collection (H41)", function()
   it("keeps a connected channel alive whose last reference was dropped", function()
     local sim, m = members.group { "ann", "bob" }
-    local got = 0
+    local delivered = 0
     do
       local cho = sim:join("spec", { stack = members.grouped(), name = "cho" })
-      cho:on("message", function() got = got + 1 end)
+      cho:on("message", function() delivered = delivered + 1 end)
     end
     sim:run "5s"
     collect()
     m.ann:send "x"
     sim:run "1s"
-    assert.equal(1, got)
+    assert.equal(1, delivered)
     assert.equal(3, #m.ann:view().members)
   end)
 
-  it("survives a collection every 10 ms of traffic", function()
+  it("does not disturb traffic when it runs every 10 ms", function()
     local sim, m = members.group({ "ann", "bob", "cho" }, { seed = 2, loss = 0.05 })
     sim:spawn(function()
       for i = 1, 200 do
@@ -41,7 +43,7 @@ describe("h41", function()
         if i % 10 == 0 then neap.sleep "10ms" end
       end
     end)
-    for _ = 1, 25 do -- Each takes long: behind this is a whole suite's memory.
+    for _ = 1, 25 do -- Few iterations, because a full collection is slow on a large heap.
       sim:run "10ms"
       collectgarbage()
     end
@@ -49,24 +51,26 @@ describe("h41", function()
     assert.equal(200, #m.bob.got)
   end)
 
-  it("closes worlds that were dropped with everything in them", function()
-    -- Channels joined, callbacks that wait, sends that wait for room, layers in Lua that hold
-    -- messages: the pools must be full again, which the world asserts.
+  it("closes an unreachable world and everything it owns", function()
+    -- Each world has open channels, a sleeping callback, a blocked send and a Lua layer that holds
+    -- messages. On closing, the world asserts that everything was returned to its pools.
     local hoard = neap.layer "hoard" {
-      doc = "Holds everything.",
+      doc = "Holds every received message forever.",
       up = function(self, batch)
         for m in batch:each() do self:hold(m) end
       end,
       open = function(self) self:after("1h", function() end) end,
     }
     local weak = setmetatable({}, { __mode = "v" })
-    local function story(seed)
+    local function abandon_world(seed)
       local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed })
       m.bob:on("message", function() neap.sleep "1h" end)
       sim:spawn(function()
         while m.ann:send(("x"):rep(50000)) do end
       end)
-      local odd = neap.stack(function(s) return s.stack "odd" { "S.", hoard {}, s.udp {} } end)
+      local odd = neap.stack(function(s)
+        return s.stack "odd" { "Test stack.", hoard {}, s.udp {} }
+      end)
       local dee = sim:join("other", { stack = odd, name = "dee" })
       sim:run "1s"
       for i = 1, 20 do dee:send(i) end
@@ -74,25 +78,27 @@ describe("h41", function()
       weak[seed] = sim.handle
     end
     for seed = 1, 5 do
-      story(seed)
+      abandon_world(seed)
       collect()
     end
     collect()
     assert.is_nil(next(weak))
   end)
 
-  it("collects worlds whose layers only know their world", function()
+  it("collects a world that is referenced only by one of its own layers", function()
     local weak = setmetatable({}, { __mode = "v" })
     do
       local sim
-      local knowing = neap.layer "knowing" {
-        doc = "Has a reference to its sim.",
+      local cyclic = neap.layer "knowing" {
+        doc = "Stores a reference to its simulation.",
         open = function(self) self.sim = sim end,
         up = function(self, batch)
           for m in batch:each() do self:pass_up(m) end
         end,
       }
-      local stack = neap.stack(function(s) return s.stack "k" { "S.", knowing {}, s.udp {} } end)
+      local stack = neap.stack(function(s)
+        return s.stack "k" { "Test stack.", cyclic {}, s.udp {} }
+      end)
       sim = neap.sim { seed = 1 }
       sim:join("g", { stack = stack, name = "ann" })
       sim:run "1s"
@@ -104,7 +110,7 @@ describe("h41", function()
     assert.is_nil(weak.sim)
   end)
 
-  it("lets messages go as soon as their callback returned", function()
+  it("is not needed to free a message after its callback has returned", function()
     local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare")
     m.bob:on("message", function() end)
     m.ann:on("message", function() end)
@@ -118,12 +124,12 @@ describe("h41", function()
       sim:run "10ms"
     end
     send(1000)
-    local before = kilobytes()
+    local before = resident_kb()
     send(20000)
-    assert.is_true(kilobytes() - before < 20000, kilobytes() - before)
+    assert.is_true(resident_kb() - before < 20000, resident_kb() - before)
   end)
 
-  it("ends without a word with channels open and sends under way", function()
+  it("lets a script exit cleanly with open channels and pending sends", function()
     local text, code = build.script("h41.lua", [[
       local neap = require "neap"
       local members = require "support.members"

@@ -1,23 +1,25 @@
--- A member of JGroups in the group, played by fixtures/jgroups_member: nothing leaves towards it that only
--- Neap can read, and what needs more is refused with the reason or does with less (protocols 4 to
--- 6).  Whatever Neap members send each other is read by the decoder that reads the golden captures.
+-- A group contains a JGroups member, emulated by spec/fixtures/jgroups_member.lua.
+--
+-- JGroups cannot parse Neap's extension headers, so none may be sent to that member. A feature that
+-- needs them must fall back to JGroups' behaviour or be refused with a reason. The last case checks
+-- traffic between Neap members with the decoder that is tested against captures from JGroups.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
-local foreign = require "fixtures.jgroups_member"
+local jgroups_member = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
--- ann, bob and, once it is in everybody's view, fay.
-local function mixed(mode, options)
+-- Returns a group of ann and bob (Neap), and the JGroups member fay, which has joined it.
+local function mixed_group(mode, options)
   options = options or {}
   options.names = { "ann", "bob" }
   options.with = options.with or {}
   options.with.nakack = options.with.nakack or {}
   options.with.nakack.retransmission = mode
   local g = group.new(options)
-  local fay = foreign.new(g.sim, "fay", "chat")
+  local fay = jgroups_member.new(g.sim, "fay", "chat")
   fay:join(g.ann.address)
   g.sim:run "3s"
   for _, name in ipairs(g.names) do
@@ -28,7 +30,7 @@ local function mixed(mode, options)
   return g, fay
 end
 
-local function understood(fay) assert.same({}, fay.unknown) end
+local function assert_no_unknown_headers(fay) assert.same({}, fay.unknown) end
 
 local function count(list, body)
   local n = 0
@@ -37,10 +39,10 @@ local function count(list, body)
 end
 
 for _, mode in ipairs { "nak", "ack" } do
-  describe("a member of JGroups in a group in " .. mode .. " mode", function()
-    it("gets what is sent to all and to it, and is heard", function()
+  describe("a JGroups member of a group in " .. mode .. " mode", function()
+    it("exchanges multicasts and unicasts with Neap members", function()
       group.each_seed(20, function(seed)
-        local g, fay = mixed(mode, { seed = seed })
+        local g, fay = mixed_group(mode, { seed = seed })
         g:call(function()
           for n = 1, 20 do
             g.ann:send("all " .. n)
@@ -59,52 +61,53 @@ for _, mode in ipairs { "nak", "ack" } do
         end
         for n = 1, 5 do assert.equal(1, count(g.bodies.ann, "from fay " .. n)) end
         assert.equal(1, count(g.bodies.bob, "to bob"))
-        understood(fay)
+        assert_no_unknown_headers(fay)
         fay:stop()
         g.sim:close()
       end)
     end)
 
-    it("answers synchronous sends by its own setting, and the result says so", function()
-      local g, fay = mixed(mode)
+    it("acks synchronous sends by its own policy, which the result reports", function()
+      local g, fay = mixed_group(mode)
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
         local ok, result = g:call(function()
           return g.ann:send("now", { rsvp = ack_on, timeout = "2s" })
         end)
         assert.is_true(ok)
-        assert.same({ "bob", "fay" }, result.by_own_setting) -- bob could not be told either.
-        local to_it = g:call(function()
+        -- The multicast could not carry the policy, so bob also used its own setting.
+        assert.same({ "bob", "fay" }, result.by_own_setting)
+        local unicast_ok = g:call(function()
           return g.bob:send("now", { rsvp = ack_on, timeout = "2s", to = "fay" })
         end)
-        assert.is_true(to_it)
+        assert.is_true(unicast_ok)
       end
       fay.rsvp = false
       local ok, code, detail = g:call(function()
         return g.ann:send("now", { rsvp = true, timeout = "2s" })
       end)
       assert.same({ nil, "timeout", { "fay" } }, { ok, code, detail.missing })
-      understood(fay)
+      assert_no_unknown_headers(fay)
       fay:stop()
     end)
 
-    it("cannot follow a toggle, which is refused with the reason", function()
-      local g, fay = mixed(mode)
+    it("causes a change of the multicast retransmission mode to be refused", function()
+      local g, fay = mixed_group(mode)
       local other = mode == "nak" and "ack" or "nak"
-      local ok, code, why = g.ann.stack:set { nakack = { retransmission = other } }
+      local ok, code, reason = g.ann.stack:set { nakack = { retransmission = other } }
       assert.is_nil(ok)
       assert.equal("refused", code)
-      assert.truthy(why:find("fay", 1, true) and why:find("Neap", 1, true), why)
+      assert.truthy(reason:find("fay", 1, true) and reason:find("Neap", 1, true), reason)
       assert.equal(mode, g.ann.nakack.retransmission)
       g.ann:send "still here"
       g.sim:run "2s"
       assert.equal(1, count(fay.got, "still here"))
-      understood(fay)
+      assert_no_unknown_headers(fay)
       fay:stop()
     end)
 
-    it("is asked for nothing that it cannot do, and gets no own header for it", function()
-      local g, fay = mixed(mode)
-      -- Connections: their mode and their handshake are for Neap members only.
+    it("receives no extension header when Neap-only features are used", function()
+      local g, fay = mixed_group(mode)
+      -- Unicast NAK mode and the handshake apply only between Neap members.
       g.ann.stack.unicast.retransmission = "nak"
       g.ann.stack.unicast.sync = "handshake"
       g:call(function()
@@ -126,34 +129,35 @@ for _, mode in ipairs { "nak", "ack" } do
       end)
       assert.is_nil(ok)
       assert.equal("refused", code)
-      local state, no_state = g:call(function()
+      local state, state_error = g:call(function()
         return g.ann:get_state { from = "fay", timeout = "1s" }
       end)
       assert.is_nil(state)
-      assert.is_string(no_state)
-      understood(fay)
+      assert.is_string(state_error)
+      assert_no_unknown_headers(fay)
       fay:stop()
     end)
 
-    it("asks for what it lost, and for what is gone, in its own way", group.seeds(function()
-      local g, fay = mixed(mode, { with = { stable = { interval = "1s" } } })
-      local have = fay.streams[g.ann.address]
+    it("gets no extension header in reply to a valid or invalid NAK", group.seeds(function()
+      local g, fay = mixed_group(mode, { with = { stable = { interval = "1s" } } })
+      local highest = fay.streams[g.ann.address]
       g:call(function()
         for n = 1, 5 do assert(g.ann:send("lost " .. n)) end
       end)
       g.sim:run "10s"
-      fay:send_nak(g.ann.address, have + 1, have + 5)
-      fay:send_nak(g.ann.address, 1, 1) -- Long gone.
-      fay:send_nak(g.ann.address, have + 1000, have + 1010) -- Never sent.
+      fay:send_nak(g.ann.address, highest + 1, highest + 5)
+      fay:send_nak(g.ann.address, 1, 1) -- Purged long ago.
+      fay:send_nak(g.ann.address, highest + 1000, highest + 1010) -- Never sent.
       g.sim:run "2s"
       assert.equal(1, count(fay.got, "lost 5"))
-      understood(fay)
+      assert_no_unknown_headers(fay)
       fay:stop()
     end))
 
-    it("stays while others come and go", function()
-      local g, fay = mixed(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
-      fay.listening = false -- cho does not know of fay before it has a view.
+    it("stays in the view while other members join, crash and leave", function()
+      local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
+      -- cho may send extension headers until its first view tells it about fay.
+      fay.listening = false
       g:join("cho", { with = { nakack = { retransmission = mode } } })
       g.sim:run "5s"
       assert.same({ "ann", "bob", "fay", "cho" }, g.ann:view().members)
@@ -172,12 +176,12 @@ for _, mode in ipairs { "nak", "ack" } do
       g.ann:send("last")
       g.sim:run "2s"
       assert.equal(1, count(fay.got, "last"))
-      understood(fay)
+      assert_no_unknown_headers(fay)
       fay:stop()
     end)
 
-    it("takes the words of Neap with it when it leaves", function()
-      local g, fay = mixed(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
+    it("no longer prevents a mode change once it has been excluded", function()
+      local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
       fay:stop()
       g.sim:run "15s"
       assert.same({ "ann", "bob" }, g.ann:view().members)
@@ -190,14 +194,14 @@ for _, mode in ipairs { "nak", "ack" } do
   end)
 end
 
--- ---- what Neap members send each other ----
+-- ---- traffic between Neap members ----
 
 local function each_packet(g, f)
   for n = 1, core.sim_log_count(g.sim.handle) do f(core.sim_log(g.sim.handle, n)) end
 end
 
-describe("what Neap sends in both modes", function()
-  it("is read by the decoder of the golden data, and written again to the same bytes", function()
+describe("traffic between Neap members", function()
+  it("is decoded and re-encoded to the same bytes by the Lua codec", function()
     local seen = {}
     seeds.all(20, function(seed)
       local g = group.new { seed = seed, loss = 0.05, duplicate = 0.02, with = {
@@ -224,26 +228,28 @@ describe("what Neap sends in both modes", function()
         end
       end)
       g.sim:run "3s"
-      each_packet(g, function(row)
-        local packet = dissect.packet(row.bytes, 5 * 2048 + 5 * 64 + 6)
+      each_packet(g, function(entry)
+        local packet = dissect.packet(entry.bytes, 5 * 2048 + 5 * 64 + 6)
         assert.is_nil(packet.fault)
         for _, message in ipairs(packet.messages) do
           assert.is_nil(message.skipped)
           assert.is_nil(message.payload_fault)
-          for _, head in ipairs(message.headers) do
-            seen[head.name .. " " .. head.protocol .. " " .. tostring(head.fields.type)] = true
+          for _, header in ipairs(message.headers) do
+            local id = header.name .. " " .. header.protocol
+            seen[id .. " " .. tostring(header.fields.type)] = true
           end
         end
-        assert.equal(row.bytes, (dissect.encode(packet)))
+        assert.equal(entry.bytes, (dissect.encode(packet)))
       end)
       g.sim:close()
     end)
-    -- Data, requests, retransmissions, announcements, reports; toggles; synchronous sends.
-    for _, what in ipairs { "nakack 41 1", "nakack 77 1", "nakack 41 2", "nakack 41 3",
+    -- The run must have covered data, NAKs, retransmissions, announcements, acks, mode changes,
+    -- RSVP and stability. Each key consists of the layer, the protocol id and the header type.
+    for _, key in ipairs { "nakack 41 1", "nakack 77 1", "nakack 41 2", "nakack 41 3",
       "nakack 41 4", "nakack 77 4", "nakack 77 5", "nakack 1024 1", "unicast 48 0", "unicast 48 1",
       "unicast 48 3", "unicast 48 4", "unicast 1025 1", "unicast 1025 2", "rsvp 39 1", "rsvp 39 3",
       "rsvp 1026 nil", "stable 13 1", "stable 13 2" } do
-      assert.is_true(seen[what], what .. " was never sent")
+      assert.is_true(seen[key], key .. " was never sent")
     end
   end)
 end)

@@ -1,5 +1,7 @@
--- H36: C calls back into compiled Lua.  Layers in Lua run under hot loops that send; no Lua is ever
--- entered from an FFI call.
+-- Lua layers run while the application sends from a JIT-compiled loop (LuaJIT issue 699).
+--
+-- LuaJIT does not allow a compiled FFI call to re-enter Lua. Functions that can run a layer must
+-- therefore use the Lua C API instead. Results must not depend on JIT or collector settings.
 
 local core = require "neap.core"
 local build = require "support.build"
@@ -7,39 +9,40 @@ local members = require "support.members"
 local neap = require "neap"
 
 local counting = neap.layer "h36" {
-  doc = "Counts both ways, and touches every message.",
+  doc = "Numbers outgoing messages and checks the order of incoming ones.",
   attrs = {
-    neap.counter { "rose", unit = "messages", doc = "Going up." },
-    neap.counter { "fell", unit = "messages", doc = "Going down." },
+    neap.counter { "passed_up", unit = "messages", doc = "Messages passed up." },
+    neap.counter { "passed_down", unit = "messages", doc = "Messages passed down." },
   },
-  headers = { id = 2060, { "seq", "clong", "place" } },
+  headers = { id = 2060, { "seq", "clong", "Sequence number." } },
   peer = function() return { last = 0 } end,
   down = function(self, batch)
     for m in batch:each() do
-      self.fell = self.fell + 1
-      self:put(m, { seq = self.fell })
+      self.passed_down = self.passed_down + 1
+      self:put(m, { seq = self.passed_down })
       self:pass_down(m)
     end
   end,
   up = function(self, batch)
     for m in batch:each() do
-      local p, head = self:peer_of(m), self:get(m)
-      assert(head.seq == p.last + 1, "a number came out of order")
-      p.last = head.seq
-      self.rose = self.rose + 1
+      local p, header = self:peer_of(m), self:get(m)
+      assert(header.seq == p.last + 1, "received a seqno out of order")
+      p.last = header.seq
+      self.passed_up = self.passed_up + 1
       self:pass_up(m)
     end
   end,
 }
 
-local function story(count)
+-- Sends `count` messages. Returns a fingerprint of the run and the number of messages delivered.
+local function run_scenario(count)
   local stack = neap.stack(function(s)
-    return s.stack "h36" { "S.", counting {}, s.fifo {}, s.udp {} }
+    return s.stack "h36" { "Test stack.", counting {}, s.fifo {}, s.udp {} }
   end)
   local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, stack)
-  local got, sum = 0, 0
+  local delivered, sum = 0, 0
   m.bob:on("message", function(msg)
-    got = got + 1
+    delivered = delivered + 1
     sum = (sum * 31 + #msg.body + msg.seqno) % 2147483647
   end)
   sim:run "1ms"
@@ -48,60 +51,63 @@ local function story(count)
     m.ann:send("m" .. i % 100, { loopback = false })
     if i % 64 == 0 then
       sim:run "1ms"
-      neap.sim { seed = i } -- one more to collect
+      neap.sim { seed = i } -- Create garbage that has a finalizer.
       sim:spawn(function() spawned = spawned + 1 end)
     end
   end
   sim:settle()
-  return ("%d %d %d %d %s"):format(got, sum, m.bob.h36.rose, m.ann.h36.fell, sim:hash()), got
+  local up, down = m.bob.h36.passed_up, m.ann.h36.passed_down
+  return ("%d %d %d %d %s"):format(delivered, sum, up, down, sim:hash()), delivered
 end
 
-describe("h36", function()
-  it("gives the same results under every setting of collector and compiler", function()
-    local expected, got = story(2000)
-    assert.equal(2000, got)
+describe("the Lua binding under the JIT compiler (H36)", function()
+  it("gives the same results with aggressive collection and with the JIT off", function()
+    local expected, delivered = run_scenario(2000)
+    assert.equal(2000, delivered)
     local pause, step = collectgarbage("setpause", 100), collectgarbage("setstepmul", 1000)
-    local ok, again = pcall(story, 2000)
+    local ok, actual = pcall(run_scenario, 2000)
     collectgarbage("setpause", pause)
     collectgarbage("setstepmul", step)
-    assert.is_true(ok, again)
-    assert.equal(expected, again)
+    assert.is_true(ok, actual)
+    assert.equal(expected, actual)
     if jit.status() then
       jit.off()
-      ok, again = pcall(story, 2000)
+      ok, actual = pcall(run_scenario, 2000)
       jit.on()
-      assert.is_true(ok, again)
-      assert.equal(expected, again)
+      assert.is_true(ok, actual)
+      assert.equal(expected, actual)
     end
   end)
 
-  it("holds over very many calls", function()
-    local _, got = story(200000)
-    assert.equal(200000, got)
+  it("delivers 200000 messages sent from a hot loop", function()
+    local _, delivered = run_scenario(200000)
+    assert.equal(200000, delivered)
   end)
 
-  it("has no FFI function that could run a turn, or that returns 32 unsigned bits", function()
+  it("declares no FFI function that runs a turn or returns uint32_t", function()
     local declared = core.cdef()
-    for _, turning in ipairs { "step", "turn", "open", "close", "set", "op" } do
+    for _, forbidden in ipairs { "step", "turn", "open", "close", "set", "op" } do
       for name in declared:gmatch "neap_bind_(%w+)%s*%(" do
-        assert.is_true(name ~= turning, name)
+        assert.is_true(name ~= forbidden, name)
       end
     end
     assert.is_nil(declared:match "uint32_t neap_bind_[%w_]+ ?%(")
     assert.is_nil(declared:match "unsigned neap_bind_[%w_]+ ?%(")
   end)
 
-  it("ends the process when Lua would be entered by an FFI call", function()
+  it("aborts if an FFI call would re-enter Lua", function()
     local text, code = build.script("h36.lua", [[
       local C, ffi = require "neap.base.cdef", require "ffi"
       local neap, members = require "neap", require "support.members"
       local plain = neap.layer "plain" {
-        doc = "Passes.",
+        doc = "Passes messages up unchanged.",
         up = function(self, batch)
           for m in batch:each() do self:pass_up(m) end
         end,
       }
-      local stack = neap.stack(function(s) return s.stack "h36" { "S.", plain {}, s.udp {} } end)
+      local stack = neap.stack(function(s)
+        return s.stack "h36" { "Test stack.", plain {}, s.udp {} }
+      end)
       local sim, m = members.new({ "ann" }, { seed = 1 }, stack)
       local channel = m.ann[require "neap.runtime.private"].pointer
       C.neap_bind_layer_end_turn(C.neap_bind_layer_of(channel, "plain"))
@@ -112,8 +118,8 @@ describe("h36", function()
 
   it("refuses to run a world that is in the middle of a turn", function()
     local sim
-    local rude = neap.layer "h36_rude" {
-      doc = "Wants to run its own world.",
+    local reentrant = neap.layer "h36_rude" {
+      doc = "Tries to step its own world from a handler.",
       up = function(self, batch)
         for m in batch:each() do
           local ok, problem = pcall(core.step, sim.handle, 1)
@@ -122,7 +128,9 @@ describe("h36", function()
         end
       end,
     }
-    local stack = neap.stack(function(s) return s.stack "h36" { "S.", rude {}, s.udp {} } end)
+    local stack = neap.stack(function(s)
+      return s.stack "h36" { "Test stack.", reentrant {}, s.udp {} }
+    end)
     local m
     sim, m = members.new({ "ann", "bob" }, { seed = 1 }, stack)
     sim:run "1ms"

@@ -1,9 +1,11 @@
--- H04: requests for retransmission that would be larger than a packet (JGRP-1868).  Half of a long
--- burst is lost while nothing is asked for; then it is asked for in pieces that fit, each once.
+-- The list of missing seqnos is too large for one packet (JGRP-1868).
+--
+-- Half of a long burst is lost while bob's NAKs are disabled. When they are enabled again, bob must
+-- split its request into packets that fit, and ann must retransmit each missing message only once.
 
 local group = require "support.group"
 
-local function story(seed, mode, count)
+local function run_scenario(seed, mode, count)
   local g = group.new {
     names = { "ann", "bob" }, seed = seed,
     with = {
@@ -34,18 +36,18 @@ local function story(seed, mode, count)
   for i = 1, count do assert.equal(tostring(i), g.bodies.bob[i]) end
   g.sim:settle()
   assert(g.sim:now() - since < 30e9)
-  assert.equal(missing, ann.nakack.xmit_rsps_sent) -- Twice on the way, and not once more.
+  assert.equal(missing, ann.nakack.xmit_rsps_sent) -- One retransmission per lost message.
   assert.equal(0, ann.udp.oversize + bob.udp.oversize)
   assert(bob.nakack.xmit_reqs_sent >= count / 1024)
   g.sim:close()
 end
 
-describe("H04", function()
+describe("a receiver with many gaps (H04)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("asks for half of a burst in packets that fit, in %s mode"):format(mode), function()
-      group.each_seed(20, function(seed) story(seed, mode, 1500) end)
+    it(("recovers half of a burst without oversized NAKs, in %s mode"):format(mode), function()
+      group.each_seed(20, function(seed) run_scenario(seed, mode, 1500) end)
     end)
   end
 
-  it("asks for half of 20000", function() story(1, "nak", 20000) end)
+  it("recovers half of 20000 messages", function() run_scenario(1, "nak", 20000) end)
 end)

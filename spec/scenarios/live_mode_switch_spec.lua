@@ -1,5 +1,8 @@
--- H44: a live group switches between ack and nak, multicasts and connections, as a whole: accepted
--- by all or refused, each stream at a seqno of its own, while messages flow and are lost.  (G29.)
+-- A running group switches between ACK and NAK retransmission (JGRP-1389, JGRP-2542).
+--
+-- A group-wide change must be accepted by all members or refused as a whole. Each multicast stream
+-- and unicast connection switches at its own seqno. No message may be lost, duplicated or
+-- reordered, despite packet loss, a coordinator crash, a paused member or full send windows.
 
 local settings_group = require "support.settings_group"
 local group = require "support.group"
@@ -7,60 +10,63 @@ local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
 
-local function both(mode)
+local function mode_settings(mode)
   return { nakack = { retransmission = mode }, unicast = { retransmission = mode } }
 end
 
-local function is(g, mode)
+local function assert_mode(g, mode)
   for _, name in ipairs(settings_group.alive(g)) do
     assert.equal(mode, g[name].nakack.retransmission)
     assert.equal(mode, g[name].unicast.retransmission)
   end
 end
 
--- Asks for it again until it is made: a view change is no refusal.
-local function insist(g, name, mode)
+-- Sets the mode for the whole group, retrying after a view change or a timeout.
+local function switch_group(g, name, mode)
   for _ = 1, 100 do
-    local ok, code, detail = g[name].stack:set(both(mode), { all = true })
+    local ok, code, detail = g[name].stack:set(mode_settings(mode), { all = true })
     if ok then return end
-    if code == "timeout" and detail.made then return end -- It is made, and somebody is late.
+    -- Committed, but not yet confirmed by every member.
+    if code == "timeout" and detail.made then return end
     assert(code == "reset" or code == "timeout", code)
     neap.sleep "50ms"
   end
-  error "it is never made"
+  error "the mode change was not committed after 100 attempts"
 end
 
--- From nak to ack, back and again, a second apart; ann dies in the middle of the second, dee stands
--- still around the third.
-local function story(seed)
+-- Switches to ACK, NAK and ACK mode. The coordinator crashes during the second switch, and dee is
+-- paused during the third.
+local function run_scenario(seed)
   local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" }, loss = 0.1,
     latency = "2ms", with = { unicast = { retransmission = "nak" } } }
-  -- 200 messages a second of each kind from each, in some; in most a quarter of that is enough.
+  -- Every tenth seed sends 200 multicasts and unicasts per member and second; the rest, 50.
   if seed % 10 == 0 then
-    settings_group.traffic(g, 2000, "5ms") else settings_group.traffic(g, 500, "20ms")
+    settings_group.traffic(g, 2000, "5ms")
+  else
+    settings_group.traffic(g, 500, "20ms")
   end
   g.sim:spawn(function()
-    insist(g, "bob", "ack")
-    is(g, "ack")
+    switch_group(g, "bob", "ack")
+    assert_mode(g, "ack")
     neap.sleep "1s"
     g.sim:spawn(function()
       neap.sleep(seed * 2 % 50 .. "ms")
       settings_group.kill(g, "ann")
     end)
-    insist(g, "bob", "nak")
-    neap.sleep "5s" -- Ann is out of the view.
-    is(g, "nak")
+    switch_group(g, "bob", "nak")
+    neap.sleep "5s" -- Long enough for ann to be excluded.
+    assert_mode(g, "nak")
     g.sim:pause "dee"
     g.sim:spawn(function()
       neap.sleep "2s"
       g.sim:resume "dee"
     end)
-    insist(g, "bob", "ack")
-    g.third = true
+    switch_group(g, "bob", "ack")
+    g.switches_done = true
   end)
   g.sim:run "25s"
-  assert.is_true(g.third)
-  is(g, "ack")
+  assert.is_true(g.switches_done)
+  assert_mode(g, "ack")
   settings_group.await_view(g)
   g:quiesce()
   settings_group.assert_consistent(g)
@@ -68,11 +74,11 @@ local function story(seed)
   g.sim:close()
 end
 
--- Everybody sends as fast as there is room; somebody toggles every so often.
+-- Makes each member multicast, and unicast to its neighbour, as fast as its windows allow.
 local function flood(g, bytes, messages)
   g.traffic = { count = messages }
   for index, name in ipairs(g.names) do
-    local nextdoor = g.names[index % #g.names + 1]
+    local neighbour = g.names[index % #g.names + 1]
     local filler = (" "):rep(bytes)
     g[name]:on("message", function(m)
       table.insert(g.bodies[name], m.body:match "^(.-) *$")
@@ -80,20 +86,21 @@ local function flood(g, bytes, messages)
     g.sim:spawn(function()
       for n = 1, messages do
         assert(g[name]:send(("%s all %d%s"):format(name, n, filler)))
-        assert(g[name]:send(("%s one %d%s"):format(name, n, filler), { to = nextdoor }))
+        assert(g[name]:send(("%s one %d%s"):format(name, n, filler), { to = neighbour }))
       end
       g.sent = (g.sent or 0) + 1
     end)
   end
 end
 
-local function toggle(g, count, set)
+-- Calls set(mode, n) `count` times, 20 ms apart, with alternating modes.
+local function alternate_modes(g, count, set)
   g.sim:spawn(function()
     for n = 1, count do
       set(n % 2 == 1 and "ack" or "nak", n)
       neap.sleep "20ms"
     end
-    g.toggled = true
+    g.switches_done = true
   end)
 end
 
@@ -105,10 +112,10 @@ local function under_load(set)
         settings = { timeout = "20s" },
       } }
     flood(g, 1000, 150)
-    toggle(g, 8, function(mode, n) set(g, mode, n) end)
+    alternate_modes(g, 8, function(mode, n) set(g, mode, n) end)
     g.sim:run "40s"
     assert.equal(3, g.sent)
-    assert.is_true(g.toggled)
+    assert.is_true(g.switches_done)
     g:quiesce()
     settings_group.assert_consistent(g)
     settings_group.assert_delivered(g)
@@ -120,21 +127,23 @@ local function under_load(set)
   end)
 end
 
-describe("H44", function()
-  it("all streams follow though the coordinator dies and a member stands still", function()
-    group.each_seed(20, story)
+describe("a group-wide change of the retransmission mode (H44)", function()
+  it("reaches all streams despite a coordinator crash and a paused member", function()
+    group.each_seed(20, run_scenario)
   end)
 
-  it("is refused as a whole when one cannot follow, and nothing changes", group.seeds(function()
+  it("changes nothing if one member refuses it", group.seeds(function()
     local g = settings_group.group { names = NAMES, with = { stable = { interval = "20s" } } }
     for _, name in ipairs(g.names) do
       assert(g[name].stack:set { nakack = { retransmission = "ack" } })
     end
     g.sim:run "1s"
     assert(g.cho.stack:set { stable = { interval = 0, max_bytes = 0 } })
-    local ok, code, why = g:call(function() return g.bob.stack:set(both "nak", { all = true }) end)
+    local ok, code, reason = g:call(function()
+      return g.bob.stack:set(mode_settings "nak", { all = true })
+    end)
     assert.same({ nil, "refused" }, { ok, code })
-    assert.truthy(why:match "^cho: nakack requires a higher layer to provide 'stable'", why)
+    assert.truthy(reason:match "^cho: nakack requires a higher layer to provide 'stable'", reason)
     for _, name in ipairs(NAMES) do
       assert.equal("ack", g[name].nakack.retransmission)
       assert.equal("ack", g[name].unicast.retransmission)
@@ -142,18 +151,20 @@ describe("H44", function()
   end))
 end)
 
-describe("a toggle under full load", function()
-  it("of one member loses, doubles and reorders nothing", function()
-    under_load(function(g, mode, n) assert(g[g.names[n % 3 + 1]].stack:set(both(mode))) end)
-  end)
-
-  it("of the whole group loses, doubles and reorders nothing", function()
+describe("a mode change under full load", function()
+  it("preserves reliable FIFO delivery when one member switches", function()
     under_load(function(g, mode, n)
-      assert(g[g.names[n % 3 + 1]].stack:set(both(mode), { all = true }))
+      assert(g[g.names[n % 3 + 1]].stack:set(mode_settings(mode)))
     end)
   end)
 
-  it("taken back is a toggle, too", function()
+  it("preserves reliable FIFO delivery when the whole group switches", function()
+    under_load(function(g, mode, n)
+      assert(g[g.names[n % 3 + 1]].stack:set(mode_settings(mode), { all = true }))
+    end)
+  end)
+
+  it("preserves reliable FIFO delivery when it is undone", function()
     under_load(function(g, _, n)
       if n % 2 == 1 then
         assert(g.bob.stack:set({ nakack = { retransmission = "ack" } }, { all = true }))

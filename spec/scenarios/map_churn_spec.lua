@@ -1,4 +1,6 @@
--- Half an hour of members that come, leave and die while all write: the map is the same everywhere.
+-- Members of a replicated map join, leave and crash for 30 virtual minutes while all of them write.
+--
+-- The network loses 2 % of the packets. Whenever writing pauses, all replicas must become equal.
 
 local neap = require "neap"
 local random = require "support.random"
@@ -7,9 +9,9 @@ local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay" }
 local MINUTES = 30
 
 local function contents(map)
-  local rows = {}
-  for key, value in map:each() do rows[#rows + 1] = key .. "=" .. value end
-  return table.concat(rows, " ")
+  local entries = {}
+  for key, value in map:each() do entries[#entries + 1] = key .. "=" .. value end
+  return table.concat(entries, " ")
 end
 
 local function with(mode)
@@ -20,10 +22,11 @@ end
 local Churn = {}
 Churn.__index = Churn
 
-function Churn:between(least, most) return least + self.c:below(most - least + 1) end
+function Churn:between(min, max) return min + self.rng:below(max - min + 1) end
 
-function Churn:chance(percent) return self.c:below(100) < percent end
+function Churn:chance(percent) return self.rng:below(100) < percent end
 
+-- Starts a member that writes random keys. self.maps[name] is "joins" until its map is ready.
 function Churn:join(name)
   self.maps[name] = "joins"
   self.sim:spawn(function()
@@ -37,7 +40,7 @@ function Churn:join(name)
     end
     self.maps[name] = map
     while map and self.maps[name] == map and map.channel:is_open() do
-      while self.lull do neap.sleep "1s" end
+      while self.writes_paused do neap.sleep "1s" end
       local key = "k" .. self:between(1, 60)
       if self:chance(20) then
         map:remove(key)
@@ -49,13 +52,13 @@ function Churn:join(name)
   end)
 end
 
--- One thing happens to one member.
-function Churn:act()
+-- Picks a random member. It joins if absent; otherwise it leaves or crashes, if two remain.
+function Churn:change_membership()
   local name = NAMES[self:between(1, #NAMES)]
   local map = self.maps[name]
   if not map then
     self:join(name)
-  elseif map ~= "joins" and self:here() > 2 then
+  elseif map ~= "joins" and self:member_count() > 2 then
     self.maps[name] = nil
     if self:chance(50) then
       map:leave { wait = false }
@@ -66,7 +69,7 @@ function Churn:act()
   end
 end
 
-function Churn:here()
+function Churn:member_count()
   local count = 0
   for _, name in ipairs(NAMES) do
     local map = self.maps[name]
@@ -75,46 +78,46 @@ function Churn:here()
   return count
 end
 
--- Nobody writes for a while: who is in has what the others have.
+-- Pauses all writers, asserts that the replicas are equal and returns their contents.
 function Churn:compare()
-  self.lull = true
+  self.writes_paused = true
   self.sim:run "20s"
-  local first, whose
+  local first, first_name
   for _, name in ipairs(NAMES) do
     local map = self.maps[name]
     if map and map ~= "joins" then
       local text = contents(map)
-      first, whose = first or text, whose or name
-      assert(text == first, ("at %d s %s has\n%s\n%s has\n%s"):format(self.sim:now() / 1e9, whose,
-        first, name, text))
+      first, first_name = first or text, first_name or name
+      assert(text == first, ("replicas differ at %d s: %s has\n%s\n%s has\n%s"):format(
+        self.sim:now() / 1e9, first_name, first, name, text))
       self.compared = self.compared + 1
     end
   end
-  self.lull = false
+  self.writes_paused = false
   return first
 end
 
-local function story(seed, mode)
+local function run_scenario(seed, mode)
   local churn = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms", loss = 0.02 },
-    c = random.new(seed), mode = mode, maps = {}, problems = {}, joins = 0, kills = 0,
+    rng = random.new(seed), mode = mode, maps = {}, problems = {}, joins = 0, kills = 0,
     compared = 0 }, Churn)
   for index = 1, 3 do
     churn:join(NAMES[index])
     churn.sim:run "5s"
   end
-  local ends = churn.sim:now() + MINUTES * 60e9
-  while churn.sim:now() < ends do
-    churn:act()
+  local deadline = churn.sim:now() + MINUTES * 60e9
+  while churn.sim:now() < deadline do
+    churn:change_membership()
     churn.sim:run(churn:between(5, 25) .. "s")
     if churn:chance(25) then churn:compare() end
   end
   return churn
 end
 
-describe("half an hour of churn", function()
+describe("a replicated map under membership churn", function()
   for number, mode in ipairs { "applied", "barrier" } do
-    it("leaves the map the same everywhere, mode " .. mode, function()
-      local churn = story(number, mode)
+    it("has equal replicas throughout 30 minutes, mode " .. mode, function()
+      local churn = run_scenario(number, mode)
       churn.sim:run "1min"
       local last = churn:compare()
       assert.same({}, churn.problems)

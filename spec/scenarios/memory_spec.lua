@@ -1,12 +1,14 @@
--- Memory stays bounded, whatever holds it back: what is out of the pools after a while is all that
--- will ever be.  The figures at full size stand in spec/README.md.
+-- Memory use must stay bounded when something prevents messages from being purged.
+--
+-- ann keeps sending while a member is paused, a callback is stuck, RSVP results are ignored or
+-- stability rounds are off. Usage after 9 s must be about the same as after 3 s.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
--- Slabs of 64 kB of the world, messages of all members, and bytes of Lua.
-local function out(g)
+-- Returns the 64 kB slabs in use, the live messages of all members and the Lua heap size.
+local function memory_usage(g)
   local messages = 0
   for _, name in ipairs(g.names) do
     messages = messages + g[name][PRIVATE].pointer.stack.msgs_out
@@ -17,7 +19,7 @@ local function out(g)
     lua = collectgarbage "count" * 1024 }
 end
 
--- Ann sends as much as it may, for so many seconds; how many were taken.
+-- Makes ann attempt 500 non-blocking sends per second. Returns how many were accepted.
 local function flood(g, options, seconds)
   local sent = 0
   options.block = false
@@ -31,60 +33,61 @@ local function flood(g, options, seconds)
   return sent
 end
 
--- Bytes of own multicasts that are kept.
-local function used(g)
+-- Returns the bytes of multicasts that ann retains for retransmission.
+local function retained_bytes(g)
   local bytes = g.ann.stack.nakack.retained_bytes
   return bytes == 0 and 0 or bytes.bytes
 end
 
 local WINDOW, MESSAGES = 200e3, 500
 
--- What a story adds; `flows`: sends go on for ever.
-local stories = {
-  { says = "with a member that is paused", pause = true },
-  { says = "with synchronous sends that nobody waits for, and a member that is paused",
+-- If `flows` is set, sends must keep succeeding; otherwise the sender must end up blocked.
+local CASES = {
+  { title = "with a paused member", pause = true },
+  { title = "with unawaited synchronous sends and a paused member",
     pause = true, options = { rsvp = true, wait = false, timeout = 0 } },
-  { says = "with synchronous sends that nobody waits for", flows = true,
+  { title = "with unawaited synchronous sends", flows = true,
     options = { rsvp = true, wait = false } },
-  { says = "with a callback that does not return", stuck = true },
-  { says = "with stable off, where all are asked for reports", flows = true,
+  { title = "with a callback that does not return", stuck = true },
+  { title = "with stability rounds off and announcements repeated until acked", flows = true,
     stable = { interval = 0, max_bytes = 0 }, nakack = { resend_last_seqno_max_times = 0 } },
-  -- A window that is half full asks for reports whatever was said.
-  { says = "with stable off, by force", flows = true,
+  -- A sender whose window is half full requests acks regardless of the configuration.
+  { title = "with stability rounds forced off", flows = true,
     stable = { interval = 0, max_bytes = 0 }, nakack = { force = true } },
 }
 
-local function new(seed, mode, story)
+local function new_group(seed, mode, case)
   local nakack = { retransmission = mode, window_bytes = "200KB",
     window_messages = MESSAGES }
-  for key, value in pairs(story.nakack or {}) do nakack[key] = value end
+  for key, value in pairs(case.nakack or {}) do nakack[key] = value end
   local g = group.new {
-    seed = seed, direct = false, -- Packets to several leave one behind the other, and share slabs.
-    message = function(_, name) if story.stuck and name == "cho" then neap.sleep "24h" end end,
+    -- Without bypassing, consecutive packets to several members share slabs.
+    seed = seed, direct = false,
+    message = function(_, name) if case.stuck and name == "cho" then neap.sleep "24h" end end,
     with = { nakack = nakack, fd_all = { timeout = "24h" }, mfc = { max_credits = "1MB" },
-      stable = story.stable or { interval = "20s", max_bytes = "2MB" } },
+      stable = case.stable or { interval = "20s", max_bytes = "2MB" } },
   }
   g.body = ("x"):rep(1000)
-  if story.pause then g.sim:pause "cho" end
+  if case.pause then g.sim:pause "cho" end
   return g
 end
 
 describe("memory", function()
   for _, mode in ipairs { "nak", "ack" } do
-    for _, story in ipairs(stories) do
-      it(("stays bounded %s, in %s mode"):format(story.says, mode), function()
-        local g = new(mode == "nak" and 1 or 2, mode, story)
-        flood(g, story.options or {}, 3)
-        local early = out(g)
-        local sent = flood(g, story.options or {}, 6)
-        local late = out(g)
-        assert(used(g) <= WINDOW, used(g))
-        -- A slab may be begun, and layers' own messages are few.  3000 handles that stay would
-        -- take almost a megabyte of Lua.
+    for _, case in ipairs(CASES) do
+      it(("stays bounded %s, in %s mode"):format(case.title, mode), function()
+        local g = new_group(mode == "nak" and 1 or 2, mode, case)
+        flood(g, case.options or {}, 3)
+        local early = memory_usage(g)
+        local sent = flood(g, case.options or {}, 6)
+        local late = memory_usage(g)
+        assert(retained_bytes(g) <= WINDOW, retained_bytes(g))
+        -- The margins allow for partly used slabs and a few protocol messages. Leaking the 3000
+        -- send handles would add almost 1 MB to the Lua heap.
         assert(late.slabs <= early.slabs + 2, late.slabs .. " slabs after " .. early.slabs)
         assert(late.messages <= MESSAGES + 100, late.messages)
         assert(late.lua < early.lua + 400e3, late.lua .. " bytes after " .. early.lua)
-        assert(story.flows and sent > 2400 or not story.flows and sent == 0, sent)
+        assert(case.flows and sent > 2400 or not case.flows and sent == 0, sent)
         g.sim:close()
       end)
     end

@@ -1,21 +1,25 @@
--- H40: tests that load modules which define C types, again and again.  This file and every other
--- one load the toolkit with isolation; here it is also done by hand, and in a process of its own.
+-- Neap's modules are loaded several times in one process (busted issues 369, 496 and 630).
+--
+-- Test runners clear package.loaded between files, but FFI types and their metatables can be
+-- defined only once. Reloading must succeed, and objects from earlier loads must keep working.
 
 local build = require "support.build"
 
-local function fresh()
+local function reload()
   for _, name in ipairs {
-    "neap", "neap.core", "neap.base.cdef", "neap.base.quantity", "neap.runtime.message", "neap.channel", "neap.layer",
-    "neap.layer.class", "neap.stack.classes", "neap.stack", "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
+    "neap", "neap.core", "neap.base.cdef", "neap.base.quantity", "neap.runtime.message",
+    "neap.channel", "neap.layer", "neap.layer.class", "neap.stack.classes", "neap.stack",
+    "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
     "neap.channel.send", "neap.channel.pending_send", "neap.runtime.view",
   } do package.loaded[name] = nil end
   return require "neap"
 end
 
-local function story(neap)
+-- Sends one message through a Lua layer. Returns the delivered body and the hash of the run.
+local function run_scenario(neap)
   local once = neap.layer "once" {
-    doc = "Passes.",
-    headers = { id = 2070, { "seq", "clong", "place" } },
+    doc = "Adds a header on the way down and checks it on the way up.",
+    headers = { id = 2070, { "seq", "clong", "Always 7." } },
     down = function(self, batch)
       for m in batch:each() do
         self:put(m, { seq = 7 })
@@ -29,58 +33,60 @@ local function story(neap)
       end
     end,
   }
-  local stack = neap.stack(function(s) return s.stack "h40" { "S.", once {}, s.udp {} } end)
+  local stack = neap.stack(function(s)
+    return s.stack "h40" { "Test stack.", once {}, s.udp {} }
+  end)
   local sim = neap.sim { seed = 1, latency = "1ms" }
   local ann = sim:join("g", { stack = stack, name = "ann" })
-  local got
-  ann:on("message", function(msg) got = msg.body end)
+  local received
+  ann:on("message", function(msg) received = msg.body end)
   sim:run "1ms"
   ann:send "x"
   sim:settle()
   assert(tostring(ann.udp.who_has_cache_timeout * 2) == "4s")
-  return got, sim:hash()
+  return received, sim:hash()
 end
 
-describe("h40", function()
-  it("loads twice in one process as if once", function()
-    local got, hash = story(fresh())
-    assert.equal("x", got)
+describe("reloading the modules (H40)", function()
+  it("gives the same run after every reload", function()
+    local received, hash = run_scenario(reload())
+    assert.equal("x", received)
     for _ = 1, 20 do
-      local again, same = story(fresh())
-      assert.equal("x", again)
-      assert.equal(hash, same)
+      local new_received, new_hash = run_scenario(reload())
+      assert.equal("x", new_received)
+      assert.equal(hash, new_hash)
     end
   end)
 
   it("keeps objects of the first load working after the second", function()
-    local first = fresh()
+    local first = reload()
     local sim = first.sim { seed = 1, latency = "1ms" }
     local ann = sim:join("g", { stack = "bare", name = "ann" })
-    local got
-    ann:on("message", function(msg) got = msg.body end)
+    local received
+    ann:on("message", function(msg) received = msg.body end)
     sim:run "1ms"
-    story(fresh())
+    run_scenario(reload())
     ann:send "x"
     sim:settle()
-    assert.equal("x", got)
+    assert.equal("x", received)
   end)
 
-  it("works without busted's own patches of the FFI, to the end of the process", function()
+  it("works in a process without busted's FFI patches, which exits cleanly", function()
     local text, code = build.script("h40.lua", [[
       for round = 1, 5 do
         for name in pairs(package.loaded) do
           if name:match "^neap" then package.loaded[name] = nil end
         end
         local build = require "support.build"
-local neap = require "neap"
+        local neap = require "neap"
         local sim = neap.sim { seed = 1, latency = "1ms" }
         local ann = sim:join("g", { stack = "bare", name = "ann" })
-        local got
-        ann:on("message", function(msg) got = msg.from_address .. msg.body end)
+        local received
+        ann:on("message", function(msg) received = msg.from_address .. msg.body end)
         sim:run "1ms"
         ann:send "x"
         sim:settle()
-        assert(got:match "x$")
+        assert(received:match "x$")
         assert(tostring(ann.udp.who_has_cache_timeout + "1s") == "3s")
         local layer = neap.layer "again" {
           doc = "x", headers = { id = 2071, { "seq", "clong", "x" } },
@@ -92,7 +98,7 @@ local neap = require "neap"
     assert.equal(0, code)
   end)
 
-  it("runs spec files with --repeat and --shuffle, and ends with 0", function()
+  it("works under busted --repeat and --shuffle", function()
     local text, code = build.run(("luajit /usr/bin/busted --ignore-lua --repeat=20 --shuffle "
       .. "--cpath='%s' spec/lua/base/quantity_spec.lua"):format(package.cpath))
     assert(code == 0, text)

@@ -1,11 +1,13 @@
--- H05: a sender leaves and joins again in the same process (JGRP-2720).  What it sends in its next
--- life begins anew with everybody; nothing of the life before is asked for or kept.
+-- A multicast sender leaves and rejoins within the same process (JGRP-2720).
+--
+-- Receivers must treat each incarnation as a new stream and deliver it in order despite 20 % loss.
+-- They must neither retain the old window nor keep requesting seqnos that the sender does not have.
 
 local group = require "support.group"
 
 local NAMES = { "ann", "bob", "cho" }
 
-local function story(seed, mode)
+local function run_scenario(seed, mode)
   local g = group.new { seed = seed, with = { nakack = { retransmission = mode } } }
   g.sim:run "1s"
   for round = 1, 5 do
@@ -16,9 +18,9 @@ local function story(seed, mode)
     g:call(function() g[name]:leave() end)
     g:join(name, { with = { nakack = { retransmission = mode } } })
     g.sim:run "5s"
-    for _, each in ipairs(NAMES) do
-      assert.equal(3, #g[each]:view().members)
-      for k in ipairs(g.bodies[each]) do g.bodies[each][k] = nil end
+    for _, member in ipairs(NAMES) do
+      assert.equal(3, #g[member]:view().members)
+      for k in ipairs(g.bodies[member]) do g.bodies[member][k] = nil end
     end
     g.sim:set { from = name, to = other, loss = 0.2 }
     for i = 21, 40 do
@@ -27,11 +29,11 @@ local function story(seed, mode)
     end
     g.sim:set { from = name, to = other, loss = 0 }
     g:quiesce()
-    for _, each in ipairs(NAMES) do
-      local want = {}
-      for i = 21, 40 do want[#want + 1] = i end
-      assert.equal(table.concat(want, " "), g:got(each))
-      local nakack = g[each].stack.nakack
+    for _, member in ipairs(NAMES) do
+      local expected = {}
+      for i = 21, 40 do expected[#expected + 1] = i end
+      assert.equal(table.concat(expected, " "), g:got(member))
+      local nakack = g[member].stack.nakack
       assert(nakack.xmit_not_found <= 2, nakack.xmit_not_found)
       assert.equal(0, nakack.buffered + nakack.purge_notices_received)
       assert.equal(3, #nakack:windows()) -- No window of an earlier incarnation remains.
@@ -40,10 +42,10 @@ local function story(seed, mode)
   g.sim:close()
 end
 
-describe("H05", function()
+describe("a multicast sender that rejoins (H05)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("takes each life of a sender for itself, in %s mode"):format(mode), function()
-      group.each_seed(20, function(seed) story(seed, mode) end)
+    it(("starts a new stream with each incarnation, in %s mode"):format(mode), function()
+      group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 end)

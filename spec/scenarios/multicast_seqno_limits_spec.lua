@@ -1,12 +1,15 @@
--- H24: sequence numbers near the limits of 31, 32, 53 and 63 bits (JGRP-1950).
+-- Multicast seqnos cross 2^31, 2^32, 2^53 and 2^63 (JGRP-1950).
+--
+-- These are the limits of int32_t, uint32_t, exact Lua numbers and int64_t. Streams start 10 below
+-- a limit, with 10 % loss. Delivery, retransmission, purging and reported seqnos must stay correct.
 
 local group = require "support.group"
 
-local FIRST = { "2147483638", "4294967286", "9007199254740982", "9223372036854775798" }
+local FIRST_SEQNOS = { "2147483638", "4294967286", "9007199254740982", "9223372036854775798" }
 
 local NAMES = { "ann", "bob", "cho" }
 
-local function story(seed, mode, first)
+local function run_scenario(seed, mode, first)
   local got = {}
   local g = group.new {
     seed = seed, loss = 0.1,
@@ -18,7 +21,7 @@ local function story(seed, mode, first)
       got[key] = (got[key] or "") .. msg.body .. " "
     end,
   }
-  local reqs = 0
+  local naks_sent = 0
   for i = 1, 100 do
     for _, name in ipairs(NAMES) do assert(g[name]:send(tostring(i))) end
     if i % 3 == 0 then g.sim:run "1ms" end
@@ -27,7 +30,7 @@ local function story(seed, mode, first)
   for _, to in ipairs(NAMES) do
     local nakack = g[to].stack.nakack
     for _, from in ipairs(NAMES) do assert.equal(group.sequence(100) .. " ", got[to .. from]) end
-    reqs = reqs + nakack.xmit_reqs_sent
+    naks_sent = naks_sent + nakack.xmit_reqs_sent
     assert.equal(0, nakack.malformed + nakack.dropped_out_of_window + nakack.retained)
     local last = tostring(nakack.current_seqno):match "%d+"
     assert.equal(tostring(nakack.current_seqno), tostring(nakack.highest_purged))
@@ -39,21 +42,21 @@ local function story(seed, mode, first)
     end
     assert.equal(0, own.missing)
   end
-  assert(reqs > 0)
+  assert(naks_sent > 0)
   g.sim:close()
 end
 
-describe("H24", function()
+describe("multicast near integer limits (H24)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    for _, first in ipairs(FIRST) do
-      it(("delivers, repairs and purges from seqno %s on, in %s mode"):format(first, mode),
+    for _, first in ipairs(FIRST_SEQNOS) do
+      it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),
         function()
-          group.each_seed(20, function(seed) story(seed, mode, first) end)
+          group.each_seed(20, function(seed) run_scenario(seed, mode, first) end)
         end)
     end
   end
 
-  it("refuses a first seqno beyond the middle of 64 bits with the reason", function()
+  it("rejects a first_seqno close to 2^64", function()
     local ok, problem = pcall(group.new, {
       names = { "ann" }, with = { nakack = { first_seqno = "18446744073709551615" } },
     })

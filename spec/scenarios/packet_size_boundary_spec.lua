@@ -1,11 +1,15 @@
--- H21: sizes around the packet boundary (corosync 0ebae6b4, 105f3ae9, 9898fc87).
+-- Message sizes lie close to a packet boundary (corosync commits 0ebae6b4, 105f3ae9, 9898fc87).
+--
+-- To expose off-by-one errors in bundling and fragmentation, ann sends pairs of messages whose
+-- sizes are within 3 bytes of the MTU, twice the MTU, or the packet, fragment or message limit.
+-- All must arrive intact and in order. A message one byte over the limit must be refused.
 
 local group = require "support.group"
 local neap = require "neap"
 
 local MAX = 20000
 
--- Bytes that depend on place and number; made once, since there are many.
+-- Pseudo-random bytes, generated once. Each message body is a slice of them.
 local pattern
 do
   local state, parts = 1, {}
@@ -18,19 +22,20 @@ end
 
 local function body_of(len, number) return pattern:sub(number % 997 + 1, number % 997 + len) end
 
-local function around(list, size)
+local function add_sizes_near(list, size)
   for d = -3, 3 do list[#list + 1] = size + d end
 end
 
--- Every SHARE-th pair, in an order that the seed draws: as many seeds in a row have all of them.
-local SHARE = 5
+-- Each seed tests one in STRIDE pairs, so STRIDE consecutive seeds cover all pairs.
+local STRIDE = 5
 
+-- Returns this seed's share of the size pairs, shuffled.
 local function pairs_of(sizes, seed, random)
   local list, count = {}, 0
   for _, a in ipairs(sizes) do
     for _, b in ipairs(sizes) do
       count = count + 1
-      if count % SHARE == seed % SHARE then list[#list + 1] = { a, b } end
+      if count % STRIDE == seed % STRIDE then list[#list + 1] = { a, b } end
     end
   end
   for i = #list, 2, -1 do
@@ -40,24 +45,24 @@ local function pairs_of(sizes, seed, random)
   return list
 end
 
-local function join(sim, name, piece, mode, got)
+local function join(sim, name, frag_size, mode, bodies)
   local channel = sim:join("chat", { stack = "lan", name = name,
-    with = { frag = { frag_size = piece .. "B", max_message = MAX .. "B" },
+    with = { frag = { frag_size = frag_size .. "B", max_message = MAX .. "B" },
       nakack = { retransmission = mode }, unicast = { retransmission = mode } } })
-  channel:on("message", function(msg) got[#got + 1] = msg.body end)
+  channel:on("message", function(msg) bodies[#bodies + 1] = msg.body end)
   return channel
 end
 
-local function story(mtu, piece, mode, seed)
+local function run_scenario(mtu, frag_size, mode, seed)
   local sim = neap.sim { seed = seed, latency = "1ms", mtu = mtu .. "B" }
-  local got, sizes, sent = {}, { 0, 1, MAX - 3, MAX - 2, MAX - 1, MAX }, {}
-  local ann, bob = join(sim, "ann", piece, mode, {}), join(sim, "bob", piece, mode, got)
+  local bodies, sizes, sent = {}, { 0, 1, MAX - 3, MAX - 2, MAX - 1, MAX }, {}
+  local ann, bob = join(sim, "ann", frag_size, mode, {}), join(sim, "bob", frag_size, mode, bodies)
   sim:run "3s"
   assert.equal(2, #bob:view().members)
-  around(sizes, mtu)
-  around(sizes, 2 * mtu)
-  around(sizes, ann.stack.udp.effective_max_packet.bytes)
-  if piece < mtu then around(sizes, piece) end
+  add_sizes_near(sizes, mtu)
+  add_sizes_near(sizes, 2 * mtu)
+  add_sizes_near(sizes, ann.stack.udp.effective_max_packet.bytes)
+  if frag_size < mtu then add_sizes_near(sizes, frag_size) end
   local list = pairs_of(sizes, seed, require("support.random").new(mtu + seed))
   sim:spawn(function()
     for i, pair in ipairs(list) do
@@ -67,21 +72,22 @@ local function story(mtu, piece, mode, seed)
         assert(ann:send(body, { to = i % 2 == 0 and "bob" or nil }))
       end
       neap.sleep(i % 5 == 0 and "2ms" or "10us")
-      if i % 20 == 0 then neap.sleep "20ms" end -- so that neither class runs far ahead
+      if i % 20 == 0 then neap.sleep "20ms" end -- Keep unicasts and multicasts roughly in step.
     end
   end)
   sim:settle()
-  -- Two classes, each in its order: what one lacks at the front the other has.
+  -- Unicasts and multicasts are each FIFO but may interleave, and short bodies can be equal. Track
+  -- every pair of positions in the two sequences that is consistent with the deliveries so far.
   local to_bob, to_all, at_bob, at_all = {}, {}, 1, 1
   for i in ipairs(list) do
-    local class = i % 2 == 0 and to_bob or to_all
-    class[#class + 1], class[#class + 2] = sent[2 * i - 1], sent[2 * i]
+    local sequence = i % 2 == 0 and to_bob or to_all
+    sequence[#sequence + 1], sequence[#sequence + 2] = sent[2 * i - 1], sent[2 * i]
   end
-  assert.equal(#sent, #got)
+  assert.equal(#sent, #bodies)
   local states = { [at_bob .. "," .. at_all] = { at_bob, at_all } }
-  for _, body in ipairs(got) do
+  for _, body in ipairs(bodies) do
     local after = {}
-    for _, state in pairs(states) do -- any order: a set of what is possible
+    for _, state in pairs(states) do -- any order: the states form a set
       if to_bob[state[1]] == body then
         after[(state[1] + 1) .. "," .. state[2]] = { state[1] + 1, state[2] }
       end
@@ -90,7 +96,7 @@ local function story(mtu, piece, mode, seed)
       end
     end
     states = after
-    assert.truthy(next(states), "a body that is not the next of either class")
+    assert.truthy(next(states), "delivered neither the next unicast nor the next multicast")
   end
   local ok, code, detail = ann:send(body_of(MAX + 1, 1))
   assert.is_nil(ok)
@@ -100,13 +106,13 @@ local function story(mtu, piece, mode, seed)
   sim:close()
 end
 
-describe("H21", function()
+describe("messages with sizes near a packet boundary (H21)", function()
   for _, mtu in ipairs { 576, 1500, 9000 } do
     for _, mode in ipairs { "nak", "ack" } do
-      it(("brings all pairs of sizes around packets of %d bytes, in %s mode"):format(mtu, mode),
+      it(("arrive intact and in order with an MTU of %d, in %s mode"):format(mtu, mode),
         function()
           group.each_seed(20, function(seed)
-            story(mtu, seed <= 10 and mtu - 100 or 60000, mode, seed)
+            run_scenario(mtu, seed <= 10 and mtu - 100 or 60000, mode, seed)
           end)
         end)
     end

@@ -1,12 +1,15 @@
--- H48: start and stop in a loop, over real UDP: connect, send while leaving, close, connect again
--- at once; every tenth time somebody else holds the port.
+-- A member restarts repeatedly on a fixed, real UDP port (JGRP-2647, JGRP-3014, JGRP-3017).
+--
+-- ann joins, sends while leaving, closes and immediately joins again. In every tenth round another
+-- channel holds the port at first, and the join must fail with an error that names the port. No
+-- descriptor may leak, and no view may contain two incarnations of ann.
 
 local build = require "support.build"
 local namespace = require "support.namespace"
 
 local ROUNDS = 200
 
-local STORY = [[
+local SCRIPT = [[
 local neap = require "neap"
 local ROUNDS, PORT = tonumber(arg[1]), tonumber(arg[2])
 local group = "h48-" .. PORT
@@ -41,9 +44,9 @@ neap.run(function()
     if round % 10 == 0 then
       local holder = assert(neap.join("other" .. PORT, { stack = "bare", name = "holder",
         with = { udp = { bind_port = PORT, port_range = 0 } } }))
-      local ann, _, why = join("ann", PORT)
+      local ann, _, err = join("ann", PORT)
       if ann then failures[#failures + 1] = "joined on a port in use" end
-      if not tostring(why):find(tostring(PORT)) then failures[#failures + 1] = tostring(why) end
+      if not tostring(err):find(tostring(PORT)) then failures[#failures + 1] = tostring(err) end
       held = held + 1
       holder:close()
     end
@@ -64,13 +67,13 @@ neap.run(function()
 end)
 ]]
 
-describe("H48", function()
+describe("restarting on a fixed port (H48)", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("succeeds 200 times, names the port that is held, and leaves nothing behind #real", function()
+  it("succeeds 200 times, reports a port in use and leaks no descriptor #real", function()
     local text = build.run(("timeout 120 %s run %s %d %d"):format(build.neap,
-      build.write("h48.lua", STORY), ROUNDS, 20000 + os.time() % 10000))
+      build.write("h48.lua", SCRIPT), ROUNDS, 20000 + os.time() % 10000))
     assert(text:find("doubled=0 failures=0 held=20 descriptors=0", 1, true), text)
   end)
 end)

@@ -1,27 +1,31 @@
--- H19, synchronous sends: somebody is gone, and a sender that waits for it, or for room, goes on.
+-- Synchronous (RSVP) sends are blocked by a member that no longer responds (JGRP-2853).
+--
+-- Some sends wait for cho's ack, and the rest wait for space in a send window or in the table of
+-- pending requests. All must return when cho is excluded or the sender closes its channel.
 
 local group = require "support.group"
 local neap = require "neap"
 
 local MODES = { "nak", "ack" }
 
--- cho hears nothing and says nothing; ann sends synchronously until ten wait.
-local function stuck(seed, mode)
+-- Pauses cho and starts 30 synchronous sends at ann; every third is a unicast to cho. Returns the
+-- group and a table that receives the result of each send when it returns.
+local function blocked_group(seed, mode)
   local g = group.new { seed = seed, with = { fd_all = { timeout = "1000s" },
     nakack = { retransmission = mode, window_messages = 10 },
     unicast = { retransmission = mode, window_messages = 10 },
     rsvp = { timeout = "100s", max_pending = 12 } } }
   g.sim:pause "cho"
-  local ends = {}
+  local results = {}
   for n = 1, 30 do
     g.sim:spawn(function()
       local ok, code = g.ann:send("x", { rsvp = true, to = n % 3 == 0 and "cho" or nil })
-      ends[n] = { ok = ok, code = type(code) == "string" and code, at = neap.now() }
+      results[n] = { ok = ok, code = type(code) == "string" and code, at = neap.now() }
     end)
   end
   g.sim:run "200ms"
-  for n = 1, 30 do assert.is_nil(ends[n]) end
-  return g, ends
+  for n = 1, 30 do assert.is_nil(results[n]) end
+  return g, results
 end
 
 local function both_modes(f)
@@ -30,22 +34,22 @@ local function both_modes(f)
   end
 end
 
-describe("H19, synchronous", function()
-  it("resumes within 100 ms of the view, and fails what was for the one that left", function()
+describe("synchronous sends blocked by an unresponsive member (H19)", function()
+  it("return within 100 ms of its exclusion, and unicasts to it fail", function()
     both_modes(function(seed, mode)
-      local g, ends = stuck(seed, mode)
+      local g, results = blocked_group(seed, mode)
       assert.equal("would block", (select(2, g.ann:send("y", { rsvp = true, wait = false }))))
       g.sim:inject_view("bob", { "ann", "bob" })
-      local began = g.sim:now()
+      local started = g.sim:now()
       g.sim:inject_view("ann", { "ann", "bob" })
       g.sim:run "100ms"
       for n = 1, 30 do
-        assert(ends[n], n)
-        assert(ends[n].at - began <= 100e6)
+        assert(results[n], n)
+        assert(results[n].at - started <= 100e6)
         if n % 3 ~= 0 then
-          assert.is_true(ends[n].ok)
+          assert.is_true(results[n].ok)
         else
-          assert(ends[n].code == "left" or ends[n].code == "not a member", ends[n].code)
+          assert(results[n].code == "left" or results[n].code == "not a member", results[n].code)
         end
       end
       for _ = 1, 20 do
@@ -59,12 +63,12 @@ describe("H19, synchronous", function()
     end)
   end)
 
-  it("ends with closed when the channel does", function()
+  it("fail with 'closed' when the channel is closed", function()
     both_modes(function(seed, mode)
-      local g, ends = stuck(seed, mode)
+      local g, results = blocked_group(seed, mode)
       g.ann:close()
       g.sim:run "1ms"
-      for n = 1, 30 do assert.equal("closed", ends[n].code) end
+      for n = 1, 30 do assert.equal("closed", results[n].code) end
       g.sim:close()
     end)
   end)

@@ -1,9 +1,12 @@
--- H07: a synchronous send with the flagged message lost, over nak and over ack.
+-- A synchronous (RSVP) multicast and an earlier message are lost at one receiver (JGRP-1389).
+--
+-- The ack policy decides when the send may return: when every receiver has the message
+-- ("reception"), also has all earlier ones ("completion"), or has run its callback ("delivery").
 
 local group = require "support.group"
 local neap = require "neap"
 
-local function new(seed, mode, message)
+local function new_group(seed, mode, message)
   return group.new { seed = seed, message = message, with = {
     rsvp = { resend_interval = "200ms", timeout = "5s" },
     nakack = { retransmission = mode },
@@ -11,48 +14,48 @@ local function new(seed, mode, message)
   } }
 end
 
--- 1 .. 4 plain, 5 with rsvp; 2 and 5 never get to cho the first time.  Returns what cho had when
--- the call returned, and how long it took.
-local function story(g, ack_on)
-  local at_return, took
+-- Sends 1 to 4 normally and 5 with RSVP, dropping 2 and 5 once on the way to cho. Returns what cho
+-- had delivered when the last send returned, and the duration of that send in seconds.
+local function run_scenario(g, ack_on)
+  local at_return, elapsed
   for _, lost in ipairs { "2", "5" } do
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = lost, times = 1 }
   end
   g:call(function()
     for n = 1, 4 do g.ann:send(tostring(n)) end
-    local began = neap.now()
+    local started = neap.now()
     assert(g.ann:send("5", { rsvp = ack_on }))
-    took, at_return = (neap.now() - began) / 1e9, g:got "cho"
+    elapsed, at_return = (neap.now() - started) / 1e9, g:got "cho"
   end)
-  return at_return, took
+  return at_return, elapsed
 end
 
-describe("H07", function()
+describe("a synchronous send with lost messages (H07)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("returns on completion when everything up to 5 is in the buffer, over " .. mode, function()
+    it("with 'completion' waits for all earlier messages, mode " .. mode, function()
       group.each_seed(20, function(seed)
-        local g = new(seed, mode)
-        local _, took = story(g, "completion")
-        assert(took < 1, took)
-        -- In the buffer and nothing to wait for: the callbacks of all five come without more.
+        local g = new_group(seed, mode)
+        local _, elapsed = run_scenario(g, "completion")
+        assert(elapsed < 1, elapsed)
+        -- cho has all five messages, so it delivers them without another round trip.
         g.sim:run "1ms"
         assert.equal("1 2 3 4 5", g:got "cho")
         g.sim:close()
       end)
     end)
 
-    it("returns on delivery when the callback for 5 has returned, over " .. mode, function()
+    it("with 'delivery' waits until the callback has returned, mode " .. mode, function()
       group.each_seed(20, function(seed)
         local done = {}
-        local g = new(seed, mode, function(g, name, msg)
+        local g = new_group(seed, mode, function(g, name, msg)
           local body = msg.body
-          if name == "cho" then neap.sleep "20ms" end -- What comes out must wait for this.
+          if name == "cho" then neap.sleep "20ms" end -- The send must wait for this delay.
           table.insert(g.bodies[name], body)
           done[name] = body
         end)
-        local at_return, took = story(g, "delivery")
+        local at_return, elapsed = run_scenario(g, "delivery")
         assert.equal("1 2 3 4 5", at_return)
-        assert(took >= 0.1 and took < 1, took)
+        assert(elapsed >= 0.1 and elapsed < 1, elapsed)
         assert.equal("5", done.cho)
         g.sim:close()
       end)
@@ -60,20 +63,20 @@ describe("H07", function()
   end
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("may return on reception as soon as 5 is there, over " .. mode, function()
+    it("with 'reception' returns while an earlier message is missing, mode " .. mode, function()
       group.each_seed(20, function(seed)
-        local g = new(seed, mode)
-        local hold = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "2" }
-        local took
+        local g = new_group(seed, mode)
+        local rule = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "2" }
+        local elapsed
         g:call(function()
           for n = 1, 4 do g.ann:send(tostring(n)) end
-          local began = neap.now()
+          local started = neap.now()
           assert(g.ann:send("5", { rsvp = "reception" }))
-          took = (neap.now() - began) / 1e6
+          elapsed = (neap.now() - started) / 1e6
         end)
         assert.equal("1", g:got "cho")
-        assert.equal(2, took)
-        g.sim:clear(hold)
+        assert.equal(2, elapsed)
+        g.sim:clear(rule)
         g.sim:settle()
         assert.equal("1 2 3 4 5", g:got "cho")
         g.sim:close()
@@ -81,10 +84,10 @@ describe("H07", function()
     end)
   end
 
-  it("sends nothing of its own again over ack, and a switch counts for the next call", function()
+  it("sends no beacon in ACK mode, but does after a switch to NAK mode", function()
     group.each_seed(20, function(seed)
-      local g = new(seed, "ack")
-      story(g, "completion")
+      local g = new_group(seed, "ack")
+      run_scenario(g, "completion")
       assert.equal(0, tonumber(g.ann.stack.rsvp.beacons_sent))
       g:call(function() assert(g.ann.stack:set { nakack = { retransmission = "nak",
         announce_delay = "60s", xmit_interval = "60s" } }) end)

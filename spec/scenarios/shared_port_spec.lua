@@ -1,4 +1,7 @@
--- H30: groups that share a port (JGRP-836, JGRP-877).
+-- Two groups use the same multicast port (JGRP-836, JGRP-877).
+--
+-- Neither may see the other's members or messages. If they share the multicast address too, the
+-- transport filters by cluster name. Otherwise the other group's packets must not arrive at all.
 
 local membership = require "support.membership"
 local namespace = require "support.namespace"
@@ -6,53 +9,54 @@ local neap = require "neap"
 
 local PORT = 20000 + 2 * (require("neap.core").pid() % 10000)
 
--- Messages of each sender.
+-- Returns the number of messages per sender. Only the first seed runs at full size.
 local function count_of(seed) return seed == 1 and 1000 or 50 end
 
--- A group of three: its name, its address, what each of its members got and how much was strange.
-local function gather(sim, name, address)
+-- Joins three members to the group `name`. Returns their channels and received message bodies.
+local function join_group(sim, name, address)
   local members = {}
   for index = 1, 3 do
-    local member = { got = {} }
+    local member = { received = {} }
     member.channel = assert(sim:join(name, {
       stack = "lan", name = name .. index, with = { udp = { group = address } },
-      on = { message = function(msg) member.got[#member.got + 1] = msg.body end },
+      on = { message = function(msg) member.received[#member.received + 1] = msg.body end },
     }))
     members[index] = member
   end
   return members
 end
 
-local function send(sim, members, text, count)
+local function send(sim, members, prefix, count)
   local one, two, three = members[1].channel, members[2].channel, members[3].channel
   sim:spawn(function()
-    for n = 1, count do assert(one:send(text .. n)) end
-    for n = 1, count do assert(two:send(text .. n, { to = three.name })) end
+    for n = 1, count do assert(one:send(prefix .. n)) end
+    for n = 1, count do assert(two:send(prefix .. n, { to = three.name })) end
   end)
 end
 
-local function assert_own(members, text, count)
+local function assert_isolated(members, prefix, count)
   for index, member in ipairs(members) do
     assert.equal(3, #member.channel:view().members)
-    assert.equal(index == 3 and 2 * count or count, #member.got)
-    for _, body in ipairs(member.got) do assert.equal(text, body:sub(1, #text)) end
+    assert.equal(index == 3 and 2 * count or count, #member.received)
+    for _, body in ipairs(member.received) do assert.equal(prefix, body:sub(1, #prefix)) end
   end
 end
 
-describe("H30", function()
+describe("groups that share a port (H30)", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("keeps groups of two names on one address and port apart, and counts the other's", function()
+  it("drop and count each other's packets if only their names differ", function()
     membership.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
-      local one, two = gather(sim, "one", "239.1.1.1:7600"), gather(sim, "two", "239.1.1.1:7600")
+      local one = join_group(sim, "one", "239.1.1.1:7600")
+      local two = join_group(sim, "two", "239.1.1.1:7600")
       sim:run "5s"
       send(sim, one, "1:", count_of(seed))
       send(sim, two, "2:", count_of(seed))
       sim:settle()
-      assert_own(one, "1:", count_of(seed))
-      assert_own(two, "2:", count_of(seed))
+      assert_isolated(one, "1:", count_of(seed))
+      assert_isolated(two, "2:", count_of(seed))
       for _, member in ipairs { one[1], one[2], one[3], two[1], two[2], two[3] } do
         assert.is_true(member.channel.stack.udp.bad_cluster > 0)
       end
@@ -60,28 +64,29 @@ describe("H30", function()
     end)
   end)
 
-  it("knows nothing of a group of its own name on another address", function()
+  it("receive nothing from each other if only their multicast addresses differ", function()
     membership.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
-      local here, there = gather(sim, "one", "239.1.1.1:7600"), gather(sim, "one", "239.1.1.2:7600")
+      local first = join_group(sim, "one", "239.1.1.1:7600")
+      local second = join_group(sim, "one", "239.1.1.2:7600")
       sim:run "5s"
-      send(sim, here, "1:", count_of(seed))
-      send(sim, there, "2:", count_of(seed))
+      send(sim, first, "1:", count_of(seed))
+      send(sim, second, "2:", count_of(seed))
       sim:settle()
-      assert_own(here, "1:", count_of(seed))
-      assert_own(there, "2:", count_of(seed))
-      for _, member in ipairs(here) do assert.equal(0, member.channel.stack.udp.bad_cluster) end
+      assert_isolated(first, "1:", count_of(seed))
+      assert_isolated(second, "2:", count_of(seed))
+      for _, member in ipairs(first) do assert.equal(0, member.channel.stack.udp.bad_cluster) end
       sim:close()
     end)
   end)
 
-  -- Real sockets of one port, two multicast addresses: whoever binds the port hears both unless it
-  -- says which one it wants.
+  -- By default, a real socket bound to the wildcard address receives the traffic of every multicast
+  -- address that the host has joined on that port.
   for _, names in ipairs { { "one", "two" }, { "one", "one" } } do
-    it(("keeps groups called %s and %s apart on one port of one host #real"):format(unpack(names)),
+    it(("stay separate on real sockets when named %s and %s #real"):format(unpack(names)),
       function()
         local port = PORT + (names[1] == names[2] and 1 or 0)
-        local got, bad, members = { {}, {} }, {}, {}
+        local received, wrong_cluster, members = { {}, {} }, {}, {}
         neap.run(function()
           for side, name in ipairs(names) do
             for n = 1, 2 do
@@ -91,7 +96,7 @@ describe("H30", function()
                   udp = { group = ("239.1.1.%d:%d"):format(side, port) },
                   gms = { join_timeout = "200ms" },
                 },
-                on = { message = function(msg) table.insert(got[side], msg.body) end },
+                on = { message = function(msg) table.insert(received[side], msg.body) end },
               }))
             end
           end
@@ -101,16 +106,16 @@ describe("H30", function()
           end
           neap.sleep "20ms"
           for n, member in ipairs(members) do
-            bad[n] = member.stack.udp.bad_cluster
+            wrong_cluster[n] = member.stack.udp.bad_cluster
             assert.equal(2, #member:view().members)
           end
           for _, member in ipairs(members) do member:close() end
         end)
         for side = 1, 2 do
-          assert.equal(200, #got[side])
-          for _, body in ipairs(got[side]) do assert.equal(side .. ":", body:sub(1, 2)) end
+          assert.equal(200, #received[side])
+          for _, body in ipairs(received[side]) do assert.equal(side .. ":", body:sub(1, 2)) end
         end
-        assert.same({ 0, 0, 0, 0 }, bad) -- The kernel has kept them apart.
+        assert.same({ 0, 0, 0, 0 }, wrong_cluster) -- The kernel filtered the packets.
       end)
   end
 end)

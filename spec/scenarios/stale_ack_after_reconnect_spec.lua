@@ -1,58 +1,64 @@
--- H02: a late report from a connection that is over (JGRP-1873, JGRP-1874, JGRP-1875).
+-- A delayed ack arrives after the receiver has lost its connection state (JGRP-1873, 1874, 1875).
+--
+-- bob delivers unicasts 1 to 10 and drops its receive window while its ack is still in flight.
+-- When ann sends 11 to 15, bob requests resynchronization. Whether the request or the old ack
+-- reaches ann first, bob must deliver 11 to 15 in order, with a bounded number of retransmissions.
 
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-local QUESTION = { timestamp = "send_first", handshake = "sync" }
-local REPORT = { ack = "ack", nak = "stable" }
+-- Header types of the resync request, by unicast.sync, and of the ack, by retransmission mode.
+local RESYNC_TYPE = { timestamp = "send_first", handshake = "sync" }
+local ACK_TYPE = { ack = "ack", nak = "stable" }
 
-local function new(seed, kind, mode)
+local function new_group(seed, sync, mode)
   local g = pair.new { seed = seed, with = { unicast = {
-    sync = kind, retransmission = mode, stable_interval = "20ms", sync_min_interval = "200ms",
+    sync = sync, retransmission = mode, stable_interval = "20ms", sync_min_interval = "200ms",
   } } }
   g.sim:settle()
   return g
 end
 
--- What bob says to ann is held back by `report` and `question`.
-local function story(g, kind, mode, report, question)
+-- Runs the scenario with the given network delays for bob's ack and its resync request.
+local function run_scenario(g, sync, mode, ack_delay, resync_delay)
   local ann, bob = g.ann.stack.unicast, g.bob.stack.unicast
   local to_ann = { from = "bob", to = "ann", layer = "unicast" }
-  local held = g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer,
-    type = REPORT[mode], by = report }
+  local rule = g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer,
+    type = ACK_TYPE[mode], by = ack_delay }
   pair.send(g, "ann", "bob", 1, 10)
   g.sim:run "30ms"
-  g.sim:clear(held)
+  g.sim:clear(rule)
   g.sim:inject_view("bob", { "bob" })
-  bob:drop_receiver "ann" -- Not the view but age would do that.
+  bob:drop_receiver "ann" -- A view change alone keeps the window; simulate its expiry.
   g.sim:inject_view("bob", { "ann", "bob" })
-  g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer, type = QUESTION[kind],
-    by = question, times = 1 }
+  g.sim:delay { from = to_ann.from, to = to_ann.to, layer = to_ann.layer,
+    type = RESYNC_TYPE[sync], by = resync_delay, times = 1 }
   g.bodies.bob = {}
   g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
-  local resent = {}
+  local resent = {} -- These rules only count how often each seqno is transmitted.
   for seqno = 1, 20 do
     resent[seqno] = g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data",
       seqno = seqno, by = "1ns" }
   end
   pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
-  for seqno, rule in ipairs(resent) do assert(g.sim:hits(rule) <= 6, seqno) end
+  for seqno, id in ipairs(resent) do assert(g.sim:hits(id) <= 6, seqno) end
   assert.is_true(ann.first_seqno_rsps_sent + ann.syncs_received <= 2)
   assert.equal(0, ann.unacked)
   pair.assert_drained(g)
   g.sim:close()
 end
 
--- The same by a view alone: bob stays without ann, and remembers how far it was.
-local function by_view(g, mode, report)
-  g.sim:drop { layer = "ping" } -- Or one of them would learn of it, and begin anew.
+-- Variant in which bob removes ann from its view but keeps its receive window.
+local function run_view_change(g, mode, ack_delay)
+  -- Prevent the members from noticing their different views and rejoining.
+  g.sim:drop { layer = "ping" }
   g.sim:drop { layer = "gms" }
-  local held = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = REPORT[mode],
-    by = report }
+  local rule = g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = ACK_TYPE[mode],
+    by = ack_delay }
   pair.send(g, "ann", "bob", 1, 10)
   g.sim:run "30ms"
-  g.sim:clear(held)
+  g.sim:clear(rule)
   g.sim:inject_view("bob", { "bob" })
   g.sim:delay { from = "bob", to = "ann", layer = "unicast", by = "60ms", times = 1 }
   pair.send(g, "ann", "bob", 11, 15)
@@ -63,32 +69,32 @@ local function by_view(g, mode, report)
   g.sim:close()
 end
 
-describe("H02", function()
-  for _, kind in ipairs { "timestamp", "handshake" } do
+describe("a unicast connection with a delayed ack (H02)", function()
+  for _, sync in ipairs { "timestamp", "handshake" } do
     for _, mode in ipairs { "ack", "nak" } do
-      local how = (", by %s in %s mode"):format(kind, mode)
+      local variant = (", with %s sync in %s mode"):format(sync, mode)
 
-      it("brings 11 to 15 in order when the question comes before the report" .. how, function()
+      it("redelivers from 1 if the resync request overtakes the ack" .. variant, function()
         group.each_seed(20, function(seed)
-          local g = new(seed, kind, mode)
-          story(g, kind, mode, "60ms", "1us")
-          -- 1 to 10 again: bob lost what said that it had them, and ann believed no late report.
+          local g = new_group(seed, sync, mode)
+          run_scenario(g, sync, mode, "60ms", "1us")
+          -- ann ignores the stale ack, and bob no longer knows that it delivered 1 to 10.
           assert.equal(group.sequence(15), g:got "bob")
         end)
       end)
 
-      it("brings nothing twice when only a view came between" .. how, function()
+      it("delivers no duplicates after a mere view change" .. variant, function()
         group.each_seed(20, function(seed)
-          for _, report in ipairs { "35ms", "200ms" } do
-            by_view(new(seed, kind, mode), mode, report)
+          for _, ack_delay in ipairs { "35ms", "200ms" } do
+            run_view_change(new_group(seed, sync, mode), mode, ack_delay)
           end
         end)
       end)
 
-      it("brings them once when the report comes first" .. how, function()
+      it("resumes at 11 if the ack arrives before the resync request" .. variant, function()
         group.each_seed(20, function(seed)
-          local g = new(seed, kind, mode)
-          story(g, kind, mode, "35ms", "60ms")
+          local g = new_group(seed, sync, mode)
+          run_scenario(g, sync, mode, "35ms", "60ms")
           assert.equal("11 12 13 14 15", g:got "bob")
         end)
       end)

@@ -1,13 +1,17 @@
--- Each word of a transfer of state may be the last one of who says it: heard, or lost with it.
+-- The provider or the requester crashes at each step of a state transfer.
+--
+-- For each message type of the protocol, the sender crashes just after sending it, and the message
+-- either arrives or is lost. A surviving requester must still get a state, a surviving provider
+-- must end the transfer, and no member may be left with a hold that prevents purging.
 
 local counters = require "support.counters"
 local seeds = require "support.seeds"
 
-local WORDS = { "ask", "digest", "part", "end", "stored", "taken" }
+local MESSAGE_TYPES = { "ask", "digest", "part", "end", "stored", "taken" }
 local ALL = { "ann", "bob", "cho", "dee" }
 
--- cho asks ann while all talk; whoever says `word` dies of it.
-local function story(seed, word, lost, mode)
+-- cho requests the state from ann while all members send. The sender of `msg_type` crashes.
+local function run_scenario(seed, msg_type, lost, mode)
   local c = counters.new { seed = seed, names = ALL, filler = 40000,
     delivery_delay = { ann = "2ms" },
     write_delay = seed % 2 == 0 and "1ms" or nil,
@@ -15,20 +19,22 @@ local function story(seed, word, lost, mode)
       fd_all = { timeout = "600ms", interval = "150ms" }, verify_suspect = { timeout = "200ms" } } }
   for _, name in ipairs(ALL) do c:start_sender(name, 40, "2ms") end
   c.sim:run "50ms"
-  local rule = { layer = "state_transfer", type = word, times = 1 }
+  local rule = { layer = "state_transfer", type = msg_type, times = 1 }
+  -- The duplicate rule serves to detect the message without dropping it.
   local id = lost and c.sim:drop(rule) or c.sim:duplicate(rule)
   local result = c:get("cho", { timeout = "1min" })
   for _ = 1, 20000 do
     if c.sim:hits(id) > 0 or result.at then break end
     c.sim:run "100us"
   end
-  assert(c.sim:hits(id) == 1, word .. " was never said")
-  local by_taker = word == "ask" or word == "stored" or word == "taken"
-  local dead = by_taker and "cho" or "ann"
+  assert(c.sim:hits(id) == 1, msg_type .. " was never sent")
+  local from_requester = msg_type == "ask" or msg_type == "stored" or msg_type == "taken"
+  local dead = from_requester and "cho" or "ann"
   c.sim:kill(dead)
   c:quiesce "5s"
-  for _, state in pairs(c.states) do state[dead] = nil end -- Its last words reached some of them.
-  if by_taker then
+  -- Survivors may differ on the crashed member's last messages, so ignore its counter.
+  for _, state in pairs(c.states) do state[dead] = nil end
+  if from_requester then
     c:check { "ann", "bob", "dee" }
     assert.is_false(c.members.ann.state_transfer.providing)
   else
@@ -40,15 +46,18 @@ local function story(seed, word, lost, mode)
   end
 end
 
-describe("whoever says it dies of", function()
-  for number, word in ipairs(WORDS) do
-    it(word .. ", before or after it was heard, in both modes", function()
+describe("a state transfer recovers when a member crashes after sending", function()
+  for number, msg_type in ipairs(MESSAGE_TYPES) do
+    it(msg_type .. ", whether or not it arrives, in both modes", function()
       seeds.each(5, function(seed)
         for variant = 0, 3 do
           local lost, mode = variant % 2 == 0, variant < 2 and "applied" or "barrier"
-          local ok, problem = xpcall(story, debug.traceback, seed * 10 + number, word, lost, mode)
-          if not ok then error(("seed %d %s %s: %s"):format(seed * 10 + number,
-            lost and "lost" or "heard", mode, problem), 0) end
+          local case_seed = seed * 10 + number
+          local ok, problem = xpcall(run_scenario, debug.traceback, case_seed, msg_type, lost, mode)
+          if not ok then
+            local outcome = lost and "lost" or "received"
+            error(("seed %d, message %s, mode %s: %s"):format(case_seed, outcome, mode, problem), 0)
+          end
         end
       end)
     end)

@@ -1,9 +1,14 @@
--- H23: the provider disappears in the middle, or is born again under its name.
+-- The state provider crashes in the middle of a transfer (ISPN-9517, JGRP-2286).
+--
+-- ann crashes after 10, 50 or 99 % of the state, and may restart under the same name. Within 3 s of
+-- the view change, dee must have the whole state from another member, or an error if it asked for
+-- ann specifically. It must never install a partial state.
 
 local counters = require "support.counters"
 
--- dee asks ann, who dies when so many bytes have come; `back`: and comes again 300 ms later.
-local function story(seed, part, back, from)
+-- Kills ann once dee has `fraction` of the state. `from` is the optional provider for get_state.
+-- Returns the group, the result of get_state and the time in ms at which dee saw ann excluded.
+local function run_scenario(seed, fraction, restart, from)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 400000,
     with = { state_transfer = { chunk_size = "1kB", window_bytes = "3kB",
       mode = seed % 4 < 2 and "applied" or "barrier" },
@@ -20,12 +25,12 @@ local function story(seed, part, back, from)
   end)
   local result = c:get("dee", { timeout = "60s", from = from })
   for _ = 1, 4000 do
-    if tonumber(dee.state_transfer.bytes_received) >= part * 400000 then break end
+    if tonumber(dee.state_transfer.bytes_received) >= fraction * 400000 then break end
     c.sim:run "5ms"
   end
   assert(dee.state_transfer.fetching)
   c.sim:kill "ann"
-  if back then
+  if restart then
     c.sim:run "300ms"
     c:join "ann"
   end
@@ -36,23 +41,24 @@ local function story(seed, part, back, from)
   return c, result, excluded
 end
 
-local function each(f)
+local function each_case(f)
   counters.each_seed(20, function(seed)
     f(seed, ({ 0.1, 0.5, 0.99 })[seed % 3 + 1], seed % 2 == 0)
   end)
 end
 
-describe("H23", function()
-  it("the state comes whole from another member, when the provider is gone or reborn", function()
-    each(function(seed, part, back)
-      local c, result, excluded = story(seed, part, back)
+describe("a state transfer whose provider crashes (H23)", function()
+  it("fetches the complete state from another member", function()
+    each_case(function(seed, fraction, restart)
+      local c, result, excluded = run_scenario(seed, fraction, restart)
       assert(result.ok, result.code)
       assert.equal(1, c.got.dee)
-      if result.from == "ann" then -- The end was on its way already.
-        assert.equal(0.99, part)
+      if result.from == "ann" then -- The last chunks were already in flight.
+        assert.equal(0.99, fraction)
         assert.equal(0, c.aborts)
       else
-        assert(result.at - excluded < 3000, ("%d ms later"):format(result.at - excluded))
+        local delay = result.at - excluded
+        assert(delay < 3000, ("the state arrived %d ms after the view change"):format(delay))
         assert.equal(1, c.aborts)
       end
       c:quiesce "3s"
@@ -60,19 +66,19 @@ describe("H23", function()
     end)
   end)
 
-  it("one that was chosen is missed at once: an abort, and all goes on", function()
-    each(function(seed, part, back)
-      local c, result, excluded = story(seed, part, back, "ann")
+  it("fails with 'left' if that provider was requested by name", function()
+    each_case(function(seed, fraction, restart)
+      local c, result, excluded = run_scenario(seed, fraction, restart, "ann")
       if result.ok then
-        assert.equal(0.99, part) -- The end was on its way already.
+        assert.equal(0.99, fraction) -- The last chunks were already in flight.
       else
         assert.equal("left", result.code)
-        assert(result.at - excluded < 3000, "known too late")
+        assert(result.at - excluded < 3000, "get_state failed 3 s or more after the view change")
         assert.is_nil(c.got.dee)
         assert.equal(1, c.aborts)
       end
       c:quiesce "3s"
-      c:check { "bob", "cho", "dee" } -- dee was a member all the time: it lacks nothing.
+      c:check { "bob", "cho", "dee" } -- dee was a member throughout, so it missed no update.
     end)
   end)
 end)

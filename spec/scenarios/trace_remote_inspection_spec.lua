@@ -1,5 +1,8 @@
--- H47: tracing the tracer.  A prompt at ann looks at bob over the group, while all moves on all
--- layers of all members are traced: for 60 s, with 1000 messages a second.
+-- Tracing is enabled on the layers that carry the debugger's own traffic (Erlang/OTP issue 6265).
+--
+-- A REPL at ann inspects bob over the group while everything is traced for 60 s at 1000 messages
+-- per second. Inspection traffic must be traced only on request, output and memory must stay
+-- bounded, and no member may be suspected.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -8,8 +11,9 @@ local commands = require "neap.repl.commands"
 
 local RATE, SECONDS = 1000, 60
 
--- A prompt that has ann alone, as in a process of hers: what it says of bob it has to ask him.
-local function prompt_at_ann(g, lines)
+-- Creates a REPL session whose only local member is ann, so that inspecting bob needs the network.
+-- Output is appended to `lines`. Returns a function that runs a command, and the REPL environment.
+local function repl_at_ann(g, lines)
   local s = session.new { world = g.sim.world, print = function(text)
     lines[#lines + 1] = text
   end }
@@ -26,12 +30,12 @@ local function memory(g)
   return collectgarbage "count" * 1024 + tonumber(g.sim.world.pointer.slab_out) * 65536
 end
 
-describe("everything traced while a prompt looks at others (H47) #once", function()
-  it("shows no more than it may, nothing of its own, and disturbs nobody", function()
-    local got, lines = { ann = 0, bob = 0, cho = 0 }, {}
-    local g = group.new { message = function(_, name) got[name] = got[name] + 1 end }
-    local enter, env = prompt_at_ann(g, lines)
-    g.sim.world.pointer.checking = false -- Layers would walk their windows after each turn.
+describe("tracing everything during remote inspection (H47) #once", function()
+  it("limits its output, hides internal traffic and does not disturb the group", function()
+    local received, lines = { ann = 0, bob = 0, cho = 0 }, {}
+    local g = group.new { message = function(_, name) received[name] = received[name] + 1 end }
+    local enter, env = repl_at_ann(g, lines)
+    g.sim.world.pointer.checking = false -- Invariant checks after every turn would be too slow.
     enter "everything = trace { count = 200, time = '61s' }"
     enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
       internal = own, count = 1000, time = '61s', print = function() end } end"
@@ -45,7 +49,7 @@ describe("everything traced while a prompt looks at others (H47) #once", functio
       end
     end)
     g.sim:run "30s"
-    local half = memory(g)
+    local halfway = memory(g)
     g.sim:run "35s"
 
     assert.same({ SECONDS, 0, SECONDS }, { env.answers, env.plain.shown, env.named.shown })
@@ -53,9 +57,10 @@ describe("everything traced while a prompt looks at others (H47) #once", functio
     assert.matches("200 events; the rest are only counted", lines[201])
     assert.matches(("%d more suppressed"):format(env.everything.more), lines[202])
     assert.is_true(env.everything.more > RATE * SECONDS * 5)
-    assert.is_true(memory(g) < half + 1e6) -- The rows of 30 s would be many times that.
+    -- Retaining 30 s of trace events would need many megabytes.
+    assert.is_true(memory(g) < halfway + 1e6)
     for _, name in ipairs(g.names) do
-      assert.equal(RATE * SECONDS, got[name])
+      assert.equal(RATE * SECONDS, received[name])
       assert.equal("ann|2", g[name]:view().id)
       assert.equal(0, g[name].stack.fd_all.suspected)
     end

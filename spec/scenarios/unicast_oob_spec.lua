@@ -1,13 +1,15 @@
--- H46, unicast: out-of-band messages beside ordered ones (JGRP-780, JGRP-2327), in a connection
--- that is known, is new, or whose table was lost.
+-- Out-of-band (OOB) unicasts are mixed with ordered ones (JGRP-780, JGRP-2327).
+--
+-- ann sends 1 to 4, of which 2 is OOB, and either 1 or 2 is lost at first. bob must deliver 1, 3
+-- and 4 in order and 2 exactly once, even if the OOB message arrives before bob has a window.
 
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-local BEGIN = {
-  ["that is known"] = function() end,
-  ["that is new"] = function(g) g.ann.stack.unicast:close "bob" end,
-  ["whose table was lost"] = function(g) g.bob.stack.unicast:drop_receiver "ann" end,
+local PREPARE = {
+  ["an established connection"] = function() end,
+  ["a new connection"] = function(g) g.ann.stack.unicast:close "bob" end,
+  ["a lost receive window"] = function(g) g.bob.stack.unicast:drop_receiver "ann" end,
 }
 
 local function without(list, body)
@@ -18,12 +20,14 @@ local function without(list, body)
   return table.concat(left, " ")
 end
 
-describe("H46 (unicast)", function()
+describe("OOB unicasts among ordered ones (H46)", function()
   for _, mode in ipairs { "ack", "nak" } do
-    for _, which in ipairs { "that is known", "that is new", "whose table was lost" } do
+    for _, state in ipairs {
+      "an established connection", "a new connection", "a lost receive window",
+    } do
       for _, singly in ipairs { false, true } do
-        it(("brings 1, 3 and 4 in order and 2 once, in a connection %s, %s, in %s mode"):format(
-          which, singly and "singly" or "in batches", mode), function()
+        it(("are delivered once, and the rest stay in order, with %s, %s, in %s mode"):format(
+          state, singly and "singly" or "in batches", mode), function()
           group.each_seed(20, function(seed)
             local g = pair.new { seed = seed, with = { unicast = {
               retransmission = mode, stable_interval = "50ms",
@@ -31,9 +35,9 @@ describe("H46 (unicast)", function()
             } } }
             pair.send(g, "bob", "ann", 1, 2)
             g.sim:settle()
-            BEGIN[which](g)
+            PREPARE[state](g)
             g.sim:settle()
-            -- 1 3 2 4, or 2 first of all.
+            -- Dropping 2 lets 3 overtake it; dropping 1 makes the OOB message arrive first.
             local late = seed % 3 == 0 and "1" or "2"
             g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = late,
               times = 1 + seed % 2 }

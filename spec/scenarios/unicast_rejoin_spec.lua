@@ -1,11 +1,14 @@
--- H05, unicast: the sender, then the receiver, leave and come back in the same process (JGRP-2720).
+-- The sender and the receiver of unicasts take turns to leave and rejoin (JGRP-2720).
+--
+-- Connection state from an earlier incarnation must not affect the new one: messages sent after
+-- each rejoin must arrive once and in order despite 20 % loss, and all windows must drain.
 
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-describe("H05 (unicast)", function()
+describe("unicast between members that rejoin (H05)", function()
   for _, mode in ipairs { "ack", "nak" } do
-    it("brings what is sent after each return once, in order, in " .. mode .. " mode", function()
+    it("delivers once and in order after each rejoin, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
         local g = pair.new { seed = seed, with = { unicast = { retransmission = mode } } }
         for round = 1, 4 do
@@ -27,7 +30,7 @@ describe("H05 (unicast)", function()
           assert.equal(40 - 20, #g.bodies.bob)
           for i = 1, 20 do assert.equal(tostring(20 + i), g.bodies.bob[i]) end
         end
-        g.sim:run "10min" -- Nobody waits for those who were.
+        g.sim:run "10min" -- Let the connections to earlier incarnations expire.
         pair.assert_drained(g)
         g.sim:close()
       end)

@@ -1,14 +1,17 @@
--- H24, unicast: sequence numbers near the limits of 31, 32, 53 and 63 bits (JGRP-1950).
+-- Unicast seqnos cross 2^31, 2^32, 2^53 and 2^63 (JGRP-1950).
+--
+-- These are the limits of int32_t, uint32_t, exact Lua numbers and int64_t. Connections start 10
+-- below a limit. Delivery, purging and reported seqnos must stay correct despite loss and expiry.
 
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-local FIRST = { "2147483638", "4294967286", "9007199254740982", "9223372036854775798" }
+local FIRST_SEQNOS = { "2147483638", "4294967286", "9007199254740982", "9223372036854775798" }
 
-describe("H24 (unicast)", function()
+describe("unicast near integer limits (H24)", function()
   for _, mode in ipairs { "ack", "nak" } do
-    for _, first in ipairs(FIRST) do
-      it(("delivers, repairs and purges from seqno %s on, in %s mode"):format(first, mode),
+    for _, first in ipairs(FIRST_SEQNOS) do
+      it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),
         function()
           group.each_seed(20, function(seed)
             local g = pair.new { seed = seed, loss = 0.1, with = { unicast = {
@@ -36,7 +39,7 @@ describe("H24 (unicast)", function()
     end
   end
 
-  it("refuses a first seqno that would come to the end of 64 bits", function()
+  it("rejects a first_seqno close to 2^64", function()
     local ok, problem = pcall(pair.new, {
       with = { unicast = { first_seqno = "18446744073709551000" } },
     })

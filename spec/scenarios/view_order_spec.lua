@@ -1,16 +1,20 @@
--- H09: an older view handed up after a newer one (JGRP-3036).
+-- A delayed view must not be passed up after a newer one (JGRP-3036).
+--
+-- bob delays the view that adds cho for up to 8 s, because it cannot resolve cho's name. Meanwhile
+-- dee joins and causes the next view. Layers must see increasing view numbers, their member tables
+-- must match the final view, and bulk transfers between all members must complete.
 
 local membership = require "support.membership"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
-local PIECE = 50000
+local BODY_SIZE = 50000
 
-local watching = neap.layer "watching" {
-  doc = "Looks at the numbers of the views that pass.",
+local view_monitor = neap.layer "watching" {
+  doc = "Checks that view numbers increase.",
   attrs = {
-    neap.gauge { "newest", unit = "views", doc = "Number of the last one." },
-    neap.counter { "backwards", unit = "views", doc = "Not above the one before." },
+    neap.gauge { "newest", unit = "views", doc = "Number of the max recent view." },
+    neap.counter { "backwards", unit = "views", doc = "Views no newer than their predecessor." },
   },
   event = function(self, event)
     if event.kind ~= "view" then return end
@@ -20,28 +24,29 @@ local watching = neap.layer "watching" {
   end,
 }
 
--- Above everything, where views come last, and below everything, where they come first.
-local function stack_of()
+-- Returns the lan stack with one view monitor above gms and one below it.
+local function monitored_stack()
   return neap.stack(function(s)
     return s.extend("lan", {
-      "Views are watched at both ends.",
-      s.before("rsvp", watching { as = "top" }),
-      s.after("nakack", watching { as = "bottom" }),
+      "The lan stack with two view monitors.",
+      s.before("rsvp", view_monitor { as = "top" }),
+      s.after("nakack", view_monitor { as = "bottom" }),
     })
   end)
 end
 
--- The addresses that a table of a layer lists, without the one of whose it is.
+-- Returns the sorted addresses of the members in `records`, except `own`, as one string.
 local function listed(records, own, address_of)
   local list = {}
   for _, record in ipairs(records) do
-    local who = record.member
-    if who ~= own then list[#list + 1] = address_of[who] or who end
+    local member = record.member
+    if member ~= own then list[#list + 1] = address_of[member] or member end
   end
   table.sort(list)
   return table.concat(list, " ")
 end
 
+-- Asserts that the per-member tables of the layers list exactly the other members.
 local function assert_tables(stack, own, address_of)
   local others = {}
   for _, name in ipairs(NAMES) do
@@ -55,17 +60,16 @@ local function assert_tables(stack, own, address_of)
   end
 end
 
--- Bob's view with cho waits 8 s for cho's name, which never comes; dee's join makes the next one.
-local function story(seed, mode)
-  local pieces = seed == 1 and 100 or 5 -- 5 MB of each member, to all and to each
-  local got = { ann = {}, bob = {}, cho = {}, dee = {} }
+local function run_scenario(seed, mode)
+  local count = seed == 1 and 100 or 5 -- The first seed sends 5 MB on every stream.
+  local bytes = { ann = {}, bob = {}, cho = {}, dee = {} }
   local group = membership.group {
-    seed = seed, latency = "1ms", stack = stack_of(),
+    seed = seed, latency = "1ms", stack = monitored_stack(),
     with = { gms = { name_timeout = "8s" }, nakack = { retransmission = mode } },
   }
   local function join(name)
     group:join(name, { message = function(msg)
-      got[name][msg.from_address] = (got[name][msg.from_address] or 0) + #msg.body
+      bytes[name][msg.from_address] = (bytes[name][msg.from_address] or 0) + #msg.body
     end })
   end
   join "ann"
@@ -75,20 +79,20 @@ local function story(seed, mode)
   local rule = group.sim:drop { layer = "ping", from = "cho", to = "bob" }
   join "cho"
   group:run "1s"
-  assert.equal(3, group:gms("bob").members) -- installed below, but not yet risen
+  assert.equal(3, group:gms("bob").members) -- Installed in gms, but not yet passed up.
   assert.equal(2, #group.channels.bob:view().members)
   join "dee"
   group:run "20s":agree(NAMES)
-  group.sim:clear(rule) -- It was bob's only way to learn where cho is.
+  group.sim:clear(rule) -- bob needs ping to learn cho's physical address.
   local address_of = {}
   for _, name in ipairs(NAMES) do address_of[name] = group.channels[name].address end
   for _, name in ipairs(NAMES) do
     group.sim:spawn(function()
-      for _ = 1, pieces do
-        assert(group.channels[name]:send(("x"):rep(PIECE)))
+      for _ = 1, count do
+        assert(group.channels[name]:send(("x"):rep(BODY_SIZE)))
         for _, to in ipairs(NAMES) do
           if to ~= name then
-            assert(group.channels[name]:send(("x"):rep(PIECE), { to = address_of[to] }))
+            assert(group.channels[name]:send(("x"):rep(BODY_SIZE), { to = address_of[to] }))
           end
         end
       end
@@ -98,8 +102,8 @@ local function story(seed, mode)
   for _, name in ipairs(NAMES) do
     local stack = group.channels[name].stack
     for _, from in ipairs(NAMES) do
-      assert.equal((from == name and 1 or 2) * pieces * PIECE,
-        got[name][address_of[from]])
+      assert.equal((from == name and 1 or 2) * count * BODY_SIZE,
+        bytes[name][address_of[from]])
     end
     assert.equal(0, stack.top.backwards + stack.bottom.backwards)
     assert.equal(stack.top.newest, stack.bottom.newest)
@@ -109,10 +113,10 @@ local function story(seed, mode)
   group:close()
 end
 
-describe("H09", function()
+describe("a delayed view (H09)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("never hands up an older view behind a newer one, in " .. mode .. " mode", function()
-      membership.each_seed(20, function(seed) story(seed, mode) end)
+    it("is never passed up after a newer one, in " .. mode .. " mode", function()
+      membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 end)

@@ -1,14 +1,19 @@
--- H22: views and stability go on while a state is on its way, and the state is exact.
+-- The membership changes during a slow state transfer (JGRP-1742, JGRP-1751).
+--
+-- bob and cho multicast counter increments while dee fetches the state from ann. Meanwhile eve
+-- joins and cho crashes. Views and stability rounds must not wait for the transfer, ann's barrier
+-- may close only briefly, and every increment must count exactly once in the end.
 
 local counters = require "support.counters"
 local neap = require "neap"
 
 local ALL = { "ann", "bob", "dee", "eve" }
 
--- ann gives cho's and bob's increments to dee, slowly; meanwhile eve joins and cho dies.
-local function story(seed, mode, waits)
+-- Returns the group, the result of get_state, the view installation times in ms (keyed by member
+-- and view id), the longest barrier closure in ms, and whether bob purged during the transfer.
+local function run_scenario(seed, mode, write_delay)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
-    write_delay = waits,
+    write_delay = write_delay,
     with = { state_transfer = { mode = mode, window_bytes = "10kB" },
       stable = { interval = "200ms" },
       nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
@@ -17,7 +22,7 @@ local function story(seed, mode, waits)
   local closed, since, purged = 0, nil, nil
   c:start_sender("bob", 250, "10ms")
   c:start_sender("cho", 250, "10ms")
-  c.sim:spawn(function() -- How long ann's barrier is closed at a time.
+  c.sim:spawn(function() -- Measure the longest time for which ann's barrier stays closed.
     while c.busy > 0 do
       neap.sleep "5ms"
       local now = c.sim:now()
@@ -45,32 +50,33 @@ local function story(seed, mode, waits)
   return c, result, seen, closed, purged
 end
 
-local function check(seed, mode, waits)
-  local c, result, seen, closed, purged = story(seed, mode, waits)
+local function check(seed, mode, write_delay)
+  local c, result, seen, closed, purged = run_scenario(seed, mode, write_delay)
   assert(result.ok, tostring(result.code) .. tostring(result.detail))
   local view = c.members.bob:view()
   assert.equal("ann bob dee eve", table.concat(view.members, " "))
   for _, name in ipairs { "ann", "dee" } do
-    local late = seen[name .. " " .. view.id] - seen["bob " .. view.id]
-    assert(late < 2000 and seen[name .. " " .. view.id] < result.at,
-      ("%s saw %s %d ms later"):format(name, view.id, late))
+    local lag = seen[name .. " " .. view.id] - seen["bob " .. view.id]
+    assert(lag < 2000 and seen[name .. " " .. view.id] < result.at,
+      ("%s installed view %s %d ms after bob"):format(name, view.id, lag))
   end
-  assert(closed < 100, ("closed for %d ms"):format(closed))
+  assert(closed < 100, ("the barrier was closed for %d ms"):format(closed))
   assert(purged, "nothing became stable during the transfer")
   c:get("eve", { timeout = "30s" })
   c:quiesce "3s"
-  for _, state in pairs(c.states) do state.cho = nil end -- Its last words reached some of them.
+  -- Survivors may differ on cho's last messages, so ignore its counter.
+  for _, state in pairs(c.states) do state.cho = nil end
   c:check(ALL)
   return c
 end
 
-describe("H22", function()
-  it("mode applied, read in one go: each increment counts exactly once", function()
+describe("a state transfer during view changes (H22)", function()
+  it("marks nothing as replayed if the state is read without yielding, mode applied", function()
     counters.each_seed(20, function(seed) assert.equal(0, check(seed, "applied").replayed) end)
   end)
 
   for _, mode in ipairs { "applied", "barrier" } do
-    it("a callback that waits: what may be in the state comes again, marked: " .. mode, function()
+    it("marks possible duplicates as replayed if the provider yields, mode " .. mode, function()
       counters.each_seed(20, function(seed) assert(check(seed, mode, "20ms").replayed > 0) end)
     end)
   end

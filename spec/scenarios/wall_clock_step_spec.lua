@@ -1,11 +1,13 @@
--- H25: wall clock steps (JGRP-2917, libuv 261).  Times are the monotonic clock's: what people or
--- daemons do to the wall clock changes nothing.  (A clock of odd origin cannot be: the world counts
--- from its own beginning in simulation, and from the system's start otherwise.)
+-- The wall clock jumps forwards and backwards while a group runs (JGRP-2917, libuv issue 261).
+--
+-- Timers use the monotonic clock, so no timer may fire early, no synchronous send may time out and
+-- no member may be suspected. A negative clock origin is not tested: time counts from the start of
+-- the simulation, or from system boot.
 
 local build = require "support.build"
 
--- Once there is a group the wall clock of this process goes an hour ahead, two hours back, two
--- hours ahead ... every 50 ms.
+-- LD_PRELOAD library that fakes the wall clock. After 700 ms, when the group has formed, the offset
+-- alternates between plus and minus one hour every 50 ms.
 local SHIM = [[
 #define _GNU_SOURCE
 #include <sys/syscall.h>
@@ -46,10 +48,10 @@ time_t time(time_t *at)
 }
 ]]
 
-local STORY = [[
+local SCRIPT = [[
 local neap = require "neap"
 neap.run(function()
-  local group, wall, least, most = "h25-" .. neap.now(), os.time(), 0, 0
+  local group, wall, min, max = "h25-" .. neap.now(), os.time(), 0, 0
   local with = { gms = { join_timeout = "200ms" },
     fd_all = { timeout = "400ms", interval = "100ms" },
     stable = { interval = "100ms" }, rsvp = { timeout = "300ms" } }
@@ -59,35 +61,38 @@ neap.run(function()
   end
   local ann, bob = join "ann", join "bob"
   while #ann:view().members < 2 do neap.sleep "5ms" end
-  local since, failed, late, sent, steps, last = neap.now(), 0, 0, 0, 0, 0
+  local since, failed, early, sent, steps, last = neap.now(), 0, 0, 0, 0, 0
   while neap.now() - since < 1.8e9 and steps < 24 do
     local before = neap.now()
     neap.sleep "20ms"
     local slept = neap.now() - before
-    if slept < 20e6 then late = late + 1 end
+    if slept < 20e6 then early = early + 1 end
     sent = sent + 1
     if not ann:send("m", { rsvp = "delivery" }) then failed = failed + 1 end
     local step = os.time() - wall
-    least, most = math.min(least, step), math.max(most, step)
+    min, max = math.min(min, step), math.max(max, step)
     if math.abs(step - last) > 3000 then steps = steps + 1 end
     last = step
   end
   print(("stepped=%s failed=%d early=%d enough=%s suspected=%d members=%d"):format(
-    tostring(steps >= 20 and most > 3000 and least < -3000), failed, late, tostring(sent > 10),
+    tostring(steps >= 20 and max > 3000 and min < -3000), failed, early, tostring(sent > 10),
     ann.stack.fd_all.suspected + bob.stack.fd_all.suspected, #bob:view().members))
   bob:close()
   ann:close()
 end)
 ]]
 
-describe("H25", function()
-  it("takes no notice of a wall clock that steps #real", function()
-    if os.getenv "NEAP_SAN" then pending "the sanitizers are loaded first themselves" return end
+describe("a jumping wall clock (H25)", function()
+  it("affects neither timers nor failure detection #real", function()
+    if os.getenv "NEAP_SAN" then
+      pending "the clock shim cannot be preloaded ahead of the sanitizer runtime"
+      return
+    end
     local source, shim = build.write("h25.c", SHIM), build.scratch .. "/h25.so"
-    local told, code = build.run(("gcc -shared -fPIC -o %s %s"):format(shim, source))
-    assert(code == 0, told)
+    local output, code = build.run(("gcc -shared -fPIC -o %s %s"):format(shim, source))
+    assert(code == 0, output)
     local text = build.run(("LD_PRELOAD=$(realpath %s) timeout 60 %s run %s"):format(shim,
-      build.neap, build.write("h25.lua", STORY)))
+      build.neap, build.write("h25.lua", SCRIPT)))
     assert(text:find("stepped=true failed=0 early=0 enough=true suspected=0 members=2",
       1, true), text)
   end)

@@ -1,10 +1,12 @@
--- H43: settings go to zero and back while messages flow and a gap is open.  Zero means off, not as
--- fast as can be; each change works at once, is in the journal, and in the end nothing is lost.
+-- Intervals and timeouts are set to 0 and back under continuous traffic (JGRP-2675, JGRP-2866).
+--
+-- Zero must disable a timer; it must not be ignored or cause a busy loop. Each change must take
+-- effect promptly and appear in the journal, and every message must be delivered in the end.
 
 local group = require "support.group"
 local neap = require "neap"
 
-local function new(seed, mode)
+local function new_group(seed, mode)
   return group.new { seed = seed, loss = 0.1, latency = "20ms", with = {
     nakack = { retransmission = mode, xmit_interval = "200ms" },
     stable = { interval = "1s", max_bytes = "1GB" },
@@ -16,8 +18,8 @@ local function set(g, layer, attr, value)
   for _, name in ipairs(g.names) do g[name].stack[layer][attr] = value end
 end
 
--- How much a counter of all members grows meanwhile.
-local function grows(g, layer, counter, time)
+-- Runs for `time` and returns the increase of a counter, summed over all members.
+local function increase(g, layer, counter, time)
   local function sum()
     local all = 0
     for _, name in ipairs(g.names) do all = all + g[name].stack[layer][counter] end
@@ -28,8 +30,8 @@ local function grows(g, layer, counter, time)
   return sum() - before
 end
 
--- Ann sends 1, 2, 3 ... every 20 ms for so long.
-local function talk(g, seconds)
+-- Makes ann multicast consecutive numbers, one every 20 ms, for `seconds`.
+local function start_sender(g, seconds)
   g.count = 0
   g.sim:spawn(function()
     while g.count < seconds * 50 do
@@ -40,23 +42,24 @@ local function talk(g, seconds)
   end)
 end
 
+-- Drops every copy of message 5 on the way to cho. Returns the id of the drop rule.
 local function open_gap(g)
-  local cut = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5" }
+  local rule = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5" }
   g.sim:run "400ms"
-  assert(g.sim:hits(cut) > 0)
-  return cut
+  assert(g.sim:hits(rule) > 0)
+  return rule
 end
 
-local function no_votes(g)
+local function check_zero_stable_interval(g)
   set(g, "stable", "interval", 0)
-  g.sim:run "100ms" -- The coordinator follows a vote that is under way.
-  assert.equal(0, grows(g, "stable", "votes_sent", "10s"))
+  g.sim:run "100ms" -- A vote that is still in flight can make the coordinator vote too.
+  assert.equal(0, increase(g, "stable", "votes_sent", "10s"))
   set(g, "stable", "interval", "1s")
-  local votes = grows(g, "stable", "votes_sent", "2s")
+  local votes = increase(g, "stable", "votes_sent", "2s")
   assert(votes >= 1 and votes < 20, votes)
 end
 
-local function clean_wire(g)
+local function check_zero_loss_and_latency(g)
   local function lost() return g.sim:counts().lost.loss or 0 end
   g.sim:set { loss = 0 }
   local before = lost()
@@ -64,13 +67,13 @@ local function clean_wire(g)
   assert.equal(before, lost())
   g.sim:set { latency = 0 }
   g.sim:run "100ms"
-  local began = g.sim:now()
+  local started = g.sim:now()
   assert.is_true((g:call(function() return g.ann:send("now", { rsvp = "reception" }) end)))
-  assert(g.sim:now() - began < 200e6) -- group.call looks every 100 ms.
+  assert(g.sim:now() - started < 200e6) -- g:call polls for completion every 100 ms.
 end
 
--- Without a limit a synchronous send waits for as long as it takes.
-local function wait_for_ever(g)
+-- With rsvp.timeout = 0, a synchronous send waits indefinitely for a paused member.
+local function check_zero_rsvp_timeout(g)
   set(g, "rsvp", "timeout", 0)
   g.sim:pause "bob"
   local done
@@ -85,35 +88,35 @@ end
 local function journal_of(channel)
   local lines = {}
   for _, entry in ipairs(channel.stack:journal()) do
-    for _, row in ipairs(entry) do lines[#lines + 1] = row.layer .. "." .. row.name end
+    for _, change in ipairs(entry) do lines[#lines + 1] = change.layer .. "." .. change.name end
   end
   return table.concat(lines, " ")
 end
 
-describe("H43", function()
+describe("setting a parameter to 0 (H43)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("takes zero for off while messages flow, in " .. mode .. " mode", function()
+    it("disables its timer while messages flow, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
-        local g = new(seed, mode)
-        talk(g, 15)
-        local cut = open_gap(g)
+        local g = new_group(seed, mode)
+        start_sender(g, 15)
+        local rule = open_gap(g)
         set(g, "nakack", "xmit_interval", 0)
-        g.sim:run "200ms" -- What was asked for before is answered.
-        g.sim:clear(cut)
-        assert.equal(0, grows(g, "nakack", "xmit_reqs_sent", "2s"))
-        assert.equal(4, #g.bodies.cho) -- The gap is open still.
+        g.sim:run "200ms" -- Let the NAKs in flight be answered first.
+        g.sim:clear(rule)
+        assert.equal(0, increase(g, "nakack", "xmit_reqs_sent", "2s"))
+        assert.equal(4, #g.bodies.cho) -- Message 5 is still missing.
         set(g, "nakack", "xmit_interval", "200ms")
-        g.sim:run "3s" -- One packet in ten is lost, requests and answers as well.
+        g.sim:run "3s" -- Allow for retries: NAKs and retransmissions also suffer 10 % loss.
         assert(#g.bodies.cho > 50, #g.bodies.cho)
-        no_votes(g)
-        clean_wire(g)
+        check_zero_stable_interval(g)
+        check_zero_loss_and_latency(g)
         g.sim:run "2s"
-        wait_for_ever(g)
+        check_zero_rsvp_timeout(g)
 
-        local wanted = group.sequence(g.count)
+        local expected = group.sequence(g.count)
         for _, name in ipairs(g.names) do
-          local got = g:got(name):gsub(" %a+", "") -- Without "now" and "then".
-          assert.equal(wanted, got, name)
+          local received = g:got(name):gsub(" %a+", "") -- Strip "now" and "then".
+          assert.equal(expected, received, name)
           assert.equal("nakack.xmit_interval nakack.xmit_interval stable.interval "
             .. "stable.interval rsvp.timeout", journal_of(g[name]))
         end
@@ -122,11 +125,11 @@ describe("H43", function()
     end)
   end
 
-  it("says of each what zero means", function()
+  it("is explained in the parameter's description", function()
     local g = group.new { names = { "ann" } }
     local function doc(layer, attr)
-      local row = tostring(g.ann.stack[layer]):match("\n  " .. attr .. " (.-)\n  %a")
-      return (row:gsub("%s+", " "))
+      local text = tostring(g.ann.stack[layer]):match("\n  " .. attr .. " (.-)\n  %a")
+      return (text:gsub("%s+", " "))
     end
     assert.matches("0 disables both", doc("nakack", "xmit_interval"))
     assert.matches("0 disables periodic votes", doc("stable", "interval"))

@@ -1,9 +1,12 @@
--- H43: values are set to 0 and back while the group works (mininet 881, JGRP-2675, JGRP-2866), with
--- a gap open all the while.  0 is off, never a busy loop; the last change repairs what is left.
+-- Intervals are set to 0 and back while a receiver has a gap (JGRP-2675, JGRP-2866).
+--
+-- cho misses a multicast while its NAKs are disabled, and the sender then falls idle. The gap must
+-- stay open while other settings change, and be repaired within one interval once NAKs are enabled
+-- again, without new traffic to trigger it.
 
 local group = require "support.group"
 
-local function new(seed, mode)
+local function new_group(seed, mode)
   local g = group.new {
     seed = seed,
     with = {
@@ -25,28 +28,28 @@ local function new(seed, mode)
   return g
 end
 
--- By what `read` grows in so much time.
-local function grows(g, time, read)
+-- Runs for `time` and returns the increase of the value that `read` returns.
+local function increase(g, time, read)
   local before = read()
   g.sim:run(time)
   return read() - before
 end
 
-local function story(seed, mode)
-  local g = new(seed, mode)
+local function run_scenario(seed, mode)
+  local g = new_group(seed, mode)
   local cho = g.cho.stack
   cho.nakack.xmit_interval = 0
   g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "1", times = 1 }
   for i = 1, 5 do g.ann:send(tostring(i)) end
-  assert.equal(0, grows(g, "3s", function() return cho.nakack.xmit_reqs_sent end))
+  assert.equal(0, increase(g, "3s", function() return cho.nakack.xmit_reqs_sent end))
   assert.equal("", g:got "cho")
   assert.equal("1 2 3 4 5", g:got "bob")
 
   for _, name in ipairs(g.names) do g[name].stack.stable.interval = 0 end
-  g.sim:run "3s" -- A round that had begun ends.
-  assert.equal(0, grows(g, "20s", function() return g.bob.stack.stable.votes_sent end))
+  g.sim:run "3s" -- Let the current stability round finish.
+  assert.equal(0, increase(g, "20s", function() return g.bob.stack.stable.votes_sent end))
   for _, name in ipairs(g.names) do g[name].stack.stable.interval = "1s" end
-  assert(grows(g, "5s", function() return g.bob.stack.stable.votes_sent end) > 0)
+  assert(increase(g, "5s", function() return g.bob.stack.stable.votes_sent end) > 0)
 
   g.sim:set { latency = "0ms" }
   g.ann.stack.rsvp.timeout = 0
@@ -58,10 +61,10 @@ local function story(seed, mode)
   g.sim:close()
 end
 
-describe("H43", function()
+describe("an interval of 0 while a gap is open (H43)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("0 is off until it is set again, in %s mode"):format(mode), function()
-      group.each_seed(20, function(seed) story(seed, mode) end)
+    it(("disables the timer until it is set again, in %s mode"):format(mode), function()
+      group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 end)
