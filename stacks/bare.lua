@@ -1,7 +1,7 @@
--- bare: nothing but the wire, to see how messages fare without help.
+-- The transport alone. Use it as a base for prototypes, or to observe the raw network.
 
 return stack "bare" {
-  "Messages that may be lost, doubled or overtaken.",
+  "Plain UDP: messages may be lost, duplicated or reordered.",
 
   udp { group = "239.7.7.7:7600" },
 }

@@ -1,7 +1,7 @@
--- lossy: lan over a network that loses messages, to see repair at work.
+-- Injects message loss above the transport, to demonstrate and test retransmission.
 
 return extend("lan", {
-  "As lan, while one message in ten is lost on its way in.",
+  "The lan stack, with one in ten incoming messages dropped at random.",
 
   before("udp", discard { up = 0.1 }),
 })

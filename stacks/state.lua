@@ -1,15 +1,13 @@
--- state: lan, and a member can get the state of the group from another one (ann:get_state).
+-- Lets a member fetch the application state from another member with channel:get_state().
 --
---     state_transfer   top: holds multicasts while a state is on its way to this member
---     rsvp ... mfc     as lan
---     barrier          closed for a moment at both sides, in mode "barrier" only
---     gms ... udp      as lan
+-- state_transfer holds back multicasts at the requester while a transfer is in progress. barrier
+-- is used only with mode = "barrier", where it briefly blocks delivery at both members.
 --
--- Cost: nothing on the wire until somebody asks.  Then the state, two digests and three words; and
--- what was said since the digest once more, at a member that was ahead of the one it asked.
+-- The two layers send nothing until the state is requested. If the requester was ahead of the
+-- provider, the multicasts that the state does not include are delivered to it again.
 
 return extend("lan", {
-  "As lan, and a member gets the state of the group, with nothing twice or never.",
+  "The lan stack with state transfer; no multicast is missed or applied twice.",
 
   before("rsvp", state_transfer { mode = "applied" }),
   before("gms", barrier {}),

@@ -1,7 +1,8 @@
--- teaching: order without repair.  What discard swallows is gone; what arrives is in order.
+-- A minimal stack for learning: ordering without retransmission. Set discard.up to drop messages,
+-- and fifo skips each gap after gap_timeout.
 
 return stack "teaching" {
-  "One sender's messages arrive in the order they were sent; some may be missing.",
+  "Each sender's multicasts are delivered in order, but some may be lost.",
 
   fifo    { window = 64, gap_timeout = "20ms" },
   discard {},

@@ -165,7 +165,7 @@ end
 
 neap.sim = Sim.new
 neap.stack = stack.describe
-neap.layer = layer.make
+neap.layer = layer.define
 neap.param, neap.gauge, neap.counter = layer.param, layer.gauge, layer.counter
 
 return neap

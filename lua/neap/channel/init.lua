@@ -130,8 +130,8 @@ function Channel.open(world, cluster, options)
   check_options(options)
   local ready = stacks.ready(options.stack, options.with)
   for _, layer in ipairs(ready.description.layers) do
-    if layer.class.maker then
-      core.set_layer_factory(world.handle, layer.class.class, layer.class.maker)
+    if layer.class.factory then
+      core.set_layer_factory(world.handle, layer.class.class, layer.class.factory)
       if world.is_sim and layer.class.headers then
         core.sim_register_headers(world.handle, layer.class.headers)
       end

@@ -9,7 +9,7 @@ local stack = require "neap.stack"
 local check = {}
 
 local function print_summary(name, description)
-  io.write(("%s: valid: %s\n"):format(name, description.sentence or ""))
+  io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
   io.write("  provides: ", table.concat(core.guarantees(stack.ready(name).spec), " "), "\n")
   local incompatible = {}
   for _, layer in ipairs(description.layers) do

@@ -85,7 +85,7 @@ local function describe_stack(name)
   local layers = {}
   for index, layer in ipairs(description.layers) do layers[index] = layer.name end
   return ("stack %s - %s\nLayers: %s\n`neap show %s` prints all its parameters."):format(name,
-    description.sentence, table.concat(layers, " "), name)
+    description.summary, table.concat(layers, " "), name)
 end
 
 local function overview(width)

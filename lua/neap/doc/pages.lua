@@ -143,7 +143,7 @@ local function stack_list()
     if #problems > 0 then error(problems[1], 0) end
     local layers = {}
     for n, layer in ipairs(description.layers) do layers[n] = layer.name end
-    rows[index] = { code(path:match "([^/]*)%.lua$"), description.sentence,
+    rows[index] = { code(path:match "([^/]*)%.lua$"), description.summary,
       table.concat(layers, " ") }
   end
   add_table(out, { "Stack", "Description", "Layers, from top to bottom" }, rows)

@@ -1,5 +1,8 @@
--- class: from a layer's table to a class that C understands: attribute rows, header rows and
--- functions.  Everything that C points to is kept in the class for as long as anybody uses it.
+-- Validates the definition of a Lua layer and builds its struct neap_class.
+--
+-- The struct's callbacks are the trampolines in csrc/bind/layer.c, so the engine treats Lua and C
+-- layers alike. The garbage collector does not follow C pointers: every string and array that the
+-- struct points to must also be referenced by the Lua class table.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -11,138 +14,256 @@ local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
+--- The argument of neap.layer. Only `doc` is required.
+---
+--- A definition may also contain the callbacks `open`, `close`, `down`, `up`, `each_down`,
+--- `each_up`, `event`, `peer`, `peer_gone`, `prepare_op`, `end_turn`, `validate`, `changed` and
+--- `check`, which are documented as layer.open and so on. Callbacks must not yield. An error in
+--- one stops that member's stack and is passed to the channel's "error" handler.
+---
+--- Guarantees are separated by spaces; `neap help` lists them. A guarantee can depend on the
+--- layer's parameters: `stable(mode=nak,limit!=0)` applies only while both conditions hold. A
+--- run-time change that would leave a requirement unmet is refused.
+---@class neap.LayerDefinition
+---@field doc string One sentence that says what the layer does.
+---@field requires? string Guarantees that the layers below must provide.
+---@field requires_above? string Guarantees that this layer or a layer above must provide.
+---@field provides? string Guarantees that hold above this layer.
+---@field breaks? string Guarantees that no longer hold above this layer.
+---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or up to 6.
+---@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
+---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
+---@field events? table<string,neap.EventDeclaration> New kinds of event, by name.
+---@field bypass? string Kinds of batch that may skip the layer, separated by spaces: `up_mcast`,
+---  `up_ucast`, `down_mcast`, `down_ucast`. An upward batch that carries one of the layer's headers
+---  never skips it. This is only an optimization; the handlers must still accept all batches.
+
+--- An operation that scripts and the REPL can call as `channel.LAYER:NAME(...)`.
+---@class neap.OperationDeclaration
+---@field doc string What the operation does.
+---@field run function Called as `run(self, ...)`; its results are returned to the caller.
+---@field readonly? boolean True if it has no side effects, so that a read-only REPL may call it.
+
+--- Called when the stack opens. The parameters are set and the layers below are open. Raising an
+--- error makes the join fail.
+---@api layer.open
+---@param self neap.Layer
+
+--- Called when the stack closes. Afterwards, held messages are freed, timers are stopped, and
+--- receipt trackers and byte counters are closed automatically.
+---@api layer.close
+---@param self neap.Layer
+
+--- Handles a batch from the layer above. Messages that the handler neither passes on nor holds
+--- are freed when it returns. Without `down` or `each_down`, all messages are passed down.
+---@api layer.down
+---@param self neap.Layer
+---@param batch table Iterate with batch:each().
+
+--- Handles a batch from the layer below. Messages that the handler neither passes on nor holds
+--- are freed when it returns. Without `up` or `each_up`, all messages are passed up.
+---@api layer.up
+---@param self neap.Layer
+---@param batch table Iterate with batch:each().
+
+--- An alternative to `down` that is called once per message.
+---@api layer.each_down
+---@param self neap.Layer
+---@param m neap.Message
+---@param state? table The layer's state for the destination; nil for a multicast.
+
+--- An alternative to `up` that is called once per message.
+---@api layer.each_up
+---@param self neap.Layer
+---@param m neap.Message
+---@param state table The layer's state for the sender.
+
+--- Handles an event that reaches the layer.
+---@api layer.event
+---@param self neap.Layer
+---@param e neap.LayerEvent
+---@param up boolean True if the event is travelling up the stack.
+---@return string? verdict nil or "pass" forwards the event, and "stop" consumes it. "answer"
+---  returns a query to its origin, with the results that the handler stored in `e`.
+
+--- Creates the layer's state for a member when it is first needed. The default is an empty table.
+---@api layer.peer
+---@param self neap.Layer
+---@param name string The member's name.
+---@return table state
+
+--- Called when the state of a member that has left is discarded.
+---@api layer.peer_gone
+---@param self neap.Layer
+---@param state table
+
+--- Called before an operation, to send the queries that it depends on. The answers reach `event`
+--- before the operation runs, unless the stack is paused or suspended.
+---@api layer.prepare_op
+---@param self neap.Layer
+---@param op string The operation's name.
+
+--- Called when all mailboxes of the stack are empty, so that the layer can flush buffered output.
+---@api layer.end_turn
+---@param self neap.Layer
+
+--- Checks a run-time parameter change before it is applied. Must have no side effects.
+---@api layer.validate
+---@param self neap.Layer
+---@param name string The parameter's name.
+---@param value integer|string The new value: durations in nanoseconds, sizes in bytes, booleans as
+---  0 or 1, and choices as a 0-based index. Not meaningful for a real-valued parameter.
+---@return string? reason A string refuses the change.
+
+--- Called after a parameter has changed at run time. The new value is in `self[name]`.
+---@api layer.changed
+---@param self neap.Layer
+---@param name string
+
+--- Asserts the layer's invariants, without side effects. Runs after each turn while checking is
+--- enabled, which is the default in a simulation.
+---@api layer.check
+---@param self neap.Layer
+
 local KINDS = { param = C.NEAP_PARAM, gauge = C.NEAP_GAUGE, counter = C.NEAP_COUNTER }
 local LIVE = { no = C.NEAP_NO, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
-local ATTRS_MAX = C.NEAP_BIND_ATTRS
+local MAX_ATTRS = C.NEAP_BIND_ATTRS
+local VALUE_SIZE = ffi.sizeof "uint64_t" -- Size of an element of neap_bind_layer.values.
+local REAL_SCALE = 1e6 -- struct neap_attr stores real defaults and bounds in millionths.
 
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
-  "attrs", "ops",
-  "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op", "end_turn",
-  "validate", "changed", "close", "check", "bypass",
+  "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op",
+  "end_turn", "validate", "changed", "close", "check", "bypass",
 }
-local WORDS = { doc = true, requires = true, requires_above = true, provides = true,
+local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
   breaks = true, bypass = true }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
-local TABLES = { headers = true, attrs = true, ops = true, events = true }
+local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true }
 
--- ---- attributes ---------------------------------------------------------------------------------
+-- ---- Attributes ----
 
-local function number_of(layer, row, value, what)
+-- Converts an attribute's default, min or max to a number. `what` names it in error messages.
+local function to_number(layer, def, value, what)
   if value == nil then return 0 end
-  if row.unit == "ns" or row.unit == "bytes" then
-    local number, problem = quantity.read(value, row.unit)
-    if not number then errors.raise("%s.%s: %s: %s", layer, row.name, what, problem) end
+  if def.unit == "ns" or def.unit == "bytes" then
+    local number, err = quantity.read(value, def.unit)
+    if not number then errors.raise("%s.%s: %s: %s", layer, def.name, what, err) end
     return number
   end
   if type(value) ~= "number" then
-    errors.raise("%s.%s: %s is a number, not a %s", layer, row.name, what, type(value))
+    errors.raise("%s.%s: %s must be a number, got %s", layer, def.name, what, type(value))
   end
   return value
 end
 
-local function type_of(row)
-  if row.choices then return C.NEAP_CHOICE end
-  if row.real then return C.NEAP_REAL end
-  local kind = type(row.default)
+local function infer_type(def)
+  if def.choices then return C.NEAP_CHOICE end
+  if def.real then return C.NEAP_REAL end
+  local kind = type(def.default)
   if kind == "boolean" then return C.NEAP_BOOL end
-  if kind == "string" and row.unit ~= "ns" and row.unit ~= "bytes" then return C.NEAP_TEXT end
-  if kind == "number" and row.default ~= math.floor(row.default) then return C.NEAP_REAL end
+  if kind == "string" and def.unit ~= "ns" and def.unit ~= "bytes" then return C.NEAP_TEXT end
+  if kind == "number" and def.default ~= math.floor(def.default) then return C.NEAP_REAL end
   return C.NEAP_NUMBER
 end
 
-local function choice_of(layer, row)
+local function default_choice_index(layer, def)
   local index = 0
-  for word in row.choices:gmatch "%S+" do
-    if word == row.default then return index end
+  for name in def.choices:gmatch "%S+" do
+    if name == def.default then return index end
     index = index + 1
   end
-  errors.raise("%s.%s: the default %s is none of: %s", layer, row.name, tostring(row.default),
-    row.choices)
+  errors.raise("%s.%s: default '%s' is not one of: %s", layer, def.name, tostring(def.default),
+    def.choices)
 end
 
--- One row; `c` is its struct neap_attr.
-local function attr(layer, row, index, c, methods)
-  if rawget(methods, row.name) then
-    errors.raise("%s: an attribute cannot be called '%s': layers have a method of that name",
-      layer, row.name)
+-- Validates the attribute with the given 0-based index and fills in its struct neap_attr, `c`.
+local function fill_attr(layer, def, index, c, methods)
+  if rawget(methods, def.name) then
+    errors.raise("%s: attribute name '%s' is reserved for a method of the layer API",
+      layer, def.name)
   end
-  if type(row.doc) ~= "string" then
-    errors.raise("%s.%s needs a doc line", layer, row.name)
+  if type(def.doc) ~= "string" then
+    errors.raise("%s.%s: 'doc' must be a string that describes the attribute", layer, def.name)
   end
-  if row.live and not LIVE[row.live] then
-    errors.raise("%s.%s: live is no, now, tick or timer, not %s", layer, row.name,
-      tostring(row.live))
+  if def.live and not LIVE[def.live] then
+    errors.raise("%s.%s: 'live' must be no, now, tick or timer, got %s", layer, def.name,
+      tostring(def.live))
   end
   for _, field in ipairs { "unit", "words", "choices" } do
-    if row[field] ~= nil and type(row[field]) ~= "string" then
-      errors.raise("%s.%s: %s is a string, not a %s", layer, row.name, field, type(row[field]))
+    if def[field] ~= nil and type(def[field]) ~= "string" then
+      errors.raise("%s.%s: '%s' must be a string, got %s", layer, def.name, field, type(def[field]))
     end
   end
-  row.type = row.kind == "param" and type_of(row) or C.NEAP_NUMBER
-  local scale = row.type == C.NEAP_REAL and 1e6 or 1
-  c.kind, c.name, c.doc, c.unit = KINDS[row.kind], row.name, row.doc, row.unit or ""
-  c.type, c.live = row.type, LIVE[row.live or "no"]
-  c.at = ffi.offsetof("struct neap_bind_layer", "values") + 8 * index
-  if row.choices then c.choices = row.choices end
-  if row.words then c.words = row.words end
-  c.or_zero = row.or_zero == true
-  if row.type == C.NEAP_CHOICE then
-    c.value = choice_of(layer, row)
-  elseif row.type == C.NEAP_TEXT then
-    c.text = row.default
-  elseif row.type == C.NEAP_BOOL then
-    c.value = row.default and 1 or 0
+  def.type = def.kind == "param" and infer_type(def) or C.NEAP_NUMBER
+  local scale = def.type == C.NEAP_REAL and REAL_SCALE or 1
+  c.kind, c.name, c.doc, c.unit = KINDS[def.kind], def.name, def.doc, def.unit or ""
+  c.type, c.live = def.type, LIVE[def.live or "no"]
+  c.at = ffi.offsetof("struct neap_bind_layer", "values") + VALUE_SIZE * index
+  if def.choices then c.choices = def.choices end
+  if def.words then c.words = def.words end
+  c.or_zero = def.or_zero == true
+  if def.type == C.NEAP_CHOICE then
+    c.value = default_choice_index(layer, def)
+  elseif def.type == C.NEAP_TEXT then
+    c.text = def.default
+  elseif def.type == C.NEAP_BOOL then
+    c.value = def.default and 1 or 0
   else
-    c.value = number_of(layer, row, row.default, "the default") * scale
-    c.min = number_of(layer, row, row.min, "min") * scale
-    c.max = row.max ~= nil and number_of(layer, row, row.max, "max") * scale or 0
+    c.value = to_number(layer, def, def.default, "default") * scale
+    c.min = to_number(layer, def, def.min, "min") * scale
+    c.max = def.max ~= nil and to_number(layer, def, def.max, "max") * scale or 0
   end
 end
 
-local function attrs_of(layer, rows, methods)
-  if #rows > ATTRS_MAX then
-    errors.raise("%s has %d attributes; a layer in Lua has at most %d", layer, #rows, ATTRS_MAX)
+-- Returns the C attribute table, and the name and index of each gauge and counter.
+local function build_attrs(layer, defs, methods)
+  if #defs > MAX_ATTRS then
+    errors.raise("%s: %d attributes declared; the maximum is %d", layer, #defs, MAX_ATTRS)
   end
-  local list, metrics = ffi.new("struct neap_attr[?]", #rows + 1), {}
-  for index, row in ipairs(rows) do
-    if type(row) ~= "table" or not KINDS[row.kind] then
-      errors.raise("%s: attrs are written param { ... }, gauge { ... } or counter { ... }", layer)
+  local list, metrics = ffi.new("struct neap_attr[?]", #defs + 1), {}
+  for index, def in ipairs(defs) do
+    if type(def) ~= "table" or not KINDS[def.kind] then
+      errors.raise("%s: attrs[%d] must be created by neap.param, neap.gauge or neap.counter",
+        layer, index)
     end
-    attr(layer, row, index - 1, list[index - 1], methods)
-    if row.kind ~= "param" then metrics[#metrics + 1] = { name = row.name, index = index - 1 } end
+    fill_attr(layer, def, index - 1, list[index - 1], methods)
+    if def.kind ~= "param" then metrics[#metrics + 1] = { name = def.name, index = index - 1 } end
   end
   return list, metrics
 end
 
--- ---- the class ----------------------------------------------------------------------------------
+-- ---- Class ----
 
 local function check_fields(layer, definition)
   if type(definition) ~= "table" then
-    errors.raise("neap.layer \"%s\" is followed by a table", layer)
+    errors.raise("%s: the layer definition must be a table, got %s", layer, type(definition))
   end
   for _, key in ipairs(keys.sorted(definition)) do
-    local known, wanted = false, "function"
+    local known, expected = false, "function"
     for _, field in ipairs(FIELDS) do known = known or field == key end
-    if WORDS[key] then wanted = "string" elseif TABLES[key] then wanted = "table" end
+    if STRING_FIELDS[key] then expected = "string" end
+    if TABLE_FIELDS[key] then expected = "table" end
     if not known then
-      errors.raise("%s: a layer has no field '%s'%s", layer, tostring(key),
+      errors.raise("%s: unknown field '%s' in the layer definition%s", layer, tostring(key),
         suggest.choices(tostring(key), FIELDS))
     end
-    if type(definition[key]) ~= wanted then
-      errors.raise("%s: %s is a %s, not a %s", layer, key, wanted, type(definition[key]))
+    if type(definition[key]) ~= expected then
+      errors.raise("%s: '%s' must be a %s, got %s", layer, key, expected, type(definition[key]))
     end
   end
-  if not definition.doc then errors.raise("%s: a layer says in doc what it promises", layer) end
+  if not definition.doc then errors.raise("%s: the layer definition must have a 'doc'", layer) end
   if definition.up and definition.each_up or definition.down and definition.each_down then
-    errors.raise("%s: a direction has one form: the batch or each message", layer)
+    errors.raise("%s: cannot define both 'up' and 'each_up', or both 'down' and 'each_down'", layer)
   end
 end
 
 local function pointer(f) return ffi.cast("void *", f) end
 
-local function functions(c, definition)
+-- The first four callbacks maintain the Lua instance and are always needed. The others stay NULL
+-- unless the layer defines them, which saves a call into Lua.
+local function set_callbacks(c, definition)
   c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
   c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
   if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
@@ -154,13 +275,13 @@ local function functions(c, definition)
   if definition.check then c.check = pointer(C.neap_bind_layer_check) end
 end
 
-local function ops_of(layer, ops)
+local function build_ops(layer, ops)
   local names = keys.sorted(ops)
   local list = ffi.new("struct neap_op[?]", #names + 1)
   for index, name in ipairs(names) do
     local op = ops[name]
     if type(op) ~= "table" or type(op.doc) ~= "string" or type(op.run) ~= "function" then
-      errors.raise("%s: an operation is written %s = { doc = \"...\", run = function(self) end }",
+      errors.raise("%s: operation '%s' must be a table with a string 'doc' and a function 'run'",
         layer, tostring(name))
     end
     list[index - 1].name, list[index - 1].doc = name, op.doc
@@ -169,51 +290,58 @@ local function ops_of(layer, ops)
   return list
 end
 
--- With a header of its own on its messages a layer leaves the common wire format.
-local function breaks_of(definition, headers)
-  local breaks, own = definition.breaks or "", false
-  for _, it in ipairs(headers) do own = own or it.rows ~= nil end
-  if not own or breaks:find("jgroups5", 1, true) then return breaks end
+-- Returns the guarantees that the layer breaks. JGroups cannot parse a custom header, so declaring
+-- one implicitly breaks "jgroups5".
+local function broken_guarantees(definition, headers)
+  local breaks, has_custom = definition.breaks or "", false
+  for _, hdr in ipairs(headers) do has_custom = has_custom or hdr.custom_fields ~= nil end
+  if not has_custom or breaks:find("jgroups5", 1, true) then return breaks end
   return breaks .. " jgroups5"
 end
 
--- Batches that pass it: "up_mcast down_ucast".
-local function bypass_of(layer, words)
+-- Converts a list such as "up_mcast down_ucast" to a mask of enum neap_bypass.
+local function parse_bypass(layer, list)
   local bits = 0
-  for word in (words or ""):gmatch "%S+" do
-    word = aliases.resolve(aliases.layer_keys, word)
-    if not BYPASS[word] then
-      errors.raise("%s: bypass says up_mcast, up_ucast, down_mcast, down_ucast, not '%s'",
-        layer, word)
+  for name in (list or ""):gmatch "%S+" do
+    name = aliases.resolve(aliases.layer_keys, name)
+    if not BYPASS[name] then
+      errors.raise("%s: 'bypass' must list up_mcast, up_ucast, down_mcast or down_ucast, got '%s'",
+        layer, name)
     end
-    bits = bit.bor(bits, BYPASS[word])
+    bits = bit.bor(bits, BYPASS[name])
   end
   return bits
 end
 
--- { name, class (C), definition, rows, metrics, header, headers, ops }.
+--- Builds a layer class and registers its events. Raises a usage error for an invalid definition.
+---@param name string
+---@param definition neap.LayerDefinition
+---@param methods table the methods of `self`, whose names attributes must not shadow
+---@return LayerClass class also has `attr_defs`, `metrics`, `header` (see header.build) and `ops`
 return function(name, definition, methods)
   definition = aliases.translate(aliases.layer_keys, definition)
   check_fields(name, definition)
   local c = ffi.new "struct neap_class"
-  local class = { name = name, class = c, definition = definition, rows = definition.attrs or {} }
+  local class = { name = name, class = c, definition = definition }
+  class.attr_defs = definition.attrs or {}
   c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
   c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
-  c.provides, c.bypass = definition.provides or "", bypass_of(name, definition.bypass)
-  c.size, c.peer_size = ffi.sizeof "struct neap_bind_layer", 8
-  class.attrs, class.metrics = attrs_of(name, class.rows, methods)
+  c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
+  c.size = ffi.sizeof "struct neap_bind_layer"
+  c.peer_size = 8 -- A placeholder: the state lives in Lua, but C must have some to call peer_gone.
+  class.attrs, class.metrics = build_attrs(name, class.attr_defs, methods)
   c.attrs = class.attrs
   class.header = {}
   if definition.headers then
-    class.header, class.headers = header.of(name, definition.headers, definition.doc)
+    class.header, class.headers = header.build(name, definition.headers, definition.doc)
     c.headers = class.headers
   end
-  class.breaks = breaks_of(definition, class.header) -- C points to it.
+  class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.
   c.breaks = class.breaks
   class.ops, class.op_names = {}, {}
   if definition.ops then
-    class.op_rows = ops_of(name, definition.ops)
-    c.ops = class.op_rows
+    class.op_table = build_ops(name, definition.ops)
+    c.ops = class.op_table
     local readonly = {}
     for _, op in ipairs(keys.sorted(definition.ops)) do
       class.ops[op] = definition.ops[op].run
@@ -221,10 +349,10 @@ return function(name, definition, methods)
       local declared = aliases.translate(aliases.layer_keys, definition.ops[op])
       if declared.readonly then readonly[#readonly + 1] = op end
     end
-    class.readonly = table.concat(readonly, " ") -- C points to it.
+    class.readonly = table.concat(readonly, " ") -- Keeps the string alive for C.
     c.readonly = class.readonly
   end
-  functions(c, definition)
+  set_callbacks(c, definition)
   event.register(name, definition.events or {})
   return class
 end

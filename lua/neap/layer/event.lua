@@ -72,7 +72,7 @@ local readers = {
 
 function readers.text(text) return text[0] ~= 0 and ffi.string(text) or nil end
 function readers.message(m) return message.box(m, event.IN_EVENT) end
-function readers.receipts(pointer, instance) return instance.runs[tostring(pointer)] end
+function readers.receipts(pointer, instance) return instance.trackers[tostring(pointer)] end
 readers.counter = readers.receipts
 
 local address_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)

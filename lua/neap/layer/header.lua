@@ -1,12 +1,8 @@
--- header: what a layer in Lua puts on its messages, declared by a table.
+-- Headers of Lua layers.
 --
---     headers = { id = 3001, { "seq", "clong", "place" } }            one
---     headers = { { "ask", id = 3001, { "key", "str" } },             several, by name
---                 { "vote", id = 13, class = 56 } }                   one of core/headers
---
--- From it come the rows that C encodes, decodes and prints by, and a struct that Lua reads and
--- writes in the message's head.  Fields of variable length are slices: their bytes lie beside the
--- message's body and live as long (neap_bind_msg_store_bytes).
+-- Each declaration produces a field table, which drives the C encoder, decoder and printer, and an
+-- FFI struct type through which Lua accesses the decoded header inside a message. Variable-length
+-- fields are slices; their bytes are stored with the message and live as long as it does.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
@@ -15,41 +11,60 @@ local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
+--- The declaration of a layer's header. The list part contains the fields in wire order, each as
+--- `{ name, type, description }`. If a layer has several headers, each starts with its name.
+---
+---     headers = { id = 3001, { "seqno", "clong", "assigned by the sender" } }
+---     headers = { { "request", id = 3001, { "key", "str" } }, { "vote", id = 13, class = 56 } }
+---
+--- Common types are `u8`, `u16`, `u32`, `i64`, `clong` (a variable-length integer), `flag`, `str`,
+--- `bytes`, `addr`, `view_id` and `digest`; csrc/schema/header.h lists them all. A field with
+--- `when = { "kind", 1, 3 }` is sent only if the earlier field `kind` is 1 or 3. To use a built-in
+--- header, give its ids and no fields.
+---@class neap.HeaderDeclaration
+---@field id integer The protocol id on the wire. Use 2048 to 32767 for your own headers.
+---@field class? integer The header's class id (its JGroups magic number). Default: `id`.
+
 local header = {}
 
-local BYTES_MAX = 30000 -- of a header's slices in all: an ascii has at most 32767, a header 65535
+-- Limit on the total size of a header's variable-length fields. It keeps an `ascii` field below
+-- its maximum of 32767 bytes, and the encoded header below 65535.
+local MAX_BYTES = 30000
+local MAX_ID = 32767 -- Ids are signed 16-bit integers on the wire.
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
 
--- For each field type: its value in enum neap_field_type and its C type.
-local FORMS, FORM_NAMES = {}, {}
+-- Field types by name. `code` is the value in enum neap_field_type.
+local TYPES, TYPE_NAMES = {}, {}
 for index = 1, C.NEAP_FIELD_TYPE_COUNT do
   local name = ffi.string(C.neap_bind_field_type_name(index - 1))
-  FORMS[name] = { index - 1, ffi.string(C.neap_bind_field_ctype(index - 1)) }
-  FORM_NAMES[index] = name
+  TYPES[name] = { code = index - 1, ctype = ffi.string(C.neap_bind_field_ctype(index - 1)) }
+  TYPE_NAMES[index] = name
 end
 
--- ---- fields -------------------------------------------------------------------------------------
+-- ---- Fields ----
 
-local function present_when(layer, field, fields, c)
+-- Stores the field's `when` condition, if any, in its struct neap_field, `c`.
+local function set_condition(layer, field, fields, c)
   local when = field.when
   if not when then return end
   for _, other in ipairs(fields) do
     if other[1] == when[1] then
-      c.when_at, c.when_size = other.at, ffi.sizeof(FORMS[other[2]][2])
+      c.when_at, c.when_size = other.at, ffi.sizeof(TYPES[other[2]].ctype)
       for index = 2, #when do c.when_mask = bit.bor(c.when_mask, bit.lshift(1, when[index])) end
       return
     end
   end
-  errors.raise("%s: field %s depends on '%s', which is no earlier field", layer, field[1],
-    tostring(when[1]))
+  errors.raise("%s: header field '%s' depends on '%s', which is not an earlier field", layer,
+    field[1], tostring(when[1]))
 end
 
--- The C struct, whose name says what is in it: declared once for the life of the process.
-local function struct_of(fields)
-  local parts, lines = { "struct neap_head_" .. #fields }, {}
+-- Declares the C struct for a list of fields and returns its name. FFI types cannot be redefined
+-- or freed, so the name encodes the fields and identical headers share one type.
+local function declare_struct(fields)
+  local parts, lines = { "struct neap_hdr_" .. #fields }, {}
   for index, field in ipairs(fields) do
     parts[index + 1] = field[2] .. "_" .. field[1]
-    lines[index] = ("%s f_%s;"):format(FORMS[field[2]][2], field[1])
+    lines[index] = ("%s f_%s;"):format(TYPES[field[2]].ctype, field[1])
   end
   if #fields == 0 then lines[1] = "uint8_t unused;" end
   local struct = table.concat(parts, "__")
@@ -62,108 +77,110 @@ end
 local function check_field(layer, index, field)
   if type(field) ~= "table" or type(field[1]) ~= "string" or
     not field[1]:match "^[%a_][%w_]*$" then
-    errors.raise("%s: field %d of the header needs a name: { \"seq\", \"clong\", \"doc\" }",
+    errors.raise("%s: header field %d must start with an identifier: { \"seq\", \"clong\" }",
       layer, index)
   end
-  if not FORMS[field[2]] then
-    errors.raise("%s: the field %s has no form '%s'%s", layer, field[1], tostring(field[2]),
-      suggest.nearest(tostring(field[2]), FORM_NAMES))
+  if not TYPES[field[2]] then
+    errors.raise("%s: header field '%s' has unknown type '%s'%s", layer, field[1],
+      tostring(field[2]), suggest.nearest(tostring(field[2]), TYPE_NAMES))
   end
 end
 
--- Rows for C, from a table.
-local function rows_of(layer, fields, struct)
-  local rows = ffi.new("struct neap_field[?]", #fields + 1)
+-- Builds the array of struct neap_field, and records each field's offset in field.at.
+local function build_fields(layer, fields, struct)
+  local c_fields = ffi.new("struct neap_field[?]", #fields + 1)
   for index, field in ipairs(fields) do
-    local c = rows[index - 1]
+    local c = c_fields[index - 1]
     field.at = ffi.offsetof(ffi.typeof(struct), "f_" .. field[1])
     field[3] = field[3] or ""
-    c.name, c.doc, c.at, c.type = field[1], field[3], field.at, FORMS[field[2]][1]
-    present_when(layer, field, fields, c)
+    c.name, c.doc, c.at, c.type = field[1], field[3], field.at, TYPES[field[2]].code
+    set_condition(layer, field, fields, c)
   end
-  return rows
+  return c_fields
 end
 
--- ---- reading and writing ------------------------------------------------------------------------
+-- ---- Accessors ----
 
-local text = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
+local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
--- A field as Lua's value; numbers of 64 bits are plain where they fit.
-local function shown(form, value)
-  local ctype = FORMS[form][2]
+-- Converts a field to a Lua value. A 64-bit integer becomes a number if that is exact.
+local function to_lua(type_name, value)
+  local ctype = TYPES[type_name].ctype
   if ctype == SLICE then
     if value.at == nil then return nil end
-    return require("neap.wire.field").content_of(form, value.at, value.len)
+    return require("neap.wire.field").content_of(type_name, value.at, value.len)
   elseif ctype == ADDR then
     if value.kind == 0 then return nil end
-    C.neap_bind_addr_text(value, text)
-    return ffi.string(text)
+    C.neap_bind_addr_text(value, addr_buffer)
+    return ffi.string(addr_buffer)
   elseif ctype == SEQ2 then
     return { quantity.exact(value.a), quantity.exact(value.b) }
   end
   return type(value) == "cdata" and quantity.exact(value) or value
 end
 
--- Writes one field; how many bytes it has beside the head.
-local function put_one(m, head, member, form, given)
-  local ctype = FORMS[form][2]
+-- Writes one field. Returns the size of its variable-length data, which the caller must check.
+local function write_field(m, hdr, member, type_name, value)
+  local ctype = TYPES[type_name].ctype
   if ctype == SLICE then
-    local slice, bytes = head[member], nil
-    if given ~= nil then bytes = require("neap.wire.field").content(form, given) end
+    local slice, bytes = hdr[member], nil
+    if value ~= nil then bytes = require("neap.wire.field").content(type_name, value) end
     slice.at, slice.len = nil, 0
     if not bytes then return 0 end
-    if #bytes > BYTES_MAX then return #bytes end
+    if #bytes > MAX_BYTES then return #bytes end
     slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes
     return #bytes
   elseif ctype == ADDR then
-    ffi.fill(head[member], ffi.sizeof(ADDR))
-    if given and not C.neap_bind_addr_parse(given, head[member]) then
-      errors.raise("'%s' is no address", tostring(given))
+    ffi.fill(hdr[member], ffi.sizeof(ADDR))
+    if value and not C.neap_bind_addr_parse(value, hdr[member]) then
+      errors.raise("put: header field value '%s' is not a valid member address", tostring(value))
     end
   elseif ctype == SEQ2 then
-    head[member].a, head[member].b = given and given[1] or 0, given and given[2] or 0
+    hdr[member].a, hdr[member].b = value and value[1] or 0, value and value[2] or 0
   else
-    head[member] = given or 0
+    hdr[member] = value or 0
   end
   return 0
 end
 
--- put and get for one struct.
-local function accessors(fields, struct)
+-- Returns the functions that write and read a header, and its field names. The functions take the
+-- header's registry slot and its offset in the message, because both depend on the stack.
+local function build_accessors(fields, struct)
   local pointer = ffi.typeof(struct .. " *")
-  local names, members, forms, plain = {}, {}, {}, true
+  local names, members, types, all_scalar = {}, {}, {}, true
   for index, field in ipairs(fields) do
-    local name, form = field[1], field[2]
-    names[index], members[name], forms[name] = name, "f_" .. name, form
-    plain = plain and not FORMS[form][2]:find "^struct"
+    local name, type_name = field[1], field[2]
+    names[index], members[name], types[name] = name, "f_" .. name, type_name
+    all_scalar = all_scalar and not TYPES[type_name].ctype:find "^struct"
   end
-  local Head = {}
-  function Head.__index(head, name)
+  local Header = {}
+  function Header.__index(hdr, name)
     local member = members[name]
     if not member then errors.raise("the header has no field '%s'", tostring(name)) end
-    local value = head[member]
-    if type(value) == "cdata" then return shown(forms[name], value) end
+    local value = hdr[member]
+    if type(value) == "cdata" then return to_lua(types[name], value) end
     return value
   end
-  pcall(ffi.metatype, ffi.typeof(struct), Head)
-  local function put(m, slot, at, given)
-    local place = ffi.cast("char *", m) + at
-    local head = ffi.cast(pointer, place)
+  -- Fails harmlessly if the type is shared and already has its metatable.
+  pcall(ffi.metatype, ffi.typeof(struct), Header)
+  local function put(m, slot, at, values)
+    local start = ffi.cast("char *", m) + at
+    local hdr = ffi.cast(pointer, start)
     m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
-    place[-8] = 0
-    if plain then
-      for index = 1, #names do head[members[names[index]]] = given[names[index]] or 0 end
+    start[-8] = 0 -- Selects variant 0; the variant is stored NEAP_SLOT_PREFIX bytes earlier.
+    if all_scalar then
+      for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
       return
     end
     local bytes = 0
     for index = 1, #names do
       local name = names[index]
-      bytes = bytes + put_one(m, head, members[name], forms[name], given[name])
+      bytes = bytes + write_field(m, hdr, members[name], types[name], values[name])
     end
-    if bytes <= BYTES_MAX then return end
+    if bytes <= MAX_BYTES then return end
     m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
-    errors.raise("a header of %d bytes; at most %d, what is larger goes into the body", bytes,
-      BYTES_MAX)
+    errors.raise("put: header has %d bytes, but the maximum is %d; use the message body instead",
+      bytes, MAX_BYTES)
   end
   local function get(m, slot, at)
     if bit.band(bit.rshift(m.present, slot), 1ULL) == 0 then return nil end
@@ -172,75 +189,83 @@ local function accessors(fields, struct)
   return put, get, names
 end
 
--- ---- a layer's headers --------------------------------------------------------------------------
+-- ---- Declarations ----
 
-local function known_fields(rows, count)
+-- Converts the C field table of a built-in header to the form used in declarations.
+local function builtin_fields(c_fields, count)
   local fields = {}
   for index = 1, count do
-    local row = rows[index - 1]
-    fields[index] = { ffi.string(row.name), FORM_NAMES[row.type + 1], at = row.at }
+    local field = c_fields[index - 1]
+    fields[index] = { ffi.string(field.name), TYPE_NAMES[field.type + 1], at = field.at }
   end
   return fields
 end
 
--- One header: fills the row `c`.
-local function one(layer, definition, doc, c)
+-- Validates one declaration, fills in its struct neap_header, `c`, and returns its accessors.
+local function build_header(layer, definition, doc, c)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil
-  if type(id) ~= "number" or id < 0 or id > 32767 or id ~= math.floor(id) then
-    errors.raise("%s: headers need an id, yours from %d on: headers = { id = %d, ... }", layer,
-      C.NEAP_USER_HEADERS, C.NEAP_USER_HEADERS)
+  if type(id) ~= "number" or id < 0 or id > MAX_ID or id ~= math.floor(id) then
+    errors.raise("%s: header 'id' must be an integer (%d to %d for a custom header), got %s", layer,
+      C.NEAP_USER_HEADERS, MAX_ID, tostring(id))
   end
   local fields = {}
   for index = name and 2 or 1, #definition do
     check_field(layer, index - (name and 1 or 0), definition[index])
     fields[#fields + 1] = definition[index]
   end
-  local rows, count = ffi.new "const struct neap_field *[1]", ffi.new "unsigned[1]"
-  local known = C.neap_bind_known_header(id, class, rows, count)
-  local made
+  local c_fields, count = ffi.new "const struct neap_field *[1]", ffi.new "unsigned[1]"
+  local known = C.neap_bind_known_header(id, class, c_fields, count)
+  local custom_fields
   if known ~= nil and #fields == 0 then
-    fields = known_fields(rows[0], count[0])
+    fields = builtin_fields(c_fields[0], count[0])
     ffi.copy(c, known, ffi.sizeof "struct neap_header")
   elseif id < C.NEAP_EXT_HEADERS then
-    errors.raise("%s: the header id %d is none of the known ones; yours are from %d on", layer,
+    errors.raise("%s: header id %d is reserved; custom headers start at %d", layer,
       id, C.NEAP_USER_HEADERS)
   end
-  local struct = struct_of(fields)
+  local struct = declare_struct(fields)
   if known == nil or c.name == nil then
-    made = rows_of(layer, fields, struct)
+    custom_fields = build_fields(layer, fields, struct)
     c.name, c.protocol, c.class = layer, id, class
     c.size, c.doc = ffi.sizeof(ffi.typeof(struct)), doc
-    c.dynamic_fields, c.dynamic_count = made, #fields
+    c.dynamic_fields, c.dynamic_count = custom_fields, #fields
   end
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])
   end
-  local put, get, names = accessors(fields, struct)
-  return { name = name, rows = made, put = put, get = get, names = names, known = keys.set(names) }
+  local put, get, names = build_accessors(fields, struct)
+  return { name = name, custom_fields = custom_fields, put = put, get = get, names = names,
+    known = keys.set(names) }
 end
 
--- { by name; the first at 1 }, and the rows for C.
-function header.of(layer, definition, doc)
+--- Builds the headers of a layer. Raises a usage error if a declaration is invalid.
+---@param layer string the layer's name
+---@param definition neap.HeaderDeclaration|neap.HeaderDeclaration[]
+---@param doc string the description given to custom headers
+---@return table accessors one entry per header, by position and by name; owns the field tables
+---@return ffi.cdata* headers array of struct neap_header, terminated by a zeroed entry
+function header.build(layer, definition, doc)
   local list = definition.id and { definition } or definition
   if #list == 0 or #list > C.NEAP_LAYER_HEADERS then
-    errors.raise("%s: headers = { id = 2048, ... }, or a list of 1 to %d of them", layer,
+    errors.raise("%s: 'headers' must be one header with an id, or a list of 1 to %d headers", layer,
       C.NEAP_LAYER_HEADERS)
   end
-  local headers, all = ffi.new("struct neap_header[?]", #list + 1), {}
-  for index, definition_of_one in ipairs(list) do
-    if type(definition_of_one) ~= "table" then
-      errors.raise("%s: header %d is no table", layer, index)
+  local headers, accessors = ffi.new("struct neap_header[?]", #list + 1), {}
+  for index, entry in ipairs(list) do
+    if type(entry) ~= "table" then
+      errors.raise("%s: header %d must be a table, got %s", layer, index, type(entry))
     end
-    local it = one(layer, definition_of_one, doc, headers[index - 1])
-    it.index = index - 1
-    all[index] = it
-    if #list > 1 and not it.name then
-      errors.raise("%s: one of several headers begins with its name", layer)
+    local hdr = build_header(layer, entry, doc, headers[index - 1])
+    hdr.index = index - 1
+    accessors[index] = hdr
+    if #list > 1 and not hdr.name then
+      errors.raise("%s: header %d must start with a name, because the layer has several", layer,
+        index)
     end
-    if it.name then all[it.name] = it end
+    if hdr.name then accessors[hdr.name] = hdr end
   end
-  return all, headers
+  return accessors, headers
 end
 
 return header

@@ -1,22 +1,22 @@
--- layer: layers written in Lua have the fields of a C layer, in the same order and with the same
--- names.
+-- Layers written in Lua: neap.layer, and the dispatch of the engine's callbacks.
 --
---     neap.layer "third" { doc, needs, gives, headers, attrs, ops, open, peer, peer_gone,
---                          down, up (or each_down, each_up), event, may, changed, close, check }
+-- neap.layer turns a definition into a C class (class.lua). When a stack opens, csrc/bind/layer.c
+-- calls the class's factory, which creates an instance (instance.lua) and returns three functions:
+-- one each for upward and downward batches, and one for all other callbacks. Their arguments and
+-- output are exchanged through the instance's struct neap_bind_layer:
 --
--- From the table a class for C is made (class.lua); each instance has one Lua object, `self`
--- (self.lua).  Messages are boxes: what the layer does not pass, hold or free is freed when `up` or
--- `down` returns, and then the box is empty.
+--     c.batch --> batch:each() --+-- self:pass_up ----> c.out_up
+--                                +-- self:pass_down --> c.out_down
+--                                +-- self:hold -------> instance.held
+--                                +-- otherwise -------> c.discarded
 --
---     C: batch -> in     Lua: for m in batch:each()   pass_up -> out_up, pass_down -> out_down
---
--- What is passed on in the order in which it came is only counted, and moved in one go afterwards.
---
--- Nothing here calls C that could call Lua again.
+-- Invariants:
+--   - When a callback has returned, the layer owns only the messages in instance.held.
+--   - No FFI function called from here calls back into Lua, which LuaJIT would not allow.
 
 local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
-local class_of = require "neap.layer.class"
+local build_class = require "neap.layer.class"
 local classes = require "neap.stack.classes"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
@@ -24,188 +24,249 @@ local message = require "neap.runtime.message"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
-local self_of = require "neap.layer.instance"
+local layer_api = require "neap.layer.instance"
 local stack = require "neap.stack"
 local wrap_result = require("neap.runtime.result").wrap
 
 local layer = {}
 
-local ANSWER = C.NEAP_ANSWER
-local VERDICTS = { [0] = C.NEAP_PASS, pass = C.NEAP_PASS, stop = C.NEAP_STOP, answer = ANSWER }
+local VERDICTS = { pass = C.NEAP_PASS, stop = C.NEAP_STOP, answer = C.NEAP_ANSWER }
 
 local layer_pointer, free = ffi.typeof "struct neap_bind_layer *", C.neap_bind_msg_free
 local new_box = message.box
-local inside, state_make, peer_named = self_of.inside, self_of.state_make, self_of.peer_named
-local next_message, IN_HAND = self_of.next_message, self_of.IN_HAND
+local INSTANCE, create_state = layer_api.INSTANCE, layer_api.create_state
+local find_peer = layer_api.find_peer
+local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 
--- ---- rows of a class's attrs --------------------------------------------------------------------
+-- ---- Attribute declarations ----
 
-local function row(kind)
+local function attr_constructor(kind)
   return function(t)
     if type(t) ~= "table" or type(t[1]) ~= "string" then
-      errors.raise("%s is written %s { \"name\", doc = \"...\" }", kind, kind)
+      errors.raise("%s: expected a table that starts with a name: %s { \"name\", doc = \"...\" }",
+        kind, kind)
     end
     t.kind, t.name = kind, t[1]
     return t
   end
 end
 
-layer.param, layer.gauge, layer.counter = row "param", row "gauge", row "counter"
+--- The declaration of a parameter. The first element of the table is its name.
+---@class neap.ParamOptions
+---@field doc string What the parameter controls, what 0 means, and when a change takes effect.
+---@field default? number|string|boolean Also determines the parameter's type. Default: 0.
+---@field unit? string "ns" for a duration, "bytes" for a size, or a label such as "messages".
+---@field min? number|string Inclusive lower bound. Default: 0.
+---@field max? number|string Inclusive upper bound. Default: none.
+---@field or_zero? boolean Accept 0 even if it is below `min`.
+---@field real? boolean Accept fractions even if the default is an integer.
+---@field choices? string The allowed values, separated by spaces.
+---@field words? string Named values that are exempt from the range, such as "auto=0".
+---@field live? string When a run-time change takes effect: "now" (at the next use), "tick" (in the
+---  next periodic round) or "timer" (the layer restarts its timer in `changed`). With "no", the
+---  default, the parameter cannot be changed at run time.
 
--- ---- instances ----------------------------------------------------------------------------------
+--- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.
+---
+---     neap.param { "timeout", unit = "ns", default = "2s", live = "now", doc = "Ack timeout." }
+---@api neap.param
+---@param declaration neap.ParamOptions
+---@return table attribute
+layer.param = attr_constructor "param"
 
-local made = 0
+--- Declares a metric that can go up and down, such as a queue length, in a layer's `attrs`.
+--- The layer maintains it as `self.NAME`, a non-negative integer that starts at 0.
+---@api neap.gauge
+---@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
+---@return table attribute
+layer.gauge = attr_constructor "gauge"
+
+--- Declares a metric that only increases, in a layer's `attrs`.
+--- The layer maintains it as `self.NAME`, an integer that starts at 0.
+---@api neap.counter
+---@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
+---@return table attribute
+layer.counter = attr_constructor "counter"
+
+-- ---- Instances ----
+
+local instances_created = 0
 
 layer.instance, layer.instances = running.find, running.of_class
 
--- Gauges and counters go to C, where everybody reads them.
-local function mirror(instance)
+-- Copies a parameter's value from the C struct to `self`.
+local function load_param(instance, name)
+  local pointer = ffi.cast("struct neap_layer *", instance.c)
+  local attr = C.neap_bind_attr_find(pointer.class, name)
+  instance.object[name] = attribute.read(pointer, attr)
+end
+
+-- Copies the gauges and counters from `self` to the C struct, where the rest of Neap reads them.
+local function publish_metrics(instance)
   local values, object = instance.c.values, instance.object
   for _, metric in ipairs(instance.class.metrics) do
     values[metric.index].number = object[metric.name]
   end
 end
 
--- End of a call: what was neither passed nor held nor freed is freed; after a call with a batch
--- by way of `discarded`, so that C can say who dropped it.
-local function settle(instance, discarded)
-  local hand = instance.hand
-  if hand.index == IN_HAND then hand.m, hand.index = nil, 0 end -- C has it still.
-  if instance.open > 0 or instance.lent then
+-- Releases the messages that a callback neither passed on, held nor freed, and publishes the
+-- metrics. Batch handlers collect these messages in `discarded`, so that C can trace the drops.
+local function finish_call(instance, discarded)
+  local current = instance.current
+  -- The current message is still linked into the input batch, which C cleans up.
+  if current.index == IN_BATCH then current.m, current.index = nil, 0 end
+  if instance.pending > 0 or instance.has_new_held then
     local boxes = instance.boxes
-    for index = 1, instance.count do
+    for index = 1, instance.boxes_used do
       local box = boxes[index]
       if box.index > 0 then
-        boxes[index] = new_box() -- That one is the layer's now.
+        boxes[index] = new_box() -- The layer holds the old box, so it cannot be reused.
       elseif box.m ~= nil then
         if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end
         box.m = nil
       end
     end
-    instance.open, instance.lent = 0, false
+    instance.pending, instance.has_new_held = 0, false
   end
-  if instance.strict and instance.count > 0 then instance.boxes = {} end
-  instance.count = 0
-  mirror(instance)
+  if instance.strict and instance.boxes_used > 0 then instance.boxes = {} end
+  instance.boxes_used = 0
+  publish_metrics(instance)
 end
 
 local Batch = {}
 Batch.__index = Batch
 
--- for m in batch:each() do ... end
-function Batch:each() return next_message, self[inside] end
-function Batch:count() return self[inside].c.batch.count end
+--- Iterates over the messages of a batch, in order. A batch can be iterated only once, and only
+--- during the call that received it.
+---
+---     for m in batch:each() do self:pass_up(m) end
+---@api batch:each
+---@return function iterator Returns the next neap.Message.
+function Batch:each() return next_message, self[INSTANCE] end
 
-local function batch_call(instance, way)
+--- Returns the number of messages in the batch. Call it before iterating, because messages that
+--- have been handled may no longer be counted.
+---@api batch:count
+---@return integer count
+function Batch:count() return self[INSTANCE].c.batch.count end
+
+local function batch_entry(instance, direction)
   local object, batch = instance.object, instance.batch
   return function()
-    instance[way](object, batch)
-    settle(instance, instance.discarded)
+    instance[direction](object, batch)
+    finish_call(instance, instance.discarded)
   end
 end
 
--- The short form: a call per message, with the state of the member at the other end.
-local function each_of(f)
+-- Wraps an `each_up` callback in a batch handler.
+local function wrap_each_up(f)
   return function(self, batch)
     for m in batch:each() do f(self, m, self:peer_of(m)) end
   end
 end
 
-local function each_down_of(f)
+-- Wraps an `each_down` callback in a batch handler.
+local function wrap_each_down(f)
   return function(self, batch)
-    local instance = self[inside]
+    local instance = self[INSTANCE]
     for m in batch:each() do
       local to = m.m.to
-      f(self, m, to ~= nil and (instance.states[to.slot] or state_make(instance, to)) or nil)
+      f(self, m, to ~= nil and (instance.states[to.slot] or create_state(instance, to)) or nil)
     end
   end
 end
 
--- ---- errands ------------------------------------------------------------------------------------
+-- ---- Callbacks ----
 
-local errands = {}
+-- Handlers by NEAP_CALLBACK_* constant. Their arguments are in fields of instance.c.
+local callbacks = {}
 
-errands[C.NEAP_CALLBACK_OPEN] = function(instance)
+callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local open = instance.class.definition.open
   if open then open(instance.object) end
-  settle(instance)
+  finish_call(instance)
 end
 
-errands[C.NEAP_CALLBACK_CLOSE] = function(instance)
+callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local close = instance.class.definition.close
-  local ok, problem = true, nil
+  local ok, err = true, nil
   running.remove(instance)
-  if close then ok, problem = xpcall(close, errors.traceback, instance.object) end
+  if close then ok, err = xpcall(close, errors.traceback, instance.object) end
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
     free(box.m)
     box.m, box.index = nil, 0
   end
   instance.held = {}
-  for _, run in next, instance.runs do run:close() end -- any order: each for itself
-  pcall(settle, instance)
-  if not ok then error(problem, 0) end
+  for _, tracker in next, instance.trackers do tracker:close() end -- any order: independent
+  pcall(finish_call, instance)
+  if not ok then error(err, 0) end
 end
 
-errands[C.NEAP_CALLBACK_TIMER] = function(instance)
+callbacks[C.NEAP_CALLBACK_TIMER] = function(instance)
   instance.timers[instance.c.number](instance.object)
-  settle(instance)
+  finish_call(instance)
 end
 
-errands[C.NEAP_CALLBACK_CHANGED] = function(instance)
-  local name = instance.class.rows[instance.c.number + 1].name
-  layer.read_param(instance, name)
+callbacks[C.NEAP_CALLBACK_CHANGED] = function(instance)
+  local name = instance.class.attr_defs[instance.c.number + 1].name
+  load_param(instance, name)
   local changed = instance.class.definition.changed
   if changed then changed(instance.object, name) end
-  settle(instance)
+  finish_call(instance)
 end
 
-errands[C.NEAP_CALLBACK_VALIDATE] = function(instance)
-  local rows, value = instance.class.rows, instance.c.value
-  local given = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
-  return instance.class.definition.validate(instance.object, rows[instance.c.number + 1].name, given)
+callbacks[C.NEAP_CALLBACK_VALIDATE] = function(instance)
+  local name, value = instance.class.attr_defs[instance.c.number + 1].name, instance.c.value
+  local proposed = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
+  return instance.class.definition.validate(instance.object, name, proposed)
 end
 
-errands[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
+callbacks[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
   local slot = instance.c.peer.slot
   local state, gone = instance.states[slot], instance.class.definition.peer_gone
   instance.states[slot], instance.names[slot], instance.peers[slot] = nil, nil, nil
   if state and gone then gone(instance.object, state) end
-  settle(instance)
+  finish_call(instance)
 end
 
-errands[C.NEAP_CALLBACK_END_TURN] = function(instance)
+callbacks[C.NEAP_CALLBACK_END_TURN] = function(instance)
   instance.class.definition.end_turn(instance.object)
-  settle(instance)
+  finish_call(instance)
 end
 
-errands[C.NEAP_CALLBACK_CHECK] = function(instance)
+callbacks[C.NEAP_CALLBACK_CHECK] = function(instance)
   instance.class.definition.check(instance.object)
 end
 
-errands[C.NEAP_CALLBACK_EVENT] = function(instance)
+callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
   local c = instance.c.event
   local e, handles = event.read(instance, c)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
   if verdict == "answer" then
-    event.answer(c, e, function(who) return peer_named(instance, who) end)
+    event.answer(c, e, function(member) return find_peer(instance, member) end)
   end
   for _, handle in ipairs(handles) do handle.m = nil end
-  settle(instance)
-  return VERDICTS[verdict or 0] or
-    errors.raise("an event handler says \"stop\", \"answer\" or nothing, not %s",
-      tostring(verdict))
+  finish_call(instance)
+  return VERDICTS[verdict or "pass"] or
+    errors.raise("%s: the event handler must return nil, 'pass', 'stop' or 'answer', got %s",
+      instance.class.name, tostring(verdict))
 end
 
-errands[C.NEAP_CALLBACK_PREPARE_OP] = function(instance)
-  instance.class.definition.prepare_op(instance.object, instance.class.op_names[instance.c.number + 1])
-  settle(instance)
+callbacks[C.NEAP_CALLBACK_PREPARE_OP] = function(instance)
+  local name = instance.class.op_names[instance.c.number + 1]
+  instance.class.definition.prepare_op(instance.object, name)
+  finish_call(instance)
 end
 
--- Runs an operation, outside of any turn: what it passes goes on its way afterwards.
+--- Runs an operation outside a turn, then queues the messages that it passed on.
+---@param instance LayerInstance
+---@param name string the operation's name
+---@param ... any its arguments
+---@return any ... its results; if the first is a table, it is wrapped as a neap.Result
 function layer.operate(instance, name, ...)
   local function finish(...)
-    settle(instance)
+    finish_call(instance)
     C.neap_bind_flush(instance.c)
     if type((...)) ~= "table" then return ... end
     return wrap_result((...)), select(2, ...)
@@ -213,88 +274,98 @@ function layer.operate(instance, name, ...)
   return finish(instance.class.ops[name](instance.object, ...))
 end
 
--- A param's value, as everybody reads it.
-function layer.read_param(instance, name)
-  local pointer = ffi.cast("struct neap_layer *", instance.c)
-  local attr = C.neap_bind_attr_find(pointer.class, name)
-  instance.object[name] = attribute.read(pointer, attr)
-end
-
-local function pass(way)
+local function pass(method)
   return function(self, batch)
-    for m in batch:each() do self[way](self, m) end
+    for m in batch:each() do self[method](self, m) end
   end
 end
 
--- The functions for batches, from a definition; what it has not passes on.
-local function learn_ways(instance, definition)
-  instance.up = definition.up or definition.each_up and each_of(definition.each_up)
+-- Installs the batch handlers. A direction without a handler forwards every message.
+local function set_batch_handlers(instance, definition)
+  instance.up = definition.up or definition.each_up and wrap_each_up(definition.each_up)
     or pass "pass_up"
-  instance.down = definition.down or definition.each_down and each_down_of(definition.each_down)
+  instance.down = definition.down or definition.each_down and wrap_each_down(definition.each_down)
     or pass "pass_down"
 end
 
--- New code for a running instance (reload.lua): `by_old` gives new functions for old ones.
-local function adopt(instance, class, by_old)
-  local running = instance.class.class -- What C points to stays, with the functions it has now.
+-- Switches a running instance to a reloaded class. `replacements` maps old functions to new ones.
+local function adopt(instance, class, replacements)
+  -- The stack points to the original struct neap_class, so update that struct in place.
+  local c_class = instance.class.class
   for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check", "prepare_op" } do
-    running[field] = class.class[field]
+    c_class[field] = class.class[field]
   end
-  instance.before = instance.class
-  instance.class = setmetatable({ class = running }, { __index = class })
-  learn_ways(instance, class.definition)
-  for number = 0, self_of.TIMERS - 1 do
+  instance.previous_class = instance.class -- Keeps alive the tables that the struct points to.
+  instance.class = setmetatable({ class = c_class }, { __index = class })
+  set_batch_handlers(instance, class.definition)
+  for number = 0, layer_api.MAX_TIMERS - 1 do
     local f = instance.timers[number]
-    instance.timers[number] = f and by_old[f] or f
+    instance.timers[number] = f and replacements[f] or f
   end
 end
 
--- What C calls when a stack opens: makes an instance; gives up, down and the function for all else.
-local function maker(class)
+-- Returns the function that C calls to create an instance of `class` when a stack opens.
+local function new_factory(class)
   return function(userdata)
     local c = ffi.cast(layer_pointer, userdata)
-    local object = setmetatable({}, self_of.Object)
+    local object = setmetatable({}, layer_api.Layer)
+    local strict = c.layer.stack.world.checking
     local instance = {
-      c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded, hand = new_box(),
-      class = class, object = object, header = class.header,
-      boxes = self_of.boxes_for(c.layer.stack.world.checking), count = 0, open = 0, lent = false,
-      held = {}, states = {}, names = {}, peers = {}, top = -1, timers = {}, runs = {},
-      strict = c.layer.stack.world.checking,
+      c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded,
+      class = class, object = object, header = class.header, strict = strict,
+      current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
+      held = {}, has_new_held = false,
+      states = {}, names = {}, peers = {}, max_slot = -1, timers = {}, trackers = {},
     }
-    made = made + 1
-    instance.number = made
-    object[inside] = instance
-    instance.batch = setmetatable({ [inside] = instance }, Batch)
+    instances_created = instances_created + 1
+    instance.number = instances_created
+    object[INSTANCE] = instance
+    instance.batch = setmetatable({ [INSTANCE] = instance }, Batch)
     running.add(instance)
-    for _, attr in ipairs(class.rows) do
+    for _, attr in ipairs(class.attr_defs) do
       if attr.kind == "param" then
-        layer.read_param(instance, attr.name)
+        load_param(instance, attr.name)
       else
         object[attr.name] = 0
       end
     end
-    learn_ways(instance, class.definition)
+    set_batch_handlers(instance, class.definition)
     instance.adopt = adopt
-    return batch_call(instance, "up"), batch_call(instance, "down"), function(errand)
-      return errands[errand](instance)
+    return batch_entry(instance, "up"), batch_entry(instance, "down"), function(callback)
+      return callbacks[callback](instance)
     end
   end
 end
 
--- neap.layer "name" { ... }: registers the layer and returns its constructor.
-function layer.make(name)
+--- Defines a layer in Lua and registers it under `name`. Raises an error if the definition is
+--- invalid. `neap new layer NAME` generates a working layer and its spec.
+---
+---     return neap.layer "third" {
+---       doc = "Drops every third message of each sender.",
+---       peer = function() return { count = 0 } end,
+---       each_up = function(self, m, sender)
+---         sender.count = sender.count + 1
+---         if sender.count % 3 ~= 0 then self:pass_up(m) end
+---       end,
+---     }
+---@api neap.layer
+---@param name string A letter followed by letters, digits or underscores.
+---@return fun(definition:neap.LayerDefinition) define Returns the layer's constructor, which is
+---  used in a stack like a built-in layer: `third {}`.
+function layer.define(name)
   if type(name) ~= "string" or not name:match "^[%a][%w_]*$" then
-    errors.raise("a layer's name is one word: neap.layer \"third\" { ... }")
+    errors.raise("neap.layer: the name must be an identifier that starts with a letter, got '%s'",
+      tostring(name))
   end
   local where = errors.where()
   local source = debug.getinfo(2, "S").source
   return function(definition)
-    local class = errors.at(where, class_of, name, definition, self_of.Object)
+    local class = errors.at(where, build_class, name, definition, layer_api.Layer)
     class.source = source
-    class.maker = maker(class)
+    class.factory = new_factory(class)
     classes.add(class)
     return setmetatable({ name = name, class = class }, {
-      __call = function(_, given) return stack.layer(class, given) end,
+      __call = function(_, settings) return stack.layer(class, settings) end,
       __tostring = function() return "layer " .. name end,
     })
   end

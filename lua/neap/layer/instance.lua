@@ -1,25 +1,19 @@
--- self: what a layer in Lua calls.  `self` is one Lua object per instance: its fields are the
--- attributes and whatever the layer puts there, its methods stand here.
+-- The API of a Lua layer: the methods of `self`.
 --
---     messages   pass_up pass_down hold free clone new      put get (the header)
---     members    peer_of peers view
---     time       after sooner due waiting cancel now random
---     events     event_up event_down (event.lua)
---     members      address name_of is_neap rank state_of hold_member release_member trouble
---     messages     done receipts tally
---     admission    horizon admitted room admit asks rx_space
---     settings     pending_value
---     simulation   complain others
+-- Lua code sees a message through a box, a small FFI struct that points to the struct neap_msg.
+-- The pointer is cleared when the layer gives up the message, so a later use raises an error
+-- instead of touching freed memory. box.index says who owns the message:
 --
--- Members are said by name or by address; where two have one name, the address says which.
+--     IN_BATCH   the input batch; this is the message that batch:each() returned last
+--     IN_EVENT   the event that is being handled
+--     0          the layer, until the callback returns
+--     n > 0      the layer, until it passes or frees the message; the box is instance.held[n]
 --
--- An instance is what stands behind it:
+-- Most layers pass most messages straight on, so that case needs no FFI call: the message stays in
+-- the input batch and c.up_run or c.down_run is incremented. C later moves the whole run at once.
 --
---     c, class, object     the struct in C, the class, the object
---     hand                 the message of the batch that is looked at
---     boxes, count, open   other messages of this call; of these, those that the layer still has
---     held, lent           messages beyond this call; some of `boxes` became such
---     states, names, top   of members, by slot
+-- Invariant: at most one of the two runs is non-empty, and it is moved before any other message is
+-- output. Messages therefore leave in the order of the layer's calls.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -33,9 +27,27 @@ local running = require "neap.layer.running"
 local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
-local TIMERS = C.NEAP_BIND_TIMERS
-local BATCH = 128 -- Message wrappers to preallocate; covers a typical batch.
--- Options of a message, enum neap_flag, and whether it says the opposite.
+--- The private state of a running Lua layer, stored as self[INSTANCE].
+---@class LayerInstance
+---@field c ffi.cdata* the struct neap_bind_layer; borrowed
+---@field class LayerClass
+---@field object neap.Layer the layer's `self`
+---@field strict boolean true if the world has checking enabled; boxes are then never reused
+---@field current neap.Message the box that batch:each() returned last
+---@field boxes neap.Message[] pool of boxes for the other messages of the current callback
+---@field boxes_used integer number of `boxes` that the current callback has used
+---@field pending integer number of those that have not been passed on, freed or held
+---@field held neap.Message[] messages retained by self:hold()
+---@field has_new_held boolean true if the current callback has held one of `boxes`
+---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
+---@field max_slot integer highest slot ever used in `states`, or -1
+---@field timers table<integer,function> the callback of each C timer, indexed from 0
+---@field trackers table<string,table> open receipt trackers and byte counters, by C address
+
+local MAX_TIMERS = C.NEAP_BIND_TIMERS
+local PREALLOCATED_BOXES = 128 -- Enough for a typical batch.
+local MAX_RECEIPTS_AHEAD = 1000000 -- Must be below NEAP_RECEIPTS_SPAN in csrc/core/receipt.h.
+-- Message options as { name, enum neap_flag, inverted }. An inverted flag is set by `false`.
 local FLAGS = {
   { "oob", C.NEAP_OOB },
   { "bundle", C.NEAP_DONT_BUNDLE, true },
@@ -46,30 +58,41 @@ local FLAGS = {
   { "rsvp", C.NEAP_RSVP },
   { "barrier", C.NEAP_SKIP_BARRIER, true },
 }
-local IN_HAND = -1 -- place of a box whose message stands in the batch
+local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
 
-local IN_EVENT = event.IN_EVENT
+local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
 
-local new_box, put, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
+local INSTANCE = {} -- A unique key, which cannot collide with the layer's own fields.
 
-local inside = {} -- private key of an object: its instance
-local Object = {}
-Object.__index = Object
+--- A running Lua layer: the `self` that its callbacks receive. Each member has its own.
+---
+--- The layer's attributes are fields of `self`, and the layer may add fields for its own state.
+--- No method yields. Methods identify a member by its name, by its address (which is required if
+--- two members have the same name), or by a message that it sent.
+---@class neap.Layer
+local Layer = {}
+Layer.__index = Layer
 
-local function no_message()
-  errors.raise "no message is given: each_up = function(self, m) self:pass_up(m) end"
+local function pointer(instance) return ffi.cast("struct neap_layer *", instance.c) end
+
+-- ---- Message ownership ----
+
+local function raise_missing_message()
+  errors.raise "missing message argument; expected a call such as self:pass_up(m)"
 end
 
-local function live(box)
-  if not box then no_message() end
+-- Returns the struct neap_msg in a box. Raises a usage error if there is none.
+local function unbox(box)
+  if not box then raise_missing_message() end
   if box.m == nil then
-    errors.raise(type(box) == "cdata" and "this message was passed on, freed or not held"
-      or "this is no message; of a batch: for m in batch:each() do")
+    errors.raise(type(box) == "cdata"
+      and "this message is no longer valid: it was passed on, freed or not held"
+      or "expected a message; to iterate over a batch, write: for m in batch:each() do")
   end
   return box.m
 end
 
--- A message that was held no longer is; the last one takes its place.
+-- Removes a box from instance.held by moving the last entry into its position.
 local function unhold(instance, box)
   local held = instance.held
   local last = held[#held]
@@ -79,85 +102,101 @@ local function unhold(instance, box)
   box.index = 0
 end
 
--- What was passed on and still stands in the batch goes before what is passed now.
+-- Moves messages that were passed on, but are still in the input batch, to the output.
 local function move_runs(c)
   if c.up_run > 0 or c.down_run > 0 then C.neap_bind_move_runs(c) end
 end
 
--- The message in hand leaves the batch; its box is one of this call's.
-local function loosen(instance, box)
-  local boxes, count = instance.boxes, instance.count + 1
+-- Unlinks the current message from the input batch, and swaps its box with one from the pool.
+local function detach_current(instance, box)
+  local boxes, count = instance.boxes, instance.boxes_used + 1
   C.neap_bind_detach_current(instance.c)
-  instance.hand = boxes[count] or new_box()
+  instance.current = boxes[count] or new_box()
   boxes[count], box.index = box, 0
-  instance.count, instance.open = count, instance.open + 1
+  instance.boxes_used, instance.pending = count, instance.pending + 1
 end
 
--- The layer no longer has it: the message, for whoever has it now.
-local function part(instance, box)
-  local m = live(box)
-  if box.index == IN_EVENT then errors.raise("this message belongs to the event: clone it") end
-  if box.index == IN_HAND then loosen(instance, box) end
-  if box.index > 0 then unhold(instance, box) else instance.open = instance.open - 1 end
+-- Takes the message out of a box, which becomes invalid. The caller owns the result.
+local function take_message(instance, box)
+  local m = unbox(box)
+  if box.index == IN_EVENT then
+    errors.raise "cannot pass on or free a message that belongs to an event; use self:clone(m)"
+  end
+  if box.index == IN_BATCH then detach_current(instance, box) end
+  if box.index > 0 then unhold(instance, box) else instance.pending = instance.pending - 1 end
   box.m = nil
   return m
 end
 
-function Object:pass_up(box)
-  local instance = self[inside]
-  if not box then no_message() end
+--- Passes a message to the layer above. The message must not be used afterwards.
+---@api self:pass_up
+---@param m neap.Message
+function Layer:pass_up(box)
+  local instance = self[INSTANCE]
+  if not box then raise_missing_message() end
   local c = instance.c
-  if box.index == IN_HAND then
+  if box.index == IN_BATCH then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.index = nil, 0
     c.up_run = c.up_run + 1
   else
-    local m = part(instance, box)
+    local m = take_message(instance, box)
     move_runs(c)
-    put(instance.out_up, m)
+    push(instance.out_up, m)
   end
 end
 
-function Object:pass_down(box)
-  local instance = self[inside]
-  if not box then no_message() end
+--- Passes a message to the layer below. The message must not be used afterwards.
+---@api self:pass_down
+---@param m neap.Message
+function Layer:pass_down(box)
+  local instance = self[INSTANCE]
+  if not box then raise_missing_message() end
   local c = instance.c
-  if box.index == IN_HAND then
+  if box.index == IN_BATCH then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.index = nil, 0
     c.down_run = c.down_run + 1
   else
-    local m = part(instance, box)
+    local m = take_message(instance, box)
     move_runs(c)
-    put(instance.out_down, m)
+    push(instance.out_down, m)
   end
 end
 
-function Object:free(box)
-  local instance = self[inside]
-  local passing = live(box) and box.index == IN_HAND
-  local m = part(instance, box)
-  if passing then put(instance.discarded, m) else free(m) end
+--- Frees a message. If it is the current message of a batch and carries none of this layer's
+--- headers, traces and reports show it as dropped by this layer.
+---@api self:free
+---@param m neap.Message
+function Layer:free(box)
+  local instance = self[INSTANCE]
+  local in_batch = unbox(box) and box.index == IN_BATCH
+  local m = take_message(instance, box)
+  if in_batch then push(instance.discarded, m) else free(m) end
 end
 
--- Keeps a message beyond this call; it stays valid until it is passed or freed.
-function Object:hold(box)
-  local instance = self[inside]
-  live(box)
-  if box.index == IN_HAND then loosen(instance, box) end
+--- Retains a message after the callback returns. It stays valid until the layer passes it on or
+--- frees it, or the stack closes. To retain the message of an event, hold a clone of it.
+---@api self:hold
+---@param m neap.Message
+---@return neap.Message m The same message.
+function Layer:hold(box)
+  local instance = self[INSTANCE]
+  unbox(box)
+  if box.index == IN_BATCH then detach_current(instance, box) end
   if box.index > 0 then return box end
   local held = instance.held
   held[#held + 1] = box
   box.index = #held
-  instance.open, instance.lent = instance.open - 1, true
+  instance.pending, instance.has_new_held = instance.pending - 1, true
   return box
 end
 
--- A box for this call.  While the world checks (in simulation, unless told otherwise) each message
--- has a new one, so a layer that touches what it no longer has is told; else boxes are used again.
-local function boxed(instance, m)
-  local count = instance.count + 1
-  instance.count, instance.open = count, instance.open + 1
+-- Wraps `m` in a box from the pool and takes ownership of it. In strict mode the pool is emptied
+-- after each callback, so a stale box can never refer to another message.
+local function wrap_message(instance, m)
+  local count = instance.boxes_used + 1
+  instance.boxes_used, instance.pending = count, instance.pending + 1
   local box = instance.boxes[count]
   if not box then
     box = new_box()
@@ -167,81 +206,104 @@ local function boxed(instance, m)
   return box
 end
 
--- The next message of the batch, in hand: it stays where it is until the layer does anything but
--- pass it on.
+-- The iterator of batch:each(). Returns the next message without unlinking it from the batch.
 local function next_message(instance)
-  local c, box = instance.c, instance.hand
-  if box.index == IN_HAND then
-    loosen(instance, box)
-    box = instance.hand
+  local c, box = instance.c, instance.current
+  if box.index == IN_BATCH then
+    detach_current(instance, box)
+    box = instance.current
   end
   local m = c.at
   if m == nil then return nil end
   c.at = m.next
   if instance.strict then
     box = new_box()
-    instance.hand = box
+    instance.current = box
   end
-  box.m, box.index = m, IN_HAND
+  box.m, box.index = m, IN_BATCH
   return box
 end
 
--- As many boxes as a batch has messages, as a rule: compiled code then meets no first time.
-local function boxes_for(strict)
+-- Creates the pool. Filling it in advance keeps the allocation branch out of JIT traces.
+local function preallocate_boxes(strict)
   local boxes = {}
-  for index = 1, strict and 0 or BATCH do boxes[index] = new_box() end
+  for index = 1, strict and 0 or PREALLOCATED_BOXES do boxes[index] = new_box() end
   return boxes
 end
 
--- Members of the layer's view by name and by address; `several` have one name.
-local function known_members(instance)
-  local view, known = instance.c.layer.view, instance.known
+-- ---- Member lookup ----
+
+-- Returns the peers of the layer's view by name and by address; an ambiguous name maps to false.
+-- The table is cached until the view id (creator and number) changes.
+local function view_members(instance)
+  local view, cache = instance.c.layer.view, instance.member_cache
   if view == nil then return {} end
-  local creator = view.creator
-  if known and known.number == view.number and known.a == creator.words[0]
-    and known.b == creator.words[1] then
-    return known.by
+  local creator = view.creator.words
+  if cache and cache.number == view.number and cache.creator0 == creator[0]
+    and cache.creator1 == creator[1] then
+    return cache.peers
   end
-  local by, several = {}, {}
+  local peers = {}
   for index = 1, view.count do
     local peer = view.members[index - 1]
     local name = message.name(peer)
-    by[message.address(peer)] = peer
-    if by[name] then several[name] = true else by[name] = peer end
+    peers[message.address(peer)] = peer
+    if peers[name] == nil then peers[name] = peer else peers[name] = false end
   end
-  for name in next, several do by[name] = false end -- any order: each for itself
-  instance.known = { by = by, number = view.number, a = creator.words[0], b = creator.words[1] }
-  return by
+  instance.member_cache =
+    { peers = peers, number = view.number, creator0 = creator[0], creator1 = creator[1] }
+  return peers
 end
 
--- A member by name or address, or whoever sent a message; nil for nil, and with `lenient` for
--- somebody that is not known.
-local function peer_named(instance, to, lenient)
+-- Returns the peer (borrowed) for a name, an address or the sender of a message, and nil for nil.
+-- An unknown member raises a usage error, or gives nil if `lenient` is set.
+local function find_peer(instance, to, lenient)
   if to == nil then return nil end
-  if type(to) == "cdata" then return live(to).from end
-  local peer = known_members(instance)[to]
+  if type(to) == "cdata" then return unbox(to).from end
+  local peer = view_members(instance)[to]
   if peer then return peer end
   if peer == false then
-    errors.raise("two members are called '%s': say it by address", tostring(to))
+    errors.raise("member name '%s' is ambiguous; use the member's address", tostring(to))
   end
-  peer = C.neap_bind_peer_find(ffi.cast("struct neap_layer *", instance.c), tostring(to))
+  peer = C.neap_bind_peer_find(pointer(instance), tostring(to))
   if peer ~= nil then return peer end
-  for slot = 0, instance.top do -- Where there are no views: as self:peers() says it.
+  for slot = 0, instance.max_slot do -- Without views, only the per-member state has names.
     if instance.names[slot] == to then return instance.peers[slot] end
   end
   if lenient then return nil end
-  errors.raise("nobody called '%s' is in the view of %s", tostring(to), instance.class.name)
+  errors.raise("%s: unknown member '%s'", instance.class.name, tostring(to))
 end
 
--- Flags and marks of a message, as options say.
-local function flagged(m, options)
+-- ---- Creating messages ----
+
+--- Options of self:new, self:clone and self:mark. An omitted flag keeps its value.
+---@class neap.LayerMessageOptions
+---@field to? string|neap.Message|false The destination member; see self:new and self:clone.
+---@field from? string|neap.Message The member to record as the sender (self:clone only).
+---@field body? string The payload (self:new only).
+---@field oob? boolean Out of band: the message may be delivered out of order.
+---@field bundle? boolean False sends the message without waiting to bundle it with others.
+---@field flow? boolean False exempts the message from flow control.
+---@field reliable? boolean False sends the message without a seqno or retransmission.
+---@field order? boolean False sets the JGroups flag NO_TOTAL_ORDER.
+---@field relay? boolean False sets the JGroups flag NO_RELAY.
+---@field rsvp? boolean Marks the message as a synchronous send.
+---@field barrier? boolean False lets the message pass a closed barrier.
+---@field loopback? boolean False does not deliver a multicast to its sender.
+---@field background? boolean True marks periodic traffic, which sim:settle does not wait for.
+---@field type? integer The JGroups message type.
+---@field request_id? integer The id of the synchronous send that the message belongs to.
+
+-- Applies all options except `to`, `from` and `body` to a struct neap_msg.
+local function apply_options(m, options)
   local flags, marks = m.flags, m.marks
   for index = 1, #FLAGS do
-    local row = FLAGS[index]
-    local given = options[row[1]]
-    if given ~= nil then
-      if row[3] then given = not given end
-      flags = given and bit.bor(flags, row[2]) or bit.band(flags, bit.bnot(row[2]))
+    local flag = FLAGS[index]
+    local value = options[flag[1]]
+    if value ~= nil then
+      local mask, inverted = flag[2], flag[3]
+      if inverted then value = not value end
+      flags = value and bit.bor(flags, mask) or bit.band(flags, bit.bnot(mask))
     end
   end
   if options.loopback ~= nil then
@@ -255,110 +317,150 @@ local function flagged(m, options)
   if request_id then m.request_id = request_id end
 end
 
--- Options as of `new`, for a message that the layer has.
-function Object:mark(box, options)
-  flagged(live(box), options)
+--- Changes the flags of a message.
+---@api self:mark
+---@param m neap.Message
+---@param options neap.LayerMessageOptions `to`, `from` and `body` are ignored.
+---@return neap.Message m The same message.
+function Layer:mark(box, options)
+  apply_options(unbox(box), options)
   return box
 end
 
--- Another message with the same body and headers: self:clone(m, { to =, from =, oob = ... }).  With
--- `to` (false: everybody) it is this member's, unless `from` says whose, and has no headers of
--- layers below.
-function Object:clone(box, options)
-  local instance = self[inside]
-  local m = C.neap_bind_msg_clone(live(box))
+--- Copies a message and its headers. The body is shared.
+---
+--- The option `to` (a member, or false for a multicast) prepares the copy for sending: the headers
+--- of lower layers are removed, and the local member becomes the sender unless `from` is given.
+---@api self:clone
+---@param m neap.Message
+---@param options? neap.LayerMessageOptions
+---@return neap.Message copy Freed when the callback returns, unless it is passed on or held.
+function Layer:clone(box, options)
+  local instance = self[INSTANCE]
+  local m = C.neap_bind_msg_clone(unbox(box))
   if options then
     if options.to ~= nil then
-      C.neap_bind_msg_redirect(ffi.cast("struct neap_layer *", instance.c), m,
-        options.to and peer_named(instance, options.to) or nil)
+      C.neap_bind_msg_redirect(pointer(instance), m,
+        options.to and find_peer(instance, options.to) or nil)
     end
-    if options.from then C.neap_bind_msg_set_from(m, peer_named(instance, options.from)) end
-    flagged(m, options)
+    if options.from then C.neap_bind_msg_set_from(m, find_peer(instance, options.from)) end
+    apply_options(m, options)
   end
-  return boxed(instance, m)
+  return wrap_message(instance, m)
 end
 
--- A message of the layer's own: self:new { to = "bob" (nil: all), body = "", oob = true, reliable =
--- false, loopback = false, background = true }.  `to` may be a message: its sender.
-function Object:new(options)
-  local instance = self[inside]
+--- Creates a protocol message, which bypasses send limits and never reaches the application.
+--- It is a multicast unless the option `to` is given.
+---
+---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
+---@api self:new
+---@param options? neap.LayerMessageOptions
+---@return neap.Message m Freed when the callback returns, unless it is passed on or held.
+function Layer:new(options)
+  local instance = self[INSTANCE]
   options = options or {}
-  local m = C.neap_bind_msg_new_internal(ffi.cast("struct neap_layer *", instance.c),
-    peer_named(instance, options.to), 0)
+  local m = C.neap_bind_msg_new_internal(pointer(instance), find_peer(instance, options.to), 0)
   if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
-  flagged(m, options)
-  return boxed(instance, m)
+  apply_options(m, options)
+  return wrap_message(instance, m)
 end
 
--- The layer's header of this name; nil: its first.
-local function header_of(instance, name)
-  local it = instance.header[name or 1]
-  if it then return it end
-  if not name then errors.raise("%s has no headers", instance.class.name) end
-  errors.raise("%s has no header '%s'", instance.class.name, tostring(name))
+-- ---- Headers ----
+
+-- Returns the accessors of the named header, or of the first if `name` is nil.
+local function find_header(instance, name)
+  local hdr = instance.header[name or 1]
+  if hdr then return hdr end
+  if not name then errors.raise("layer %s declares no headers", instance.class.name) end
+  errors.raise("layer %s has no header '%s'", instance.class.name, tostring(name))
 end
 
--- Writes the layer's header: fields that are left out are 0, or nothing.  Gives the message.
-function Object:put(box, fields, name)
-  local instance = self[inside]
-  local it = header_of(instance, name)
+--- Adds one of the layer's headers to a message, or overwrites it. Raises an error if the
+--- variable-length fields exceed 30,000 bytes in total or, while checking is enabled, if a field
+--- is unknown.
+---@api self:put
+---@param m neap.Message
+---@param fields table Values by field name. Omitted fields are 0, false or null.
+---@param name? string The header's name. Default: the layer's first header.
+---@return neap.Message m The same message.
+function Layer:put(box, fields, name)
+  local instance = self[INSTANCE]
+  local hdr = find_header(instance, name)
   if instance.strict then
-    local unknown = keys.unknown(fields, it.known)
+    local unknown = keys.unknown(fields, hdr.known)
     if unknown ~= nil then
       errors.raise("the header of %s has no field '%s'%s", instance.class.name,
-        tostring(unknown), suggest.nearest(unknown, it.names))
+        tostring(unknown), suggest.nearest(unknown, hdr.names))
     end
   end
   local layer = instance.c.layer
-  it.put(live(box), layer.slots[it.index], layer.at[it.index], fields)
-  if box.index ~= IN_HAND then return box end
+  hdr.put(unbox(box), layer.slots[hdr.index], layer.at[hdr.index], fields)
+  if box.index ~= IN_BATCH then return box end
+  -- The message is still in the input batch, whose summary of headers must include the new one.
   local batch = instance.c.batch
-  batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[it.index]))
+  batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[hdr.index]))
   return box
 end
 
--- The layer's header, or nil when the message carries none.
-function Object:get(box, name)
-  local instance = self[inside]
-  local it, layer = instance.header[name or 1], instance.c.layer
-  if not it then return name and header_of(instance, name) or nil end
-  return it.get(live(box), layer.slots[it.index], layer.at[it.index])
+--- Returns one of the layer's headers from a message.
+---@api self:get
+---@param m neap.Message
+---@param name? string The header's name. Default: the layer's first header.
+---@return table|nil header Read-only fields, or nil if the header is absent. It points into the
+---  message and must not be used after the message is passed on or freed.
+function Layer:get(box, name)
+  local instance = self[INSTANCE]
+  local hdr, layer = instance.header[name or 1], instance.c.layer
+  if not hdr then return name and find_header(instance, name) or nil end
+  return hdr.get(unbox(box), layer.slots[hdr.index], layer.at[hdr.index])
 end
 
--- Takes the header away.
-function Object:drop(box, name)
-  local instance = self[inside]
-  local m, slot = live(box), instance.c.layer.slots[header_of(instance, name).index]
+--- Removes one of the layer's headers from a message. To drop the message itself, use self:free.
+---@api self:drop
+---@param m neap.Message
+---@param name? string The header's name. Default: the layer's first header.
+function Layer:drop(box, name)
+  local instance = self[INSTANCE]
+  local m, slot = unbox(box), instance.c.layer.slots[find_header(instance, name).index]
   m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
 end
 
--- State of a member, made by the layer's `peer`; it comes and goes with the member.
-local function state_make(instance, peer)
-  local make = instance.class.definition.peer
-  local state = make and make(instance.object, message.name(peer)) or {}
-  C.neap_bind_peer_track(ffi.cast("struct neap_layer *", instance.c), peer)
+-- ---- Per-member state ----
+
+-- Creates the state for a peer, and asks C to call peer_gone when the peer is removed.
+local function create_state(instance, peer)
+  local create = instance.class.definition.peer
+  local state = create and create(instance.object, message.name(peer)) or {}
+  C.neap_bind_peer_track(pointer(instance), peer)
   instance.states[peer.slot] = state
   instance.names[peer.slot], instance.peers[peer.slot] = message.name(peer), peer
-  instance.top = math.max(instance.top, peer.slot)
+  instance.max_slot = math.max(instance.max_slot, peer.slot)
   return state
 end
 
--- This layer's state of whoever sent the message.
-function Object:peer_of(box)
-  local instance = self[inside]
-  local peer = live(box).from
-  return instance.states[peer.slot] or state_make(instance, peer)
+--- Returns the layer's state for the sender of a message, creating it if necessary.
+---@api self:peer_of
+---@param m neap.Message
+---@return table state
+function Layer:peer_of(box)
+  local instance = self[INSTANCE]
+  local peer = unbox(box).from
+  return instance.states[peer.slot] or create_state(instance, peer)
 end
 
 local function next_state(instance, slot)
-  for s = slot + 1, instance.top do
+  for s = slot + 1, instance.max_slot do
     if instance.states[s] then return s, instance.states[s] end
   end
 end
 
--- for p, name in self:peers() do ... end, in the order of slots.
-function Object:peers()
-  local instance, slot = self[inside], -1
+--- Iterates over the members for which the layer has state, in a reproducible order.
+---
+---     for state, name in self:peers() do print(name, state.count) end
+---@api self:peers
+---@return function iterator
+function Layer:peers()
+  local instance, slot = self[INSTANCE], -1
   return function()
     local state
     slot, state = next_state(instance, slot)
@@ -366,48 +468,68 @@ function Object:peers()
   end
 end
 
-local function timer_of(instance, f)
-  for number = 0, TIMERS - 1 do
+-- ---- Timers and environment ----
+
+-- Returns the index of the C timer for callback `f`, assigning an idle timer if it has none.
+local function timer_index(instance, f)
+  for number = 0, MAX_TIMERS - 1 do
     if instance.timers[number] == f then return number end
   end
-  for number = 0, TIMERS - 1 do
+  for number = 0, MAX_TIMERS - 1 do
     if not instance.c.timers[number].armed then
       instance.timers[number] = f
       return number
     end
   end
-  errors.raise("%s waits for %d things already", instance.class.name, TIMERS)
+  errors.raise("%s: cannot start a timer: all %d are running", instance.class.name, MAX_TIMERS)
 end
 
--- f(self) is called after `delay`; asked again for the same f, that moves.  { background = true }:
--- for heartbeats and periodic checks, which sim:settle does not wait for.
-function Object:after(delay, f, options)
-  local instance = self[inside]
-  if type(f) ~= "function" then errors.raise("after takes a time and a function") end
-  C.neap_bind_timer_start(instance.c, timer_of(instance, f), quantity.ns(delay),
+--- Starts a one-shot timer that calls `f(self)`. The function identifies the timer, so passing it
+--- again reschedules that timer. A layer can run 8 timers at once; one more raises an error.
+---@api self:after
+---@param delay string|neap.Duration For example "50ms".
+---@param f function
+---@param options? table `{ background = true }` for periodic work such as heartbeats, which
+---  sim:settle does not wait for.
+function Layer:after(delay, f, options)
+  local instance = self[INSTANCE]
+  if type(f) ~= "function" then
+    errors.raise("after: the callback must be a function, got %s", type(f))
+  end
+  C.neap_bind_timer_start(instance.c, timer_index(instance, f), quantity.ns(delay),
     options ~= nil and options.background == true)
 end
 
--- The same, unless it is due before that already.
-function Object:no_later_than(delay, f, options)
-  local instance, due = self[inside], self:due(f)
+--- Starts a timer like self:after, but never postpones one that is already running.
+---@api self:no_later_than
+---@param delay string|neap.Duration
+---@param f function
+---@param options? table As for self:after.
+function Layer:no_later_than(delay, f, options)
+  local instance, due = self[INSTANCE], self:due(f)
   if due and due <= self:now() + quantity.ns(delay) then return end
-  Object.after(instance.object, delay, f, options)
+  Layer.after(instance.object, delay, f, options)
 end
 
--- When f will be called; nil: it will not.
-function Object:due(f)
-  local instance = self[inside]
-  for number = 0, TIMERS - 1 do
+--- Returns the time at which a timer will fire.
+---@api self:due
+---@param f function The timer's callback.
+---@return number|nil time Nanoseconds, comparable with self:now(); nil if it is not running.
+function Layer:due(f)
+  local instance = self[INSTANCE]
+  for number = 0, MAX_TIMERS - 1 do
     local timer = instance.c.timers[number]
     if timer.armed and instance.timers[number] == f then return tonumber(timer.at) end
   end
 end
 
--- Is anything (or f) waited for?
-function Object:waiting(f)
-  local instance = self[inside]
-  for number = 0, TIMERS - 1 do
+--- Tests whether a timer is running.
+---@api self:waiting
+---@param f? function The timer's callback. Default: any of the layer's timers.
+---@return boolean running
+function Layer:waiting(f)
+  local instance = self[INSTANCE]
+  for number = 0, MAX_TIMERS - 1 do
     if instance.c.timers[number].armed and (f == nil or instance.timers[number] == f) then
       return true
     end
@@ -415,254 +537,379 @@ function Object:waiting(f)
   return false
 end
 
-function Object:cancel(f)
-  local instance = self[inside]
-  for number = 0, TIMERS - 1 do
+--- Stops a timer, if it is running.
+---@api self:cancel
+---@param f? function The timer's callback. Default: all of the layer's timers.
+function Layer:cancel(f)
+  local instance = self[INSTANCE]
+  for number = 0, MAX_TIMERS - 1 do
     if f == nil or instance.timers[number] == f then C.neap_bind_timer_stop(instance.c, number) end
   end
 end
 
--- Nanoseconds on the world's clock: a plain number, to compare with self.timeout.ns.
-function Object:now()
-  return tonumber(self[inside].c.layer.stack.world.now)
+--- Returns the monotonic time, which is virtual in a simulation and constant during a turn.
+---@api self:now
+---@return number time Nanoseconds. Compare differences with a parameter as `self.timeout.ns`.
+function Layer:now()
+  return tonumber(self[INSTANCE].c.layer.stack.world.now)
 end
 
--- Evenly in 0 .. bound-1, from the stack's own stream of numbers.
-function Object:random(bound)
-  return C.neap_bind_layer_random(ffi.cast("struct neap_layer *", self[inside].c), bound)
+--- Returns a random integer from the stack's generator, so that a seed reproduces the run.
+---@api self:random
+---@param bound integer Must be positive.
+---@return integer n Uniformly distributed from 0 to `bound` - 1.
+function Layer:random(bound)
+  return C.neap_bind_layer_random(pointer(self[INSTANCE]), bound)
 end
 
--- The last view that passed this layer, or nil.
-function Object:view()
-  local view = self[inside].c.layer.view
+--- Returns the latest view that reached this layer.
+---@api self:view
+---@return neap.View|nil view nil before the first view.
+function Layer:view()
+  local view = self[INSTANCE].c.layer.view
   if view ~= nil then return view_of(view) end
 end
 
+-- ---- Events ----
+
 local function send_event(self, kind, fields, up)
-  local instance = self[inside]
-  local c = event.write(kind, fields or {}, function(who) return peer_named(instance, who) end)
+  local instance = self[INSTANCE]
+  local c = event.write(kind, fields or {}, function(member) return find_peer(instance, member) end)
   C.neap_bind_event_send(instance.c, c, up)
 end
 
--- self:event_up("warning", { text = "..." }); with query = true the answer comes to `event`.
-function Object:event_up(kind, fields) send_event(self, kind, fields, true) end
-function Object:event_down(kind, fields) send_event(self, kind, fields, false) end
+--- Sends an event to the layers above. Raises an error if the kind or a field is invalid.
+---
+---     self:event_up("suspect", { peer = name, reason = "no heartbeat" })
+---@api self:event_up
+---@param kind string An event from csrc/core/EVENTS.md, or one that a layer has declared.
+---@param fields? table The event's fields. A query also needs `query = true`; it comes back to this
+---  layer's `event` callback with `answered` set, normally in the same turn.
+function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 
--- In an event's handler: it goes on now, before what follows; the handler says "stop".
-function Object:pass_event()
-  local c = self[inside].c
-  if c.event == nil then errors.raise("pass_event is called inside the handler of an event") end
+--- Sends an event to the layers below. Otherwise the same as self:event_up.
+---@api self:event_down
+---@param kind string
+---@param fields? table
+function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
+
+--- Forwards the current event now, ahead of anything that the handler sends afterwards. Allowed
+--- only in the `event` callback, which must then return "stop" to avoid forwarding it twice.
+---@api self:pass_event
+function Layer:pass_event()
+  local c = self[INSTANCE].c
+  if c.event == nil then errors.raise("pass_event: must be called from the 'event' callback") end
   C.neap_bind_event_pass(c)
 end
 
-local AHEAD_MAX = 1000000 -- receipts may come back out of order, so many seqnos at most
-local messages = ffi.new "uint64_t[1]"
+-- ---- Members ----
 
-local function pointer(instance) return ffi.cast("struct neap_layer *", instance.c) end
-
--- ---- members ----------------------------------------------------------------------------------
-
--- This member's own address.
-function Object:address()
-  return message.address(self[inside].c.layer.stack.self)
+--- Returns the address of the local member.
+---@api self:address
+---@return string address
+function Layer:address()
+  return message.address(self[INSTANCE].c.layer.stack.self)
 end
 
--- Place in the layer's view, from 1; nil outside of it.
-function Object:rank(who)
-  local instance = self[inside]
-  local peer = peer_named(instance, who, true)
+--- Returns a member's position in the layer's view.
+---@api self:rank
+---@param member string|neap.Message
+---@return integer|nil rank 1 for the coordinator; nil if the member is not in the view.
+function Layer:rank(member)
+  local instance = self[INSTANCE]
+  local peer = find_peer(instance, member, true)
   local rank = peer and C.neap_bind_rank(pointer(instance), peer) or -1
   return rank >= 0 and rank + 1 or nil
 end
 
--- The state of a member; with `make` it is made where there is none.
-function Object:state_of(who, make)
-  local instance = self[inside]
-  local peer = peer_named(instance, who, true)
+--- Returns the layer's state for a member.
+---@api self:state_of
+---@param member string|neap.Message
+---@param create? boolean Create the state if the member has none yet.
+---@return table|nil state nil if the member is unknown or has no state.
+function Layer:state_of(member, create)
+  local instance = self[INSTANCE]
+  local peer = find_peer(instance, member, true)
   if not peer then return nil end
-  return instance.states[peer.slot] or (make and state_make(instance, peer)) or nil
+  return instance.states[peer.slot] or (create and create_state(instance, peer)) or nil
 end
 
--- Its state stays when it has left, until it is released.
-function Object:hold_member(who)
-  local instance = self[inside]
-  C.neap_bind_peer_hold(pointer(instance), peer_named(instance, who))
+--- Keeps a member's state after it leaves the view, until self:release_member is called. Raises
+--- an error if the member is unknown.
+---@api self:hold_member
+---@param member string|neap.Message
+function Layer:hold_member(member)
+  local instance = self[INSTANCE]
+  C.neap_bind_peer_hold(pointer(instance), find_peer(instance, member))
 end
 
-function Object:release_member(who)
-  local instance = self[inside]
-  C.neap_bind_peer_release(pointer(instance), peer_named(instance, who))
+--- Undoes self:hold_member. Raises an error if the member is unknown.
+---@api self:release_member
+---@param member string|neap.Message
+function Layer:release_member(member)
+  local instance = self[INSTANCE]
+  C.neap_bind_peer_release(pointer(instance), find_peer(instance, member))
 end
 
--- Can it read headers of ours?  (Members of JGroups cannot.)
-function Object:is_neap(who)
-  local peer = peer_named(self[inside], who, true)
+--- Tests whether a member runs Neap. JGroups members cannot parse custom headers.
+---@api self:is_neap
+---@param member string|neap.Message
+---@return boolean is_neap False for a JGroups member or an unknown member.
+function Layer:is_neap(member)
+  local peer = find_peer(self[INSTANCE], member, true)
   return peer ~= nil and peer.generation ~= 0
 end
 
--- What a member is called.
-function Object:name_of(who)
-  local peer = peer_named(self[inside], who, true)
-  return peer and message.name(peer) or who
+--- Returns the name of a member.
+---@api self:name_of
+---@param member string|neap.Message
+---@return string name The argument itself if the member is unknown.
+function Layer:name_of(member)
+  local peer = find_peer(self[INSTANCE], member, true)
+  return peer and message.name(peer) or member
 end
 
--- Something that will not mend itself, about a member or nobody: for the application.
-function Object:warn(what, who)
-  local name = ffi.string(self[inside].c.layer.name)
-  self:event_up("warning", { peer = who, text = name .. ": " .. what })
+--- Reports a problem to the application's "warning" handler.
+---@api self:warn
+---@param text string The layer's name is added as a prefix.
+---@param member? string The member that the warning concerns.
+function Layer:warn(text, member)
+  local name = ffi.string(self[INSTANCE].c.layer.name)
+  self:event_up("warning", { peer = member, text = name .. ": " .. text })
 end
 
--- ---- when messages are done with --------------------------------------------------------------
+-- ---- Completion tracking (see csrc/core/receipt.h) ----
 
--- When the message, and all that is made of it, is freed, the event "finished" comes with the
--- sender's name, this number and this time.
-function Object:done(box, number, time)
-  C.neap_bind_done_attach(pointer(self[inside]), live(box), number, time or 0)
+--- Requests a "msg_consumed" event when a message is freed, normally after the application has
+--- processed it. The event has the fields `peer` (the sender), `tag` and `seqno`.
+---@api self:done
+---@param m neap.Message
+---@param tag integer Chosen by the layer and returned in the event.
+---@param seqno? integer Also returned in the event. Default: 0.
+function Layer:done(box, tag, seqno)
+  C.neap_bind_done_attach(pointer(self[INSTANCE]), unbox(box), tag, seqno or 0)
 end
 
-local Run = {}
-Run.__index = Run
+--- Tracks how much of one sender's stream the application has processed; see self:receipts.
+---@class neap.Receipts
+local Receipts = {}
+Receipts.__index = Receipts
 
--- Each seqno of a run once, and not too far ahead.
-local function claim(run, seqno)
-  local applied = run:applied()
-  while run.low <= applied do
-    run.out[run.low] = nil
-    run.low = run.low + 1
+-- Records the use of `seqno`. A seqno that is reused or out of range raises a usage error here,
+-- because it would fail an assertion in C. Entries up to `applied` are pruned first.
+local function claim_seqno(tracker, seqno)
+  local applied = tracker:applied()
+  while tracker.prune_from <= applied do
+    tracker.claimed[tracker.prune_from] = nil
+    tracker.prune_from = tracker.prune_from + 1
   end
-  if seqno <= applied or seqno > applied + AHEAD_MAX or run.out[seqno] then
-    errors.raise("#%.0f is no seqno to come: applied is #%.0f", seqno, applied)
+  if seqno <= applied or seqno > applied + MAX_RECEIPTS_AHEAD or tracker.claimed[seqno] then
+    errors.raise("receipts: seqno %.0f is already used or out of range (%.0f to %.0f)", seqno,
+      applied + 1, applied + MAX_RECEIPTS_AHEAD)
   end
-  run.out[seqno] = true
+  tracker.claimed[seqno] = true
 end
 
--- The message is the run's `seqno`; what it is done with moves run:applied().
-function Run:attach(box, seqno)
-  live(box)
-  claim(self, seqno)
-  if not C.neap_bind_receipt_attach(self.c, live(box), seqno) then
-    errors.raise("this message has a receipt already")
+--- Releases `seqno` when the message is freed. Raises an error if the message already has a
+--- receipt or the seqno is invalid.
+---@api receipts:attach
+---@param m neap.Message
+---@param seqno integer Not used before, and from 1 to 1,000,000 above receipts:applied().
+function Receipts:attach(box, seqno)
+  unbox(box)
+  claim_seqno(self, seqno)
+  if not C.neap_bind_receipt_attach(self.c, unbox(box), seqno) then
+    errors.raise("receipts:attach: the message already has a receipt")
   end
 end
 
--- This one is done with, without a message.
-function Run:mark(seqno)
-  claim(self, seqno)
+--- Releases a seqno for which no message is passed up, such as that of a protocol message.
+---@api receipts:mark
+---@param seqno integer As for receipts:attach.
+function Receipts:mark(seqno)
+  claim_seqno(self, seqno)
   C.neap_bind_receipt_done(self.c, seqno)
 end
 
-function Run:applied() return quantity.exact(self.c.applied) end
+--- Returns the highest seqno up to which all seqnos have been released.
+---@api receipts:applied
+---@return integer seqno
+function Receipts:applied() return quantity.exact(self.c.applied) end
 
--- Starts over, possibly lower; false while something of it is not done with.
-function Run:reset(applied)
+--- Restarts the stream, possibly at a lower seqno.
+---@api receipts:reset
+---@param applied integer The next seqno is `applied` + 1.
+---@return boolean ok False if receipts are still outstanding; nothing is changed in that case.
+function Receipts:reset(applied)
   if not C.neap_bind_receipts_reset(self.c, applied) then return false end
-  self.low, self.out = applied + 1, {}
+  self.prune_from, self.claimed = applied + 1, {}
   return true
 end
 
-function Run:close()
-  self.runs[self.key] = nil
+--- Closes the tracker, typically in `peer_gone`. It must not be used or closed again.
+---@api receipts:close
+function Receipts:close()
+  self.trackers[self.key] = nil
   C.neap_bind_receipts_close(self.c)
 end
 
+--- Sums the body lengths of messages that the application has processed; see self:byte_counter.
+---@class neap.ByteCounter
 local ByteCounter = {}
 ByteCounter.__index = ByteCounter
 
--- This message's bytes are counted when it is done with.
+--- Counts the message's body when it is freed. Raises an error if it already has a byte counter.
+---@api byte_counter:attach
+---@param m neap.Message
 function ByteCounter:attach(box)
-  if not C.neap_bind_byte_counter_attach(self.c, live(box)) then
-    errors.raise("this message is counted already")
+  if not C.neap_bind_byte_counter_attach(self.c, unbox(box)) then
+    errors.raise("byte_counter:attach: the message already has a byte counter")
   end
 end
 
+--- Returns the number of bytes counted since the counter was created.
+---@api byte_counter:bytes
+---@return integer bytes
 function ByteCounter:bytes() return quantity.exact(self.c.bytes) end
 
+--- Closes the counter, typically in `peer_gone`. It must not be used or closed again.
+---@api byte_counter:close
 function ByteCounter:close()
-  self.runs[self.key] = nil
+  self.trackers[self.key] = nil
   C.neap_bind_byte_counter_close(self.c)
 end
 
-local function kept(instance, c, who, class)
-  local run = { c = c, key = tostring(c), runs = instance.runs, address = who }
-  setmetatable(run, class)
-  instance.runs[run.key] = run
-  return run
+-- Wraps a C tracker and registers it, so that events can refer to it and `close` can release it.
+local function new_tracker(instance, c, member, class)
+  local tracker = { c = c, key = tostring(c), trackers = instance.trackers, address = member }
+  setmetatable(tracker, class)
+  instance.trackers[tracker.key] = tracker
+  return tracker
 end
 
--- Receipts of a stream whose next message is `applied` + 1; "applied" comes with e.run when it
--- has moved.
-function Object:receipts(who, applied)
-  local instance = self[inside]
-  local c = C.neap_bind_receipts(pointer(instance), peer_named(instance, who), applied or 0)
-  local run = kept(instance, c, who, Run)
-  run.low, run.out = (applied or 0) + 1, {}
-  return run
+--- Creates a receipt tracker for one sender's stream. Whenever receipts:applied() advances, the
+--- layer gets an "applied" event with the tracker in `e.receipts`.
+---@api self:receipts
+---@param member string|neap.Message The sender.
+---@param applied? integer The first seqno is `applied` + 1. Default: 0.
+---@return neap.Receipts receipts
+function Layer:receipts(member, applied)
+  local instance = self[INSTANCE]
+  local c = C.neap_bind_receipts(pointer(instance), find_peer(instance, member), applied or 0)
+  local tracker = new_tracker(instance, c, member, Receipts)
+  tracker.prune_from, tracker.claimed = (applied or 0) + 1, {}
+  return tracker
 end
 
--- Counts bytes that the application is done with; "tallied" comes with e.run when there are more.
-function Object:byte_counter(who)
-  local instance = self[inside]
-  return kept(instance, C.neap_bind_byte_counter(pointer(instance), peer_named(instance, who)), who,
-    ByteCounter)
+--- Creates a byte counter for flow control. After it has counted messages, the layer gets a
+--- "bytes_consumed" event with the counter in `e.counter`.
+---@api self:byte_counter
+---@param member string|neap.Message The sender.
+---@return neap.ByteCounter counter
+function Layer:byte_counter(member)
+  local instance = self[INSTANCE]
+  local c = C.neap_bind_byte_counter(pointer(instance), find_peer(instance, member))
+  return new_tracker(instance, c, member, ByteCounter)
 end
 
--- ---- admission --------------------------------------------------------------------------------
+-- ---- Backpressure (see csrc/core/gate.h) ----
 
--- So many bytes and messages may have been sent to `to` (nil: all) since the beginning.
-function Object:set_send_limit(bytes, count, to)
-  local instance = self[inside]
-  C.neap_bind_gate_set_limit(pointer(instance), peer_named(instance, to), bytes, count)
+local messages = ffi.new "uint64_t[1]" -- Output parameter of the gate functions.
+
+--- Limits how much the application may send. Limits are cumulative, like the right edge of a TCP
+--- window: senders block when the totals of self:admitted reach the lowest limit of any layer.
+---@api self:set_send_limit
+---@param bytes integer Limit on the total number of bytes.
+---@param count integer Limit on the total number of messages.
+---@param to? string The unicast destination. Default: multicasts.
+function Layer:set_send_limit(bytes, count, to)
+  local instance = self[INSTANCE]
+  C.neap_bind_gate_set_limit(pointer(instance), find_peer(instance, to), bytes, count)
 end
 
--- So many have been: bytes, messages.
-function Object:admitted(to)
-  local instance = self[inside]
-  local bytes = C.neap_bind_gate_admitted(pointer(instance), peer_named(instance, to), messages)
+--- Returns the totals that the send gate has admitted so far.
+---@api self:admitted
+---@param to? string The unicast destination. Default: multicasts.
+---@return integer bytes
+---@return integer messages
+function Layer:admitted(to)
+  local instance = self[INSTANCE]
+  local bytes = C.neap_bind_gate_admitted(pointer(instance), find_peer(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
--- There is room for: bytes, messages.
-function Object:send_space(to)
-  local instance = self[inside]
-  local bytes = C.neap_bind_gate_space(pointer(instance), peer_named(instance, to), messages)
+--- Returns how much more can be sent within the limits of all layers.
+---@api self:send_space
+---@param to? string The unicast destination. Default: multicasts.
+---@return integer bytes
+---@return integer messages
+function Layer:send_space(to)
+  local instance = self[INSTANCE]
+  local bytes = C.neap_bind_gate_space(pointer(instance), find_peer(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
--- Takes room for a message of one's own; false: there is none.
-function Object:admit(box)
-  return C.neap_bind_gate_admit(pointer(self[inside]), live(box))
+--- Charges a message that the layer created to the send limits of its destination, as if the
+--- application had sent it. The layer still owns the message.
+---@api self:admit
+---@param m neap.Message
+---@return boolean admitted False if there is not enough space.
+function Layer:admit(box)
+  return C.neap_bind_gate_admit(pointer(self[INSTANCE]), unbox(box))
 end
 
--- So many synchronous sends may have begun.
-function Object:set_rsvp_limit(count) C.neap_bind_gate_set_rsvp_limit(pointer(self[inside]), count) end
-
--- Bytes that the application still takes.
-function Object:rx_space()
-  return quantity.exact(C.neap_bind_rx_space(pointer(self[inside])))
+--- Sets the cumulative limit on synchronous sends. To allow n outstanding requests, keep the limit
+--- at n plus the number of requests that have completed.
+---@api self:set_rsvp_limit
+---@param count integer
+function Layer:set_rsvp_limit(count)
+  C.neap_bind_gate_set_rsvp_limit(pointer(self[INSTANCE]), count)
 end
 
--- ---- settings ---------------------------------------------------------------------------------
+--- Returns the free space in the application's receive queues. If there is none, a reliable layer
+--- should drop incoming messages and recover them later by retransmission.
+---@api self:rx_space
+---@return integer bytes
+function Layer:rx_space()
+  return quantity.exact(C.neap_bind_rx_space(pointer(self[INSTANCE])))
+end
 
--- Inside `may`: the number that a param will be, its value now unless it is set as well.
-function Object:pending_value(name)
-  local instance = self[inside]
+-- ---- Reconfiguration ----
+
+--- Returns the value that a parameter will have if the change being validated is applied. Use it
+--- in `validate` to compare parameters that may be set together.
+---@api self:pending_value
+---@param name string An integer, duration or size parameter. An unknown name raises an error.
+---@return integer value Durations are in nanoseconds and sizes in bytes.
+function Layer:pending_value(name)
+  local instance = self[INSTANCE]
   local attr = C.neap_bind_attr_find(instance.c.layer.class, name)
-  if attr == nil then errors.raise("%s has no param '%s'", instance.class.name, name) end
+  if attr == nil then
+    errors.raise("pending_value: %s has no parameter '%s'", instance.class.name, name)
+  end
   return quantity.exact(C.neap_bind_pending_value(pointer(instance), attr))
 end
 
--- ---- simulation -------------------------------------------------------------------------------
+-- ---- Checkers ----
 
--- A promise is broken: sim:violations() has it, with this member's name and the time.
-function Object:violation(format, ...)
+--- Reports that a guarantee was violated. sim:violations() lists the text together with the
+--- member, the layer and the time.
+---@api self:violation
+---@param format string As for string.format; used literally if there are no further arguments.
+---@param ... any
+function Layer:violation(format, ...)
   local text = select("#", ...) > 0 and format:format(...) or format
-  C.neap_bind_violation(pointer(self[inside]), text)
+  C.neap_bind_violation(pointer(self[INSTANCE]), text)
 end
 
--- The objects of this layer at the other members in this world:  for other, name in
--- self:others() do ... end.  For checkers, who see everybody.
-function Object:others()
-  local instance, list = self[inside], {}
+--- Iterates over the other instances of this layer in the same simulation. This lets a checker
+--- compare members; a protocol must communicate through messages instead.
+---
+---     for other, name in self:others() do print(name, other.delivered) end
+---@api self:others
+---@return function iterator Returns the other instance's `self` and the name of its member.
+function Layer:others()
+  local instance, list = self[INSTANCE], {}
   for _, other in ipairs(running.of_class(instance.class.name)) do
     if other ~= instance and
       other.c.layer.stack.world == instance.c.layer.stack.world then
@@ -677,11 +924,12 @@ function Object:others()
   end
 end
 
-for _, methods in ipairs { Object, Run, ByteCounter } do
+for _, methods in ipairs { Layer, Receipts, ByteCounter } do
   aliases.install(aliases.layer_methods, methods)
 end
 
 return {
-  Object = Object, inside = inside, boxes_for = boxes_for, state_make = state_make,
-  peer_named = peer_named, next_message = next_message, IN_HAND = IN_HAND, TIMERS = TIMERS,
+  Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH, MAX_TIMERS = MAX_TIMERS,
+  preallocate_boxes = preallocate_boxes, next_message = next_message,
+  create_state = create_state, find_peer = find_peer,
 }

@@ -1,33 +1,37 @@
--- reload: new code for a layer written in Lua, in stacks that run.
+-- Replaces the code of a Lua layer in running stacks.
 --
---     file of the layer -> run again -> new class -> each instance: functions from the new one
+-- The layer's file is executed again, which registers a new class, and every instance switches to
+-- the callbacks of that class. Attribute values, the fields of `self`, per-member state, held
+-- messages and timers are preserved; `open` is not called again. A running timer calls the new
+-- function of the same name, or the old function if there is none.
 --
--- Attributes with their values, the object's fields, the state of members, messages that are held,
--- and timers stay.  A timer calls the new function of the same name.  What C has laid out, the rows
--- of attributes, headers and operations, cannot change: that needs a new stack.
---
--- `open` is not called again.
+-- C keeps using the original attribute, header and operation tables, so a reload that changes
+-- them is refused.
 
 local classes = require "neap.stack.classes"
 local instances = require("neap.layer").instances
 local errors = require "neap.base.errors"
-local Record = require "neap.runtime.recorder"
+local keys = require "neap.base.keys"
+local Recorder = require "neap.runtime.recorder"
 local suggest = require "neap.base.suggest"
 
--- ---- what may not change ------------------------------------------------------------------------
+local MAX_UPVALUES = 60 -- LuaJIT's limit per function.
 
-local function row_text(row)
-  return ("%s %s %s %s %s"):format(row.kind, row.name, tostring(row.unit), tostring(row.choices),
-    tostring(row.type))
+-- ---- Compatibility ----
+
+-- Each signature is a string that must be the same in the old and the new class.
+local function attr_signature(def)
+  return ("%s %s %s %s %s"):format(def.kind, def.name, tostring(def.unit), tostring(def.choices),
+    tostring(def.type))
 end
 
-local function attributes_of(class)
+local function attrs_signature(class)
   local lines = {}
-  for index, row in ipairs(class.rows) do lines[index] = row_text(row) end
+  for index, def in ipairs(class.attr_defs) do lines[index] = attr_signature(def) end
   return table.concat(lines, "\n")
 end
 
-local function headers_of(class)
+local function headers_signature(class)
   local lines = {}
   local function add(part)
     if type(part) ~= "table" then
@@ -41,71 +45,74 @@ local function headers_of(class)
   return table.concat(lines, "\n")
 end
 
-local function operations_of(class)
-  return table.concat(require("neap.base.keys").sorted(class.ops), " ")
+local function ops_signature(class)
+  return table.concat(keys.sorted(class.ops), " ")
 end
 
-local function check(old, new)
-  for what, of in next, { attributes = attributes_of, headers = headers_of,
-    operations = operations_of } do -- any order: each raises for itself
-    if of(old) ~= of(new) then
-      errors.raise("%s has other %s now: that needs a new stack, not a reload", new.name, what)
+local SIGNATURES =
+  { attributes = attrs_signature, headers = headers_signature, operations = ops_signature }
+
+local function check_compatible(old, new)
+  for _, what in ipairs(keys.sorted(SIGNATURES)) do
+    local signature = SIGNATURES[what]
+    if signature(old) ~= signature(new) then
+      errors.raise("reload: the %s of %s have changed; rejoin to use the new code", what, new.name)
     end
   end
 end
 
--- ---- functions by name --------------------------------------------------------------------------
+-- ---- Matching old and new functions ----
 
--- Local functions that a layer's own refer to, by name, and theirs.
-local function learn(f, found, seen)
+-- Adds to `found`, by variable name, all Lua functions reachable through the upvalues of `f`.
+local function collect_upvalues(f, found, seen)
   if type(f) ~= "function" or seen[f] then return end
   seen[f] = true
-  for index = 1, 60 do
+  for index = 1, MAX_UPVALUES do
     local name, value = debug.getupvalue(f, index)
     if not name then break end
     if type(value) == "function" and debug.getinfo(value, "S").what == "Lua" then
       found[name] = found[name] or value
-      learn(value, found, seen)
+      collect_upvalues(value, found, seen)
     end
   end
 end
 
-local function functions_of(definition)
+local function functions_by_name(definition)
   local found, seen = {}, {}
-  for _, key in ipairs(require("neap.base.keys").sorted(definition)) do
+  for _, key in ipairs(keys.sorted(definition)) do
     if type(definition[key]) == "function" then
       found[key] = definition[key]
-      learn(definition[key], found, seen)
+      collect_upvalues(definition[key], found, seen)
     end
   end
-  for _, op in ipairs(require("neap.base.keys").sorted(definition.ops or {})) do
-    learn(definition.ops[op].run, found, seen)
+  for _, op in ipairs(keys.sorted(definition.ops or {})) do
+    collect_upvalues(definition.ops[op].run, found, seen)
   end
   return found
 end
 
--- New functions by the old ones they take the place of.
-local function replaced(old, new)
-  local names, by_old = functions_of(new.definition), {}
-  for name, f in next, functions_of(old.definition) do -- any order: each for itself
-    by_old[f] = names[name]
+-- Maps each function of the old class to the function of the same name in the new class.
+local function match_functions(old, new)
+  local new_functions, replacements = functions_by_name(new.definition), {}
+  for name, f in next, functions_by_name(old.definition) do -- any order: builds a map
+    replacements[f] = new_functions[name]
   end
-  return by_old
+  return replacements
 end
 
--- ---- the change ---------------------------------------------------------------------------------
+-- ---- Reloading ----
 
--- Whoever requires the file from now on gets what it gives now.
+-- Executes the layer's file again, and updates package.loaded so that `require` returns the result.
 local function run_file(class)
   local path = class.source:match "^@(.*)"
-  if not path then return end -- Typed at a prompt: what was typed last is the new code.
-  local chunk, problem = loadfile(path)
-  if not chunk then errors.raise("%s: %s", class.name, problem) end
+  if not path then return end -- Defined in the REPL: the latest definition is already registered.
+  local chunk, err = loadfile(path)
+  if not chunk then errors.raise("reload: cannot load layer %s: %s", class.name, err) end
   local result = chunk()
   if classes.find(class.name) == class then
-    errors.raise("%s makes no layer %s any more", path, class.name)
+    errors.raise("reload: %s no longer defines layer %s", path, class.name)
   end
-  for module, value in next, package.loaded do -- any order: each for itself
+  for module, value in next, package.loaded do -- any order: the entries are independent
     if type(value) == "table" and rawget(value, "class") == class then
       package.loaded[module] = result
     end
@@ -114,26 +121,34 @@ end
 
 local reload = {}
 
--- Gives these instances the code of another class of the same name.
+--- Switches instances to a new version of their class. Raises a usage error, and changes nothing,
+--- if any instance is incompatible with it.
+---@param running LayerInstance[]
+---@param new LayerClass
 function reload.adopt(running, new)
-  for _, instance in ipairs(running) do check(instance.class, new) end
+  for _, instance in ipairs(running) do check_compatible(instance.class, new) end
   for _, instance in ipairs(running) do
-    instance:adopt(new, replaced(instance.class, new))
+    instance:adopt(new, match_functions(instance.class, new))
   end
 end
 
--- Gives each running instance of the layer the code of its file as it is now; how many there were.
+--- Reloads a layer from its file in all stacks of this process. Calling the module does the same.
+--- Raises an error if the layer is not a Lua layer, cannot be loaded or is incompatible.
+---@param name string
+---@return integer count number of instances updated
 function reload.layer(name)
-  if type(name) ~= "string" then errors.raise("reload takes the name of a layer in Lua") end
+  if type(name) ~= "string" then
+    errors.raise("reload: expected the name of a Lua layer, got %s", type(name))
+  end
   local class = classes.find(name)
   if not class then
-    errors.raise("no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
+    errors.raise("reload: no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
   end
-  if not class.source then errors.raise("%s is written in C", name) end
+  if not class.source then errors.raise("reload: %s is written in C, not in Lua", name) end
   local running = instances(name)
   run_file(class)
   reload.adopt(running, classes.find(name))
-  Record.reloaded(classes.find(name))
+  Recorder.reloaded(classes.find(name))
   return #running
 end
 

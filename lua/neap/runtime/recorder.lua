@@ -110,10 +110,10 @@ Recorder.source_of = source_of
 local function add_layers(self, description)
   for _, layer in ipairs(description.layers) do
     local class = layer.class
-    if (class.maker or class.file) and not self.layers[class.name] then
+    if (class.factory or class.file) and not self.layers[class.name] then
       self.layers[class.name] = true
       local path, text = class.file, nil
-      if class.maker then path, text = source_of(class) end
+      if class.factory then path, text = source_of(class) end
       self:add { "layer", class.name, file = path, text = text }
     end
   end
@@ -139,7 +139,7 @@ local function stack_number(self, description)
     for _, setting in ipairs(layer.settings) do given[setting.name] = plain(setting.value) end
     layers[index] = { layer.class.name, given }
   end
-  local entry = { "stack", 0, description.name, description.sentence, layers }
+  local entry = { "stack", 0, description.name, description.summary, layers }
   local text = literal(entry)
   if not self.stacks[text] then
     self.stack_count = self.stack_count + 1

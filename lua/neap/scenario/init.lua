@@ -222,7 +222,7 @@ local function join_members(run)
     return channel
   end
   for _, name in ipairs(case.members) do run.join(name) end
-  for _ = 1, checkers.given(spec.stack, "view") and JOIN_POLLS or 1 do
+  for _ = 1, checkers.provides(spec.stack, "view") and JOIN_POLLS or 1 do
     if is_group_formed(run) then break end
     run.sim:run(JOIN_POLL_INTERVAL)
   end
@@ -356,7 +356,7 @@ local function with_checkers(spec)
   local copy = {}
   for _, key in ipairs(keys.sorted(spec)) do copy[key] = spec[key] end
   local function prepare(stack)
-    if spec.checkers ~= false then stack = checkers.watched(stack) end
+    if spec.checkers ~= false then stack = checkers.add_to(stack) end
     stacks.ready(stack, spec.with) -- Raise configuration errors now, not as a seed's failure.
     return stack
   end

@@ -1,35 +1,37 @@
--- promises: a stack with a checker above each layer that promises something.
+-- Adds checker layers to a stack, to verify its guarantees while it runs.
 --
--- A checker is a layer called check_...: what it needs is what it watches.  It stands above the
--- topmost layer that gives one of these words.
+-- A checker is a registered layer named check_*. Its `requires` lists the guarantees that it
+-- verifies. It is inserted directly above the topmost layer that provides one of them.
 
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local stacks = require "neap.stack"
 
-local promises = {}
+local checkers = {}
 
--- Where a state is taken, messages come again that the state has: not for this one.
-local UNLESS = { check_fifo = "state" }
+-- Checkers to omit if the stack provides the given guarantee. State transfer can redeliver
+-- multicasts, which check_fifo would report as duplicates.
+local OMIT_WITH = { check_fifo = "state" }
 
-local function words_of(class, field)
+-- Returns the guarantees in a field of a class, as a set and as a list. Conditions are ignored.
+local function guarantees_of(class, field)
   local set, list = {}, {}
   local text = class.class[field]
-  for word in (text ~= nil and ffi.string(text) or ""):gmatch "([%w_]+)[^%s]*" do
-    set[word] = true
-    list[#list + 1] = word
+  for guarantee in (text ~= nil and ffi.string(text) or ""):gmatch "([%w_]+)[^%s]*" do
+    set[guarantee] = true
+    list[#list + 1] = guarantee
   end
   return set, list
 end
 
--- Name and place of the layer above which it watches; nil: not all is given that it watches.
-local function place_for(checker, layers)
-  local _, needs = words_of(checker, "requires")
+-- Returns the index of the layer to insert the checker above, or nil if a guarantee is missing.
+local function insertion_index(checker, layers)
+  local _, required = guarantees_of(checker, "requires")
   local top
-  for _, word in ipairs(needs) do
+  for _, guarantee in ipairs(required) do
     local found
     for index = #layers, 1, -1 do
-      if words_of(layers[index].class, "provides")[word] then found = index end
+      if guarantees_of(layers[index].class, "provides")[guarantee] then found = index end
     end
     if not found then return nil end
     if not top or found < top then top = found end
@@ -37,35 +39,43 @@ local function place_for(checker, layers)
   return top
 end
 
-local function gives(layers, word)
+local function provides(layers, guarantee)
   for _, layer in ipairs(layers) do
-    if words_of(layer.class, "provides")[word] then return true end
+    if guarantees_of(layer.class, "provides")[guarantee] then return true end
   end
   return false
 end
 
--- Does a layer of this stack give that word?
-function promises.given(what, word) return gives(stacks.describe(what).layers, word) end
+--- Tests whether any layer of a stack declares that it provides a guarantee.
+---@param source string|function|neap.StackDescription
+---@param guarantee string
+---@return boolean
+function checkers.provides(source, guarantee)
+  return provides(stacks.describe(source).layers, guarantee)
+end
 
--- The description of a stack (a name, a path, a description, a function), watched.
-function promises.watched(what)
-  local description = stacks.describe(what)
-  local layers, added = description.layers, {}
-  for _, layer in ipairs(layers) do added[layer.class.name] = true end
+--- Returns a stack with all applicable checkers added. Checkers that are already present or would
+--- make the stack invalid are skipped. The argument is not modified.
+---@param source string|function|neap.StackDescription
+---@return neap.StackDescription
+function checkers.add_to(source)
+  local description = stacks.describe(source)
+  local layers, present = description.layers, {}
+  for _, layer in ipairs(layers) do present[layer.class.name] = true end
   for _, name in ipairs(classes.names()) do
-    local class = name:match "^check_" and not added[name] and classes.find(name)
-    local index = class and not (UNLESS[name] and gives(layers, UNLESS[name]))
-      and place_for(class, layers)
+    local class = name:match "^check_" and not present[name] and classes.find(name)
+    local index = class and not (OMIT_WITH[name] and provides(layers, OMIT_WITH[name]))
+      and insertion_index(class, layers)
     if index then
       local below = layers[index].name
-      local watched = stacks.describe(function(s)
+      local candidate = stacks.describe(function(s)
         return s.extend(description, { s.before(below, s[name] {}) })
       end)
-      if #(stacks.problems(watched)) == 0 then description = watched end
+      if #(stacks.problems(candidate)) == 0 then description = candidate end
       layers = description.layers
     end
   end
   return description
 end
 
-return promises
+return checkers

@@ -1,28 +1,40 @@
--- layer_file: layers that stand in files of their own, in Lua or as plug-ins of C (api/plugin.h).
+-- The registry of layer classes, and the loading of layers from Lua files and C plug-ins.
 --
---     third {}                          third.lua or third.so: beside the stack file, in the
---                                       working directory, in the folders of NEAP_LAYERS ("a:b")
---     local third = plugin "lib/third.so"     this one; from the stack file's folder on
+-- The built-in C layers are registered at startup, and those in neap/layers/ on first use. For any
+-- other name, NAME.lua and NAME.so are searched for in the directory of the stack file, then in
+-- the working directory, then in the colon-separated directories of NEAP_LAYERS.
 --
--- What cannot be loaded is raised as a text that says which file and why; who asks knows the line.
+-- Load errors name the layer's file. The caller adds the line of the stack file that uses it.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
+local readable = require("neap.stack.loader").readable
 local suggest = require "neap.base.suggest"
 
 local classes = {}
-local known, names = {}, {}
+local by_name, names = {}, {}
 
--- A class is { name, class (the C struct), maker (of instances; nil for C), layer (Lua) }.
+---@class LayerClass
+---@field name string
+---@field class ffi.cdata* the struct neap_class
+---@field file? string path of the shared object (plug-ins only)
+---@field source? string name of the chunk that defined the layer (Lua layers only)
+---@field definition? neap.LayerDefinition (Lua layers only)
+---@field factory? function creates an instance (Lua layers only)
+
+--- Registers a class, replacing any class of the same name.
+---@param class LayerClass
+---@return LayerClass class
 function classes.add(class)
-  if not known[class.name] then names[#names + 1] = class.name end
-  known[class.name] = class
+  if not by_name[class.name] then names[#names + 1] = class.name end
+  by_name[class.name] = class
   return class
 end
 
--- Forgets a class written in Lua; stacks that have it go on.
+--- Unregisters a class. Stacks that already use it are not affected.
+---@param name string
 function classes.remove(name)
-  known[name] = nil
+  by_name[name] = nil
   for index, other in ipairs(names) do
     if other == name then return table.remove(names, index) end
   end
@@ -39,99 +51,105 @@ do
   table.sort(names)
 end
 
--- The class of this name or nil; an error in the file that should make it is raised.
+--- Finds a class that is registered or is shipped in neap/layers/. Raises an error if its module
+--- fails to load.
+---@param name string
+---@return LayerClass|nil class
 function classes.find(name)
-  if known[name] then return known[name] end
+  if by_name[name] then return by_name[name] end
   if not name:match "^[%w_]+$" then return nil end
   if not package.searchpath("neap.layers." .. name, package.path) then return nil end
   local layer = require("neap.layers." .. name)
-  return known[name] or (type(layer) == "table" and layer.class)
+  return by_name[name] or (type(layer) == "table" and layer.class)
 end
 
--- Names of those that are loaded, in the order in which they came.
+--- Lists the registered classes: the built-in ones sorted, then the others in registration order.
+---@return string[] names must not be modified
 function classes.names() return names end
 
--- What a stack's own words are called; layers cannot be.
-local WORDS = "set undo layers metrics applied journal insert remove stack extend env before after "
-  .. "replace plugin"
-local why = ffi.new "char[1024]"
-local loaded = {} -- classes by path
-
-local function readable(path)
-  local file = io.open(path, "r")
-  if file then file:close() end
-  return file ~= nil
-end
+-- Names of stack methods and stack file functions, which a plug-in must not shadow.
+local RESERVED = "set undo layers metrics applied journal insert remove "
+  .. "stack extend env before after replace plugin"
+local error_buffer = ffi.new "char[1024]"
+local loaded = {} -- Plug-in classes by path.
 
 local function raise(...) error(string.format(...), 0) end
 
--- Where a class comes from, for whoever wants its name for another.
+-- Describes where a class was defined, for the error about a duplicate name.
 local function origin(class)
-  return class.file or class.source and class.source:match "^@(.*)" or "a layer of neap"
+  return class.file or class.source and class.source:match "^@(.*)" or "Neap itself"
 end
 
--- ---- plug-ins -----------------------------------------------------------------------------------
+-- ---- Plug-ins ----
 
-local function plugin(path)
-  -- Without a slash the system would look in folders of its own.
-  local c = C.neap_bind_plugin(path:find "/" and path or "./" .. path, why, 1024)
-  if c == nil then raise("%s: %s", path, ffi.string(why)) end
+local function load_plugin(path)
+  -- Given a name without a slash, dlopen() would search the system's library path.
+  local dl_path = path:find "/" and path or "./" .. path
+  local c = C.neap_bind_plugin(dl_path, error_buffer, ffi.sizeof(error_buffer))
+  if c == nil then raise("%s: %s", path, ffi.string(error_buffer)) end
   local name = ffi.string(c.name)
-  if not name:match "^%a[%w_]*$" or (" " .. WORDS .. " "):find(" " .. name .. " ", 1, true) then
-    raise("%s: a layer cannot be called '%s'", path, name)
+  if not name:match "^%a[%w_]*$" or (" " .. RESERVED .. " "):find(" " .. name .. " ", 1, true) then
+    raise("%s: layer name '%s' is reserved or is not an identifier", path, name)
   end
-  local there = classes.find(name)
-  if there then raise("%s: there is a layer '%s' already: %s", path, name, origin(there)) end
+  local existing = classes.find(name)
+  if existing then
+    raise("%s: layer '%s' is already defined by %s", path, name, origin(existing))
+  end
   return classes.add { name = name, class = c, file = path }
 end
 
--- The class in this shared object.  A copy of a path, or the same one again, is the same layer.
+--- Loads and registers a plug-in, once per path. Raises an error if the file cannot be loaded or
+--- the layer's name is already in use.
+---@param path string
+---@return LayerClass class
 function classes.plugin(path)
   if not readable(path) then
-    local folder, name = path:match "^(.*/)([^/]*)$"
-    raise("no file %s%s", path, readable(folder or ".") and "" or
-      (": there is no folder %s, either"):format(folder or name))
+    local dir, name = path:match "^(.*/)([^/]*)$"
+    raise("cannot read plug-in %s%s", path, readable(dir or ".") and "" or
+      (": directory %s not found"):format(dir or name))
   end
-  loaded[path] = loaded[path] or plugin(path)
+  loaded[path] = loaded[path] or load_plugin(path)
   return loaded[path]
 end
 
--- ---- files in Lua -------------------------------------------------------------------------------
+-- ---- Lua files ----
 
-local function in_lua(path, name)
-  local chunk, problem = loadfile(path)
-  if not chunk then raise("%s", problem) end
+local function load_lua(path, name)
+  local chunk, err = loadfile(path)
+  if not chunk then raise("%s", err) end
   local layer = chunk()
   local class = type(layer) == "table" and rawget(layer, "class")
   if not class or class.name ~= name then
-    raise("%s is no layer '%s': it returns %s, not neap.layer \"%s\" { ... }", path, name,
-      class and "the layer " .. class.name or layer == nil and "nothing" or "a " .. type(layer),
-      name)
+    raise("%s must return neap.layer \"%s\" { ... }, got %s", path, name,
+      class and ("layer '%s'"):format(class.name) or type(layer))
   end
   return class
 end
 
--- ---- finding ------------------------------------------------------------------------------------
+-- ---- Search ----
 
--- Folders in which layers are looked for, those that come first go first; each ends in a slash.
-local function folders(beside)
-  local list = beside and { beside, "./" } or {}
-  for folder in (os.getenv "NEAP_LAYERS" or ""):gmatch "[^:]+" do
-    list[#list + 1] = folder:match "/$" and folder or folder .. "/"
+-- Returns the directories to search, in order, as prefixes for a file name.
+local function search_path(stack_dir)
+  local list = stack_dir and { stack_dir, "./" } or {}
+  for dir in (os.getenv "NEAP_LAYERS" or ""):gmatch "[^:]+" do
+    list[#list + 1] = dir:match "/$" and dir or dir .. "/"
   end
   return list
 end
 
--- The class of this name in a file; nil when there is none.  `beside`: the stack file's folder;
--- nil: nobody names a layer for sure, so only folders that are meant for layers are looked into.
-function classes.find_file(name, beside)
+--- Searches for NAME.lua or NAME.so and loads it. Raises an error if the file is invalid.
+---@param name string
+---@param stack_dir? string directory of the stack file, ending in "/", or "". If nil, only
+---  NEAP_LAYERS is searched, so that `neap help NAME` cannot execute an unrelated script.
+---@return LayerClass|nil class nil if there is no such file
+function classes.find_file(name, stack_dir)
   if not name:match "^[%a][%w_]*$" then return nil end
-  for _, folder in ipairs(folders(beside)) do
-    if readable(folder .. name .. ".lua") then return in_lua(folder .. name .. ".lua", name) end
-    if readable(folder .. name .. ".so") then
-      local class = classes.plugin(folder .. name .. ".so")
+  for _, dir in ipairs(search_path(stack_dir)) do
+    if readable(dir .. name .. ".lua") then return load_lua(dir .. name .. ".lua", name) end
+    if readable(dir .. name .. ".so") then
+      local class = classes.plugin(dir .. name .. ".so")
       if class.name == name then return class end
-      raise("%s%s.so has a layer called '%s'%s", folder, name, class.name,
+      raise("%s%s.so defines layer '%s', expected '%s'%s", dir, name, class.name, name,
         suggest.nearest(name, class.name))
     end
   end

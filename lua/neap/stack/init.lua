@@ -1,19 +1,12 @@
--- stack: from a stack file to a description, and all its problems at once.
+-- Evaluates and validates stack files.
 --
---     return stack "lan" {                            top of the file is top of the stack
---       "The sentence it promises.",
---       rsvp { timeout = "10s" },
---       ...
---     }
+-- A stack file runs in a restricted environment in which unknown globals resolve to layer
+-- constructors. It returns a description, which is plain data; nothing is opened. C then checks
+-- the parameters and guarantees (neap_stack_check).
 --
--- A file sees constructors of layers, and `stack extend before after replace remove env`; loading
--- it starts nothing.  A description is plain data:
---
---     { name, file, sentence,
---       layers = { { name, class, at, settings = { { name, value, at } } } } }
---
--- where `at` is "file:line".  Nothing is opened before everything was checked, attributes and
--- promises by C (neap_stack_check), which gets lines that are numbers of places in this file.
+-- All problems are reported together. Functions append messages to a shared `problems` list and
+-- continue, with a placeholder `{ invalid = true }` in place of a faulty entry so that one error
+-- does not cause others. Throughout this file, `at` is a source location of the form "file:line".
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -21,102 +14,111 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
-local stack_file = require "neap.stack.loader"
-local stack_spec = require "neap.stack.native"
+local loader = require "neap.stack.loader"
+local native = require "neap.stack.native"
 local suggest = require "neap.base.suggest"
 
 local stack = {}
 
-local PLACES = stack_spec.PLACES
+local LOCATION_MARK = native.LOCATION_MARK
 
+--- The layers and settings of a stack, as returned by a stack file or neap.stack. One description
+--- can be used as the `stack` option of any number of joins.
+---@class neap.StackDescription
+---@field name string
+---@field file string The file that defined the stack.
+---@field summary string A one-sentence description.
+---@field layers table[] From top to bottom, each `{ name, class, at, settings }`. A setting is
+---  `{ name, value, at }`, where `at` is the "file:line" that defined it.
 local Description = {}
 Description.__index = Description
 
--- ---- problems -----------------------------------------------------------------------------------
+-- ---- Problems ----
 
-local function told(problems, at, format, ...)
-  if at == "?" then -- Asked for by a command.
+local function report(problems, at, format, ...)
+  if at == "?" then -- There is no application frame, for example in `neap check`.
     problems[#problems + 1] = format:format(...)
   else
     problems[#problems + 1] = ("%s: " .. format):format(at, ...)
   end
 end
 
-local function raise_all(problems, what)
+local function raise_all(problems, subject)
   if #problems == 0 then return end
   if #problems == 1 then error(problems[1], 0) end
-  error(("%s has %d problems:\n  %s"):format(what, #problems, table.concat(problems, "\n  ")), 0)
+  error(("%s has %d problems:\n  %s"):format(subject, #problems, table.concat(problems, "\n  ")), 0)
 end
 
--- ---- what a file is made of ---------------------------------------------------------------------
+-- ---- Layers and edits ----
 
--- Settings of a layer as rows, in the order of the alphabet.
-local function settings_of(class, given, at, problems)
-  given = aliases.translate(aliases.attributes[class.name], given)
-  local rows, as = {}, nil
-  for _, name in ipairs(keys.sorted(given)) do
-    local value = given[name]
+-- Converts a constructor's argument to a list of settings, sorted by name. Also returns `as`.
+local function parse_settings(class, params, at, problems)
+  params = aliases.translate(aliases.attributes[class.name], params)
+  local settings, as = {}, nil
+  for _, name in ipairs(keys.sorted(params)) do
+    local value = params[name]
     if name == "as" and type(value) == "string" and value:match "^[%a_][%w_]*$" and
       #value < C.NEAP_NAME_MAX then
       as = value
     elseif name == "as" then
-      told(problems, at, "as = %s: a layer is called by one word of at most %d letters",
+      report(problems, at, "as = %s: a layer name must be an identifier of at most %d characters",
         type(value) == "string" and ("%q"):format(value) or tostring(value), C.NEAP_NAME_MAX - 1)
     elseif type(name) ~= "string" then
-      told(problems, at, "a setting is written name = value, not %s", tostring(value))
+      report(problems, at, "%s: expected name = value, got %s", class.name, tostring(value))
     elseif name:find "%z" then
-      told(problems, at, "a setting's name has no zero bytes: %q", name)
+      report(problems, at, "parameter name %q contains a NUL byte", name)
     else
-      rows[#rows + 1] = { name = name, value = value, at = at }
+      settings[#settings + 1] = { name = name, value = value, at = at }
     end
   end
-  return rows, as
+  return settings, as
 end
 
-local function layer_of(class, given, at, problems)
-  if type(given) ~= "table" then
-    told(problems, at, "%s is followed by its settings: %s {}", class.name, class.name)
-    given = {}
+local function new_layer(class, params, at, problems)
+  if type(params) ~= "table" then
+    report(problems, at, "%s: expected a table of parameters, got %s", class.name, type(params))
+    params = {}
   end
-  local settings, as = settings_of(class, given, at, problems)
+  local settings, as = parse_settings(class, params, at, problems)
   return { name = as or class.name, as = as, class = class, at = at, settings = settings }
 end
 
 local function is_layer(value) return type(value) == "table" and value.settings ~= nil end
 
--- What ipairs does not come by would be lost without a word: named entries, and what follows a nil.
-local function complete(list, at, problems)
+-- Reports entries that ipairs would silently skip: those with a name and those after a nil.
+local function check_sequence(list, at, problems)
   for _, key in ipairs(keys.sorted(list)) do
     if type(key) ~= "number" then
-      told(problems, at, "'%s = ...' is no entry of a stack: write %s { ... }", tostring(key),
+      report(problems, at, "'%s = ...' is not a valid stack entry; write %s { ... }", tostring(key),
         tostring(key))
     elseif list[key - 1] == nil and key > 1 then
-      told(problems, at, "entry %d is nil, and something follows it", key - 1)
+      report(problems, at, "stack entry %d is nil, which hides the entries after it", key - 1)
     end
   end
 end
 
--- Adds the rows of a list to a new description: a sentence and layers.
-local function fill(description, list, problems)
-  complete(list, description.at, problems)
+-- Adds the summary and the layers in `list` to a new description.
+local function add_entries(description, list, problems)
+  check_sequence(list, description.at, problems)
   for index, entry in ipairs(list) do
     if type(entry) == "string" then
       if index > 1 then
-        told(problems, description.at, "the sentence comes first, not after the layers: %q", entry)
+        report(problems, description.at, "the stack's summary must be its first entry: %q", entry)
       end
-      description.sentence = entry
+      description.summary = entry
     elseif is_layer(entry) then
       table.insert(description.layers, entry)
     elseif type(entry) == "table" and entry.edit then
-      told(problems, entry.at, "%s changes a stack that is there: extend(\"lan\", { %s ... })",
+      report(problems, entry.at, "%s is allowed only in extend: extend(\"lan\", { %s ... })",
         entry.edit, entry.edit)
-    elseif type(entry) ~= "table" or not entry.unknown then
-      told(problems, description.at, "entry %d is no layer but a %s", index, type(entry))
+    elseif type(entry) ~= "table" or not entry.invalid then
+      report(problems, description.at, "stack entry %d must be a layer, got %s", index,
+        type(entry))
     end
   end
 end
 
-local function named(layers, name)
+local function find_layer(layers, name)
   for index, layer in ipairs(layers) do
     if layer.name == name then return index, layer end
   end
@@ -128,7 +130,7 @@ local function names_of(layers)
   return names
 end
 
-local function merge(layer, settings)
+local function merge_settings(layer, settings)
   for _, new in ipairs(settings) do
     local found
     for index, old in ipairs(layer.settings) do
@@ -148,34 +150,35 @@ end
 local function copy(description)
   local new = setmetatable({
     name = description.name, file = description.file, at = description.at,
-    sentence = description.sentence, layers = {},
+    summary = description.summary, layers = {},
   }, Description)
   for index, layer in ipairs(description.layers) do new.layers[index] = copy_layer(layer) end
   return new
 end
 
--- Where an edit points to, or a problem.
-local function place(description, edit, name, problems)
-  local index, layer = named(description.layers, name)
+-- Returns the index and entry of the layer that an edit refers to, or reports that it is missing.
+local function find_target(description, edit, name, problems)
+  local index, layer = find_layer(description.layers, name)
   if not index then
-    told(problems, edit.at, "the stack has no layer called '%s'%s%s", name, suggest.nearest(name,
-      names_of(description.layers)), is_layer(edit) and "; before(...) puts one in" or "")
+    report(problems, edit.at, "the stack has no layer called '%s'%s%s", name,
+      suggest.nearest(name, names_of(description.layers)),
+      is_layer(edit) and "; add it with before() or after()" or "")
   end
   return index, layer
 end
 
-local function apply(description, edit, problems)
+local function apply_edit(description, edit, problems)
   if is_layer(edit) then
-    local index, layer = place(description, edit, edit.name, problems)
-    if index then merge(layer, edit.settings) end
+    local index, layer = find_target(description, edit, edit.name, problems)
+    if index then merge_settings(layer, edit.settings) end
   elseif edit.edit == "remove" then
-    local index = place(description, edit, edit.name, problems)
+    local index = find_target(description, edit, edit.name, problems)
     if index then table.remove(description.layers, index) end
   elseif edit.edit == "replace" then
-    local index = place(description, edit, edit.name or edit.layer.name, problems)
+    local index = find_target(description, edit, edit.name or edit.layer.name, problems)
     if index then description.layers[index] = copy_layer(edit.layer) end
   elseif edit.edit == "before" or edit.edit == "after" then
-    local index = place(description, edit, edit.name, problems)
+    local index = find_target(description, edit, edit.name, problems)
     if index then
       if edit.edit == "after" then index = index + 1 end
       table.insert(description.layers, index, copy_layer(edit.layer))
@@ -183,196 +186,277 @@ local function apply(description, edit, problems)
   end
 end
 
--- ---- the environment of a stack file ------------------------------------------------------------
+-- ---- The environment of a stack file ----
 
--- The Lua that a stack file may use: nothing that reads a clock or starts something.
-local allowed = {}
+-- The standard globals that a stack file can use. `os` and `io` are left out to discourage side
+-- effects. This is not a security boundary: `require` is available.
+local STANDARD_GLOBALS = {}
 for _, name in ipairs {
   "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
   "string", "table", "tonumber", "tostring", "type", "unpack",
-} do allowed[name] = _G[name] end
+} do STANDARD_GLOBALS[name] = _G[name] end
 
--- An edit that is waiting for its layer: before("gms", flush {}).
-local function edit_of(kind, at, problems, name, layer)
+--- Inserts a layer directly above another one. Use it in the list given to `extend`.
+---@api stackfile.before
+---@param name string The existing layer.
+---@param layer table The new layer, such as `discard { up = 0.1 }`.
+---@return table edit
+
+--- Inserts a layer directly below another one. Use it in the list given to `extend`.
+---@api stackfile.after
+---@param name string The existing layer.
+---@param layer table The new layer.
+---@return table edit
+
+--- Replaces a layer and discards its settings. Use it in the list given to `extend`.
+---@api stackfile.replace
+---@param name? string The existing layer. Default: the name of the new layer.
+---@param layer table The new layer.
+---@return table edit
+
+--- Removes a layer. Use it in the list given to `extend`.
+---@api stackfile.remove
+---@param name string
+---@return table edit
+
+-- Implements the four functions above: checks the arguments and returns an edit for apply_edit().
+local function new_edit(kind, at, problems, name, layer)
   if kind ~= "remove" and layer == nil then name, layer = nil, name end
   if kind == "remove" then
     if type(name) ~= "string" then
-      told(problems, at, "remove is followed by the name of a layer")
-      return { unknown = true }
+      report(problems, at, "remove: expected a layer name, got %s", type(name))
+      return { invalid = true }
     end
   elseif not is_layer(layer) then
-    if not (type(layer) == "table" and layer.unknown) then
-      told(problems, at, "%s needs a layer: %s(\"name\", layer {})", kind, kind)
+    if not (type(layer) == "table" and layer.invalid) then
+      report(problems, at, "%s: expected a layer, as in %s(\"name\", layer {})", kind, kind)
     end
-    return { unknown = true }
+    return { invalid = true }
   elseif kind ~= "replace" and type(name) ~= "string" then
-    told(problems, at, "%s needs the name of a layer first: %s(\"name\", layer {})", kind, kind)
-    return { unknown = true }
+    report(problems, at, "%s: the first argument must be a layer name: %s(\"name\", layer {})",
+      kind, kind)
+    return { invalid = true }
   end
   return { edit = kind, name = name, layer = layer, at = at }
 end
 
-local function describe(name, list, at, file, problems)
+--- Defines a stack from a one-sentence summary and its layers, listed from top to bottom.
+---
+---     return stack "ordered" {
+---       "FIFO multicasts without retransmission.",
+---       fifo { window = 64 },
+---       udp { group = "239.7.7.7:7600" },
+---     }
+---
+--- To use a layer twice, give one of them another name: `discard { as = "outer" }`. A layer that is
+--- not built in is loaded from NAME.lua or NAME.so in the stack file's directory, the working
+--- directory, or one of the colon-separated directories in `NEAP_LAYERS`.
+---
+--- `neap check FILE` reports all problems in a stack file, and `neap show FILE` prints every
+--- parameter and where it was set.
+---@api stackfile.stack
+---@param name string
+---@return function define Takes the list and returns a neap.StackDescription.
+local function new_stack(name, list, at, file, problems)
   local description = setmetatable({ name = name, file = file, at = at, layers = {} }, Description)
   if type(list) ~= "table" then
-    told(problems, at, "stack %q is followed by a table of layers", name)
+    report(problems, at, "stack %q: expected a table of layers, got %s", name, type(list))
     return description
   end
-  fill(description, list, problems)
-  if not description.sentence then
-    told(problems, at, "a stack begins with the sentence that it promises")
+  add_entries(description, list, problems)
+  if not description.summary then
+    report(problems, at, "a stack must start with a string that summarizes it")
   end
   return description
 end
 
+--- Defines a stack as a modified copy of another one.
+---
+---     return extend("lan", {
+---       "The lan stack with packet loss and more frequent stability rounds.",
+---       stable { interval = "5s" },
+---       before("udp", discard { up = 0.1 }),
+---     })
+---@api stackfile.extend
+---@param base string|function|neap.StackDescription As for neap.stack.
+---@param changes table Applied in order. A string replaces the summary, a layer sets parameters of
+---  the existing layer of that name, and `before`, `after`, `replace` and `remove` edit the list.
+---@return neap.StackDescription description
 local function extend(base, list, at, file, problems)
-  local before = stack.load(base, problems, at)
-  if not before then return describe("?", { "?" }, at, file, problems) end
-  local description = copy(before)
+  local original = stack.load(base, problems, at)
+  if not original then return new_stack("?", { "?" }, at, file, problems) end
+  local description = copy(original)
   description.at, description.file = at, file
   if type(list) ~= "table" then
-    told(problems, at, "extend is followed by a table of changes: extend(\"lan\", { ... })")
+    report(problems, at, "extend: expected a table of changes, got %s", type(list))
     return description
   end
-  complete(list, at, problems)
+  check_sequence(list, at, problems)
   for index, entry in ipairs(list) do
     if type(entry) == "string" then
-      description.sentence = entry
+      description.summary = entry
     elseif type(entry) == "table" and (entry.edit or is_layer(entry)) then
-      apply(description, entry, problems)
-    elseif type(entry) ~= "table" or not entry.unknown then
-      told(problems, at, "entry %d is no layer and no change but a %s", index, type(entry))
+      apply_edit(description, entry, problems)
+    elseif type(entry) ~= "table" or not entry.invalid then
+      report(problems, at, "extend: entry %d must be a layer or an edit, got %s", index,
+        type(entry))
     end
   end
   return description
 end
 
--- Reads an environment variable, in stack files only; numbers come as text and are read as such.
+--- Reads an environment variable in a stack file. The result can be used for a parameter of any
+--- type, because strings are parsed as needed.
+---@api stackfile.env
+---@param name string
+---@param default? any Used if the variable is not set. Without it, an unset variable is an error.
+---@return any value
 local function env(name, default, at, problems)
   if type(name) ~= "string" then
-    told(problems, at, "env is followed by the name of a variable, not by a %s", type(name))
+    report(problems, at, "env: the variable name must be a string, got %s", type(name))
     return default
   end
   local value = os.getenv(name)
   if value ~= nil then return value end
-  if default == nil then told(problems, at, "the environment variable %s is not set", name) end
+  if default == nil then report(problems, at, "the environment variable %s is not set", name) end
   return default
 end
 
--- A class from a file, or nil; what is wrong with the file is told, and taken for unknown.
-local function from_file(at, problems, load, ...)
+-- Returns the class from load(...). If that raises an error, reports it and returns nil, true.
+local function try_load(at, problems, load, ...)
   local ok, class = pcall(load, ...)
   if ok then return class end
-  told(problems, at, "%s", class)
+  report(problems, at, "%s", class)
   return nil, true
 end
 
--- The constructor of a class, as a stack file calls it.
-local function constructor(class, at, problems)
-  return function(given) return layer_of(class, given, at(), problems) end
+-- Returns the function that a stack file calls as `name { ... }`.
+local function constructor(class, locate, problems)
+  return function(params) return new_layer(class, params, locate(), problems) end
 end
 
-local function unknown_layer()
-  return setmetatable({ unknown = true }, { __call = function(t) return t end })
+-- Returns a placeholder that can stand for a layer or for its constructor.
+local function placeholder()
+  return setmetatable({ invalid = true }, { __call = function(t) return t end })
 end
 
--- `beside`: the folder of the file, "" for the working directory.
-local function environment(file, problems, at, beside)
-  local e = {}
-  function e.stack(name)
-    local where = at()
-    return function(list) return describe(name, list, where, file, problems) end
+-- Returns advice to append to the error about an unknown layer.
+local function unknown_layer_hint(name)
+  if package.searchpath(name, package.path) then
+    return ("; to use the module of that name, add: local %s = require \"%s\""):format(name, name)
   end
-  function e.extend(base, list)
-    local where = at()
+  local suggestion = suggest.nearest(name, classes.names())
+  if suggestion ~= "" then return suggestion end
+  return (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
+end
+
+-- Creates the globals of a stack file. locate() returns the file's current location. `stack_dir`
+-- is its directory, or "" for the working directory.
+local function environment(file, problems, locate, stack_dir)
+  local globals = {}
+  function globals.stack(name)
+    local where = locate()
+    return function(list) return new_stack(name, list, where, file, problems) end
+  end
+  function globals.extend(base, list)
+    local where = locate()
     if list ~= nil then return extend(base, list, where, file, problems) end
     return function(more) return extend(base, more, where, file, problems) end
   end
-  function e.env(name, default) return env(name, default, at(), problems) end
+  function globals.env(name, default) return env(name, default, locate(), problems) end
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
-    e[kind] = function(name, layer) return edit_of(kind, at(), problems, name, layer) end
+    globals[kind] = function(name, layer) return new_edit(kind, locate(), problems, name, layer) end
   end
-  function e.plugin(path)
-    local where = at()
+  --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`.
+  ---
+  --- To build a plug-in, run `make install PREFIX=DIR`, add `DIR/lib/pkgconfig` to
+  --- `PKG_CONFIG_PATH`, and compile it with:
+  ---
+  ---     cc -fPIC -shared $(pkg-config --cflags neap) -o third.so third.c
+  ---@api stackfile.plugin
+  ---@param path string Absolute, or relative to the stack file's directory.
+  ---@return function constructor Used like a built-in layer: `third {}`.
+  function globals.plugin(path)
+    local where = locate()
     if type(path) ~= "string" then
-      told(problems, where, "plugin is followed by the path of a shared object: plugin \"my.so\"")
-      return unknown_layer()
+      report(problems, where, "plugin: expected the path of a shared object, got %s", type(path))
+      return placeholder()
     end
-    local class = from_file(where, problems, classes.plugin,
-      path:match "^/" and path or beside .. path)
-    return class and constructor(class, at, problems) or unknown_layer()
+    local class = try_load(where, problems, classes.plugin,
+      path:match "^/" and path or stack_dir .. path)
+    return class and constructor(class, locate, problems) or placeholder()
   end
-  return setmetatable(e, {
+  return setmetatable(globals, {
     __index = function(_, name)
-      if allowed[name] ~= nil then return allowed[name] end
-      local class, bad = classes.find(name), nil
+      if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
+      local class, failed = classes.find(name), nil
       if not class then
-        class, bad = from_file(at(), problems, classes.find_file, name, beside)
+        class, failed = try_load(locate(), problems, classes.find_file, name, stack_dir)
       end
-      if class then return constructor(class, at, problems) end
-      if bad then return unknown_layer() end
-      told(problems, at(), "no layer called '%s'%s", name, package.searchpath(name, package.path)
-        and (", but a file: local %s = require \"%s\" comes first"):format(name, name)
-        or suggest.nearest(name, classes.names()):match ".+"
-        or (", and no %s.lua or %s.so beside this file"):format(name, name))
-      return unknown_layer()
+      if class then return constructor(class, locate, problems) end
+      if failed then return placeholder() end
+      report(problems, locate(), "no layer called '%s'%s", name, unknown_layer_hint(name))
+      return placeholder()
     end,
     __newindex = function(_, name)
-      told(problems, at(), "'%s' would be a global: write local %s = ...", name, name)
+      report(problems, locate(), "cannot assign to global '%s'; write local %s = ...", name, name)
     end,
   })
 end
 
--- A layer made by neap.layer, called: third { n = 3 }.
-function stack.layer(class, given)
+--- Creates a layer entry for a constructor returned by neap.layer. Raises an error if the table is
+--- malformed; the parameters themselves are validated later, with the stack.
+---@param class LayerClass
+---@param params table
+---@return table layer an element of a description's `layers`
+function stack.layer(class, params)
   local problems = {}
-  local layer = layer_of(class, given, errors.where(), problems)
+  local layer = new_layer(class, params, errors.where(), problems)
   raise_all(problems, class.name)
   return layer
 end
 
--- ---- finding and loading ------------------------------------------------------------------------
+-- ---- Loading ----
 
--- What a file returned instead of a description.
-local function returned(result)
-  if result == nil then return "nothing" end
-  if type(result) ~= "table" or not result.class then return "a " .. type(result) end
-  return ("the layer %s, which a stack file calls %s {}"):format(result.name, result.name)
+-- Describes an invalid result of a stack file, for the error message.
+local function describe_result(result)
+  if type(result) ~= "table" or not result.class then return type(result) end
+  return ("layer '%s'; use it in a stack as %s {}"):format(result.name, result.name)
 end
 
--- Runs a chunk that returns a description.
-local function run(chunk, file, problems)
-  local e
+-- Runs a stack file or function. Returns its description, or nil after reporting a problem.
+local function evaluate(chunk, file, problems)
+  local globals
   local function body()
-    local result = chunk(e)
+    local result = chunk(globals) -- Not a tail call: loader.monitor needs this stack frame.
     return result
   end
-  local at, call = stack_file.followed(chunk, body)
+  local locate, call = loader.monitor(chunk, body)
   local source = debug.getinfo(chunk, "S").source
-  e = environment(file, problems, at, source:match "^@(.*/)" or "")
-  local before = #problems
-  setfenv(chunk, e)
+  globals = environment(file, problems, locate, source:match "^@(.*/)" or "")
+  local previous_count = #problems
+  setfenv(chunk, globals)
   local ok, result = call(function(problem)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   if not ok then
-    -- What an unknown name led to is no news.
-    if #problems == before then problems[#problems + 1] = result end
+    -- An error that follows a reported problem was probably caused by its placeholder.
+    if #problems == previous_count then problems[#problems + 1] = result end
     return nil
   end
   if getmetatable(result) ~= Description then
-    told(problems, file, "a stack file returns stack \"name\" { ... }, this one returns %s",
-      returned(result))
+    report(problems, file, "a stack file must return stack \"name\" { ... } or extend(...), got %s",
+      describe_result(result))
     return nil
   end
   return result
 end
 
-local loading = {} -- paths of files that run right now
+local loading = {} -- Paths of the files being evaluated, to detect cycles of `extend`.
 
 local function load_file(path, at, problems)
   if loading[path] then
-    told(problems, at or errors.where(), "%s extends itself", stack_file.shown(path))
+    report(problems, at or errors.where(), "%s extends itself", loader.short_path(path))
     return nil
   end
   local chunk, problem = loadfile(path)
@@ -381,114 +465,136 @@ local function load_file(path, at, problems)
     return nil
   end
   loading[path] = true
-  local description = run(chunk, stack_file.shown(path), problems)
+  local description = evaluate(chunk, loader.short_path(path), problems)
   loading[path] = nil
   return description
 end
 
--- A description from a name, a path, a description or a function that makes one; nil, and problems
--- told, when there is none.  `at`: who asks, if that is a stack file.
-function stack.load(what, problems, at)
-  if getmetatable(what) == Description then return what end
-  if type(what) == "function" then
-    return run(what, debug.getinfo(what, "S").short_src, problems)
+--- Evaluates a stack without validating its parameters and guarantees.
+---@param source string|function|neap.StackDescription as for neap.stack
+---@param problems string[] error messages are appended to it
+---@param at? string location to report if the stack is not found; default: the application's line
+---@return neap.StackDescription|nil description may be incomplete if problems were added
+function stack.load(source, problems, at)
+  if getmetatable(source) == Description then return source end
+  if type(source) == "function" then
+    return evaluate(source, debug.getinfo(source, "S").short_src, problems)
   end
-  if type(what) ~= "string" then
-    told(problems, at or errors.where(), "a stack is a name, a path or a description, not a %s",
-      type(what))
+  if type(source) ~= "string" then
+    report(problems, at or errors.where(),
+      "a stack must be a name, path, function or description, got %s", type(source))
     return nil
   end
-  local path = stack_file.path(what)
-  if path and not stack_file.readable(path) then
-    told(problems, at or errors.where(), "no stack file %s", path)
+  local path = loader.path(source)
+  if path and not loader.readable(path) then
+    report(problems, at or errors.where(), "cannot read stack file %s", path)
     return nil
   elseif not path then
-    local near = stack_file.readable(what .. ".lua")
-      and (" (a file is called by its path: %s.lua)"):format(what)
-      or suggest.nearest(what, stack_file.names())
-    told(problems, at or errors.where(), "no stack called '%s'%s in %s", what, near,
-      table.concat(stack_file.folders(), ", "))
+    local hint = loader.readable(source .. ".lua")
+      and (" (to load a file, give its path: %s.lua)"):format(source)
+      or suggest.nearest(source, loader.names())
+    report(problems, at or errors.where(), "no stack called '%s'%s in %s", source, hint,
+      table.concat(loader.search_path(), ", "))
     return nil
   end
   return load_file(path, at, problems)
 end
 
--- ---- with ---------------------------------------------------------------------------------------
+-- ---- Overrides ----
 
--- Changes in the stack's own shape: { fd_all = { timeout = "2s" } }.
-local function with(description, changes, problems)
+-- Returns a copy with the join option `with` applied, for example { fd_all = { timeout = "2s" } }.
+local function override(description, changes, problems)
   local new, at = copy(description), errors.where()
   if type(changes) ~= "table" then
-    told(problems, at, "with is a table of layers: { fd_all = { timeout = \"2s\" } }")
+    report(problems, at, "option 'with' must be a table of parameters by layer, got %s",
+      type(changes))
     return new
   end
   for _, name in ipairs(keys.sorted(changes)) do
-    local given = changes[name]
-    local index, layer = place(new, { at = at }, tostring(name), problems)
-    if index and type(given) ~= "table" then
-      told(problems, at, "%s is followed by its settings: { %s = { name = value } }", name, name)
+    local params = changes[name]
+    local index, layer = find_target(new, { at = at }, tostring(name), problems)
+    if index and type(params) ~= "table" then
+      report(problems, at, "with.%s: expected a table of parameters, got %s", name, type(params))
     elseif index then
-      merge(layer, (settings_of(layer.class, given, at, problems)))
+      merge_settings(layer, (parse_settings(layer.class, params, at, problems)))
     end
   end
   return new
 end
 
--- ---- for C --------------------------------------------------------------------------------------
+-- ---- Validation ----
 
--- The wire passes nothing down: a layer below it would run, and never see a message.
+-- Reports a layer below the transport, which never passes messages down.
 local function check_bottom(layers, problems)
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
     if above.class.name == "udp" then
-      told(problems, layer.at, "%s stands below %s, where no message comes: before(%q, ...) "
-        .. "is above it", layer.name, above.name, above.name)
+      report(problems, layer.at, "%s is below %s and would get no messages; use before(%q, ...)",
+        layer.name, above.name, above.name)
     end
   end
 end
 
--- Asks C; when something could not be read, what is there is checked as far as it goes.
-local function checked(description, problems)
+-- Validates a description in C. Returns its struct neap_stack_spec and the memory that it points
+-- to. After earlier problems the spec is marked as partial, because entries may be missing.
+local function validate(description, problems)
   local partial = #problems > 0
-  local spec, places, keep = stack_spec.of(description, function(at, ...)
-    told(problems, at, ...)
+  local spec, locations, anchors = native.build(description, function(at, ...)
+    report(problems, at, ...)
   end)
   spec.partial = partial or #problems > 0
-  if spec.partial and spec.count == 0 then return spec, keep end
+  if spec.partial and spec.count == 0 then return spec, anchors end
   for _, problem in ipairs(core.check(spec)) do
-    problem = problem:gsub(PLACES .. ":(%d+)", function(n) return places[tonumber(n)] end)
-    problems[#problems + 1] = problem:gsub(PLACES, description.at)
+    problem = problem:gsub(LOCATION_MARK .. ":(%d+)", function(n) return locations[tonumber(n)] end)
+    problems[#problems + 1] = problem:gsub(LOCATION_MARK, description.at)
   end
   if #problems == 0 then check_bottom(description.layers, problems) end
-  return spec, keep
+  return spec, anchors
 end
 
--- Everything that is wrong with a stack, as a list; the description if it could be read.
-function stack.problems(what, changes)
+--- Loads and validates a stack, and returns its problems instead of raising them.
+---@param source string|function|neap.StackDescription
+---@param changes? table parameter overrides by layer name
+---@return string[] problems empty if the stack is valid
+---@return neap.StackDescription|nil description nil if the stack could not be loaded
+function stack.problems(source, changes)
   local problems = {}
-  local description = stack.load(what, problems)
-  if description and changes then description = with(description, changes, problems) end
-  if description then checked(description, problems) end
+  local description = stack.load(source, problems)
+  if description and changes then description = override(description, changes, problems) end
+  if description then validate(description, problems) end
   return problems, description
 end
 
--- A checked description: { description, spec (for C), keep }.  Raises all problems at once.
-function stack.ready(what, changes)
+--- Loads and validates a stack so that it can be opened. Raises one error that lists all problems.
+---@param source string|function|neap.StackDescription
+---@param changes? table parameter overrides by layer name
+---@return table prepared `description` and `spec`, a struct neap_stack_spec that is valid for as
+---  long as this table is referenced
+function stack.ready(source, changes)
   local problems = {}
-  local description = stack.load(what, problems)
-  if description and changes then description = with(description, changes, problems) end
-  local spec, keep
-  if description then spec, keep = checked(description, problems) end
-  raise_all(problems, type(what) == "string" and "stack " .. what or "this stack")
+  local description = stack.load(source, problems)
+  if description and changes then description = override(description, changes, problems) end
+  local spec, anchors
+  if description then spec, anchors = validate(description, problems) end
+  raise_all(problems, type(source) == "string" and "stack " .. source or "this stack")
   spec.file = description.file
-  return { description = description, spec = spec, keep = keep }
+  return { description = description, spec = spec, anchors = anchors }
 end
 
--- neap.stack(f): a description from a function that is written like a stack file, or gets its words
--- as a table: neap.stack(function(s) return s.stack "mine" { "Sentence.", s.udp {} } end).
-function stack.describe(what)
+--- Loads a stack, or defines one in a program. Raises an error that lists all problems found while
+--- loading; parameters and guarantees are validated when a channel joins.
+---
+---     local lossy = neap.stack(function(s)
+---       return s.extend("lan", { s.before("udp", s.discard { up = 0.1 }) })
+---     end)
+---@api neap.stack
+---@param source string|function|neap.StackDescription A name is looked up in `./stacks`, then among
+---  Neap's own stacks. A string that contains "/" or ends in ".lua" is a path. A function runs with
+---  the globals of a stack file, and also receives them as its argument.
+---@return neap.StackDescription description
+function stack.describe(source)
   local problems = {}
-  local description = stack.load(what, problems)
+  local description = stack.load(source, problems)
   raise_all(problems, "this stack")
   return description
 end

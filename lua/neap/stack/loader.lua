@@ -1,23 +1,28 @@
--- stack_file: finds files of stacks, and knows at which line one is while it runs.
+-- Locates stack files, and runs them under a debug hook that tracks the current line and stops
+-- infinite loops.
 
 local core = require "neap.core"
 local fs = require "neap.base.fs"
 local errors = require "neap.base.errors"
 
-local stack_file = {}
+local loader = {}
 
--- Instructions between two looks, and how many looks: together they take a quarter of a second.
-local STEP, STEPS = 1000, 1000
-local ENDLESS = "%s:%d: this runs without end: no stack after a million instructions"
+-- A stack file may run for a million VM instructions, about a quarter of a second under the hook.
+local STEP_INSTRUCTIONS, MAX_STEPS = 1000, 1000
+local LIMIT_ERROR =
+  "%s:%d: stack file did not finish within a million instructions (infinite loop?)"
 
-function stack_file.readable(path)
+--- Tests whether a file or directory can be opened for reading.
+---@param path string
+---@return boolean
+function loader.readable(path)
   local file = io.open(path, "r")
   if file then file:close() end
   return file ~= nil
 end
 
--- The folder so many levels above this file's.
-local function above(levels)
+-- Returns the directory `levels` levels above the one that contains this module.
+local function ancestor_dir(levels)
   local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
   for level = 1, levels do
     local parent = here:match "^(.*/)[^/]+/$"
@@ -27,40 +32,47 @@ local function above(levels)
   return here
 end
 
--- Folders with stacks that are there: of the working directory, of the tree, of an installation.
-function stack_file.folders()
-  local list, known = {}, {}
-  for _, folder in ipairs { "stacks/", above(3) .. "stacks/", above(2) .. "stacks/",
-    above(4) .. "neap/stacks/" } do
-    if not known[folder] and stack_file.readable(folder) then list[#list + 1] = folder end
-    known[folder] = true
+--- Returns the existing directories that are searched for stacks: stacks/ in the working
+--- directory, then those of Neap's source tree or installation.
+---@return string[] directories each ends in "/"
+function loader.search_path()
+  local list, seen = {}, {}
+  for _, dir in ipairs { "stacks/", ancestor_dir(3) .. "stacks/", ancestor_dir(2) .. "stacks/",
+    ancestor_dir(4) .. "neap/stacks/" } do
+    if not seen[dir] and loader.readable(dir) then list[#list + 1] = dir end
+    seen[dir] = true
   end
   return list
 end
 
--- The path of the stack with this name, or that is a path; nil when there is none.
-function stack_file.path(name)
+--- Resolves a stack name. A name that contains "/" or ends in ".lua" is returned unchanged.
+---@param name string
+---@return string|nil path nil if the name is not found
+function loader.path(name)
   if name:find "/" or name:match "%.lua$" then return name end
-  for _, folder in ipairs(stack_file.folders()) do
-    if stack_file.readable(folder .. name .. ".lua") then return folder .. name .. ".lua" end
+  for _, dir in ipairs(loader.search_path()) do
+    if loader.readable(dir .. name .. ".lua") then return dir .. name .. ".lua" end
   end
 end
 
--- Names of the stacks in these folders, for "did you mean".
-function stack_file.names()
+--- Lists the stacks on the search path.
+---@return string[] names
+function loader.names()
   local names = {}
-  for _, folder in ipairs(stack_file.folders()) do
-    for _, file in ipairs(fs.list(folder)) do names[#names + 1] = file:match "^(.*)%.lua$" end
+  for _, dir in ipairs(loader.search_path()) do
+    for _, file in ipairs(fs.list(dir)) do names[#names + 1] = file:match "^(.*)%.lua$" end
   end
   return names
 end
 
--- Enough of a path for a person.
-function stack_file.shown(path)
+--- Shortens a path to its last two components, for messages.
+---@param path string
+---@return string
+function loader.short_path(path)
   return path:match "[^/]*/?[^/]*$"
 end
 
--- The line at which the `return` stands that ends at `line` of this source.
+-- Returns the last line up to `line` that contains `return`, or `line` if there is none.
 local function return_line(source, line)
   local file = io.open(source:match "^@(.*)$" or "", "r")
   local found, number = line, 0
@@ -72,47 +84,56 @@ local function return_line(source, line)
   return found
 end
 
--- Calls body(), which runs a chunk, and gives a function that says where the chunk is meanwhile.
--- A call in a `return` leaves no frame behind, so the lines are followed: `return extend(...)`.
--- A loop without end is stopped; the chunk is not compiled, for compiled code looks at no hooks.
-function stack_file.followed(chunk, body)
-  local about, line, running, steps = debug.getinfo(chunk, "S"), 0, false, 0
+--- Prepares to run a stack file under the debug hook.
+---
+--- `return extend(...)` is a tail call, so the file has no stack frame from which to get the line
+--- of an error. The hook therefore records the last line executed. JIT compilation is disabled for
+--- the chunk, because compiled code does not call hooks.
+---@param chunk function the stack file
+---@param body function calls `chunk`, but not as a tail call
+---@return function locate returns the current "file:line"
+---@return function run `run(handler)` is `xpcall(body, handler)` with the hook installed
+function loader.monitor(chunk, body)
+  local info, line, running, steps = debug.getinfo(chunk, "S"), 0, false, 0
   local hook, mask, count = debug.gethook()
-  local function restore()
+  local function restore_hook()
     if type(hook) == "function" then return debug.sethook(hook, mask, count) end
     debug.sethook()
-    core.guard_restore_hook() -- One of C's cannot be set from here.
+    core.guard_restore_hook() -- debug.sethook cannot reinstall the C hook that handles interrupts.
   end
-  local function follow(event, now)
-    local inside = debug.getinfo(2, "S").source == about.source
+  local function on_hook(event, new_line)
+    local in_chunk = debug.getinfo(2, "S").source == info.source
     if event == "line" then
-      if inside then line = now end
+      if in_chunk then line = new_line end
       return
     end
     steps = steps + 1
-    if steps < STEPS or steps > STEPS and not inside then return end
-    debug.sethook(follow, "l", 1) -- From now on nothing of it runs: a pcall does not help.
-    error(ENDLESS:format(about.short_src, line), 0)
+    if steps < MAX_STEPS or steps > MAX_STEPS and not in_chunk then return end
+    -- Fail on every further instruction, in case the file catches this error with pcall.
+    debug.sethook(on_hook, "l", 1)
+    error(LIMIT_ERROR:format(info.short_src, line), 0)
   end
-  local function on() debug.sethook(follow, "l", steps < STEPS and STEP or 1) end
-  local function at()
+  local function install_hook()
+    debug.sethook(on_hook, "l", steps < MAX_STEPS and STEP_INSTRUCTIONS or 1)
+  end
+  local function locate()
     if not running then return (errors.where()) end
-    restore() -- What follows is ours.
+    restore_hook() -- Do not charge the stack walk to the file's instruction limit.
     local where = errors.where(body)
-    steps = steps + 1 -- The count begins anew.
-    on()
-    return where or ("%s:%d"):format(about.short_src,
-      return_line(about.source, math.max(line, about.linedefined, 1)))
+    steps = steps + 1 -- Reinstalling the hook resets its instruction count, so charge a full step.
+    install_hook()
+    return where or ("%s:%d"):format(info.short_src,
+      return_line(info.source, math.max(line, info.linedefined, 1)))
   end
-  return at, function(...)
+  return locate, function(...)
     jit.off(chunk, true)
-    on()
+    install_hook()
     running = true
     local ok, result = xpcall(body, ...)
     running = false
-    restore()
+    restore_hook()
     return ok, result
   end
 end
 
-return stack_file
+return loader

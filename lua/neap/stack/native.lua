@@ -1,30 +1,32 @@
--- stack_spec: the description of a stack as C gets it.
+-- Converts a stack description to a struct neap_stack_spec.
 --
--- C checks values, so load and set at run time say the same.  It knows lines only as numbers of
--- places: its file is called PLACES, and "\1:7" in what it says is the seventh of them.
+-- Values are parsed and validated in C, so stack files and run-time changes follow the same rules.
+-- The struct has a single file name, but an extended stack has settings from several files. The
+-- file name is therefore set to LOCATION_MARK, and each line number to an index into a list of
+-- locations. The caller replaces "\1:7" in a message from C with the seventh location.
 
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
 
-local stack_spec = {}
+local native = {}
 
 local types = {
   layers = ffi.typeof "struct neap_layer_spec[?]",
   settings = ffi.typeof "struct neap_setting[?]",
 }
 
-local PLACES = "\1"
-stack_spec.PLACES = PLACES
+local LOCATION_MARK = "\1"
+native.LOCATION_MARK = LOCATION_MARK
 
--- Fills a struct neap_setting.  The value, or nil when C need not see it.
-local function setting_for(c, setting, layer, problem)
+-- Fills in the struct neap_setting `c`. Returns the value stored, or nil if it is invalid.
+local function fill_setting(c, setting, layer, report)
   local value = setting.value
   if type(value) == "string" and value:find "%${" then
-    problem(setting.at, "%s.%s: %q is not replaced: write env(\"NAME\", default) instead",
+    report(setting.at, "%s.%s: %q is not expanded; use env(\"NAME\", default)",
       layer.name, setting.name, value)
     return nil
   elseif type(value) == "string" and value:find "%z" then
-    problem(setting.at, "%s.%s: %q has a zero byte", layer.name, setting.name, value)
+    report(setting.at, "%s.%s: %q contains a NUL byte", layer.name, setting.name, value)
     return nil
   elseif type(value) == "boolean" then
     value = value and "on" or "off"
@@ -37,42 +39,47 @@ local function setting_for(c, setting, layer, problem)
   elseif type(value) == "string" then
     c.text = value
   else
-    problem(setting.at, "%s.%s: a %s is no value", layer.name, setting.name, type(value))
+    report(setting.at, "%s.%s: the value must be a string, number or boolean, got %s", layer.name,
+      setting.name, type(value))
     return nil
   end
   return value
 end
 
--- The C form, the places, and what has to live as long as it.  problem(at, format, ...) is told
--- what cannot be handed on.
-function stack_spec.of(description, problem)
-  local spec, places, keep = ffi.new "struct neap_stack_spec", {}, {}
-  local function number(at)
-    places[#places + 1] = at
-    return #places
+--- Builds the C form of a description. Settings that cannot be converted are reported and omitted.
+---@param description neap.StackDescription must outlive the result
+---@param report fun(location:string,format:string,...)
+---@return ffi.cdata* spec struct neap_stack_spec
+---@return string[] locations the "file:line" for each line number used in `spec`
+---@return table anchors the memory that `spec` points to; keep it for as long as `spec`
+function native.build(description, report)
+  local spec, locations, anchors = ffi.new "struct neap_stack_spec", {}, {}
+  local function add_location(at)
+    locations[#locations + 1] = at
+    return #locations
   end
-  spec.name, spec.file = description.name, PLACES
+  spec.name, spec.file = description.name, LOCATION_MARK
   spec.count = #description.layers
   local layers = types.layers(#description.layers)
   for index, layer in ipairs(description.layers) do
     local c = layers[index - 1]
     local settings = types.settings(#layer.settings)
-    c.class, c.line = layer.class.class, number(layer.at)
+    c.class, c.line = layer.class.class, add_location(layer.at)
     if layer.as then c.as = layer.as end
     c.settings, c.setting_count = settings, 0
     for _, setting in ipairs(layer.settings) do
-      local value = setting_for(settings[c.setting_count], setting, layer, problem)
+      local value = fill_setting(settings[c.setting_count], setting, layer, report)
       if value ~= nil then
-        settings[c.setting_count].line = number(setting.at)
+        settings[c.setting_count].line = add_location(setting.at)
         c.setting_count = c.setting_count + 1
-        keep[#keep + 1] = value
+        anchors[#anchors + 1] = value
       end
     end
-    keep[#keep + 1] = settings
+    anchors[#anchors + 1] = settings
   end
   spec.layers = layers
-  keep[#keep + 1] = layers
-  return spec, places, keep
+  anchors[#anchors + 1] = layers
+  return spec, locations, anchors
 end
 
-return stack_spec
+return native

@@ -41,7 +41,7 @@ describe("diagnostics", function()
       return s.extend("lan", { s.after("udp", s.discard { up = 0.5 }) })
     end)
     assert.equal(1, #problems)
-    has(problems[1], 'discard stands below udp, where no message comes: before("udp", ...)')
+    has(problems[1], 'discard is below udp and would get no messages; use before("udp", ...)')
   end)
 
   it("reject a map's reserved and unknown handlers, while the others are called", function()

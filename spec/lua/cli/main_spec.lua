@@ -43,7 +43,7 @@ describe("neap help", function()
     local text = neap "help state"
     has(text, "state - a joining member can fetch the application state\n"
       .. "Provided by: state_transfer\n")
-    has(text, "stack state - As lan")
+    has(text, "stack state - The lan stack")
     has(neap "help sync", "Provided by: no layer\nBroken by: drop\n\nunicast.sync - ")
   end)
 
@@ -119,7 +119,7 @@ end)
 
 describe("neap show", function()
   it("names the stack and the one it extends", function()
-    has(neap "show lossy", "lossy (from lan) - As lan, while")
+    has(neap "show lossy", "lossy (from lan) - The lan stack, with")
     has(neap "show lan", "lan - Reliable")
   end)
 

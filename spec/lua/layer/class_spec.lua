@@ -1,4 +1,4 @@
--- class: what is wrong with a layer is said when it is made, or when a stack is checked.
+-- Errors in a layer definition, reported by neap.layer or when a stack is validated.
 
 local fails = require("support.expect").fails
 local neap = require "neap"
@@ -10,36 +10,38 @@ describe("neap.layer", function()
     return function() neap.layer "bad" (definition) end
   end
 
-  it("says what is wrong with a layer", function()
-    fails("a layer has no field 'upp'", make { doc = "x", upp = function() end })
-    fails("says in doc what it promises", make {})
-    fails("up is a function, not a number", make { doc = "x", up = 5 })
-    fails("a direction has one form",
+  it("rejects invalid definitions", function()
+    fails("unknown field 'upp' in the layer definition", make { doc = "x", upp = function() end })
+    fails("the layer definition must have a 'doc'", make {})
+    fails("'up' must be a function, got number", make { doc = "x", up = 5 })
+    fails("cannot define both 'up' and 'each_up'",
       make { doc = "x", up = function() end, each_up = function() end })
-    fails("bad.n needs a doc line", make { doc = "x", attrs = { param { "n", default = 1 } } })
-    fails("live is no, now, tick or timer",
+    fails("bad.n: 'doc' must be a string",
+      make { doc = "x", attrs = { param { "n", default = 1 } } })
+    fails("'live' must be no, now, tick or timer",
       make { doc = "x", attrs = { param { "n", default = 1, live = "soon", doc = "x" } } })
-    fails("layers have a method of that name",
+    fails("attribute name 'hold' is reserved for a method",
       make { doc = "x", attrs = { param { "hold", default = 1, doc = "x" } } })
-    fails("the default: duration 5 needs a unit",
+    fails("bad.n: default: duration 5 needs a unit",
       make { doc = "x", attrs = { param { "n", unit = "ns", default = 5, doc = "x" } } })
-    fails("bad.n: unit is a string, not a number",
+    fails("bad.n: 'unit' must be a string, got number",
       make { doc = "x", attrs = { param { "n", default = 1, unit = 5, doc = "x" } } })
-    fails("headers need an id", make { doc = "x", headers = { { "a", "u8" } } })
-    fails("has no form 'u9'", make { doc = "x", headers = { id = 2100, { "a", "u9" } } })
-    fails("is no earlier field",
+    fails("header 'id' must be an integer", make { doc = "x", headers = { { "a", "u8" } } })
+    fails("has unknown type 'u9'", make { doc = "x", headers = { id = 2100, { "a", "u9" } } })
+    fails("is not an earlier field",
       make { doc = "x", headers = { id = 2100, { "a", "u8", when = { "b", 1 } } } })
-    fails("attrs are written param", make { doc = "x", attrs = { { "n" } } })
-    fails("an operation is written", make { doc = "x", ops = { hit = function() end } })
-    fails("a layer's name is one word", neap.layer, "two words")
+    fails("attrs[1] must be created by neap.param", make { doc = "x", attrs = { { "n" } } })
+    fails("operation 'hit' must be a table", make { doc = "x", ops = { hit = function() end } })
+    fails("the name must be an identifier", neap.layer, "two words")
   end)
 
-  it("says it at the line of the layer, also when that is what a file returns", function()
+  it("reports the line of the definition, even in a tail call", function()
     local chunk = loadstring('\n\nreturn require("neap").layer "bad" { dok = "x" }', "@bad.lua")
-    fails("bad.lua:3: bad: a layer has no field 'dok' (did you mean 'doc'?)", chunk)
+    fails("bad.lua:3: bad: unknown field 'dok' in the layer definition (did you mean 'doc'?)",
+      chunk)
   end)
 
-  it("refuses header ids that clash, when the stack is checked", function()
+  it("rejects a stack in which two layers use the same header id", function()
     local one = neap.layer "one" { doc = "x", headers = { id = 2101, { "a", "u8" } } }
     local two = neap.layer "two" { doc = "x", headers = { id = 2101, { "b", "u8" } } }
     local sim = neap.sim { seed = 1 }
@@ -47,7 +49,7 @@ describe("neap.layer", function()
     fails("2101", sim.join, sim, "g", { stack = stack, name = "ann" })
   end)
 
-  it("keeps promises: what it needs must be there", function()
+  it("rejects a stack that does not provide a required guarantee", function()
     local needy = neap.layer "needy" { doc = "x", requires = "view" }
     local stack = neap.stack(function(s) return s.stack "t" { "S.", needy {}, s.udp {} } end)
     local sim = neap.sim { seed = 1 }

@@ -1,11 +1,11 @@
--- header: what layers in Lua put on their messages, beyond numbers.
+-- Headers of Lua layers: multiple headers, compound and variable-length fields, and errors.
 
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
 
--- Members over the wire with these layers, top first.
-local function over(layers, options, names)
+-- Starts members whose stack is `layers`, top first, above udp.
+local function start_members(layers, options, names)
   local stack = neap.stack(function(s)
     local list = { "S." }
     for _, layer in ipairs(layers) do list[#list + 1] = layer {} end
@@ -17,42 +17,42 @@ local function over(layers, options, names)
   return sim, m
 end
 
--- A layer that only has what the spec gives it.
-local numbers = 0
+-- Defines a layer with a unique name.
+local layer_count = 0
 local function layer(definition)
-  numbers = numbers + 1
-  definition.doc = "For the spec."
-  return neap.layer("headed" .. numbers) (definition)
+  layer_count = layer_count + 1
+  definition.doc = "A layer under test."
+  return neap.layer("headed" .. layer_count) (definition)
 end
 
-describe("headers of a layer in Lua", function()
-  it("may be several, each by its name, with fields of any form", function()
+describe("the headers of a Lua layer", function()
+  it("are selected by name and carry strings, addresses, view ids and digests", function()
     local seen = {}
     local both = layer {
       headers = {
-        { "ask", id = 2801, { "key", "str" }, { "raw", "bytes" }, { "who", "addr" },
+        { "query", id = 2801, { "key", "str" }, { "raw", "bytes" }, { "who", "addr" },
           { "both", "seq2" }, { "more", "addrs" } },
-        { "tell", id = 2802, { "view", "view_id" }, { "state", "digest_opt" }, { "n", "clong" } },
+        { "reply", id = 2802, { "view", "view_id" }, { "state", "digest_opt" }, { "n", "clong" } },
       },
       each_down = function(self, m)
         local me = self:address()
         self:put(m, { key = "a key \0 with ü", raw = "\1\2\0", who = me, both = { 3, 2 ^ 40 },
-          more = { me, me } }, "ask")
+          more = { me, me } }, "query")
         self:put(m, { view = { creator = me, number = 7 }, n = 5,
-          state = { { member = me, delivered = 4, received = 9 } } }, "tell")
+          state = { { member = me, delivered = 4, received = 9 } } }, "reply")
         self:pass_down(m)
       end,
       each_up = function(self, m)
-        local ask, tell = self:get(m, "ask"), self:get(m, "tell")
-        seen = { ask.key, ask.raw, ask.who == m.from_address, ask.both[2], #ask.more,
-          ask.more[2] == m.from_address, tell.view.number, tell.view.creator == m.from_address,
-          tell.state[1].delivered, tell.state[1].received, tell.n }
-        self:drop(m, "tell")
-        seen[#seen + 1] = self:get(m, "tell") == nil and self:get(m) ~= nil
+        local query, reply = self:get(m, "query"), self:get(m, "reply")
+        seen = { query.key, query.raw, query.who == m.from_address, query.both[2], #query.more,
+          query.more[2] == m.from_address, reply.view.number, reply.view.creator == m.from_address,
+          reply.state[1].delivered, reply.state[1].received, reply.n }
+        self:drop(m, "reply")
+        seen[#seen + 1] = self:get(m, "reply") == nil and self:get(m) ~= nil
         self:pass_up(m)
       end,
     }
-    local sim, m = over { both }
+    local sim, m = start_members { both }
     m.ann:send("body", { loopback = false })
     sim:settle()
     assert.same({ "a key \0 with ü", "\1\2\0", true, 2 ^ 40, 2, true, 7, true, 4, 9, 5, true },
@@ -61,7 +61,7 @@ describe("headers of a layer in Lua", function()
     sim:close()
   end)
 
-  it("hold their texts as long as the message, through windows, pieces and other layers", function()
+  it("keep their strings through fragmentation and retransmission", function()
     local function tagging(id, seen)
       return layer {
         headers = { id = id, { "tag", "str" } },
@@ -70,8 +70,8 @@ describe("headers of a layer in Lua", function()
           self:pass_down(m)
         end,
         each_up = function(self, m)
-          local head = self:get(m)
-          if head then seen[#seen + 1] = head.tag end
+          local hdr = self:get(m)
+          if hdr then seen[#seen + 1] = hdr.tag end
           self:pass_up(m)
         end,
       }
@@ -92,17 +92,17 @@ describe("headers of a layer in Lua", function()
       assert.equal("2804:" .. i * 9000, lower[i])
       assert.equal(i * 9000, #m.bob.got[i])
     end
-    sim:close() -- asserts that all memory is back
+    sim:close() -- Asserts that no memory was leaked.
   end)
 
-  it("say what is wrong with them", function()
+  it("reject invalid declarations and values", function()
     local function make(headers)
       return function() layer { headers = headers } end
     end
-    fails("a list of 1 to 6 of them", make {})
-    fails("one of several headers begins with its name", make { { id = 2805 }, { id = 2806 } })
-    fails("is none of the known ones", make { id = 999 })
-    fails("has no form 'strr' (did you mean 'str'?)", make { id = 2805, { "a", "strr" } })
+    fails("a list of 1 to 6 headers", make {})
+    fails("header 1 must start with a name", make { { id = 2805 }, { id = 2806 } })
+    fails("header id 999 is reserved", make { id = 999 })
+    fails("has unknown type 'strr' (did you mean 'str'?)", make { id = 2805, { "a", "strr" } })
     local wrong = layer {
       headers = { id = 2807, { "who", "addr" } },
       each_down = function(self, m)
@@ -110,9 +110,9 @@ describe("headers of a layer in Lua", function()
         self:pass_down(m)
       end,
     }
-    local sim, m = over { wrong }
+    local sim, m = start_members { wrong }
     m.ann:send "x"
-    fails("'nobody' is no address", sim.settle, sim)
+    fails("'nobody' is not a valid member address", sim.settle, sim)
     for _, sizes in ipairs { { 40000, 0 }, { 20000, 20000 } } do
       local large = layer {
         headers = { id = 2808, { "one", "ascii" }, { "two", "str" } },
@@ -121,12 +121,12 @@ describe("headers of a layer in Lua", function()
           self:pass_down(msg)
         end,
       }
-      sim, m = over { large }
+      sim, m = start_members { large }
       m.ann:send "x"
-      fails("a header of 40000 bytes; at most 30000, what is larger goes", sim.settle, sim)
+      fails("header has 40000 bytes, but the maximum is 30000; use the message", sim.settle, sim)
     end
     local missing = layer { each_up = function(self, msg) self:get(msg, "nix") end }
-    sim, m = over { missing }
+    sim, m = start_members { missing }
     m.ann:send "x"
     fails("has no header 'nix'", sim.settle, sim)
   end)

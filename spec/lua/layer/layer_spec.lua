@@ -1,4 +1,4 @@
--- layer: layers written in Lua, in both forms.
+-- Lua layers: message handlers, headers, events, parameters and error handling.
 
 local fails = require("support.expect").fails
 local members = require "support.members"
@@ -6,15 +6,15 @@ local neap = require "neap"
 
 local param, gauge, counter = neap.param, neap.gauge, neap.counter
 
--- Two members over the wire with this layer.
-local function over(layer, options)
+-- Starts two members whose stack is `layer` above udp.
+local function start_pair(layer, options)
   local stack = neap.stack(function(s) return s.stack "test" { "S.", layer {}, s.udp {} } end)
   local sim, m = members.new({ "ann", "bob" }, options, stack)
   sim:run "1ms"
   return sim, m
 end
 
-describe("a layer in short form", function()
+describe("a layer with a per-message handler", function()
   local third = neap.layer "third" {
     doc = "Drops every third message of each sender.",
     attrs = { param { "n", default = 3, min = 2, live = "now", doc = "Drop one in n." } },
@@ -26,28 +26,28 @@ describe("a layer in short form", function()
   }
 
   it("is called once per message, with the state of its sender", function()
-    local sim, m = over(third)
+    local sim, m = start_pair(third)
     for i = 1, 7 do m.ann:send(i) end
     sim:settle()
     assert.equal("1 2 4 5 7", table.concat(m.bob.got, " "))
     m.bob.third.n = 2
     for i = 1, 4 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.got, " ")) -- 7 were seen before
+    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.got, " ")) -- The count continues from 7.
   end)
 
-  it("frees what it does not pass", function()
-    local sim, m = over(third)
+  it("frees the messages that it does not pass on", function()
+    local sim, m = start_pair(third)
     for i = 1, 100 do m.ann:send(i) end
     sim:settle()
     assert.equal(67, #m.bob.got)
-    sim:close() -- asserts that the pools are full again
+    sim:close() -- Asserts that no message was leaked.
   end)
 
-  it("has state that comes and goes with the members", function()
+  it("gets peer_gone with the state of a member that leaves the view", function()
     local gone = {}
     local watch = neap.layer "watch" {
-      doc = "Says who went.",
+      doc = "Records departed members.",
       requires = "view",
       peer = function(_, name) return { name = name } end,
       peer_gone = function(_, p) gone[#gone + 1] = p.name end,
@@ -62,30 +62,30 @@ describe("a layer in short form", function()
     local last = m.ann:view().members[3]
     sim:kill(last)
     sim:run "40s"
-    assert.same({ last, last }, gone) -- of the two that are left
+    assert.same({ last, last }, gone) -- Once at each surviving member.
   end)
 end)
 
-describe("a layer in batch form", function()
-  it("sees what came together, and may turn it round", function()
-    local turn = neap.layer "turn" {
-      doc = "Each batch the other way round.",
+describe("a layer with a batch handler", function()
+  it("can reorder the messages of a batch", function()
+    local reverser = neap.layer "turn" {
+      doc = "Reverses each batch.",
       up = function(self, batch)
         local list = {}
         for m in batch:each() do list[#list + 1] = m end
         for index = #list, 1, -1 do self:pass_up(list[index]) end
       end,
     }
-    local sim, m = over(turn)
+    local sim, m = start_pair(reverser)
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
     assert.equal("3 2 1", table.concat(m.bob.got, " "))
   end)
 
-  it("sees messages going down", function()
+  it("handles messages in both directions", function()
     local directions = {}
     local both = neap.layer "both" {
-      doc = "Writes down what passes.",
+      doc = "Logs every message.",
       down = function(self, batch)
         for m in batch:each() do
           directions[#directions + 1] = "down " .. m.body
@@ -99,7 +99,7 @@ describe("a layer in batch form", function()
         end
       end,
     }
-    local sim, m = over(both)
+    local sim, m = start_pair(both)
     m.ann:send "x"
     sim:settle()
     table.sort(directions)
@@ -112,10 +112,10 @@ describe("a layer in batch form", function()
       self.waiting_list, self.held = {}, 0
     end
     local late = neap.layer "late" {
-      doc = "Passes everything after a while.",
+      doc = "Delays incoming messages.",
       attrs = {
-        param { "delay", unit = "ns", default = "10ms", live = "now", doc = "How long." },
-        gauge { "held", unit = "messages", doc = "Waiting now." },
+        param { "delay", unit = "ns", default = "10ms", live = "now", doc = "Delivery delay." },
+        gauge { "held", unit = "messages", doc = "Messages being delayed." },
       },
       open = function(self) self.waiting_list = {} end,
       up = function(self, batch)
@@ -127,7 +127,7 @@ describe("a layer in batch form", function()
       end,
       check = function(self) assert(#self.waiting_list == self.held) end,
     }
-    local sim, m = over(late)
+    local sim, m = start_pair(late)
     m.ann:send "x"
     sim:run "5ms"
     assert.same({}, m.bob.got)
@@ -140,23 +140,23 @@ describe("a layer in batch form", function()
     sim:close()
   end)
 
-  it("cannot touch what it passed, freed or did not hold", function()
-    local problems, kept = {}, nil
-    local rude = neap.layer "rude" {
-      doc = "Touches what is not its own.",
+  it("gets an error when it uses a message that it has passed on", function()
+    local problems, stale = {}, nil
+    local faulty = neap.layer "rude" {
+      doc = "Uses messages after passing them on.",
       up = function(self, batch)
         for m in batch:each() do
-          local before = kept
+          local before = stale
           if before then
             problems[#problems + 1] = select(2, pcall(function() return before.body end))
           end
-          kept = m
+          stale = m
           self:pass_up(m)
           problems[#problems + 1] = select(2, pcall(self.pass_up, self, m))
         end
       end,
     }
-    local sim, m = over(rude)
+    local sim, m = start_pair(faulty)
     m.ann:send "x"
     sim:settle()
     m.ann:send "y"
@@ -169,16 +169,16 @@ describe("a layer in batch form", function()
 end)
 
 describe("a layer's header", function()
-  it("is written and read by its fields", function()
-    local heads = {}
+  it("carries its fields to the receiver, omitting those whose condition is false", function()
+    local headers = {}
     local counting = neap.layer "counting" {
-      doc = "Numbers.",
+      doc = "Numbers outgoing messages.",
       headers = {
         id = 2049,
         { "kind", "u8", "1 or 2" },
-        { "seq", "clong", "place" },
-        { "late", "flag", "or not" },
-        { "extra", "i32", "only of kind 2", when = { "kind", 2 } },
+        { "seq", "clong", "seqno" },
+        { "late", "flag", "always true" },
+        { "extra", "i32", "present only if kind is 2", when = { "kind", 2 } },
       },
       open = function(self) self.last = 0 end,
       down = function(self, batch)
@@ -191,44 +191,45 @@ describe("a layer's header", function()
       up = function(self, batch)
         for m in batch:each() do
           local h = self:get(m)
-          heads[#heads + 1] = { h.kind, h.seq, h.late, h.extra, pcall(function() return h.nix end) }
+          headers[#headers + 1] =
+            { h.kind, h.seq, h.late, h.extra, pcall(function() return h.nix end) }
           self:pass_up(m)
         end
       end,
     }
-    local sim, m = over(counting)
+    local sim, m = start_pair(counting)
     m.ann:send("a", { loopback = false })
     m.ann:send("b", { loopback = false })
     sim:settle()
-    local of_bob = {}
-    for _, head in ipairs(heads) do of_bob[#of_bob + 1] = table.concat({ tostring(head[1]),
-      ("%.0f"):format(head[2]), tostring(head[3]), tostring(head[4]) }, " ") end
-    local text = table.concat(of_bob, "; ")
+    local lines = {}
+    for _, hdr in ipairs(headers) do lines[#lines + 1] = table.concat({ tostring(hdr[1]),
+      ("%.0f"):format(hdr[2]), tostring(hdr[3]), tostring(hdr[4]) }, " ") end
+    local text = table.concat(lines, "; ")
     assert.truthy(text:find("1 1099511627777 true 0", 1, true), text)
     assert.truthy(text:find("2 1099511627778 true -7", 1, true), text)
-    assert.is_false(heads[1][5])
-    assert.truthy(heads[1][6]:find("the header has no field 'nix'", 1, true))
+    assert.is_false(headers[1][5])
+    assert.truthy(headers[1][6]:find("the header has no field 'nix'", 1, true))
   end)
 
-  it("has no other fields than those", function()
+  it("rejects an undeclared field", function()
     local typo = neap.layer "typo" {
-      doc = "Writes a field that is not there.",
+      doc = "Writes a misspelled field.",
       headers = { id = 2990, { "seq", "clong" } },
       each_down = function(self, m)
         self:put(m, { sec = 1 })
         self:pass_down(m)
       end,
     }
-    local sim, m = over(typo)
+    local sim, m = start_pair(typo)
     m.ann:send "x"
     fails("the header of typo has no field 'sec' (did you mean 'seq'?)", sim.settle, sim)
   end)
 
-  it("is absent on messages without it", function()
+  it("is nil on a message that does not carry it", function()
     local seen
     local reader = neap.layer "reader" {
-      doc = "Reads.",
-      headers = { id = 2050, { "seq", "clong", "place" } },
+      doc = "Reads a header that it never writes.",
+      headers = { id = 2050, { "seq", "clong", "seqno" } },
       up = function(self, batch)
         for m in batch:each() do
           seen = self:get(m) == nil
@@ -236,16 +237,16 @@ describe("a layer's header", function()
         end
       end,
     }
-    local sim, m = over(reader)
+    local sim, m = start_pair(reader)
     m.ann:send "x"
     sim:settle()
     assert.is_true(seen)
   end)
 
-  it("drops on rules by its fields", function()
+  it("can be matched by a simulator drop rule", function()
     local plain = neap.layer "plain" {
-      doc = "Numbers.",
-      headers = { id = 2051, { "seq", "clong", "place" } },
+      doc = "Numbers outgoing messages.",
+      headers = { id = 2051, { "seq", "clong", "seqno" } },
       open = function(self) self.last = 0 end,
       down = function(self, batch)
         for m in batch:each() do
@@ -255,7 +256,7 @@ describe("a layer's header", function()
         end
       end,
     }
-    local sim, m = over(plain)
+    local sim, m = start_pair(plain)
     sim:drop { layer = "plain", seq = 2, to = "bob" }
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
@@ -263,8 +264,8 @@ describe("a layer's header", function()
   end)
 end)
 
-describe("a layer in Lua", function()
-  it("makes messages of its own, that the application never sees", function()
+describe("a Lua layer", function()
+  it("exchanges protocol messages that the application does not receive", function()
     local pongs = 0
     local ping = neap.layer "pinger" {
       doc = "Answers every message.",
@@ -293,10 +294,10 @@ describe("a layer in Lua", function()
     assert.same({}, m.ann.got)
   end)
 
-  it("sees events, and says whether they travel on", function()
+  it("receives view events and forwards them by default", function()
     local seen = {}
     local watch = neap.layer "events" {
-      doc = "Watches.",
+      doc = "Records views and consumes suspicions.",
       event = function(_, event, up)
         if event.kind == "view" and up then
           seen[#seen + 1] = table.concat(event.view.members, " ")
@@ -312,33 +313,33 @@ describe("a layer in Lua", function()
     assert.equal(view, seen[#seen])
   end)
 
-  it("raises events", function()
-    local trouble
+  it("sends events to the application", function()
+    local warning
     local alarm = neap.layer "alarm" {
-      doc = "Raises trouble.",
+      doc = "Sends a warning for each message.",
       up = function(self, batch)
         for m in batch:each() do
-          self:event_up("warning", { text = "it burns" })
+          self:event_up("warning", { text = "overheated" })
           self:pass_up(m)
         end
       end,
     }
-    local sim, m = over(alarm)
-    m.bob:on("warning", function(t) trouble = t.text end)
+    local sim, m = start_pair(alarm)
+    m.bob:on("warning", function(t) warning = t.text end)
     m.ann:send "x"
     sim:settle()
-    assert.equal("it burns", trouble)
+    assert.equal("overheated", warning)
   end)
 
-  it("has operations", function()
+  it("exposes operations that take arguments", function()
     local op = neap.layer "op" {
-      doc = "Has one.",
-      attrs = { counter { "hits", doc = "Of hit." } },
+      doc = "Has one operation.",
+      attrs = { counter { "hits", doc = "Total added by hit()." } },
       ops = {
         hit = { doc = "Counts.", run = function(self, by) self.hits = self.hits + (by or 1) end },
       },
     }
-    local sim, m = over(op)
+    local sim, m = start_pair(op)
     m.bob.op:hit()
     m.bob.op:hit(4)
     m.ann:send "x"
@@ -346,16 +347,16 @@ describe("a layer in Lua", function()
     assert.equal(5, m.bob.op.hits)
   end)
 
-  it("is told of sets, and may refuse them", function()
+  it("validates parameter changes and is notified of them", function()
     local changes = {}
     local choosy = neap.layer "choosy" {
-      doc = "Likes even numbers.",
+      doc = "Has a parameter of each type.",
       attrs = {
         param { "even", default = 2, live = "now", doc = "An even number." },
-        param { "pause", unit = "ns", default = "5ms", live = "timer", doc = "A time." },
+        param { "delay", unit = "ns", default = "5ms", live = "timer", doc = "A time." },
         param { "mode", default = "a", choices = "a b", live = "now", doc = "A choice." },
         param { "on", default = true, live = "now", doc = "A flag." },
-        param { "chance", default = 0.5, real = true, max = 1, live = "now", doc = "A real." },
+        param { "ratio", default = 0.5, real = true, max = 1, live = "now", doc = "A real." },
         param { "label", default = "x", live = "now", doc = "A text." },
       },
       validate = function(_, name, value)
@@ -365,33 +366,33 @@ describe("a layer in Lua", function()
         changes[#changes + 1] = name .. "=" .. tostring(self[name])
       end,
     }
-    local _, m = over(choosy)
+    local _, m = start_pair(choosy)
     m.bob.choosy.even = 4
-    m.bob.choosy.pause = "7ms"
+    m.bob.choosy.delay = "7ms"
     m.bob.choosy.mode = "b"
     m.bob.choosy.on = false
-    m.bob.choosy.chance = 0.25
+    m.bob.choosy.ratio = 0.25
     m.bob.choosy.label = "y"
-    assert.equal("even=4 pause=7ms mode=b on=false chance=0.25 label=y", table.concat(changes, " "))
-    assert.equal("7ms", tostring(m.bob.choosy.pause))
+    assert.equal("even=4 delay=7ms mode=b on=false ratio=0.25 label=y", table.concat(changes, " "))
+    assert.equal("7ms", tostring(m.bob.choosy.delay))
     assert.equal("b", m.bob.choosy.mode)
     assert.is_false(m.bob.choosy.on)
-    assert.equal(0.25, m.bob.choosy.chance)
+    assert.equal(0.25, m.bob.choosy.ratio)
     assert.equal("y", m.bob.choosy.label)
     fails("choosy.even: that is odd", function() m.bob.choosy.even = 5 end)
-    fails("choosy.chance", function() m.bob.choosy.chance = 2 end)
+    fails("choosy.ratio", function() m.bob.choosy.ratio = 2 end)
     fails("choosy.mode", function() m.bob.choosy.mode = "c" end)
     assert.equal(4, m.bob.choosy.even)
   end)
 
-  it("has time and chance from the world", function()
-    local at, drawn = {}, {}
+  it("uses the simulator's clock and random numbers", function()
+    local at, numbers = {}, {}
     local clock = neap.layer "clock" {
-      doc = "Ticks.",
+      doc = "Runs a timer three times.",
       open = function(self)
         local function tick(layer)
           at[#at + 1] = layer:now()
-          drawn[#drawn + 1] = layer:random(1000)
+          numbers[#numbers + 1] = layer:random(1000)
           if #at < 3 then layer:after("1ms", tick) end
         end
         self:after("1ms", tick, { background = true })
@@ -402,14 +403,14 @@ describe("a layer in Lua", function()
     sim:join("g", { stack = stack, name = "ann" })
     sim:run "1s"
     assert.same({ 1e6, 2e6, 3e6 }, at)
-    for _, number in ipairs(drawn) do assert.is_true(number >= 0 and number < 1000) end
+    for _, number in ipairs(numbers) do assert.is_true(number >= 0 and number < 1000) end
   end)
 end)
 
 describe("an error in a Lua layer", function()
   local function bomb(name, what)
     return neap.layer(name) {
-      doc = "Fails.",
+      doc = "Fails on the message 'boom'.",
       up = function(self, batch)
         for m in batch:each() do
           if m.body == "boom" then what() end
@@ -419,9 +420,9 @@ describe("an error in a Lua layer", function()
     }
   end
 
-  it("stops that stack where it stands, and no other", function()
+  it("stops only the stack in which it occurs", function()
     local function exploding() error "exploded" end
-    local sim, m = over(bomb("bomb", exploding))
+    local sim, m = start_pair(bomb("bomb", exploding))
     local texts = {}
     m.bob:on("error", function(text) texts[#texts + 1] = text end)
     m.ann:on("error", function() end)
@@ -441,8 +442,8 @@ describe("an error in a Lua layer", function()
     sim:close()
   end)
 
-  it("leaves nobody waiting for the stack", function()
-    local sim, m = over(bomb("bomb3", function() error "exploded" end))
+  it("makes send fail and lets leave return", function()
+    local sim, m = start_pair(bomb("bomb3", function() error "exploded" end))
     m.bob:on("error", function() end)
     local results = {}
     m.ann:send("boom", { loopback = false })
@@ -457,13 +458,13 @@ describe("an error in a Lua layer", function()
     assert.is_false(m.bob:is_open())
   end)
 
-  it("comes out of sim:run when nobody handles it", function()
-    local sim, m = over(bomb("bomb2", function() error "exploded" end))
+  it("is raised by sim:run if there is no error handler", function()
+    local sim, m = start_pair(bomb("bomb2", function() error "exploded" end))
     m.ann:send("boom", { loopback = false })
     fails("layer bomb2 stopped its stack", sim.run, sim, "1s")
   end)
 
-  it("in open refuses to join", function()
+  it("makes the join fail if it occurs in open", function()
     local closed = neap.layer "closed" {
       doc = "Cannot open.",
       open = function() error "no key" end,
@@ -476,15 +477,16 @@ describe("an error in a Lua layer", function()
     assert.matches("closed: cannot open: .*layer_spec.lua:%d+: no key$", detail)
   end)
 
-  it("in close is told, also when nothing happens any more", function()
-    local sim, m = over(neap.layer "keeper" { doc = "Stays.", close = function() error "no" end })
+  it("is reported if it occurs in close, even when the simulation is idle", function()
+    local sim, m =
+      start_pair(neap.layer "keeper" { doc = "Fails.", close = function() error "no" end })
     for _, name in ipairs { "ann", "bob" } do m[name]:close() end
     fails("layer keeper stopped its stack: ", sim.run, sim, "1ms")
   end)
 
-  it("in check stops the stack too", function()
+  it("stops the stack if it occurs in check", function()
     local wrong = neap.layer "wrong" {
-      doc = "Believes what is not so.",
+      doc = "Has an invariant that never holds.",
       check = function() error "two and two is five" end,
     }
     local stack = neap.stack(function(s) return s.stack "t" { "S.", wrong {}, s.udp {} } end)

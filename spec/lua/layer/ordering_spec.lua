@@ -1,4 +1,5 @@
--- What layers in Lua pass on goes in the order of their calls, though most of it is moved later.
+-- Messages leave a Lua layer in the order of its pass_up and pass_down calls, although most are
+-- only counted at first and moved later. Also runs the Lua layer benchmark as a smoke test.
 
 local build = require "support.build"
 local neap = require "neap"
@@ -6,56 +7,56 @@ local random = require "support.random"
 
 local counter = neap.counter
 
-describe("a layer in Lua", function()
-  it("passes on in the order of its calls, whatever it does to messages", function()
+describe("a Lua layer", function()
+  it("outputs messages in call order under a random mix of pass, hold, clone and free", function()
     for seed = 1, 20 do
-      local r, aside, rising, falling, kept = random.new(seed), {}, {}, {}, 0
+      local r, held, passed_up, passed_down, dropped = random.new(seed), {}, {}, {}, 0
       local function pass(self, m)
-        local list = m.body
+        local body = m.body
         if r:below(4) > 0 then
-          rising[#rising + 1] = list
+          passed_up[#passed_up + 1] = body
           self:pass_up(m)
         else
-          falling[#falling + 1] = list
+          passed_down[#passed_down + 1] = body
           self:pass_down(m)
         end
       end
       local stir = neap.layer("stir" .. seed) {
-        doc = "Does anything.",
+        doc = "Applies a random action to each message.",
         requires = "multicast",
-        headers = { id = 2700 + seed, { "turned", "flag", "it came up before" } },
+        headers = { id = 2700 + seed, { "turned", "flag", "never set" } },
         up = function(self, batch)
           for m in batch:each() do
-            local what = r:below(8)
+            local action = r:below(8)
             if m.own or self:get(m) or m.from == "bob" then
               self:free(m)
-            elseif what < 4 then
+            elseif action < 4 then
               pass(self, m)
-            elseif what == 4 then
-              kept = kept + 1
-              if r:below(2) == 0 then self:free(m) end -- Or leaves it.
-            elseif what == 5 then
-              aside[#aside + 1] = self:hold(m)
-            elseif what == 6 then
-              aside[#aside + 1] = self:hold(m)
-              while #aside > 0 do pass(self, table.remove(aside, 1 + r:below(#aside))) end
+            elseif action == 4 then
+              dropped = dropped + 1
+              if r:below(2) == 0 then self:free(m) end -- Otherwise it is freed implicitly.
+            elseif action == 5 then
+              held[#held + 1] = self:hold(m)
+            elseif action == 6 then
+              held[#held + 1] = self:hold(m)
+              while #held > 0 do pass(self, table.remove(held, 1 + r:below(#held))) end
             else
-              local more = self:clone(m)
+              local copy = self:clone(m)
               pass(self, m)
-              pass(self, more)
+              pass(self, copy)
             end
           end
         end,
       }
       local below = neap.layer("below" .. seed) {
-        doc = "Remembers what comes down from stir.",
+        doc = "Records the messages that the layer above sends back down.",
         attrs = { counter { "seen", doc = "Messages." } },
         down = function(self, batch)
-          self.came = self.came or {}
+          self.received = self.received or {}
           for m in batch:each() do
             if m.from ~= "bob" then
-              self.came[#self.came + 1] = m.body
-              falling.came = self.came
+              self.received[#self.received + 1] = m.body
+              passed_down.received = self.received
               self:free(m)
             else
               self:pass_down(m)
@@ -68,28 +69,29 @@ describe("a layer in Lua", function()
       end)
       local bare = neap.stack(function(s) return s.stack "bare" { "S.", s.udp {} } end)
       local sim = neap.sim { seed = seed, latency = "1ms" }
-      local got = {}
+      local delivered = {}
       local ann = sim:join("g", { stack = bare, name = "ann" })
       sim:join("g", { stack = stack, name = "bob",
-        on = { message = function(m) got[#got + 1] = m.body end } })
+        on = { message = function(m) delivered[#delivered + 1] = m.body end } })
       sim:run "1ms"
       for i = 1, 100 do
         ann:send(tostring(i), { loopback = false })
         if i % 17 == 0 then sim:run "10ms" end
       end
       sim:settle()
-      assert(#rising > 30 and #falling > 5 and kept > 3)
-      assert.same(rising, got)
-      local came = falling.came
-      falling.came = nil
-      assert.same(falling, came)
-      sim:close() -- asserts that nothing is lost
+      assert(#passed_up > 30 and #passed_down > 5 and dropped > 3)
+      assert.same(passed_up, delivered)
+      local received = passed_down.received
+      passed_down.received = nil
+      assert.same(passed_down, received)
+      sim:close() -- Asserts that no message was leaked.
     end
   end)
 
-  it("passes everything in both forms that make bench measures", function()
-    for _, form in ipairs { "batch", "each" } do
-      local text, code = build.run(("%s run spec/bench/main.lua layer %s 3"):format(build.neap, form))
+  it("forwards all messages in the batch and per-message benchmarks", function()
+    for _, style in ipairs { "batch", "each" } do
+      local command = ("%s run spec/bench/main.lua layer %s 3"):format(build.neap, style)
+      local text, code = build.run(command)
       assert(code == 0, text)
     end
   end)

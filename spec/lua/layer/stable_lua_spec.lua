@@ -1,5 +1,5 @@
--- stable in Lua: the specs of the C layer, asked of its twin over fewer seeds, and groups in which
--- some have the one and some the other.
+-- Exercises the Lua layer API with a Lua port of `stable`. Runs the C layer's specs against the
+-- port, with fewer seeds, and tests groups that mix both implementations.
 
 local seeds = require "support.seeds"
 local twins = require "support.twin"
@@ -11,9 +11,9 @@ local twin = twins.of("stable", 'interval = "20s", max_bytes = "2MB"')
 
 twin:specs(getfenv(1), { "stable/stable_spec", "stable/held_back_by_spec", "stable/holds_spec" })
 
-describe("stable and its Lua twin #once", function()
+describe("the C and Lua implementations of stable #once", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("agree in one group on what all have, in " .. mode, function()
+    it("purge all messages in a mixed group, in mode " .. mode, function()
       seeds.each(4, function(seed)
         local g = twin:mixed(seed % 2 + 1, { seed = seed, latency = "1ms",
           with = { nakack = { retransmission = mode },
@@ -30,7 +30,7 @@ describe("stable and its Lua twin #once", function()
           assert(g[name].stable.stability_received + g[name].stable.rounds > 5)
         end
         assert.is_true(voting.all_purged(g))
-        -- Whoever is the coordinator goes, and the next one, of the other kind, takes over.
+        -- The coordinator leaves, and a member with the other implementation takes over.
         local gone = g.ann:view().coordinator
         g:call(function() g[gone]:leave() end)
         for index, name in ipairs(g.names) do
@@ -44,7 +44,7 @@ describe("stable and its Lua twin #once", function()
     end)
   end
 
-  it("put the same on the wire", function()
+  it("send identical messages", function()
     local one, other = twin:wire({ with = voting.quiet() }, function(g)
       for i = 1, 5 do g.ann:send(tostring(i)) end
       g.sim:run "100ms"

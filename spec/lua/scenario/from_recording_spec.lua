@@ -32,7 +32,7 @@ local function record(stack, inputs)
 end
 
 local function faulty_stack(s)
-  return s.extend(checkers.watched "lan", { s.before("nakack", s.swallows_seven {}) })
+  return s.extend(checkers.add_to "lan", { s.before("nakack", s.swallows_seven {}) })
 end
 
 -- A variety of inputs. Only the message "7" triggers the faulty layer.
@@ -133,7 +133,7 @@ describe("a recording converted to a scenario", function()
     -- A child process cannot load a layer that is defined in this file, so use a built-in one.
     local entries = record(function(s)
       local drop = s.drop { declare_breaks = false }
-      return s.extend(checkers.watched "lan", { s.before("nakack", drop) })
+      return s.extend(checkers.add_to "lan", { s.before("nakack", drop) })
     end, function(sim, m)
       m.bob.drop:rule { body = "7" }
       workload(sim, m)

@@ -125,7 +125,7 @@ end)
 describe("a stack with checkers", function()
   it("has a checker above each layer that provides a checked guarantee", function()
     local names = {}
-    for _, layer in ipairs(checkers.watched "lan".layers) do names[#names + 1] = layer.name end
+    for _, layer in ipairs(checkers.add_to "lan".layers) do names[#names + 1] = layer.name end
     local text = table.concat(names, " ")
     for _, pair in ipairs { "check_rsvp rsvp", "check_frag frag", "check_view gms",
       "check_settings settings" } do
@@ -136,15 +136,15 @@ describe("a stack with checkers", function()
   end)
 
   it("has no checker without a guarantee, and no duplicates", function()
-    for _, layer in ipairs(checkers.watched "bare".layers) do
+    for _, layer in ipairs(checkers.add_to "bare".layers) do
       assert.is_nil(layer.name:match "^check_")
     end
-    assert.equal(#checkers.watched("lan").layers,
-      #checkers.watched(checkers.watched "lan").layers)
+    assert.equal(#checkers.add_to("lan").layers,
+      #checkers.add_to(checkers.add_to "lan").layers)
   end)
 
   it("omits check_fifo with state transfer, which may redeliver messages", function()
-    for _, layer in ipairs(checkers.watched "state".layers) do
+    for _, layer in ipairs(checkers.add_to "state".layers) do
       assert.is_true(layer.name ~= "check_fifo")
     end
   end)

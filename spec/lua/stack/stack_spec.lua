@@ -1,4 +1,4 @@
--- stack: stack files, what is wrong with them, and how they are put together.
+-- Stack files: evaluation, error reporting, `extend`, overrides and lookup by name.
 
 local build = require "support.build"
 local neap = require "neap"
@@ -6,7 +6,7 @@ local stacks = require "neap.stack"
 
 local written = 0
 
--- Writes a stack file and gives its path.
+-- Writes a stack file and returns its path.
 local function file(text)
   written = written + 1
   return build.write(("stack_%d.lua"):format(written), text)
@@ -51,35 +51,35 @@ local function loaded(text)
 end
 
 describe("a stack file", function()
-  it("returns a description: top of the file is top of the stack", function()
+  it("returns a description with the layers from top to bottom", function()
     local d = loaded 'return stack "x" { "Sentence.", fifo { window = 8 }, discard {}, udp {} }'
     assert.equal("fifo discard udp", names(d))
-    assert.equal("Sentence.", d.sentence)
+    assert.equal("Sentence.", d.summary)
     assert.equal(8, value(d, "fifo", "window"))
   end)
 
-  it("starts nothing when it is loaded", function()
+  it("can be loaded outside a simulation or event loop", function()
     loaded 'return stack "x" { "Sentence.", udp { group = "239.7.7.7:7600" } }'
   end)
 
-  it("answers a name nobody knows with the nearest one", function()
+  it("suggests a similar name for an unknown layer", function()
     assert.equal("mine.lua:2: no layer called 'fifi' (did you mean 'fifo'?)",
       only_problem 'return stack "x" { "S.",\n  fifi {}, udp {} }')
   end)
 
-  it("answers an attribute nobody knows with the nearest one", function()
+  it("suggests a similar name for an unknown parameter", function()
     assert.equal("mine.lua:2: fifo has no parameter 'windw' (did you mean 'window'?)",
       only_problem 'return stack "x" { "S.",\n  fifo { windw = 5 }, udp {} }')
   end)
 
-  it("says what a value should have been", function()
+  it("reports the expected format of an invalid value", function()
     local problem = only_problem(
       'return stack "x" { "S.",\n  fifo { gap_timeout = "20 parsecs" }, udp {} }')
     assert.equal('mine.lua:2: fifo.gap_timeout: cannot read "20 parsecs" as a time such as "50ms"',
       problem)
   end)
 
-  it("tells all problems at once", function()
+  it("reports all problems together", function()
     local problems = problems_of [[
 return stack "x" { "S.",
   fifi {},
@@ -91,17 +91,17 @@ return stack "x" { "S.",
     for _, problem in ipairs(problems) do assert.truthy(problem:match "^mine.lua:[2-5]: ") end
   end)
 
-  it("says what it lacks, where, and which layer would help", function()
+  it("reports a missing guarantee and the layer that provides it", function()
     local problem = problems_of('return stack "x" { "S.",\n  gms {},\n  udp {} }')[1]
     assert.truthy(problem:match "^mine.lua:2: gms requires 'mcast_reliable'", problem)
     assert.truthy(problem:find("available there: unicast multicast jgroups5", 1, true), problem)
     assert.truthy(problem:find("it is provided by nakack", 1, true), problem)
   end)
 
-  it("refuses ${NAME} and points there", function()
+  it("rejects ${NAME} and suggests env", function()
     local problem = only_problem 'return stack "x" { "S.",\n  udp { group = "${GROUP}" } }'
-    assert.equal('mine.lua:2: udp.group: "${GROUP}" is not replaced: ' ..
-      'write env("NAME", default) instead', problem)
+    assert.equal('mine.lua:2: udp.group: "${GROUP}" is not expanded; use env("NAME", default)',
+      problem)
   end)
 
   it("reads the environment with env", function()
@@ -114,19 +114,19 @@ return stack "x" { "S.",
         "interface"))
   end)
 
-  it("begins with its sentence", function()
-    assert.equal("mine.lua:1: a stack begins with the sentence that it promises",
+  it("must start with a summary", function()
+    assert.equal("mine.lua:1: a stack must start with a string that summarizes it",
       only_problem 'return stack "x" { udp {} }')
   end)
 
-  it("has one layer of each name, unless one is called otherwise", function()
+  it("requires `as` to use a layer twice", function()
     assert.truthy(only_problem('return stack "x" { "S.", discard {}, discard {}, udp {} }')
       :find("as = \"...\"", 1, true))
     local d = loaded 'return stack "x" { "S.", discard { as = "upper" }, discard {}, udp {} }'
     assert.equal("upper discard udp", names(d))
   end)
 
-  it("refuses layers that are called like a method of stacks", function()
+  it("rejects a layer name that is also a stack method", function()
     for _, name in ipairs { "set", "undo", "layers", "metrics", "applied", "insert", "remove" } do
       local problem = only_problem(
         ('return stack "x" { "S.", discard { as = "%s" }, udp {} }'):format(name))
@@ -134,7 +134,7 @@ return stack "x" { "S.",
     end
   end)
 
-  it("is Lua: loops and conditions compose it", function()
+  it("can build its list of layers in a loop", function()
     local d = loaded [[
 local layers = { "Sentence." }
 for i = 1, 2 do layers[#layers + 1] = discard { as = "d" .. i } end
@@ -143,14 +143,15 @@ return stack "x" (layers)]]
     assert.equal("d1 d2 udp", names(d))
   end)
 
-  it("ends, whatever it contains #once", function()
-    local said = "mine.lua:%d: this runs without end: no stack after a million instructions"
-    assert.equal(said:format(3), only_problem("local n = 0\nwhile true do\n  n = n + 1\nend"))
-    -- Nor does it help to catch what ends it, or to be busy elsewhere.
-    assert.equal(said:format(2), only_problem(
+  it("is interrupted if it loops forever #once", function()
+    local expected =
+      "mine.lua:%d: stack file did not finish within a million instructions (infinite loop?)"
+    assert.equal(expected:format(3), only_problem("local n = 0\nwhile true do\n  n = n + 1\nend"))
+    -- The limit also applies if the file catches the error or spends its time in other functions.
+    assert.equal(expected:format(2), only_problem(
       "local function f()\n  while true do end\nend\nwhile true do pcall(f) end"))
-    assert.equal(said:format(1), only_problem "for i = 1, 1e12 do tostring(i) end")
-    assert.equal(said:format(1), only_problem "while true do local layer = udp {} end")
+    assert.equal(expected:format(1), only_problem "for i = 1, 1e12 do tostring(i) end")
+    assert.equal(expected:format(1), only_problem "while true do local layer = udp {} end")
     assert.is_nil((debug.gethook()))
     assert.equal("udp", names(loaded [[
 local sum = 0
@@ -158,54 +159,54 @@ for i = 1, 1e5 do sum = sum + i end
 return stack "x" { "S.", udp {} }]]))
   end)
 
-  it("has no globals of its own", function()
-    assert.equal("mine.lua:1: 'x' would be a global: write local x = ...",
+  it("cannot assign to globals", function()
+    assert.equal("mine.lua:1: cannot assign to global 'x'; write local x = ...",
       only_problem 'x = 5 return stack "x" { "S.", udp {} }')
   end)
 
-  it("loses no entry: neither what follows a nil nor what has a name", function()
-    assert.equal("mine.lua:1: entry 2 is nil, and something follows it",
+  it("rejects nil entries, named entries and edits", function()
+    assert.equal("mine.lua:1: stack entry 2 is nil, which hides the entries after it",
       only_problem 'return stack "x" { "S.", nil, udp {} }')
-    assert.equal("mine.lua:1: 'fifo = ...' is no entry of a stack: write fifo { ... }",
+    assert.equal("mine.lua:1: 'fifo = ...' is not a valid stack entry; write fifo { ... }",
       only_problem 'return stack "x" { "S.", fifo = { window = 8 }, udp {} }')
-    assert.equal('mine.lua:2: before changes a stack that is there: extend("lan", { before ... })',
+    assert.equal('mine.lua:2: before is allowed only in extend: extend("lan", { before ... })',
       only_problem 'return stack "x" { "S.",\n  before("udp", discard {}), udp {} }')
   end)
 
-  it("calls a layer by a word", function()
-    for _, word in ipairs { "5", '""', '"two words"', '("x"):rep(64)', "{}" } do
+  it("requires `as` to be an identifier", function()
+    for _, name in ipairs { "5", '""', '"two words"', '("x"):rep(64)', "{}" } do
       assert.truthy(only_problem(
-        ('return stack "x" { "S.",\n  discard { as = %s }, udp {} }'):format(word))
-        :match "^mine.lua:2: as = .*: a layer is called by one word of at most 63 letters$")
+        ('return stack "x" { "S.",\n  discard { as = %s }, udp {} }'):format(name))
+        :match "^mine.lua:2: as = .*: a layer name must be an identifier of at most 63 characters$")
     end
   end)
 
-  it("reads a text to its end", function()
-    assert.equal('mine.lua:2: fifo.gap_timeout: "5ms\\0junk" has a zero byte',
+  it("rejects NUL bytes in parameter names and values", function()
+    assert.equal('mine.lua:2: fifo.gap_timeout: "5ms\\0junk" contains a NUL byte',
       only_problem 'return stack "x" { "S.",\n  fifo { gap_timeout = "5ms\\0junk" }, udp {} }')
     assert.truthy(only_problem 'return stack "x" { "S.",\n  fifo { ["window\\0"] = 8 }, udp {} }'
-      :match "^mine.lua:2: a setting's name has no zero bytes")
+      :match '^mine.lua:2: parameter name "window\\0" contains a NUL byte')
   end)
 
-  it("asks for variables by their names", function()
-    assert.equal("mine.lua:1: env is followed by the name of a variable, not by a nil",
+  it("rejects env without a variable name", function()
+    assert.equal("mine.lua:1: env: the variable name must be a string, got nil",
       only_problem 'return stack "x" { "S.", udp { group = env(nil, "239.7.7.7:1") } }')
   end)
 
   it("must return a stack", function()
-    assert.truthy(only_problem("local x = 1"):find("this one returns nothing", 1, true))
+    assert.truthy(only_problem("local x = 1"):find("or extend(...), got nil", 1, true))
     assert.truthy(only_problem('return require "neap".layer "third" { doc = "Nothing." }')
-      :find("returns the layer third, which a stack file calls third {}", 1, true))
+      :find("got layer 'third'; use it in a stack as third {}", 1, true))
   end)
 
-  it("shows errors of Lua with their line", function()
+  it("reports syntax and run-time errors with their line", function()
     assert.truthy(only_problem('return stack "x" {\n "S." udp {} }'):match "mine.lua:2: ")
     assert.truthy(only_problem('local x = nil\nreturn x.y'):match "mine.lua:2: ")
   end)
 end)
 
 describe("extend", function()
-  it("merges by name", function()
+  it("merges settings and applies edits by layer name", function()
     local d = loaded [[
 return extend("lan", {
   "Mine.",
@@ -218,30 +219,31 @@ return extend("lan", {
     assert.equal(
       "rsvp upper frag ufc mfc settings gms stable unicast nakack verify_suspect ping discard udp",
       names(d))
-    assert.equal("Mine.", d.sentence)
+    assert.equal("Mine.", d.summary)
     assert.equal("5s", value(d, "stable", "interval"))
-    assert.equal("2MB", value(d, "stable", "max_bytes")) -- what is not named stays
+    assert.equal("2MB", value(d, "stable", "max_bytes")) -- Inherited from lan.
     assert.equal("239.1.1.1:1", value(d, "udp", "group"))
   end)
 
-  it("leaves the stack that it extends as it is", function()
+  it("does not modify the base stack", function()
     local text = 'return extend("lan", { stable { interval = "5s" }, remove "rsvp" })'
     loaded(text)
     assert.equal("20s", value(stacks.load("lan", {}), "stable", "interval"))
     assert.truthy(names(stacks.load("lan", {})):match "^rsvp ")
   end)
 
-  it("tells a layer that is not there", function()
+  it("reports a layer that is not in the base stack", function()
     assert.equal("mine.lua:2: the stack has no layer called 'stabel' (did you mean 'stable'?)",
       only_problem 'return extend("lan", {\n  remove "stabel" })')
-    assert.equal("mine.lua:2: the stack has no layer called 'fifo'; before(...) puts one in",
+    assert.equal(
+      "mine.lua:2: the stack has no layer called 'fifo'; add it with before() or after()",
       only_problem 'return extend("lan", {\n  fifo {} })')
   end)
 
-  it("is told where it stands, though its return leaves no frame", function()
+  it("reports the correct line when it is a tail call", function()
     assert.truthy(only_problem('-- A comment.\nlocal x = 1\nreturn extend("lann", {\n  "S.",\n})')
       :match "^mine.lua:3: no stack called 'lann' %(did you mean 'lan'%?%)")
-    assert.equal("mine.lua:3: entry 2 is no layer and no change but a number",
+    assert.equal("mine.lua:3: extend: entry 2 must be a layer or an edit, got number",
       only_problem 'local x = 1\nlocal y = 2\nreturn extend("lan", {\n  "S.",\n  5,\n})')
     local ok, problem = pcall(neap.stack, function(s) return s.extend("lann", {}) end)
     assert.is_false(ok)
@@ -249,12 +251,12 @@ return extend("lan", {
     assert.is_nil((debug.gethook()))
   end)
 
-  it("knows the lines of what is shipped, from wherever it is read", function()
+  it("reports a problem with an inherited layer at its line in the base file", function()
     local problem = problems_of('return extend("lan", { remove "nakack" })')[1]
     assert.truthy(problem:match "lan.lua:6: rsvp requires 'mcast_reliable'", problem)
   end)
 
-  it("cannot go on for ever", function()
+  it("detects a file that extends itself", function()
     local path = file ""
     local handle = assert(io.open(path, "w"))
     handle:write(('\nreturn extend(%q, { "S." })'):format(path))
@@ -265,29 +267,29 @@ return extend("lan", {
     assert.same({}, (stacks.problems "lan"))
   end)
 
-  it("takes changes only", function()
+  it("rejects an invalid list of changes", function()
     assert.truthy(only_problem('return extend("lan", 5)')
-      :match "^mine.lua:1: extend is followed by")
-    assert.equal("mine.lua:1: entry 2 is no layer and no change but a number",
+      :match "^mine.lua:1: extend: expected a table of changes, got number")
+    assert.equal("mine.lua:1: extend: entry 2 must be a layer or an edit, got number",
       only_problem 'return extend("lan", { "S.", 5 })')
-    assert.equal("mine.lua:1: 'stable = ...' is no entry of a stack: write stable { ... }",
+    assert.equal("mine.lua:1: 'stable = ...' is not a valid stack entry; write stable { ... }",
       only_problem 'return extend("lan", { "S.", stable = { interval = "5s" } })')
   end)
 
-  it("tells an edit without its layer", function()
+  it("rejects an insertion without a layer", function()
     assert.truthy(only_problem('return extend("lan", { before("udp") })')
-      :find("before needs a layer", 1, true))
+      :find("before: expected a layer", 1, true))
   end)
 
-  it("keeps the place of what it took over", function()
+  it("reports an invalid setting at its line in the extending file", function()
     local problem = only_problem('return extend("lan", {\n  stable { intervall = "5s" } })')
     assert.equal("mine.lua:2: stable has no parameter 'intervall' (did you mean 'interval'?)",
       problem)
   end)
 end)
 
-describe("with", function()
-  it("changes a stack in its own shape", function()
+describe("the join option `with`", function()
+  it("overrides parameters by layer name", function()
     local sim = neap.sim { seed = 1 }
     local ann = sim:join("g", { stack = "lan", name = "ann", with = {
       fd_all = { timeout = "2s", interval = "500ms" }, stable = { max_bytes = 0 },
@@ -296,7 +298,7 @@ describe("with", function()
     assert.equal("0", tostring(ann.stable.max_bytes))
   end)
 
-  it("is checked like the file, at the caller's line", function()
+  it("is validated like a stack file, with errors at the caller's line", function()
     local sim = neap.sim { seed = 1 }
     local ok, problem = pcall(sim.join, sim, "g", { stack = "bare", with = { udq = {} } })
     assert.is_false(ok)
@@ -308,20 +310,20 @@ describe("with", function()
   end)
 end)
 
-describe("a stack's name", function()
-  it("is looked for among the stacks, with those it may have been", function()
+describe("neap.stack", function()
+  it("reports an unknown name and lists only directories that exist", function()
     local ok, problem = pcall(neap.stack, "lann")
     assert.is_false(ok)
     assert.truthy(problem:match "stack_spec.lua:%d+: no stack called 'lann'")
-    assert.is_nil(problem:match "lua/stacks/") -- A folder that is not there.
+    assert.is_nil(problem:match "lua/stacks/") -- A search candidate that does not exist here.
   end)
 
-  it("is a path when it has a slash", function()
+  it("treats a name with a slash as a path", function()
     local d = neap.stack(file 'return stack "mine" { "S.", udp {} }')
     assert.equal("mine", d.name)
   end)
 
-  it("may be a function that is written like a file", function()
+  it("accepts a function in place of a file", function()
     local d = neap.stack(function(s) return s.stack "mine" { "S.", s.udp {} } end)
     assert.equal("udp", names(d))
   end)
@@ -329,7 +331,7 @@ end)
 
 describe("the shipped stacks", function()
   for _, name in ipairs { "lan", "lossy", "teaching", "bare" } do
-    it("are sound: " .. name, function()
+    it("are valid: " .. name, function()
       assert.same({}, (stacks.problems(name)))
     end)
   end
