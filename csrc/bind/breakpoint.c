@@ -220,9 +220,9 @@ static int held_modify(lua_State *L)
   if (code < 0) return neap_bind_fail(L, error);
   int n = snprintf(description, sizeof description, "%s %u %s %s %s ", actions[action], index,
     action == BODY ? "" : text, luaL_optstring(L, 5, ""), luaL_optstring(L, 6, ""));
-  neap_sim_held(
+  neap_sim_hash_mailbox_edit(
     world, description, (size_t)n < sizeof description ? (size_t)n : sizeof description - 1);
-  if (action == BODY) neap_sim_held(world, text, len);
+  if (action == BODY) neap_sim_hash_mailbox_edit(world, text, len);
   lua_pushboolean(L, 1);
   return 1;
 }

@@ -86,7 +86,7 @@ static int sim_rule(lua_State *L)
     else
       entries[i].text = lua_tolstring(L, -1, &entries[i].len);
   }
-  struct neap_rule_rows rule = {(enum neap_rule_act)action, entries, count};
+  struct neap_sim_rule_spec rule = {(enum neap_rule_act)action, entries, count};
   uint32_t id = neap_sim_rule(world, &rule, error, sizeof error);
   if (!id) return neap_bind_fail(L, error);
   lua_pushinteger(L, (lua_Integer)id);
@@ -258,7 +258,7 @@ static int sim_violations(lua_State *L)
  * struct neap_header that must outlive the world. */
 static int sim_register_headers(lua_State *L)
 {
-  neap_sim_know(neap_bind_check_world(L), lua_topointer(L, 2));
+  neap_sim_register_headers(neap_bind_check_world(L), lua_topointer(L, 2));
   return 0;
 }
 
@@ -279,7 +279,7 @@ static int sim_counts(lua_State *L)
     lua_setfield(L, -2, entries[i].name);
   }
   lua_newtable(L);
-  for (unsigned i = 1; i < NEAP_LOSTS; i++) {
+  for (unsigned i = 1; i < NEAP_LOST_COUNT; i++) {
     lua_pushnumber(L, (lua_Number)counts->lost[i]);
     lua_setfield(L, -2, neap_lost_text(i));
   }
@@ -322,9 +322,9 @@ static int sim_log(lua_State *L)
   lua_setfield(L, -2, "text");
   lua_pushboolean(L, packet.background);
   lua_setfield(L, -2, "background");
-  lua_pushboolean(L, packet.twice);
+  lua_pushboolean(L, packet.duplicate);
   lua_setfield(L, -2, "duplicate");
-  lua_pushboolean(L, packet.ruled);
+  lua_pushboolean(L, packet.modified);
   lua_setfield(L, -2, "modified");
   lua_pushboolean(L, packet.multicast);
   lua_setfield(L, -2, "multicast");

@@ -30,7 +30,7 @@ static int unix_socket_dir(lua_State *L)
 {
   char path[PATH_MAX];
   const char *error = "";
-  if (neap_local_folder(path, sizeof path, &error) == 0) {
+  if (neap_unix_directory(path, sizeof path, &error) == 0) {
     lua_pushstring(L, path);
     return 1;
   }
@@ -42,19 +42,19 @@ static int unix_socket_dir(lua_State *L)
 /* core.unix_listen(path) -> fd | nil, error: creates a listening socket. */
 static int unix_listen(lua_State *L)
 {
-  return push_fd(L, neap_local_listen(luaL_checkstring(L, 1)));
+  return push_fd(L, neap_unix_listen(luaL_checkstring(L, 1)));
 }
 
 /* core.unix_accept(listener_fd) -> fd | nil, error: accepts a pending connection. */
 static int unix_accept(lua_State *L)
 {
-  return push_fd(L, neap_local_accept(luaL_checkint(L, 1)));
+  return push_fd(L, neap_unix_accept(luaL_checkint(L, 1)));
 }
 
 /* core.unix_connect(path) -> fd | nil, error: connects to a listening socket. */
 static int unix_connect(lua_State *L)
 {
-  return push_fd(L, neap_local_connect(luaL_checkstring(L, 1)));
+  return push_fd(L, neap_unix_connect(luaL_checkstring(L, 1)));
 }
 
 /* core.unix_send(fd, bytes) -> true | nothing: sends all bytes; returns nothing on failure. */
@@ -62,7 +62,7 @@ static int unix_send(lua_State *L)
 {
   size_t len;
   const char *bytes = luaL_checklstring(L, 2, &len);
-  if (neap_local_send(luaL_checkint(L, 1), bytes, len) < 0) return 0;
+  if (neap_unix_send(luaL_checkint(L, 1), bytes, len) < 0) return 0;
   lua_pushboolean(L, 1);
   return 1;
 }

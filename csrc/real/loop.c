@@ -1,4 +1,4 @@
-/* loop: one step of the real world: sockets, timers that are due, turns, and when to block. */
+/* The event loop of the real world: polling, timers, watchers and adaptive spinning. */
 
 #include "real/private.h"
 
@@ -12,17 +12,17 @@
 #include <time.h>
 #include <unistd.h>
 
-/* While packets flow an empty socket is read again, after a yield each time, before the loop
- * blocks: to be woken costs tens of microseconds, and who is woken for each packet never finds two.
- * Four tries always; 40, about 20 us on a core of one's own, if the last time something came
- * within SOON of the beginning of the wait, and not for a while after 40 were in vain. */
-#define SOON NEAP_US(50)
-enum { TRIES_FEW = 4, TRIES_MANY = 40, VAIN_PAUSE = 16 };
+/* Adaptive spinning. While packets are arriving, the loop yields and polls a few times before it
+ * blocks: a wakeup costs tens of microseconds, and waking for each packet prevents batching.
+ * The long spin (about 20 us on an idle core) is used if a packet ended the previous blocking wait
+ * within SHORT_WAIT. A long spin that finds nothing disables it for SPIN_BACKOFF waits. */
+#define SHORT_WAIT NEAP_US(50)
+enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
-/* Steps that begin with work to do before one begins with a look at all sockets; and tries. */
-enum { LOOK_EACH = 8 };
+/* All sockets are polled at least once in this many steps or spin attempts. */
+enum { POLL_INTERVAL = 8 };
 
-/* Turns of ready stacks before sockets and timers have their chance again. */
+/* Maximum stack turns per loop iteration, so that sockets and timers are not starved. */
 enum { ROUND_TURNS = 16 };
 
 uint64_t neap_real_clock(void)
@@ -32,19 +32,20 @@ uint64_t neap_real_clock(void)
   return (uint64_t)time.tv_sec * NEAP_S(1) + (uint64_t)time.tv_nsec;
 }
 
-/* ---- the clock's descriptor ---- */
+/* ---- timerfd ---- */
 
-static void clock_rang(uv_poll_t *poll, int status, int events)
+static void on_timerfd(uv_poll_t *poll, int status, int events)
 {
   struct real *real = poll->data;
-  uint64_t times;
+  uint64_t expirations;
   (void)status, (void)events;
-  if (read(real->clock_fd, &times, sizeof times) == (ssize_t)sizeof times) real->clock_at = 0;
+  if (read(real->clock_fd, &expirations, sizeof expirations) == (ssize_t)sizeof expirations)
+    real->clock_at = 0;
 }
 
-/* Sees to it that the loop wakes at `at` at the latest.  A clock that is set earlier is left alone:
- * waking once too often is cheaper than setting it for each message. */
-static void clock_set(struct real *real, uint64_t at)
+/* Ensures that the loop wakes no later than `at`. An earlier expiry is kept, because one spurious
+ * wakeup is cheaper than rearming the timerfd for every message. */
+static void arm_timerfd(struct real *real, uint64_t at)
 {
   if (real->clock_at && real->clock_at <= at) return;
   real->clock_at = at;
@@ -62,8 +63,8 @@ struct neap_watch {
   neap_real_ready *ready;
   void *context;
   int fd;
-  bool always; /* a plain file: it can be read at any time, and libuv cannot wait for it */
-  bool gone;
+  bool is_file; /* A regular file is always readable, and epoll rejects it. */
+  bool closed;
   union {
     uv_handle_t handle;
     uv_poll_t poll;
@@ -73,13 +74,13 @@ struct neap_watch {
 
 static void watch_call(struct neap_watch *watch)
 {
-  watch->real->called = true;
+  watch->real->watcher_called = true;
   watch->ready(watch->context, watch->fd);
 }
 
 static void watch_readable(uv_poll_t *poll, int status, int events)
 {
-  (void)status, (void)events; /* What is wrong shows when it is read. */
+  (void)status, (void)events; /* The callback sees any error when it reads the descriptor. */
   watch_call(poll->data);
 }
 
@@ -118,7 +119,7 @@ struct neap_watch *neap_real_watch(
   int error = uv_poll_init(&watch->real->loop, &watch->poll, fd);
   watch->handle.data = watch;
   if (error == UV_EPERM) {
-    watch->always = true;
+    watch->is_file = true;
   } else if (error) {
     neap_link_remove(&watch->link);
     free(watch);
@@ -143,22 +144,22 @@ struct neap_watch *neap_real_signal(
 
 void neap_real_unwatch(struct neap_watch *watch)
 {
-  if (watch->gone) return;
-  watch->gone = true;
+  if (watch->closed) return;
+  watch->closed = true;
   neap_link_remove(&watch->link);
   watch->real->closing++;
-  if (watch->always)
+  if (watch->is_file)
     watch_free(&watch->handle);
   else
     uv_close(&watch->handle, watch_free);
 }
 
-/* A plain file is always ready; one of them is served in each step. */
-static bool call_file(struct real *real)
+/* Calls the first watcher of a regular file. Returns false if there is none. */
+static bool call_file_watcher(struct real *real)
 {
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next) {
     struct neap_watch *watch = NEAP_CONTAINER_OF(l, struct neap_watch, link);
-    if (!watch->always) continue;
+    if (!watch->is_file) continue;
     watch_call(watch);
     return true;
   }
@@ -180,72 +181,73 @@ static bool nothing_open(const struct real *real)
          !real->world.timers.count;
 }
 
-/* Looks at the sockets without waiting; what they bring makes stacks ready. */
-static void look(struct real *real)
+/* Polls all sockets and watchers without blocking. */
+static void poll_all(struct real *real)
 {
-  real->unlooked = 0;
+  real->steps_since_poll = 0;
   uv_run(&real->loop, UV_RUN_NOWAIT);
 }
 
-/* Gives the core away and looks again, as often as it was worth lately: mostly at the socket where
- * something came last, now and then and in the end at all of them.  False: nothing came. */
-static bool yield(struct real *real)
+/* Yields the CPU and polls, up to spin_limit times. Most attempts read only the socket that
+ * received last. Returns true if a packet arrived or a watcher was called. */
+static bool spin(struct real *real)
 {
-  uint32_t tries = real->tries;
-  real->traffic = false;
-  for (uint32_t i = 1; i <= tries; i++) {
+  uint32_t spin_limit = real->spin_limit;
+  real->saw_traffic = false;
+  for (uint32_t i = 1; i <= spin_limit; i++) {
     sched_yield();
-    if (real->warm && i % LOOK_EACH && i < tries)
-      neap_real_read(real->warm);
+    if (real->last_active && i % POLL_INTERVAL && i < spin_limit)
+      neap_real_read(real->last_active);
     else
-      look(real);
-    if (!real->traffic && !real->called) continue;
+      poll_all(real);
+    if (!real->saw_traffic && !real->watcher_called) continue;
     real->counts.yielded++;
     return true;
   }
-  if (tries == TRIES_MANY) real->vain = VAIN_PAUSE;
+  if (spin_limit == LONG_SPIN) real->spin_backoff = SPIN_BACKOFF;
   return false;
 }
 
-/* Nothing is left to do before `until`: waits for a socket, a watcher or the clock. */
-static void await(struct real *real, uint64_t until)
+/* Waits for a packet, a watcher, the next timer or `until`, and adapts the spin limit. */
+static void wait_for_work(struct real *real, uint64_t until)
 {
   struct neap_world *world = &real->world;
-  uint64_t begun = world->now;
-  if (real->traffic && yield(real)) return;
+  uint64_t start = world->now;
+  if (real->saw_traffic && spin(real)) return;
   uint64_t next = neap_real_next(world);
   if (next > until) next = until;
-  if (next != UINT64_MAX) clock_set(real, next);
+  if (next != UINT64_MAX) arm_timerfd(real, next);
   real->counts.blocked++;
   uv_run(&real->loop, UV_RUN_ONCE);
-  bool soon = real->traffic && neap_real_clock() - begun < SOON;
-  real->tries = soon && !real->vain ? TRIES_MANY : TRIES_FEW;
-  if (real->vain) real->vain--;
+  bool was_short = real->saw_traffic && neap_real_clock() - start < SHORT_WAIT;
+  real->spin_limit = was_short && !real->spin_backoff ? LONG_SPIN : SHORT_SPIN;
+  if (real->spin_backoff) real->spin_backoff--;
 }
 
 static int real_step(struct neap_world *world, uint64_t until)
 {
   struct real *real = (struct real *)world;
-  real->called = false;
-  /* What the application has just sent goes first, but not for ever. */
-  if (neap_list_empty(&world->ready) || ++real->unlooked == LOOK_EACH) look(real);
+  real->watcher_called = false;
+  /* Run ready stacks before polling, to cut send latency, but do not starve the sockets. */
+  if (neap_list_empty(&world->ready) || ++real->steps_since_poll == POLL_INTERVAL) poll_all(real);
   for (;;) {
     world->now = neap_real_clock();
     real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, ROUND_TURNS);
-    if (call_file(real) || real->called || world->tap_pending || !neap_list_empty(&world->busy))
+    if (call_file_watcher(real) || real->watcher_called || world->tap_pending ||
+        !neap_list_empty(&world->busy))
       return NEAP_STEP_WORK;
     if (world->now >= until) return NEAP_STEP_TIME;
     if (until == UINT64_MAX && nothing_open(real)) return NEAP_STEP_IDLE;
     if (neap_real_next(world) <= world->now)
-      look(real);
+      poll_all(real);
     else
-      await(real, until);
+      wait_for_work(real, until);
   }
 }
 
-/* The loop is this thread's own and is not asleep while anybody else could make work. */
+/* No wakeup is needed: only the loop's own thread can create work. */
 static void real_wake(struct neap_world *world)
 {
   (void)world;
@@ -262,9 +264,9 @@ const struct neap_real_counts *neap_real_counts(const struct neap_world *world)
   return &((const struct real *)world)->counts;
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 
-static void ignore(uv_handle_t *handle)
+static void on_timerfd_closed(uv_handle_t *handle)
 {
   struct real *real = handle->data;
   real->closing--;
@@ -277,13 +279,13 @@ static void real_free(struct neap_world *world)
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   while (!neap_list_empty(&real->watches))
     neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
-  NEAP_ASSERT(neap_list_empty(&real->ports)); /* Their layers have closed them. */
+  NEAP_ASSERT(neap_list_empty(&real->ports)); /* Closing the stacks closed their ports. */
   real->closing++;
-  uv_close((uv_handle_t *)&real->clock, ignore);
-  while (real->closing) look(real);
+  uv_close((uv_handle_t *)&real->clock, on_timerfd_closed);
+  while (real->closing) poll_all(real);
   close(real->clock_fd);
   NEAP_ASSERT(!uv_loop_close(&real->loop));
-  neap_real_reads_free(real);
+  neap_real_free_buffers(real);
   neap_world_deinit(world);
   free(real);
 }
@@ -300,13 +302,13 @@ static const struct neap_world_class real_class = {
   .wake = real_wake,
 };
 
-struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail)
+struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
 {
   struct real *real = calloc(1, sizeof *real);
   int error = real ? uv_loop_init(&real->loop) : UV_ENOMEM;
   if (error) {
     free(real);
-    neap_real_trail(trail, -error, "loop");
+    neap_real_error(err, -error, "cannot create event loop");
     return NULL;
   }
   neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
@@ -314,15 +316,15 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail)
   neap_link_init(&real->watches);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
   if (real->clock_fd < 0 || uv_poll_init(&real->loop, &real->clock, real->clock_fd)) {
-    neap_real_trail(trail, errno, "clock");
+    neap_real_error(err, errno, "cannot create timerfd");
     if (real->clock_fd >= 0) close(real->clock_fd);
     uv_loop_close(&real->loop);
     free(real);
     return NULL;
   }
   real->clock.data = real;
-  real->tries = TRIES_FEW;
-  uv_poll_start(&real->clock, UV_READABLE, clock_rang);
+  real->spin_limit = SHORT_SPIN;
+  uv_poll_start(&real->clock, UV_READABLE, on_timerfd);
   real->world.now = neap_real_clock();
   return &real->world;
 }

@@ -1,4 +1,4 @@
-/* Addresses, interfaces and errors, between the system's form and ours. */
+/* Socket address conversion, system error messages and network interface selection. */
 
 #include "real/private.h"
 
@@ -11,38 +11,38 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-socklen_t neap_real_name(const struct neap_addr *addr, struct sockaddr_storage *name)
+socklen_t neap_real_sockaddr(const struct neap_addr *addr, struct sockaddr_storage *name)
 {
   memset(name, 0, sizeof *name);
   if (addr->size == 16) {
-    struct sockaddr_in6 *six = (struct sockaddr_in6 *)name;
-    six->sin6_family = AF_INET6;
-    six->sin6_port = htons(addr->port);
-    six->sin6_scope_id = addr->scope;
-    memcpy(&six->sin6_addr, addr->bytes, 16);
-    return sizeof *six;
+    struct sockaddr_in6 *ipv6 = (struct sockaddr_in6 *)name;
+    ipv6->sin6_family = AF_INET6;
+    ipv6->sin6_port = htons(addr->port);
+    ipv6->sin6_scope_id = addr->scope;
+    memcpy(&ipv6->sin6_addr, addr->bytes, 16);
+    return sizeof *ipv6;
   }
-  struct sockaddr_in *four = (struct sockaddr_in *)name;
-  four->sin_family = AF_INET;
-  four->sin_port = htons(addr->port);
-  memcpy(&four->sin_addr, addr->bytes, 4);
-  return sizeof *four;
+  struct sockaddr_in *ipv4 = (struct sockaddr_in *)name;
+  ipv4->sin_family = AF_INET;
+  ipv4->sin_port = htons(addr->port);
+  memcpy(&ipv4->sin_addr, addr->bytes, 4);
+  return sizeof *ipv4;
 }
 
 struct neap_addr neap_real_addr(const struct sockaddr_storage *name)
 {
   struct neap_addr addr = {.kind = NEAP_ADDR_IP};
   if (name->ss_family == AF_INET6) {
-    const struct sockaddr_in6 *six = (const struct sockaddr_in6 *)name;
+    const struct sockaddr_in6 *ipv6 = (const struct sockaddr_in6 *)name;
     addr.size = 16;
-    addr.port = ntohs(six->sin6_port);
-    addr.scope = six->sin6_scope_id;
-    memcpy(addr.bytes, &six->sin6_addr, 16);
+    addr.port = ntohs(ipv6->sin6_port);
+    addr.scope = ipv6->sin6_scope_id;
+    memcpy(addr.bytes, &ipv6->sin6_addr, 16);
   } else {
-    const struct sockaddr_in *four = (const struct sockaddr_in *)name;
+    const struct sockaddr_in *ipv4 = (const struct sockaddr_in *)name;
     addr.size = 4;
-    addr.port = ntohs(four->sin_port);
-    memcpy(addr.bytes, &four->sin_addr, 4);
+    addr.port = ntohs(ipv4->sin_port);
+    memcpy(addr.bytes, &ipv4->sin_addr, 4);
   }
   return addr;
 }
@@ -69,27 +69,27 @@ static const char *error_text(int error)
   }
 }
 
-int neap_real_trail(struct neap_error *trail, int error, const char *format, ...)
+int neap_real_error(struct neap_error *err, int error, const char *format, ...)
 {
-  char what[128];
+  char context[128];
   va_list list;
   va_start(list, format);
-  vsnprintf(what, sizeof what, format, list);
+  vsnprintf(context, sizeof context, format, list);
   va_end(list);
   bool address = error == EADDRINUSE || error == EADDRNOTAVAIL;
   int code = address ? NEAP_ADDRESS : NEAP_SYSTEM;
-  neap_error(trail, code, "%s", error_text(error));
-  return neap_error(trail, code, "%s", what);
+  neap_error(err, code, "%s", error_text(error));
+  return neap_error(err, code, "%s", context);
 }
 
-/* ---- interfaces ---- */
+/* ---- Interface selection ---- */
 
-static bool anywhere(const struct neap_addr *addr)
+static bool is_wildcard(const struct neap_addr *addr)
 {
   return addr->kind != NEAP_ADDR_IP || (!addr->words[0] && !addr->words[1]);
 }
 
-/* Does this entry of the system's list answer to the spec? */
+/* True if a getifaddrs entry has the address family, name and address that `spec` requests. */
 static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *spec)
 {
   const struct neap_addr *bind = &spec->bind;
@@ -97,9 +97,9 @@ static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *sp
   int family = spec->group.size == 16 ? AF_INET6 : AF_INET;
   if (entry->ifa_addr->sa_family != family) return false;
   if (*spec->interface && strcmp(entry->ifa_name, spec->interface)) return false;
-  if (anywhere(bind)) return true;
+  if (is_wildcard(bind)) return true;
   struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
-  /* Every address of 127.0.0.0/8 is the loopback's. */
+  /* The loopback interface accepts all of 127.0.0.0/8 but lists only one address. */
   if (addr.size == 4 && bind->bytes[0] == 127 && addr.bytes[0] == 127) return true;
   return addr.words[0] == bind->words[0] && addr.words[1] == bind->words[1];
 }
@@ -114,18 +114,18 @@ static uint32_t mtu_of(const char *name)
   return failed ? 1500 : (uint32_t)request.ifr_mtu;
 }
 
-/* Where the system would send the group to, if nobody names an interface or an address. */
-static int by_route(struct neap_port_spec *spec, struct neap_error *trail)
+/* Sets spec->bind to the source address that the routing table selects for the group. */
+static int bind_by_route(struct neap_port_spec *spec, struct neap_error *err)
 {
   struct sockaddr_storage name;
   char text[NEAP_ADDR_TEXT];
-  socklen_t len = neap_real_name(&spec->group, &name);
+  socklen_t len = neap_real_sockaddr(&spec->group, &name);
   int fd = socket(name.ss_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
   int error = fd < 0 || connect(fd, (struct sockaddr *)&name, len) ? errno : 0;
   len = sizeof name;
   if (!error && getsockname(fd, (struct sockaddr *)&name, &len)) error = errno;
   if (fd >= 0) close(fd);
-  if (error) return neap_real_trail(trail, error, "group %s", neap_addr_text(&spec->group, text));
+  if (error) return neap_real_error(err, error, "group %s", neap_addr_text(&spec->group, text));
   uint16_t port = spec->bind.port;
   spec->bind = neap_real_addr(&name);
   spec->bind.port = port;
@@ -133,15 +133,15 @@ static int by_route(struct neap_port_spec *spec, struct neap_error *trail)
 }
 
 int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_error *trail)
+  struct neap_port_spec *spec, struct interface *interface, struct neap_error *err)
 {
   struct ifaddrs *list, *entry;
   char text[NEAP_ADDR_TEXT];
   *interface = (struct interface){.mtu = 1500};
   if (*spec->interface && !if_nametoindex(spec->interface))
-    return neap_real_trail(trail, ENODEV, "interface %s", spec->interface);
-  if (!*spec->interface && anywhere(&spec->bind) && by_route(spec, trail)) return NEAP_SYSTEM;
-  if (getifaddrs(&list)) return neap_real_trail(trail, errno, "interfaces");
+    return neap_real_error(err, ENODEV, "interface %s", spec->interface);
+  if (!*spec->interface && is_wildcard(&spec->bind) && bind_by_route(spec, err)) return NEAP_SYSTEM;
+  if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");
   for (entry = list; entry && !matches(entry, spec); entry = entry->ifa_next) continue;
   bool found = entry, up = entry && entry->ifa_flags & IFF_UP;
   if (found) {
@@ -150,16 +150,16 @@ int neap_real_interface(
     interface->mtu = mtu_of(entry->ifa_name);
     struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
     addr.port = spec->bind.port;
-    if (anywhere(&spec->bind)) spec->bind = addr;
+    if (is_wildcard(&spec->bind)) spec->bind = addr;
   }
   freeifaddrs(list);
   if (found && up) return 0;
   if (found) {
-    neap_error(trail, NEAP_SYSTEM, "it is down");
-    return neap_error(trail, NEAP_SYSTEM, "interface %s", interface->name);
+    neap_error(err, NEAP_SYSTEM, "link is down");
+    return neap_error(err, NEAP_SYSTEM, "interface %s", interface->name);
   }
-  if (!anywhere(&spec->bind))
-    return neap_real_trail(trail, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec->bind, text));
-  neap_error(trail, NEAP_SYSTEM, "it has no address of the group's kind");
-  return neap_error(trail, NEAP_SYSTEM, "interface %s", spec->interface);
+  if (!is_wildcard(&spec->bind))
+    return neap_real_error(err, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec->bind, text));
+  neap_error(err, NEAP_SYSTEM, "no address of the same IP version as the multicast group");
+  return neap_error(err, NEAP_SYSTEM, "interface %s", spec->interface);
 }

@@ -1,4 +1,4 @@
-/* What the files of csrc/real share. */
+/* Types and functions shared by the files of csrc/real. See real.h for an overview. */
 
 #ifndef NEAP_REAL_PRIVATE_H
 #define NEAP_REAL_PRIVATE_H
@@ -11,119 +11,130 @@
 #include <netinet/in.h>
 #include <uv.h>
 
-/* READS: buffers of one recvmmsg, few, so that they stay warm.  QUEUE: packets that wait for the
- * end of the turn, or for the kernel to have room.  PUSH: bytes that are not kept waiting for the
- * end of the turn.  SEGMENTS: the kernel's bound on what it cuts at once. */
-enum { READS = 8, QUEUE = 128, PUSH = 65536, SEGMENTS = 64 };
+enum {
+  RECV_BATCH = 8,        /* Buffers per recvmmsg call; few enough to stay in the CPU cache. */
+  SEND_QUEUE_SIZE = 128, /* Packets queued per port before further ones are dropped. */
+  FLUSH_BYTES = 65536,   /* Queued bytes that trigger a flush before the end of the turn. */
+  MAX_SEGMENTS = 64,     /* The kernel's limit on segments per UDP_SEGMENT send. */
+};
 
-/* Packets up to this size are copied out of their buffer, so that a small message that somebody
- * keeps does not keep 64 kB. */
-enum { SMALL = 8192 };
+/* Packets up to this size are copied out of their receive buffer, so that a retained small message
+ * does not pin 64 kB by itself. */
+enum { COPY_THRESHOLD = 8192 };
 
-/* What is read from one socket before turns and timers have their chance, and the application gets
- * what came: more would only grow cold. */
+/* Read budget per socket and loop iteration. It keeps a busy socket from starving timers and
+ * stacks, and lets the data be processed while it is still in the CPU cache. */
 enum { READ_PACKETS = 64, READ_BYTES = 65536 };
 
-struct half;
+struct udp_socket;
 
 struct real {
   struct neap_world world;
   uv_loop_t loop;
-  uv_poll_t clock; /* of `clock_fd`, a timerfd: libuv's own timers are too coarse */
+  uv_poll_t clock; /* Polls clock_fd, a timerfd; libuv timers resolve only 1 ms. */
   int clock_fd;
-  uint64_t clock_at; /* what it is set to; 0: it is not */
+  uint64_t clock_at; /* Expiry of the timerfd in ns; 0 if it is not armed. */
   struct neap_link ports, watches;
-  struct neap_slab *reads[READS]; /* buffers for the next recvmmsg; the first are the warm ones */
-  struct neap_slab *small;        /* where short packets are copied to */
-  uint32_t closing;               /* handles whose memory libuv still uses */
-  struct half *warm;              /* where something came last; NULL */
-  uint32_t unlooked;              /* steps since the last look at the sockets */
-  uint32_t tries;                 /* yields before it blocks */
-  uint32_t vain;                  /* blocks until many tries may be worth it again */
-  bool traffic;                   /* packets came since the loop last blocked */
-  bool called;                    /* a watcher was called in this step */
+  struct neap_slab *buffers[RECV_BATCH]; /* Owned receive buffers, allocated on demand. */
+  struct neap_slab *copy_slab;           /* Owned. Small packets are copied into this slab. */
+  uint32_t closing;                      /* Handles waiting for their libuv close callback. */
+  struct udp_socket *last_active;        /* Borrowed. The socket that received last, or NULL. */
+  uint32_t steps_since_poll;             /* Steps begun since all sockets were last polled. */
+  uint32_t spin_limit;                   /* Number of yield-and-poll attempts before blocking. */
+  uint32_t spin_backoff;                 /* Blocking waits left before a long spin is allowed. */
+  bool saw_traffic;                      /* A packet has arrived since the last spin began. */
+  bool watcher_called;                   /* A watcher callback ran during this step. */
   struct neap_real_counts counts;
 };
 
-/* A packet on its way out. */
+/* A packet in the send queue of a port. */
 struct outgoing {
-  struct neap_slab *slab; /* held */
+  struct neap_slab *slab; /* Owned reference that keeps `at` valid. */
   const uint8_t *at;
   uint32_t len;
-  bool group; /* to the group, else to `to` */
+  bool group; /* Multicast to the group; `to` is ignored. */
   struct neap_addr to;
 };
 
 struct real_port;
 
-/* One of the two sockets of a port. */
-struct half {
+/* The unicast or the multicast socket of a port. */
+struct udp_socket {
   uv_poll_t poll;
   int fd;
-  uint32_t overflow; /* packets lost to a full buffer, as the kernel said last */
-  uint32_t last_len; /* of the packet that came last */
-  uint32_t wanted;   /* packets to ask for at once */
-  struct real_port *port;
+  uint32_t overflow;      /* Receive buffer overflows already added to the port's metrics. */
+  uint32_t last_len;      /* Size of the last received packet in bytes. */
+  uint32_t batch_size;    /* Packets to request in the next recvmmsg call. */
+  struct real_port *port; /* Borrowed. NULL until `poll` is initialized. */
 };
 
 struct real_port {
   struct neap_port port;
   struct real *real;
   struct neap_link link;
-  struct half own, group;
+  struct udp_socket unicast, group;
   struct sockaddr_storage group_name;
   socklen_t group_len;
-  struct outgoing queue[QUEUE];
+  struct outgoing queue[SEND_QUEUE_SIZE];
   uint32_t queued, queued_bytes;
-  uint32_t deaf;    /* own multicasts that the group socket's filter has dropped */
-  bool segments;    /* the kernel cuts */
-  bool joins;       /* the kernel joins */
-  bool waits;       /* for room in the send buffer */
-  uint32_t handles; /* of this port that libuv still uses */
+  uint32_t filtered;      /* Own multicasts, which the BPF filter drops. */
+  bool use_gso;           /* Segmentation offload (UDP_SEGMENT) is in use. */
+  bool use_gro;           /* Receive offload (UDP_GRO) is in use. */
+  bool awaiting_writable; /* The kernel's send buffer is full. */
+  uint32_t handles;       /* Open libuv handles; the port is freed with the last. */
 };
 
-/* ---- names.c ---- */
+/* ---- netif.c ---- */
 
-socklen_t neap_real_name(const struct neap_addr *addr, struct sockaddr_storage *name);
+/* Converts an IP address to a socket address and returns the length of the latter. */
+socklen_t neap_real_sockaddr(const struct neap_addr *addr, struct sockaddr_storage *name);
+/* Converts an AF_INET or AF_INET6 socket address to an IP address. */
 struct neap_addr neap_real_addr(const struct sockaddr_storage *name);
-/* Adds "address in use" and the like for `error`, and `format`; returns the code. */
-int neap_real_trail(struct neap_error *trail, int error, const char *format, ...)
+/* Sets `err` to the formatted context followed by a description of the errno value `error`.
+ * Returns NEAP_ADDRESS if an address is in use or unavailable, otherwise NEAP_SYSTEM. */
+int neap_real_error(struct neap_error *err, int error, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
-/* The interface that a port uses.  Completes spec->bind when it names no address. */
 struct interface {
   char name[32];
   unsigned index;
   uint32_t mtu;
 };
+
+/* Selects a network interface by name, by bind address or, if neither is given, by the route to
+ * the group. Replaces a wildcard spec->bind with the interface's address. Returns 0, or a negative
+ * code with `err` set. */
 int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_error *trail);
+  struct neap_port_spec *spec, struct interface *interface, struct neap_error *err);
 
-/* ---- open.c ---- */
+/* ---- socket.c ---- */
 
+/* Implementations of port_open, port_close and port_vacant; see struct neap_world_class. */
 int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_error *trail);
+  struct neap_error *err);
 void neap_real_port_close(struct neap_port *port);
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at);
-/* The send buffer is full: the queue goes on when the kernel has room. */
-void neap_real_await_room(struct real_port *p);
+/* Suspends sending until the socket becomes writable, then flushes the queue. */
+void neap_real_await_writable(struct real_port *p);
 
 /* ---- receive.c ---- */
 
-/* Reads what is there, within READ_PACKETS and READ_BYTES. */
-void neap_real_read(struct half *half);
-void neap_real_reads_free(struct real *real);
+/* Passes pending datagrams to the transport, until the read budget is used up. Never blocks. */
+void neap_real_read(struct udp_socket *sock);
+/* Releases the world's receive buffers. */
+void neap_real_free_buffers(struct real *real);
 
 /* ---- send.c ---- */
 
+/* Implementations of port_send and port_flush; see struct neap_world_class. */
 void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
 void neap_real_port_flush(struct neap_port *port);
-/* A packet was sent to, or came from: somebody traces. */
-void neap_real_traced(
-  struct neap_port *port, enum neap_trace_kind move, const struct neap_addr *other, uint32_t len);
-/* What still waits is dropped and counted. */
+/* Traces a packet sent to or received from `other`, which is NULL for an outgoing multicast. */
+void neap_real_trace_packet(
+  struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
+/* Flushes the send queue, then drops and counts the packets that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
 
 #endif

@@ -1,16 +1,13 @@
-/* real: the world as it is, on libuv.
+/* The real world: CLOCK_MONOTONIC and Linux UDP sockets on a single-threaded libuv loop.
  *
- * The clock is the machine's monotonic one, read once per turn; the network is its sockets; chance
- * is seeded by the caller.  One thread, one loop: neap_world_step runs it until something waits for
- * the application.
+ * neap_world_step runs the loop until the application has work or the deadline passes:
  *
- *     step:   sockets -> timers due -> turns of ready stacks -> something for the application?
- *                ^                                                 yes: return
- *                |                                                 no:  all still? block
- *                +-------------------------------------------------+
+ *     read sockets -> fire timers -> run ready stacks -> work for the application?
+ *          ^                                               | yes: return
+ *          +-----------------------------------------------+ no:  block if idle
  *
- * Everything else that a program waits for (the prompt's input, a signal) is watched in the same
- * loop; a step returns NEAP_STEP_WORK after a watcher was called. */
+ * world->now is updated once per iteration. Other event sources, such as REPL input and signals,
+ * can be watched on the same loop; a step returns NEAP_STEP_WORK after calling a watcher. */
 
 #ifndef NEAP_REAL_REAL_H
 #define NEAP_REAL_REAL_H
@@ -18,39 +15,44 @@
 #include "base/error.h"
 #include "core/world.h"
 
-/* A world of class "real"; NULL and a trail when the system refuses.  Free it with
- * neap_world_free. */
-struct neap_world *neap_real_new(uint64_t seed, struct neap_error *trail);
+/* Creates a world whose random generator starts from `seed`. Free it with neap_world_free.
+ * Returns NULL and sets `err` if the event loop or its timer cannot be created. */
+struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
-/* Is called inside a step while `fd` can be read (or has ended). */
 struct neap_watch;
+
+/* Watcher callback, called during a step. For a signal watcher, `fd` is the signal number. */
 typedef void neap_real_ready(void *context, int fd);
 
-/* Watches a descriptor that stays the caller's; NULL when the system refuses. */
+/* Calls `ready` while `fd` is readable or at end of file. The caller keeps ownership of `fd`.
+ * Returns a watcher that the world owns, or NULL on failure. */
 struct neap_watch *neap_real_watch(
   struct neap_world *world, int fd, neap_real_ready *ready, void *context);
 
-/* The same for a signal: `ready` is called with its number. */
+/* Calls `ready` when signal `number` is received. Returns the watcher, or NULL on failure. */
 struct neap_watch *neap_real_signal(
   struct neap_world *world, int number, neap_real_ready *ready, void *context);
 
-/* Ends either kind; also inside its own `ready`. */
+/* Stops and frees a watcher. May be called from the watcher's own callback. */
 void neap_real_unwatch(struct neap_watch *watch);
 
-/* The machine's monotonic clock, in nanoseconds. */
+/* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
 
-/* For a loop of one's own: a descriptor that can be read when a step has something to do, and the
- * time on the world's clock at which it has in any case (UINT64_MAX: never).  Step with until = 0
- * then. */
+/* Returns a descriptor for embedding the world in another event loop. Step the world with
+ * until = 0 when the descriptor becomes readable or the time from neap_real_next is reached. */
 int neap_real_fd(struct neap_world *world);
+
+/* Returns the time (ns) at which the world must be stepped even without I/O, or UINT64_MAX. */
 uint64_t neap_real_next(struct neap_world *world);
 
-/* Rounds of the loop, of these those that blocked, and those that came back from a yield with
- * something to do. */
 struct neap_real_counts {
-  uint64_t rounds, blocked, yielded;
+  uint64_t rounds;  /* Loop iterations. */
+  uint64_t blocked; /* Iterations that blocked in the kernel. */
+  uint64_t yielded; /* Iterations that found work while spinning and so did not block. */
 };
+
+/* Returns the event loop statistics. The pointer is valid until the world is freed. */
 const struct neap_real_counts *neap_real_counts(const struct neap_world *world);
 
 #endif

@@ -1,61 +1,64 @@
-/* Reading datagrams: as many as there are in few calls, into few buffers.
+/* Batched datagram reception with recvmmsg.
  *
- *   reads   [slab][slab][slab] ...      the first is the one that was used last, so it is warm
- *
- * A short packet is copied out and its buffer used again; a long one keeps its buffer, and another
- * takes its place.  Where the kernel joins packets, one buffer holds several of equal size. */
+ * All sockets of a world share a few receive buffers. A small packet is copied out so that its
+ * buffer can be reused; a large one is passed up in its buffer, which is then replaced. With
+ * receive offload (UDP_GRO, see udp(7)), a buffer holds several packets of equal size, except that
+ * the last may be shorter. */
 
 #include "real/private.h"
 
+#include "base/minmax.h"
 #include "core/layer.h"
 
 #include <errno.h>
 #include <netinet/udp.h>
 
-/* Room for the two notes that the kernel can put beside a packet: segment size and overflow. */
-enum { NOTES = CMSG_SPACE(sizeof(int)) + CMSG_SPACE(sizeof(uint32_t)) };
+/* Space for two control messages: the UDP_GRO segment size and the SO_RXQ_OVFL drop count. */
+enum { CONTROL_BYTES = CMSG_SPACE(sizeof(int)) + CMSG_SPACE(sizeof(uint32_t)) };
 
-struct reading {
-  struct mmsghdr heads[READS];
-  struct iovec spans[READS];
-  struct sockaddr_storage names[READS];
-  _Alignas(struct cmsghdr) char notes[READS][NOTES];
+struct receive_batch {
+  struct mmsghdr hdrs[RECV_BATCH];
+  struct iovec iovs[RECV_BATCH];
+  struct sockaddr_storage names[RECV_BATCH];
+  _Alignas(struct cmsghdr) char control[RECV_BATCH][CONTROL_BYTES];
 };
 
-static void prepare(struct real *real, struct reading *r, unsigned count)
+static void prepare(struct real *real, struct receive_batch *r, unsigned count)
 {
   for (unsigned i = 0; i < count; i++) {
-    if (!real->reads[i]) real->reads[i] = neap_slab_new(&real->world, NEAP_SLAB_BYTES);
-    r->spans[i] = (struct iovec){real->reads[i]->at, NEAP_SLAB_BYTES};
-    r->heads[i].msg_hdr = (struct msghdr){
+    if (!real->buffers[i]) real->buffers[i] = neap_slab_new(&real->world, NEAP_SLAB_BYTES);
+    r->iovs[i] = (struct iovec){real->buffers[i]->at, NEAP_SLAB_BYTES};
+    r->hdrs[i].msg_hdr = (struct msghdr){
       .msg_name = &r->names[i],
       .msg_namelen = sizeof r->names[i],
-      .msg_iov = &r->spans[i],
+      .msg_iov = &r->iovs[i],
       .msg_iovlen = 1,
-      .msg_control = r->notes[i],
-      .msg_controllen = NOTES,
+      .msg_control = r->control[i],
+      .msg_controllen = CONTROL_BYTES,
     };
   }
 }
 
-/* The kernel counts what its filter drops as lost, too; those are known.  Both numbers wrap. */
-static void count_overflow(struct half *half, uint32_t dropped)
+/* Updates receive_overflow from the kernel's cumulative drop count. That count includes our own
+ * multicasts rejected by the BPF filter, so they are subtracted. Both counters wrap. */
+static void count_overflow(struct udp_socket *sock, uint32_t dropped)
 {
-  struct real_port *p = half->port;
-  if (half == &p->group) dropped -= p->deaf;
-  if ((int32_t)(dropped - half->overflow) <= 0) return; /* The note is older than our last send. */
-  p->port.counts.receive_overflow += dropped - half->overflow;
-  half->overflow = dropped;
+  struct real_port *p = sock->port;
+  if (sock == &p->group) dropped -= p->filtered;
+  /* The difference is negative if the kernel took its count before our latest multicast. */
+  if ((int32_t)(dropped - sock->overflow) <= 0) return;
+  p->port.counts.receive_overflow += dropped - sock->overflow;
+  sock->overflow = dropped;
 }
 
-/* What the kernel noted; returns the size of the packets it joined, 0 for a single one. */
-static uint32_t read_notes(struct half *half, struct msghdr *head)
+/* Processes control messages. Returns the GRO segment size, or 0 for a single packet. */
+static uint32_t read_control(struct udp_socket *sock, struct msghdr *hdr)
 {
   uint32_t dropped, segment = 0;
-  for (struct cmsghdr *c = CMSG_FIRSTHDR(head); c; c = CMSG_NXTHDR(head, c)) {
+  for (struct cmsghdr *c = CMSG_FIRSTHDR(hdr); c; c = CMSG_NXTHDR(hdr, c)) {
     if (c->cmsg_level == SOL_SOCKET && c->cmsg_type == SO_RXQ_OVFL) {
       memcpy(&dropped, CMSG_DATA(c), sizeof dropped);
-      count_overflow(half, dropped);
+      count_overflow(sock, dropped);
     } else if (c->cmsg_level == SOL_UDP && c->cmsg_type == UDP_GRO) {
       int size;
       memcpy(&size, CMSG_DATA(c), sizeof size);
@@ -65,94 +68,94 @@ static uint32_t read_notes(struct half *half, struct msghdr *head)
   return segment;
 }
 
-/* The bytes in a slab that may be kept: the buffer itself, or a copy of a short packet. */
-static struct neap_slab *keep(struct real *real, int i, uint32_t len, const uint8_t **at)
+/* Returns an owned reference to a slab with the contents of receive buffer `i`, and points `at` to
+ * them. Small packets are copied to an 8-byte boundary of a shared slab. */
+static struct neap_slab *take_buffer(struct real *real, int i, uint32_t len, const uint8_t **at)
 {
-  struct neap_slab *slab = real->reads[i];
-  if (len > SMALL) {
-    real->reads[i] = NULL; /* Ours to give up. */
+  struct neap_slab *slab = real->buffers[i];
+  if (len > COPY_THRESHOLD) {
+    real->buffers[i] = NULL; /* The reference passes to the caller. */
     *at = slab->at;
     return slab;
   }
-  uint32_t used = real->small ? (real->small->used + 7) & ~7u : 0;
-  if (!real->small || real->small->size < used + len) {
-    if (real->small) neap_slab_free(&real->world, real->small);
-    real->small = neap_slab_new(&real->world, NEAP_SLAB_BYTES);
+  uint32_t used = real->copy_slab ? (real->copy_slab->used + 7) & ~7u : 0;
+  if (!real->copy_slab || real->copy_slab->size < used + len) {
+    if (real->copy_slab) neap_slab_free(&real->world, real->copy_slab);
+    real->copy_slab = neap_slab_new(&real->world, NEAP_SLAB_BYTES);
     used = 0;
   }
-  memcpy(real->small->at + used, slab->at, len);
-  *at = real->small->at + used;
-  real->small->used = used + len;
-  return neap_slab_ref(real->small);
+  memcpy(real->copy_slab->at + used, slab->at, len);
+  *at = real->copy_slab->at + used;
+  real->copy_slab->used = used + len;
+  return neap_slab_ref(real->copy_slab);
 }
 
-/* Hands up what one buffer holds. */
-static void deliver(struct half *half, struct neap_slab *slab, const uint8_t *at, uint32_t len,
-  uint32_t segment, const struct neap_addr *from)
+/* Splits a receive buffer into packets and passes them to the transport. */
+static void deliver(struct udp_socket *sock, struct neap_slab *slab, const uint8_t *at,
+  uint32_t len, uint32_t segment, const struct neap_addr *from)
 {
-  struct neap_port *port = &half->port->port;
-  if (port->layer->stack->paused) { /* One of its layers failed: nobody is there to take it. */
+  struct neap_port *port = &sock->port->port;
+  if (port->layer->stack->paused) { /* A layer has failed and the stack no longer runs. */
     port->counts.receive_overflow++;
     return;
   }
   do {
-    uint32_t one = segment && segment < len ? segment : len;
+    uint32_t packet_len = segment && segment < len ? segment : len;
     port->counts.packets_received++;
-    port->counts.bytes_received += one;
-    if (port->world->taps) neap_real_traced(port, NEAP_TRACE_ARRIVED, from, one);
-    port->packet(port->layer, slab, at, one, from);
-    at += one;
-    len -= one;
+    port->counts.bytes_received += packet_len;
+    if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_ARRIVED, from, packet_len);
+    port->packet(port->layer, slab, at, packet_len, from);
+    at += packet_len;
+    len -= packet_len;
   } while (len);
 }
 
-/* How many to ask for at once: as many as came last time, twice as many after a full call, and no
- * more of the size that came last than are worth keeping warm. */
-static unsigned reads_wanted(const struct half *half)
+/* Limits the next batch to the buffers available and to about READ_BYTES of data. */
+static unsigned next_batch_size(const struct udp_socket *sock)
 {
-  unsigned fit = half->last_len ? READ_BYTES / half->last_len : READS;
-  unsigned most = fit < 1 ? 1 : fit < READS ? fit : READS;
-  return half->wanted < 1 ? 1 : half->wanted < most ? half->wanted : most;
+  uint64_t limit = sock->last_len ? neap_min(READ_BYTES / sock->last_len, RECV_BATCH) : RECV_BATCH;
+  return (unsigned)neap_max(neap_min(sock->batch_size, limit), 1u);
 }
 
-void neap_real_read(struct half *half)
+void neap_real_read(struct udp_socket *sock)
 {
-  struct real *real = half->port->real;
-  struct neap_port_counts *counts = &half->port->port.counts;
-  struct reading r;
-  unsigned packets = 0, want;
+  struct real *real = sock->port->real;
+  struct neap_port_counts *counts = &sock->port->port.counts;
+  struct receive_batch r;
+  unsigned packets = 0, requested;
   uint32_t bytes = 0;
-  int got;
+  int received;
   do {
-    want = reads_wanted(half);
-    prepare(real, &r, want);
-    got = recvmmsg(half->fd, r.heads, want, MSG_DONTWAIT, NULL);
-    if (got < 0) {
+    requested = next_batch_size(sock);
+    prepare(real, &r, requested);
+    received = recvmmsg(sock->fd, r.hdrs, requested, MSG_DONTWAIT, NULL);
+    if (received < 0) {
       if (errno != EAGAIN && errno != EINTR) counts->receive_errors++;
       break;
     }
-    real->traffic = true;
-    real->warm = half;
-    for (int i = 0; i < got; i++) {
-      struct msghdr *head = &r.heads[i].msg_hdr;
-      uint32_t len = r.heads[i].msg_len, segment = read_notes(half, head);
+    real->saw_traffic = true;
+    real->last_active = sock;
+    for (int i = 0; i < received; i++) {
+      struct msghdr *hdr = &r.hdrs[i].msg_hdr;
+      uint32_t len = r.hdrs[i].msg_len, segment = read_control(sock, hdr);
       struct neap_addr from = neap_real_addr(&r.names[i]);
       const uint8_t *at;
-      struct neap_slab *slab = keep(real, i, len, &at);
-      deliver(half, slab, at, len, segment, &from);
+      struct neap_slab *slab = take_buffer(real, i, len, &at);
+      deliver(sock, slab, at, len, segment, &from);
       neap_slab_free(&real->world, slab);
-      half->last_len = len;
+      sock->last_len = len;
       bytes += len;
     }
-    packets += (unsigned)got;
-    half->wanted = got == (int)want ? 2 * want : (unsigned)got;
-    /* A single one was asked for and came: whether there are more the next look will tell. */
-  } while (got == (int)want && want > 1 && packets < READ_PACKETS && bytes < READ_BYTES);
+    packets += (unsigned)received;
+    sock->batch_size = received == (int)requested ? 2 * requested : (unsigned)received;
+    /* A full batch of one packet does not indicate a backlog, so wait for the next poll. */
+  } while (
+    received == (int)requested && requested > 1 && packets < READ_PACKETS && bytes < READ_BYTES);
 }
 
-void neap_real_reads_free(struct real *real)
+void neap_real_free_buffers(struct real *real)
 {
-  for (int i = 0; i < READS; i++)
-    if (real->reads[i]) neap_slab_free(&real->world, real->reads[i]);
-  if (real->small) neap_slab_free(&real->world, real->small);
+  for (int i = 0; i < RECV_BATCH; i++)
+    if (real->buffers[i]) neap_slab_free(&real->world, real->buffers[i]);
+  if (real->copy_slab) neap_slab_free(&real->world, real->copy_slab);
 }

@@ -1,44 +1,44 @@
-/* Sending datagrams: collected during a turn, sent with few calls.
+/* Batched datagram transmission. Packets are queued during a turn and sent with sendmmsg.
  *
- * Where the kernel cuts, a run of packets of one size to one place leaves as one call and, up to
- * the network card, as one packet; the last of a run may be shorter.
+ * With segmentation offload (UDP_SEGMENT, see udp(7)), a run of consecutive packets with the same
+ * size and destination shares one msghdr. The last packet of a run may be shorter.
  *
- *     queue   [1400][1400][1400][700] | [60000] | [60 to bob][60 to bob]
- *             one call, cut by 1400     one       one call, cut by 60
+ *     queue    [1400][1400][1400][700] | [60000]     | [60 to bob][60 to bob]
+ *     msghdr   segment size 1400       | unsegmented | segment size 60
  *
- * When the send buffer is full the queue waits until the kernel has room; what comes while it is
- * full is dropped, as on any wire.  Nothing here blocks. */
+ * Sending never blocks. If the kernel's buffer is full, packets stay queued until the socket is
+ * writable. If the queue is full too, new packets are dropped and counted. */
 
 #include "real/private.h"
 
 #include <errno.h>
 #include <netinet/udp.h>
 
-/* One call: so many heads, each of one packet or of a run. */
-enum { HEADS = 32 };
+/* Maximum entries per sendmmsg call. Each entry is one packet or one segmented run. */
+enum { SEND_BATCH = 32 };
 
-struct sending {
-  struct mmsghdr heads[HEADS];
-  struct sockaddr_storage names[HEADS];
-  struct iovec spans[QUEUE];
-  _Alignas(struct cmsghdr) char notes[HEADS][CMSG_SPACE(sizeof(uint16_t))];
-  uint32_t runs[HEADS]; /* packets in each */
+struct send_batch {
+  struct mmsghdr hdrs[SEND_BATCH];
+  struct sockaddr_storage names[SEND_BATCH];
+  struct iovec iovs[SEND_QUEUE_SIZE];
+  _Alignas(struct cmsghdr) char control[SEND_BATCH][CMSG_SPACE(sizeof(uint16_t))];
+  uint32_t runs[SEND_BATCH]; /* Number of packets in each entry of `hdrs`. */
 };
 
-static bool same_place(const struct outgoing *a, const struct outgoing *b)
+static bool same_destination(const struct outgoing *a, const struct outgoing *b)
 {
   return a->group == b->group && (a->group || neap_addr_equal(&a->to, &b->to));
 }
 
-/* How many packets from `first` on can leave as one run. */
-static uint32_t run_of(const struct real_port *p, uint32_t first)
+/* Returns how many queued packets, starting at `first`, can share one segmented send. */
+static uint32_t run_length(const struct real_port *p, uint32_t first)
 {
   const struct outgoing *a = &p->queue[first];
   uint32_t count = 1, bytes = a->len;
-  if (!p->segments || a->len > p->port.mtu) return 1;
-  while (first + count < p->queued && count < SEGMENTS) {
+  if (!p->use_gso || a->len > p->port.mtu) return 1;
+  while (first + count < p->queued && count < MAX_SEGMENTS) {
     const struct outgoing *b = a + count;
-    if (b->len > a->len || bytes + b->len > p->port.max_datagram || !same_place(a, b)) break;
+    if (b->len > a->len || bytes + b->len > p->port.max_datagram || !same_destination(a, b)) break;
     bytes += b->len;
     count++;
     if (b->len < a->len) break;
@@ -46,52 +46,52 @@ static uint32_t run_of(const struct real_port *p, uint32_t first)
   return count;
 }
 
-static void note_segment(struct msghdr *head, char *note, uint32_t len)
+static void set_segment_size(struct msghdr *hdr, char *control, uint32_t len)
 {
   uint16_t size = (uint16_t)len;
-  head->msg_control = note;
-  head->msg_controllen = CMSG_SPACE(sizeof size);
-  struct cmsghdr *c = CMSG_FIRSTHDR(head);
+  hdr->msg_control = control;
+  hdr->msg_controllen = CMSG_SPACE(sizeof size);
+  struct cmsghdr *c = CMSG_FIRSTHDR(hdr);
   c->cmsg_level = SOL_UDP;
   c->cmsg_type = UDP_SEGMENT;
   c->cmsg_len = CMSG_LEN(sizeof size);
   memcpy(CMSG_DATA(c), &size, sizeof size);
 }
 
-/* Describes the queue from `first` on; returns the number of heads. */
-static unsigned describe(struct real_port *p, uint32_t first, struct sending *s)
+/* Builds the sendmmsg arguments for the queue from `first` on. Returns the number of entries. */
+static unsigned build_batch(struct real_port *p, uint32_t first, struct send_batch *s)
 {
-  unsigned heads = 0;
-  while (first < p->queued && heads < HEADS) {
+  unsigned hdr_count = 0;
+  while (first < p->queued && hdr_count < SEND_BATCH) {
     const struct outgoing *out = &p->queue[first];
-    struct msghdr *head = &s->heads[heads].msg_hdr;
-    uint32_t run = run_of(p, first);
-    *head = (struct msghdr){.msg_iov = &s->spans[first], .msg_iovlen = run};
+    struct msghdr *hdr = &s->hdrs[hdr_count].msg_hdr;
+    uint32_t run = run_length(p, first);
+    *hdr = (struct msghdr){.msg_iov = &s->iovs[first], .msg_iovlen = run};
     for (uint32_t i = 0; i < run; i++)
-      s->spans[first + i] = (struct iovec){(void *)(uintptr_t)out[i].at, out[i].len};
+      s->iovs[first + i] = (struct iovec){(void *)(uintptr_t)out[i].at, out[i].len};
     if (out->group) {
-      head->msg_name = &p->group_name;
-      head->msg_namelen = p->group_len;
+      hdr->msg_name = &p->group_name;
+      hdr->msg_namelen = p->group_len;
     } else {
-      head->msg_namelen = neap_real_name(&out->to, &s->names[heads]);
-      head->msg_name = &s->names[heads];
+      hdr->msg_namelen = neap_real_sockaddr(&out->to, &s->names[hdr_count]);
+      hdr->msg_name = &s->names[hdr_count];
     }
-    if (run > 1) note_segment(head, s->notes[heads], out->len);
-    s->runs[heads++] = run;
+    if (run > 1) set_segment_size(hdr, s->control[hdr_count], out->len);
+    s->runs[hdr_count++] = run;
     first += run;
   }
-  return heads;
+  return hdr_count;
 }
 
 static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
 {
   p->port.counts.packets_sent += count;
-  if (p->queue[first].group) p->deaf += p->joins ? 1 : count;
+  if (p->queue[first].group) p->filtered += p->use_gro ? 1 : count;
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
-/* The call failed for the run at `first`.  Returns how many packets are given up; 0: keep them. */
-static uint32_t failed(struct real_port *p, uint32_t run, int error)
+/* Handles a failed send of `run` packets. Returns how many to drop; 0 means retry them. */
+static uint32_t on_send_error(struct real_port *p, uint32_t run, int error)
 {
   struct neap_port_counts *counts = &p->port.counts;
   switch (error) {
@@ -99,13 +99,13 @@ static uint32_t failed(struct real_port *p, uint32_t run, int error)
     return 0;
   case EAGAIN:
     counts->send_blocked++;
-    neap_real_await_room(p);
+    neap_real_await_writable(p);
     return 0;
   case EIO:
   case EINVAL:
   case EMSGSIZE:
-    if (run > 1) { /* It cannot cut on this way out: from now on packet by packet. */
-      p->segments = false;
+    if (run > 1) { /* The route may not support segmentation offload; retry without it. */
+      p->use_gso = false;
       return 0;
     }
     counts->send_errors++;
@@ -124,8 +124,8 @@ static uint32_t failed(struct real_port *p, uint32_t run, int error)
   }
 }
 
-/* Takes the first `done` packets out of the queue. */
-static void advance(struct real_port *p, uint32_t done)
+/* Removes the first `done` packets from the queue and releases their slabs. */
+static void dequeue(struct real_port *p, uint32_t done)
 {
   for (uint32_t i = 0; i < done; i++) {
     p->queued_bytes -= p->queue[i].len;
@@ -138,28 +138,28 @@ static void advance(struct real_port *p, uint32_t done)
 void neap_real_port_flush(struct neap_port *port)
 {
   struct real_port *p = (struct real_port *)port;
-  struct sending s;
+  struct send_batch s;
   uint32_t done = 0;
-  while (done < p->queued && !p->waits) {
-    unsigned heads = describe(p, done, &s);
-    int sent = sendmmsg(p->own.fd, s.heads, heads, MSG_DONTWAIT);
+  while (done < p->queued && !p->awaiting_writable) {
+    unsigned hdr_count = build_batch(p, done, &s);
+    int sent = sendmmsg(p->unicast.fd, s.hdrs, hdr_count, MSG_DONTWAIT);
     for (int i = 0; i < sent; i++) {
       count_sent(p, done, s.runs[i]);
       done += s.runs[i];
     }
-    if (sent < 0) done += failed(p, s.runs[0], errno);
+    if (sent < 0) done += on_send_error(p, s.runs[0], errno);
   }
-  if (done) advance(p, done);
+  if (done) dequeue(p, done);
 }
 
-void neap_real_traced(
-  struct neap_port *port, enum neap_trace_kind move, const struct neap_addr *other, uint32_t len)
+void neap_real_trace_packet(
+  struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len)
 {
   const char *self = port->layer->stack->self->name;
   char text[NEAP_ADDR_TEXT] = "";
   if (other) neap_addr_text(other, text);
-  bool sent = move == NEAP_TRACE_SENT;
-  neap_trace_packet(port->world, &(struct neap_trace_packet){move, self, sent ? self : text,
+  bool sent = kind == NEAP_TRACE_SENT;
+  neap_trace_packet(port->world, &(struct neap_trace_packet){kind, self, sent ? self : text,
                                    sent ? text : self, NULL, len, NULL, NULL});
 }
 
@@ -167,23 +167,23 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
   const uint8_t *at, uint32_t len, bool background)
 {
   struct real_port *p = (struct real_port *)port;
-  (void)background; /* It matters in virtual time only. */
-  if (port->world->taps) neap_real_traced(port, NEAP_TRACE_SENT, to, len);
-  if (p->queued == QUEUE) neap_real_port_flush(port);
-  if (p->queued == QUEUE) {
+  (void)background; /* Only the simulator distinguishes background traffic. */
+  if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_SENT, to, len);
+  if (p->queued == SEND_QUEUE_SIZE) neap_real_port_flush(port);
+  if (p->queued == SEND_QUEUE_SIZE) {
     port->counts.send_dropped++;
     return;
   }
   struct outgoing *out = &p->queue[p->queued++];
   *out = (struct outgoing){neap_slab_ref(slab), at, len, !to, to ? *to : (struct neap_addr){0}};
-  out->to.scope = port->local.scope; /* Interface numbers mean nothing on another host. */
+  out->to.scope = port->local.scope; /* A peer's IPv6 scope id is valid only on its host. */
   p->queued_bytes += len;
-  if (p->queued_bytes >= PUSH) neap_real_port_flush(port);
+  if (p->queued_bytes >= FLUSH_BYTES) neap_real_port_flush(port);
 }
 
 void neap_real_queue_drop(struct real_port *p)
 {
   neap_real_port_flush(&p->port);
   p->port.counts.send_dropped += p->queued;
-  advance(p, p->queued);
+  dequeue(p, p->queued);
 }

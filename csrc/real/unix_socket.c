@@ -1,3 +1,5 @@
+/* Unix domain sockets restricted to the current user. See unix_socket.h. */
+
 #include "real/unix_socket.h"
 
 #include <errno.h>
@@ -10,84 +12,84 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-enum { WAITING = 4, PATIENCE_MS = 100 };
+enum { BACKLOG = 4, SEND_TIMEOUT_MS = 100 };
 
-static int owned(const char *path, const char **why)
+static int ensure_private_directory(const char *path, const char **reason)
 {
   struct stat stat;
   if (mkdir(path, 0700) < 0 && errno != EEXIST) {
-    *why = strerror(errno);
+    *reason = strerror(errno);
     return -errno;
   }
   if (lstat(path, &stat) < 0 || !S_ISDIR(stat.st_mode) || stat.st_uid != geteuid() ||
       stat.st_mode & 077) {
-    *why = "it is not a folder of this user's alone";
+    *reason = "expected a directory that is owned by and accessible only to the current user";
     return -EPERM;
   }
   return 0;
 }
 
-int neap_local_folder(char *path, size_t size, const char **why)
+int neap_unix_directory(char *path, size_t size, const char **reason)
 {
   const char *base = getenv("XDG_RUNTIME_DIR");
   int len = base && *base ? snprintf(path, size, "%s/neap", base)
                           : snprintf(path, size, "/tmp/neap-%u", (unsigned)geteuid());
-  if (len > 0 && (size_t)len < size) return owned(path, why);
-  *why = "its name is too long";
+  if (len > 0 && (size_t)len < size) return ensure_private_directory(path, reason);
+  *reason = "the socket directory path is too long";
   return -ENAMETOOLONG;
 }
 
-static int open_at(const char *path, struct sockaddr_un *at)
+static int open_socket(const char *path, struct sockaddr_un *addr)
 {
-  *at = (struct sockaddr_un){.sun_family = AF_UNIX};
-  if (strlen(path) >= sizeof at->sun_path) return -ENAMETOOLONG;
-  strcpy(at->sun_path, path);
+  *addr = (struct sockaddr_un){.sun_family = AF_UNIX};
+  if (strlen(path) >= sizeof addr->sun_path) return -ENAMETOOLONG;
+  strcpy(addr->sun_path, path);
   int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
   return fd < 0 ? -errno : fd;
 }
 
-static int failed(int fd)
+static int close_with_errno(int fd)
 {
   int error = errno;
   close(fd);
   return -error;
 }
 
-int neap_local_listen(const char *path)
+int neap_unix_listen(const char *path)
 {
-  struct sockaddr_un at;
-  int fd = open_at(path, &at);
+  struct sockaddr_un addr;
+  int fd = open_socket(path, &addr);
   if (fd < 0) return fd;
-  unlink(path); /* Of a process that had this number before, and died. */
-  if (fchmod(fd, 0600) < 0 || bind(fd, (struct sockaddr *)&at, sizeof at) < 0 ||
-      listen(fd, WAITING) < 0)
-    return failed(fd);
+  unlink(path); /* A dead process with the same pid may have left a stale socket. */
+  if (fchmod(fd, 0600) < 0 || bind(fd, (struct sockaddr *)&addr, sizeof addr) < 0 ||
+      listen(fd, BACKLOG) < 0)
+    return close_with_errno(fd);
   return fd;
 }
 
-int neap_local_accept(int fd)
+int neap_unix_accept(int fd)
 {
-  struct ucred who;
-  socklen_t len = sizeof who;
-  int other = accept4(fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
-  if (other < 0) return -errno;
-  if (getsockopt(other, SOL_SOCKET, SO_PEERCRED, &who, &len) == 0 &&
-      (who.uid == geteuid() || who.uid == 0))
-    return other;
-  close(other);
+  struct ucred peer;
+  socklen_t len = sizeof peer;
+  int client = accept4(fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+  if (client < 0) return -errno;
+  if (getsockopt(client, SOL_SOCKET, SO_PEERCRED, &peer, &len) == 0 &&
+      (peer.uid == geteuid() || peer.uid == 0))
+    return client;
+  close(client);
   return -EPERM;
 }
 
-int neap_local_connect(const char *path)
+int neap_unix_connect(const char *path)
 {
-  struct sockaddr_un at;
-  int fd = open_at(path, &at);
+  struct sockaddr_un addr;
+  int fd = open_socket(path, &addr);
   if (fd < 0) return fd;
-  if (connect(fd, (struct sockaddr *)&at, sizeof at) < 0) return failed(fd);
+  if (connect(fd, (struct sockaddr *)&addr, sizeof addr) < 0) return close_with_errno(fd);
   return fd;
 }
 
-int neap_local_send(int fd, const char *bytes, size_t len)
+int neap_unix_send(int fd, const char *bytes, size_t len)
 {
   while (len) {
     ssize_t sent = send(fd, bytes, len, MSG_NOSIGNAL);
@@ -96,9 +98,9 @@ int neap_local_send(int fd, const char *bytes, size_t len)
       len -= (size_t)sent;
       continue;
     }
-    struct pollfd room = {.fd = fd, .events = POLLOUT};
+    struct pollfd writable = {.fd = fd, .events = POLLOUT};
     if (errno == EINTR) continue;
-    if (errno != EAGAIN || poll(&room, 1, PATIENCE_MS) <= 0) return -1;
+    if (errno != EAGAIN || poll(&writable, 1, SEND_TIMEOUT_MS) <= 0) return -1;
   }
   return 0;
 }

@@ -1,23 +1,26 @@
-/* local: streams between processes of one owner on this host, for the prompt that is attached.
+/* Unix domain stream sockets, used to attach a REPL to a running process.
  *
- * A socket has a place in the file system, in a folder that only its owner enters; who connects is
- * asked for as well.  Nothing blocks but neap_local_send, and that a tenth of a second at most. */
+ * Access is restricted twice: the sockets are in a directory with mode 0700, and the server checks
+ * each client's credentials. Descriptors are non-blocking, and the caller must close them. */
 
 #ifndef NEAP_REAL_UNIX_SOCKET_H
 #define NEAP_REAL_UNIX_SOCKET_H
 
 #include <stddef.h>
 
-/* A folder of this user's alone, made if it is not there: below XDG_RUNTIME_DIR, else below /tmp.
- * 0, or negative and why. */
-int neap_local_folder(char *path, size_t size, const char **why);
+/* Writes the socket directory to `path` and creates it if necessary. It is $XDG_RUNTIME_DIR/neap,
+ * or /tmp/neap-UID without that variable. Returns 0, or -errno with a static string in `reason`. */
+int neap_unix_directory(char *path, size_t size, const char **reason);
 
-/* Descriptors, or a negative code of the system. */
-int neap_local_listen(const char *path);
-int neap_local_accept(int fd); /* of this user or root; others are closed at once */
-int neap_local_connect(const char *path);
+/* Listens at `path`, replacing any existing file. Returns a descriptor or -errno. */
+int neap_unix_listen(const char *path);
+/* Accepts a client. Returns a descriptor or -errno; -EPERM unless it is this user or root. */
+int neap_unix_accept(int fd);
+/* Connects to the socket at `path`. Returns a descriptor or -errno. */
+int neap_unix_connect(const char *path);
 
-/* 0, or negative: it has ended, or does not read what it is sent. */
-int neap_local_send(int fd, const char *bytes, size_t len);
+/* Sends all `len` bytes, blocking for up to 100 ms each time the socket buffer is full.
+ * Returns 0, or -1 on a timeout or a connection error. */
+int neap_unix_send(int fd, const char *bytes, size_t len);
 
 #endif

@@ -1,8 +1,7 @@
-/* Reading packets that others sent: for rules, for the log, for a person.
+/* Decodes packets in transit, for fault rules and human-readable summaries.
  *
- * One registry holds every header that anybody in this world may send: those of core/headers, those
- * of the layers in its stacks, and those it was told of.  Messages are decoded one after the other
- * into one descriptor that belongs to no stack. */
+ * One registry holds the headers of all stacks in the world. Messages are decoded one at a time
+ * into a scratch message that belongs to no stack. */
 
 #include "sim/net.h"
 
@@ -14,16 +13,16 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-void neap_sim_know(struct neap_world *world, const struct neap_header *headers)
+void neap_sim_register_headers(struct neap_world *world, const struct neap_header *headers)
 {
   struct sim *sim = neap_sim_of(world);
-  unsigned slot, form;
-  char why[160];
+  unsigned slot, variant;
+  char reason[160];
   while (headers->name &&
-         neap_registry_find(&sim->registry, headers->protocol, headers->class, &slot, &form))
+         neap_registry_find(&sim->registry, headers->protocol, headers->class, &slot, &variant))
     headers++;
-  /* A clash or a lack of room only means that rules and the log do not know these. */
-  if (headers->name) neap_registry_add(&sim->registry, headers, 0, NULL, why, sizeof why);
+  /* On a conflict or a full registry, rules and the log just cannot decode these headers. */
+  if (headers->name) neap_registry_add(&sim->registry, headers, 0, NULL, reason, sizeof reason);
 }
 
 const struct neap_registry *neap_sim_registry(const struct neap_world *world)
@@ -31,16 +30,17 @@ const struct neap_registry *neap_sim_registry(const struct neap_world *world)
   return &neap_sim_of(world)->registry;
 }
 
-bool neap_sim_read(struct sim *sim, struct reading *reading, const uint8_t *bytes, uint32_t len)
+bool neap_sim_decode_begin(
+  struct sim *sim, struct decoder *decoder, const uint8_t *bytes, uint32_t len)
 {
   if (len < 3) return false;
-  /* Whatever version a stack of this world speaks, it is read. */
+  /* Accept any wire version, because the stacks of one world may use different ones. */
   uint16_t version = (uint16_t)(bytes[0] << 8 | bytes[1]);
-  if (!neap_packet_open(&reading->packet, &sim->registry, bytes, len, version)) return false;
-  reading->head = bytes;
-  reading->end = reading->packet.r.at;
-  reading->list = (bytes[2] & NEAP_PACKET_LIST) != 0;
-  reading->first = reading->end;
+  if (!neap_packet_open(&decoder->packet, &sim->registry, bytes, len, version)) return false;
+  decoder->head = bytes;
+  decoder->end = decoder->packet.r.at;
+  decoder->list = (bytes[2] & NEAP_PACKET_LIST) != 0;
+  decoder->first = decoder->end;
   if (sim->scratch_size >= sim->registry.size) return true;
   free(sim->scratch);
   sim->scratch_size = sim->registry.size;
@@ -49,16 +49,16 @@ bool neap_sim_read(struct sim *sim, struct reading *reading, const uint8_t *byte
   return true;
 }
 
-const struct neap_msg *neap_sim_read_next(struct sim *sim, struct reading *reading)
+const struct neap_msg *neap_sim_decode_next(struct sim *sim, struct decoder *decoder)
 {
   memset(sim->scratch, 0, sizeof *sim->scratch);
-  reading->begin = reading->end;
-  if (!neap_packet_next(&reading->packet, sim->scratch, &reading->arrival)) return NULL;
-  reading->end = reading->packet.r.at;
+  decoder->begin = decoder->end;
+  if (!neap_packet_next(&decoder->packet, sim->scratch, &decoder->arrival)) return NULL;
+  decoder->end = decoder->packet.r.at;
   return sim->scratch;
 }
 
-/* ---- for a person ---- */
+/* ---- Packet summaries ---- */
 
 /* Facts about one message, collected while its description is written. */
 struct summary {
@@ -68,16 +68,17 @@ struct summary {
 };
 
 static void add_number(struct neap_text *text, const struct neap_header *header,
-  const struct neap_field *field, const void *head, struct summary *summary)
+  const struct neap_field *field, const void *hdr, struct summary *summary)
 {
   if (!neap_field_is_number(field->type)) return;
-  int64_t number = neap_field_number(field, head);
-  const char *word = strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
-  if (word) {
-    neap_text_add(text, " %s", word);
+  int64_t number = neap_field_number(field, hdr);
+  const char *type_name =
+    strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
+  if (type_name) {
+    neap_text_add(text, " %s", type_name);
     /* An extension header has the same name as the header that it extends. */
     if (summary->types && header->protocol < NEAP_EXT_HEADERS)
-      neap_result_string(summary->types, header->name, word);
+      neap_result_string(summary->types, header->name, type_name);
     return;
   }
   neap_text_add(text, " %s=", field->name);
@@ -88,7 +89,7 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
   neap_text_add(text, "%" PRId64, number);
 }
 
-/* What a request asks for: "asks 5 7..9". */
+/* Maximum seqno ranges shown for a retransmission request; "asks 5 7..9" has two. */
 enum { RUNS_SHOWN = 6 };
 
 static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
@@ -113,26 +114,26 @@ static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
 }
 
 static void add_message(
-  struct sim *sim, struct neap_text *text, const struct reading *reading, struct summary *summary)
+  struct sim *sim, struct neap_text *text, const struct decoder *decoder, struct summary *summary)
 {
   const struct neap_msg *m = sim->scratch;
   bool any = false;
-  for (unsigned i = 0; i < reading->arrival.order_count; i++) {
-    const struct neap_slot *slot = &sim->registry.slots[reading->arrival.order[i]];
+  for (unsigned i = 0; i < decoder->arrival.order_count; i++) {
+    const struct neap_slot *slot = &sim->registry.slots[decoder->arrival.order[i]];
     const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
-    const void *head = neap_slot_at(slot, m);
+    const void *hdr = neap_slot_at(slot, m);
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
-    if (header->protocol == NEAP_P_TP) continue; /* On every message. */
+    if (header->protocol == NEAP_P_TP) continue; /* Every message has a transport header. */
     neap_text_add(text, "%s%s", any ? ", " : "", header->name);
     any = true;
     for (unsigned f = 0; f < count; f++)
-      if (neap_field_present(&fields[f], head)) add_number(text, header, &fields[f], head, summary);
+      if (neap_field_present(&fields[f], hdr)) add_number(text, header, &fields[f], hdr, summary);
   }
   summary->headers_len = text->len;
-  struct neap_seqnos asked;
-  if (neap_seqnos_of(&asked, m))
-    add_seqnos(text, &asked);
+  struct neap_seqnos requested;
+  if (neap_seqnos_of(&requested, m))
+    add_seqnos(text, &requested);
   else
     neap_text_add(text, "%s%u B", any ? ", " : "", m->len);
 }
@@ -142,15 +143,15 @@ const char *neap_sim_describe(
 {
   struct sim *sim = neap_sim_of(world);
   struct neap_text text = neap_text_of(out, size);
-  struct reading reading;
+  struct decoder decoder;
   bool any = false;
-  if (neap_sim_read(sim, &reading, at, len)) {
-    for (; neap_sim_read_next(sim, &reading); any = true) {
+  if (neap_sim_decode_begin(sim, &decoder, at, len)) {
+    for (; neap_sim_decode_next(sim, &decoder); any = true) {
       if (any) neap_text_add(&text, " | ");
-      add_message(sim, &text, &reading, &(struct summary){0});
+      add_message(sim, &text, &decoder, &(struct summary){0});
     }
   }
-  if (!any) neap_text_add(&text, "%u bytes of no known kind", len);
+  if (!any) neap_text_add(&text, "%u undecodable bytes", len);
   return out;
 }
 
@@ -158,16 +159,16 @@ void neap_sim_summarize(
   struct neap_world *world, const uint8_t *at, uint32_t len, struct neap_result *result)
 {
   struct sim *sim = neap_sim_of(world);
-  struct reading reading;
+  struct decoder decoder;
   neap_result_list(result, NULL);
-  if (!neap_sim_read(sim, &reading, at, len)) return;
-  while (neap_sim_read_next(sim, &reading)) {
+  if (!neap_sim_decode_begin(sim, &decoder, at, len)) return;
+  while (neap_sim_decode_next(sim, &decoder)) {
     char buffer[1024];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
     struct summary summary = {.types = result};
     neap_result_record(result, NULL);
     neap_result_record(result, "types");
-    add_message(sim, &text, &reading, &summary);
+    add_message(sim, &text, &decoder, &summary);
     neap_result_end(result);
     neap_result_string(result, "text", buffer);
     neap_result_uint(result, "headers_len", summary.headers_len);

@@ -1,7 +1,7 @@
-/* Rules of the simulated network: which message on which way.
+/* Fault rules: drop, delay or duplicate selected messages in the simulated network.
  *
- * A rule fits a message when the ends of its way fit, and its headers and body do (debug/match.h).
- * It hits when it fits, has times left, and chance says so. */
+ * A rule matches on sender, receiver, headers and payload (debug/match.h). A matching rule fires
+ * with its configured probability, until it has fired `times` times. */
 
 #include "sim/net.h"
 
@@ -9,9 +9,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define RULE_SALT 0x3c6ef372fe94f82bu /* Rules and lines draw from different streams. */
+#define RULE_SALT 0x3c6ef372fe94f82bu /* Separates rule seeds from link seeds. */
 
-/* ---- does it fit? ---- */
+/* ---- Matching ---- */
 
 static bool address_of(const void *context, const char *name, struct neap_addr *addr)
 {
@@ -20,64 +20,67 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
   return host != NULL;
 }
 
-static bool way_fits(const struct rule *rule, const struct host *from, const struct host *to)
+static bool applies_to_link(const struct rule *rule, const struct host *from, const struct host *to)
 {
   return !rule->cleared && rule->rule.hits < rule->rule.times &&
          (!rule->rule.from || !strcmp(rule->rule.from, from->name)) &&
          (!rule->rule.to || !strcmp(rule->rule.to, to->name));
 }
 
-bool neap_sim_rules_for(const struct sim *sim, const struct host *from, const struct host *to)
+static bool link_has_rules(const struct sim *sim, const struct host *from, const struct host *to)
 {
   for (uint32_t r = 0; r < sim->rule_count; r++)
-    if (way_fits(&sim->rules[r], from, to)) return true;
+    if (applies_to_link(&sim->rules[r], from, to)) return true;
   return false;
 }
 
-const struct rule *neap_sim_rule_hit(
+/* Returns the first rule that fires, or NULL, and counts the hit. `m` is NULL if undecodable. */
+static const struct rule *fire_rule(
   struct sim *sim, const struct host *from, const struct host *to, const struct neap_msg *m)
 {
-  struct neap_rule_context scene = {&sim->registry, address_of, sim};
+  struct neap_rule_context context = {&sim->registry, address_of, sim};
   for (uint32_t r = 0; r < sim->rule_count; r++) {
     struct rule *rule = &sim->rules[r];
-    if (!way_fits(rule, from, to) || !neap_rule_matches(&rule->rule, &scene, m)) continue;
+    if (!applies_to_link(rule, from, to) || !neap_rule_matches(&rule->rule, &context, m)) continue;
     if (!neap_rule_hit(&rule->rule)) continue;
-    neap_sim_event(sim, SIM_RULE, to, (uint64_t)rule->id << 32 ^ rule->rule.hits);
+    neap_sim_hash_event(sim, SIM_RULE, to, (uint64_t)rule->id << 32 ^ rule->rule.hits);
     return rule;
   }
   return NULL;
 }
 
-bool neap_sim_packet_fits(
+bool neap_sim_packet_matches(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet)
 {
   struct sim *sim = neap_sim_of(world);
-  struct neap_rule_context scene = {&sim->registry, address_of, sim};
-  struct reading reading;
+  struct neap_rule_context context = {&sim->registry, address_of, sim};
+  struct decoder decoder;
   const struct neap_msg *m;
   if (rule->from && strcmp(rule->from, packet->from) != 0) return false;
   if (rule->to && *packet->to && strcmp(rule->to, packet->to) != 0) return false;
-  if (!neap_sim_read(sim, &reading, packet->at, packet->bytes)) return false;
-  while ((m = neap_sim_read_next(sim, &reading)))
-    if (neap_rule_matches(rule, &scene, m)) return true;
+  if (!neap_sim_decode_begin(sim, &decoder, packet->at, packet->bytes)) return false;
+  while ((m = neap_sim_decode_next(sim, &decoder)))
+    if (neap_rule_matches(rule, &context, m)) return true;
   return false;
 }
 
-/* ---- making and clearing ---- */
+/* ---- Adding and clearing rules ---- */
 
 uint32_t neap_sim_rule(
-  struct neap_world *world, const struct neap_rule_rows *given, char *why, size_t size)
+  struct neap_world *world, const struct neap_sim_rule_spec *spec, char *reason, size_t size)
 {
   struct sim *sim = neap_sim_of(world);
-  struct rule rule = {.id = sim->rule_count + 1, .act = (uint8_t)given->act};
+  struct rule rule = {.id = sim->rule_count + 1, .act = (uint8_t)spec->act};
   if (sim->rule_count == RULES_MAX) {
-    snprintf(why, size, "a world has at most %d rules", RULES_MAX);
+    snprintf(reason, size, "too many fault rules: a simulation allows %d, including cleared ones",
+      RULES_MAX);
     return 0;
   }
-  if (neap_rule_init(&rule.rule, &sim->registry, given->rows, given->count, why, size) < 0)
+  if (neap_rule_init(&rule.rule, &sim->registry, spec->terms, spec->count, reason, size) < 0)
     return 0;
   if (rule.act == NEAP_RULE_DELAY && !rule.rule.by) {
-    snprintf(why, size, "by: how long? a time such as \"50ms\" is expected");
+    snprintf(
+      reason, size, "a delay rule requires option 'by', a positive duration such as \"50ms\"");
     neap_rule_free(&rule.rule);
     return 0;
   }
@@ -85,8 +88,8 @@ uint32_t neap_sim_rule(
   sim->rules = realloc(sim->rules, rule.id * sizeof *sim->rules);
   NEAP_ASSERT(sim->rules);
   sim->rules[sim->rule_count++] = rule;
-  sim->rules_live++;
-  neap_sim_event(sim, SIM_RULE, NULL, rule.id);
+  sim->active_rules++;
+  neap_sim_hash_event(sim, SIM_RULE, NULL, rule.id);
   return rule.id;
 }
 
@@ -101,40 +104,39 @@ bool neap_sim_rule_clear(struct neap_world *world, uint32_t id)
   struct sim *sim = neap_sim_of(world);
   if (!id || id > sim->rule_count || sim->rules[id - 1].cleared) return false;
   sim->rules[id - 1].cleared = true;
-  sim->rules_live--;
+  sim->active_rules--;
   return true;
 }
 
-void neap_sim_rules_done(struct sim *sim)
+void neap_sim_rules_free(struct sim *sim)
 {
   for (uint32_t r = 0; r < sim->rule_count; r++) neap_rule_free(&sim->rules[r].rule);
   free(sim->rules);
 }
 
-/* What rules leave of a packet.
+/* ---- Applying rules to a packet ----
  *
- * It is decoded message by message, only to find out where each begins and ends and what its
- * headers say.  What is left is put together from the bytes as they came:
+ * Messages are decoded only to find their boundaries and headers. New packets are assembled from
+ * the original bytes. If a rule delays message B:
  *
- *     [head, count 3][message][message][message]        the second fits a rule:
- *     [head, count 2][message]         [message]        arrives as if nothing had been there
- *     [head, count 1][message]                          if it is only delayed: flies by itself
+ *     [header, count 3][A][B][C]    as sent
+ *     [header, count 2][A][C]       arrives on time
+ *     [header, count 1][B]          arrives later
  *
- * The first rule, in order of ids, that hits a message decides about it.  A packet that cannot be
- * read at all is one message without headers; what cannot be read behind the first messages of a
- * packet stays with the rest. */
+ * At most one rule fires per message, the oldest first. An undecodable packet is treated as one
+ * message without headers. An undecodable tail stays with the messages that arrive on time. */
 
-struct sifting {
+struct rewrite {
   struct sim *sim;
   struct packet *packet;
-  struct place *to;
+  struct endpoint *to;
   uint64_t at;
-  struct reading reading;
-  uint32_t passed;        /* messages looked at */
-  struct neap_slab *slab; /* what is left goes here; NULL: still all of it */
+  struct decoder decoder;
+  uint32_t examined;      /* Messages examined so far. */
+  struct neap_slab *slab; /* Owned. The rebuilt packet; NULL until a message is removed. */
   struct neap_writer w;
-  uint32_t kept; /* messages in it */
-  bool later;    /* a message flies by itself */
+  uint32_t kept;  /* Messages written to `slab`. */
+  bool split_off; /* A message was scheduled as a separate packet. */
 };
 
 static size_t bytes_between(const uint8_t *from, const uint8_t *to)
@@ -142,86 +144,87 @@ static size_t bytes_between(const uint8_t *from, const uint8_t *to)
   return (size_t)(to - from);
 }
 
-static struct neap_writer slab_writer(struct neap_slab *slab, const struct reading *reading)
+static struct neap_writer slab_writer(struct neap_slab *slab, const struct decoder *decoder)
 {
   struct neap_writer w = {slab->at, slab->at + slab->size, false};
-  neap_write_bytes(&w, reading->head, bytes_between(reading->head, reading->first));
+  neap_write_bytes(&w, decoder->head, bytes_between(decoder->head, decoder->first));
   return w;
 }
 
-/* Makes what was written the packet; the slab is its own from now on. */
-static void packet_of(struct packet *packet, const struct reading *reading, struct neap_slab *slab,
-  const uint8_t *end, uint32_t count)
+/* Points `packet` at the bytes assembled in `slab` and patches their message count. */
+static void finish_packet(struct packet *packet, const struct decoder *decoder,
+  struct neap_slab *slab, const uint8_t *end, uint32_t count)
 {
-  if (reading->list)
-    neap_packet_end_list(slab->at + bytes_between(reading->head, reading->first) - 4, count);
+  if (decoder->list)
+    neap_packet_end_list(slab->at + bytes_between(decoder->head, decoder->first) - 4, count);
   packet->slab = slab;
   packet->bytes = slab->at;
   packet->len = slab->used = (uint32_t)bytes_between(slab->at, end);
-  packet->digest = neap_sim_digest(packet->bytes, packet->len);
-  packet->ruled = true;
+  packet->checksum = neap_sim_checksum(packet->bytes, packet->len);
+  packet->modified = true;
 }
 
-static void fly_alone(struct sifting *s, uint64_t by)
+static void schedule_separately(struct rewrite *s, uint64_t by)
 {
   struct packet alone = *s->packet;
   struct neap_slab *slab = neap_slab_new(&s->sim->world, s->packet->len);
-  struct neap_writer w = slab_writer(slab, &s->reading);
-  neap_write_bytes(&w, s->reading.begin, bytes_between(s->reading.begin, s->reading.end));
-  packet_of(&alone, &s->reading, slab, w.at, 1);
-  neap_sim_fly(s->sim, &alone, s->to, s->at + by);
+  struct neap_writer w = slab_writer(slab, &s->decoder);
+  neap_write_bytes(&w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
+  finish_packet(&alone, &s->decoder, slab, w.at, 1);
+  neap_sim_schedule(s->sim, &alone, s->to, s->at + by);
   neap_slab_free(&s->sim->world, slab);
-  s->later = true;
+  s->split_off = true;
 }
 
-/* The first that is taken out: all before it go into a slab of their own. */
-static void part(struct sifting *s)
+/* On the first removal, copies the packet header and all preceding messages to a new slab. */
+static void begin_rewrite(struct rewrite *s)
 {
   if (s->slab) return;
   s->slab = neap_slab_new(&s->sim->world, s->packet->len);
-  s->w = slab_writer(s->slab, &s->reading);
-  neap_write_bytes(&s->w, s->reading.first, bytes_between(s->reading.first, s->reading.begin));
-  s->kept = s->passed;
+  s->w = slab_writer(s->slab, &s->decoder);
+  neap_write_bytes(&s->w, s->decoder.first, bytes_between(s->decoder.first, s->decoder.begin));
+  s->kept = s->examined;
 }
 
-static void sift(struct sifting *s, const struct neap_msg *m)
+static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
-  const struct rule *rule = neap_sim_rule_hit(s->sim, s->packet->from, s->to->host, m);
+  const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m);
   if (rule && rule->act == NEAP_RULE_DELAY) s->sim->counts.delayed++;
   if (rule && rule->act == NEAP_RULE_DUPLICATE) s->sim->counts.duplicated++;
-  if (rule && rule->act != NEAP_RULE_DROP) fly_alone(s, rule->rule.by);
+  if (rule && rule->act != NEAP_RULE_DROP) schedule_separately(s, rule->rule.by);
   if (rule && rule->act != NEAP_RULE_DUPLICATE) {
-    part(s);
+    begin_rewrite(s);
   } else if (s->slab) {
-    neap_write_bytes(&s->w, s->reading.begin, bytes_between(s->reading.begin, s->reading.end));
+    neap_write_bytes(&s->w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
     s->kept++;
   }
-  s->passed++;
+  s->examined++;
 }
 
-enum rules_left neap_sim_rules(
-  struct sim *sim, struct packet *packet, struct place *to, uint64_t at)
+enum rule_verdict neap_sim_apply_rules(
+  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at)
 {
-  if (!neap_sim_rules_for(sim, packet->from, to->host)) return RULES_LEFT_REST;
-  struct sifting s = {.sim = sim, .packet = packet, .to = to, .at = at};
+  if (!link_has_rules(sim, packet->from, to->host)) return VERDICT_FORWARD;
+  struct rewrite s = {.sim = sim, .packet = packet, .to = to, .at = at};
   const uint8_t *end = packet->bytes + packet->len;
-  if (neap_sim_read(sim, &s.reading, packet->bytes, packet->len)) {
-    uint32_t count = s.reading.list ? (uint32_t)s.reading.packet.left : 1;
-    for (const struct neap_msg *m; (m = neap_sim_read_next(sim, &s.reading));) sift(&s, m);
-    if (s.slab && s.passed < count) {
-      neap_write_bytes(&s.w, s.reading.begin, bytes_between(s.reading.begin, end));
-      s.kept += count - s.passed;
+  if (neap_sim_decode_begin(sim, &s.decoder, packet->bytes, packet->len)) {
+    uint32_t count = s.decoder.list ? (uint32_t)s.decoder.packet.left : 1;
+    for (const struct neap_msg *m; (m = neap_sim_decode_next(sim, &s.decoder));)
+      apply_to_message(&s, m);
+    if (s.slab && s.examined < count) {
+      neap_write_bytes(&s.w, s.decoder.begin, bytes_between(s.decoder.begin, end));
+      s.kept += count - s.examined;
     }
   } else {
-    s.reading = (struct reading){
+    s.decoder = (struct decoder){
       .head = packet->bytes, .first = packet->bytes, .begin = packet->bytes, .end = end};
-    sift(&s, NULL);
+    apply_to_message(&s, NULL);
   }
-  if (!s.slab) return RULES_LEFT_REST;
+  if (!s.slab) return VERDICT_FORWARD;
   if (s.kept) {
-    packet_of(packet, &s.reading, s.slab, s.w.at, s.kept);
-    return RULES_LEFT_REST;
+    finish_packet(packet, &s.decoder, s.slab, s.w.at, s.kept);
+    return VERDICT_FORWARD;
   }
   neap_slab_free(&sim->world, s.slab);
-  return s.later ? RULES_LEFT_LATER : RULES_LEFT_NOTHING;
+  return s.split_off ? VERDICT_DELAYED : VERDICT_DROPPED;
 }

@@ -1,4 +1,4 @@
-/* What of the network can be set, for every link or for one; partitions and cuts. */
+/* Settings of the simulated network: defaults, per-link overrides, partitions and cuts. */
 
 #include "sim/net.h"
 
@@ -7,8 +7,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define AT(member) offsetof(struct net_spec, member)
-/* ORDER: struct net_spec holds what these rows set. */
+#define AT(member) offsetof(struct net_config, member)
+/* The index of each entry is part of the run hash, so add new settings at the end. */
 const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "latency", AT(latency), "ns", NEAP_MS(1), 0, NEAP_S(3600), .live = NEAP_NOW,
     .doc = "One-way delay of a packet. 0 delivers it instantly."},
@@ -35,14 +35,15 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_END},
 };
 
-static int row_of(const char *name)
+static int find_setting(const char *name)
 {
-  for (int row = 0; neap_sim_attrs[row].kind; row++)
-    if (!strcmp(neap_sim_attrs[row].name, name)) return row;
+  for (int index = 0; neap_sim_attrs[index].kind; index++)
+    if (!strcmp(neap_sim_attrs[index].name, name)) return index;
   return -1;
 }
 
-static void put(struct net_spec *spec, const struct neap_attr *attr, const struct neap_value *value)
+static void store_value(
+  struct net_config *spec, const struct neap_attr *attr, const struct neap_value *value)
 {
   void *at = (char *)spec + attr->at;
   if (attr->type == NEAP_REAL)
@@ -51,41 +52,41 @@ static void put(struct net_spec *spec, const struct neap_attr *attr, const struc
     *(uint64_t *)at = value->number;
 }
 
-/* To every line that does not go its own way in this. */
-static void put_common(struct sim *sim, int row, const struct neap_value *value)
+/* Changes a default setting and updates the links that do not override it. */
+static void set_default(struct sim *sim, int index, const struct neap_value *value)
 {
-  put(&sim->common, &neap_sim_attrs[row], value);
+  store_value(&sim->defaults, &neap_sim_attrs[index], value);
   for (uint32_t h = 0; h < sim->host_count; h++) {
-    for (uint32_t i = 0; i < sim->hosts[h]->line_count; i++) {
-      struct line *line = sim->hosts[h]->lines[i];
-      if (line && line->own && !(line->own_set >> row & 1))
-        put(line->own, &neap_sim_attrs[row], value);
+    for (uint32_t i = 0; i < sim->hosts[h]->link_count; i++) {
+      struct link *link = sim->hosts[h]->links[i];
+      if (link && link->config && !(link->overrides >> index & 1))
+        store_value(link->config, &neap_sim_attrs[index], value);
     }
   }
 }
 
-static void put_line(
-  struct sim *sim, const struct neap_sim_setting *setting, int row, const struct neap_value *value)
+static void set_override(struct sim *sim, const struct neap_sim_setting *setting, int index,
+  const struct neap_value *value)
 {
   struct host *from = neap_sim_host(sim, setting->from);
-  struct line *line = neap_sim_line(sim, from, neap_sim_host(sim, setting->to));
-  if (!line->own) {
-    line->own = malloc(sizeof *line->own);
-    NEAP_ASSERT(line->own);
-    *line->own = sim->common;
+  struct link *link = neap_sim_link(sim, from, neap_sim_host(sim, setting->to));
+  if (!link->config) {
+    link->config = malloc(sizeof *link->config);
+    NEAP_ASSERT(link->config);
+    *link->config = sim->defaults;
   }
-  line->own_set |= 1u << row;
-  put(line->own, &neap_sim_attrs[row], value);
+  link->overrides |= 1u << index;
+  store_value(link->config, &neap_sim_attrs[index], value);
 }
 
 int neap_sim_set(
-  struct neap_world *world, const struct neap_sim_setting *setting, char *why, size_t size)
+  struct neap_world *world, const struct neap_sim_setting *setting, char *reason, size_t size)
 {
   struct sim *sim = neap_sim_of(world);
   struct neap_value value = {0};
-  int row = row_of(setting->name);
-  if (row < 0) {
-    struct neap_text text = neap_text_of(why, size);
+  int index = find_setting(setting->name);
+  if (index < 0) {
+    struct neap_text text = neap_text_of(reason, size);
     struct neap_suggestion nearest = neap_suggestion_for(setting->name);
     for (const struct neap_attr *attr = neap_sim_attrs; attr->kind; attr++)
       neap_suggestion_consider(&nearest, attr->name);
@@ -93,20 +94,20 @@ int neap_sim_set(
     neap_suggestion_append(&text, &nearest);
     return NEAP_CONFIG;
   }
-  const struct neap_attr *attr = &neap_sim_attrs[row];
-  char what[200];
-  int code = setting->text ? neap_attr_parse(attr, setting->text, &value, what, sizeof what)
-                           : neap_attr_number(attr, setting->number, &value, what, sizeof what);
+  const struct neap_attr *attr = &neap_sim_attrs[index];
+  char detail[200];
+  int code = setting->text ? neap_attr_parse(attr, setting->text, &value, detail, sizeof detail)
+                           : neap_attr_number(attr, setting->number, &value, detail, sizeof detail);
   if (code < 0) {
-    snprintf(why, size, "%s: %s", setting->name, what);
+    snprintf(reason, size, "%s: %s", setting->name, detail);
     return code;
   }
   if (setting->from)
-    put_line(sim, setting, row, &value);
+    set_override(sim, setting, index, &value);
   else
-    put_common(sim, row, &value);
-  neap_sim_event(sim, SIM_SET, setting->from ? neap_sim_host(sim, setting->from) : NULL,
-    value.number + (uint64_t)(value.real * 1e6) + (uint64_t)row);
+    set_default(sim, index, &value);
+  neap_sim_hash_event(sim, SIM_SET, setting->from ? neap_sim_host(sim, setting->from) : NULL,
+    value.number + (uint64_t)(value.real * 1e6) + (uint64_t)index);
   return 0;
 }
 
@@ -114,17 +115,17 @@ bool neap_sim_get(struct neap_world *world, const char *from, const char *to, co
   struct neap_value *value)
 {
   struct sim *sim = neap_sim_of(world);
-  int row = row_of(name);
-  if (row < 0) return false;
-  const struct net_spec *spec = &sim->common;
+  int index = find_setting(name);
+  if (index < 0) return false;
+  const struct net_config *spec = &sim->defaults;
   if (from) {
     struct host *ends[2] = {neap_sim_host_find(sim, from), neap_sim_host_find(sim, to)};
     if (ends[0] && ends[1]) {
-      struct line *line = neap_sim_line(sim, ends[0], ends[1]);
-      if (line->own) spec = line->own;
+      struct link *link = neap_sim_link(sim, ends[0], ends[1]);
+      if (link->config) spec = link->config;
     }
   }
-  const struct neap_attr *attr = &neap_sim_attrs[row];
+  const struct neap_attr *attr = &neap_sim_attrs[index];
   const void *at = (const char *)spec + attr->at;
   *value = (struct neap_value){.type = attr->type};
   if (attr->type == NEAP_REAL)
@@ -134,10 +135,10 @@ bool neap_sim_get(struct neap_world *world, const char *from, const char *to, co
   return true;
 }
 
-static void cut(struct sim *sim, struct host *from, struct host *to)
+static void cut_link(struct sim *sim, struct host *from, struct host *to)
 {
-  neap_sim_line(sim, from, to)->cut = true;
-  neap_sim_event(sim, SIM_CUT, from, to->index);
+  neap_sim_link(sim, from, to)->cut = true;
+  neap_sim_hash_event(sim, SIM_CUT, from, to->index);
 }
 
 void neap_sim_partition(
@@ -147,13 +148,13 @@ void neap_sim_partition(
   for (uint32_t i = 0; i < count; i++)
     for (uint32_t k = 0; k < count; k++)
       if (groups[i] != groups[k])
-        cut(sim, neap_sim_host(sim, names[i]), neap_sim_host(sim, names[k]));
+        cut_link(sim, neap_sim_host(sim, names[i]), neap_sim_host(sim, names[k]));
 }
 
 void neap_sim_cut(struct neap_world *world, const char *from, const char *to)
 {
   struct sim *sim = neap_sim_of(world);
-  cut(sim, neap_sim_host(sim, from), neap_sim_host(sim, to));
+  cut_link(sim, neap_sim_host(sim, from), neap_sim_host(sim, to));
 }
 
 bool neap_sim_is_cut(const struct neap_world *world, const char *from, const char *to)
@@ -161,15 +162,15 @@ bool neap_sim_is_cut(const struct neap_world *world, const char *from, const cha
   const struct sim *sim = neap_sim_of(world);
   const struct host *sender = neap_sim_host_find(sim, from),
                     *receiver = neap_sim_host_find(sim, to);
-  if (!sender || !receiver || receiver->index >= sender->line_count) return false;
-  return sender->lines[receiver->index] && sender->lines[receiver->index]->cut;
+  if (!sender || !receiver || receiver->index >= sender->link_count) return false;
+  return sender->links[receiver->index] && sender->links[receiver->index]->cut;
 }
 
 void neap_sim_heal(struct neap_world *world)
 {
   struct sim *sim = neap_sim_of(world);
   for (uint32_t h = 0; h < sim->host_count; h++)
-    for (uint32_t i = 0; i < sim->hosts[h]->line_count; i++)
-      if (sim->hosts[h]->lines[i]) sim->hosts[h]->lines[i]->cut = false;
-  neap_sim_event(sim, SIM_HEALED, NULL, 0);
+    for (uint32_t i = 0; i < sim->hosts[h]->link_count; i++)
+      if (sim->hosts[h]->links[i]) sim->hosts[h]->links[i]->cut = false;
+  neap_sim_hash_event(sim, SIM_HEALED, NULL, 0);
 }

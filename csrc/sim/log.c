@@ -1,5 +1,5 @@
-/* The log: the last packets, in a ring, for ladders.  A row holds the packet's slab, so it can be
- * decoded when somebody looks; writing one costs a copy of a few words. */
+/* A ring buffer of recent packets, for ladder diagrams and reports. Each entry references the
+ * packet's slab instead of copying it, and is decoded only on demand. */
 
 #include "sim/net.h"
 
@@ -10,7 +10,7 @@ const char *neap_lost_text(unsigned lost)
   switch ((enum neap_lost)lost) {
   case NEAP_ARRIVES:
     return "arrives";
-  case NEAP_LOST_CHANCE:
+  case NEAP_LOST_RANDOM:
     return "lost by chance";
   case NEAP_LOST_CUT:
     return "lost at a cut";
@@ -20,11 +20,11 @@ const char *neap_lost_text(unsigned lost)
     return "link queue full";
   case NEAP_LOST_BUFFER:
     return "socket buffer full";
-  case NEAP_LOST_NOBODY:
+  case NEAP_LOST_NO_PORT:
     return "nobody there";
   case NEAP_LOST_SIZE:
     return "larger than a datagram";
-  case NEAP_LOSTS:
+  case NEAP_LOST_COUNT:
     break;
   }
   return "?";
@@ -33,9 +33,9 @@ const char *neap_lost_text(unsigned lost)
 uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const struct host *to,
   enum neap_lost lost, uint64_t arrives)
 {
-  struct log_row *row = &sim->log[sim->logged++ % sim->log_size];
-  if (row->slab) neap_slab_free(&sim->world, row->slab);
-  *row = (struct log_row){.sent = sim->world.now,
+  struct log_entry *entry = &sim->log[sim->logged++ % sim->log_size];
+  if (entry->slab) neap_slab_free(&sim->world, entry->slab);
+  *entry = (struct log_entry){.sent = sim->world.now,
     .arrives = arrives,
     .from = packet->from,
     .to = to,
@@ -44,16 +44,16 @@ uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const st
     .len = packet->len,
     .lost = (uint8_t)lost,
     .background = packet->background,
-    .twice = packet->twice,
-    .ruled = packet->ruled,
+    .duplicate = packet->duplicate,
+    .modified = packet->modified,
     .multicast = packet->multicast};
   return sim->logged;
 }
 
-void neap_sim_log_lost(struct sim *sim, uint64_t row, enum neap_lost lost)
+void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost)
 {
-  if (sim->log_size && row + sim->log_size > sim->logged)
-    sim->log[(row - 1) % sim->log_size].lost = (uint8_t)lost;
+  if (sim->log_size && log_id + sim->log_size > sim->logged)
+    sim->log[(log_id - 1) % sim->log_size].lost = (uint8_t)lost;
 }
 
 uint32_t neap_sim_log_count(const struct neap_world *world)
@@ -62,23 +62,23 @@ uint32_t neap_sim_log_count(const struct neap_world *world)
   return sim->logged < sim->log_size ? (uint32_t)sim->logged : sim->log_size;
 }
 
-bool neap_sim_log(const struct neap_world *world, uint32_t row, struct neap_sim_packet *packet)
+bool neap_sim_log(const struct neap_world *world, uint32_t index, struct neap_sim_packet *packet)
 {
   const struct sim *sim = neap_sim_of(world);
   uint32_t count = neap_sim_log_count(world);
-  if (row >= count) return false;
-  const struct log_row *at = &sim->log[(sim->logged - count + row) % sim->log_size];
-  *packet = (struct neap_sim_packet){.sent = at->sent,
-    .arrives = at->arrives,
-    .from = at->from->name,
-    .to = at->to ? at->to->name : "",
-    .at = at->bytes,
-    .len = at->len,
-    .lost = at->lost,
-    .background = at->background,
-    .twice = at->twice,
-    .ruled = at->ruled,
-    .multicast = at->multicast};
+  if (index >= count) return false;
+  const struct log_entry *entry = &sim->log[(sim->logged - count + index) % sim->log_size];
+  *packet = (struct neap_sim_packet){.sent = entry->sent,
+    .arrives = entry->arrives,
+    .from = entry->from->name,
+    .to = entry->to ? entry->to->name : "",
+    .at = entry->bytes,
+    .len = entry->len,
+    .lost = entry->lost,
+    .background = entry->background,
+    .duplicate = entry->duplicate,
+    .modified = entry->modified,
+    .multicast = entry->multicast};
   return true;
 }
 

@@ -1,14 +1,14 @@
-/* net: what the files of csrc/sim share.
+/* The network model shared by the files of csrc/sim.
  *
- *     host    a member name; its ports, and a line to every host it has sent to
- *     place   an address and port; stays when its port closes, so that what is under way to it
- *             finds nobody, or whoever came after
- *     port    a place that somebody listens at, and perhaps a member of a group
- *     line    one direction between two hosts: chance, cut, queue, settings of its own
- *     flight  one packet on one line
+ *     host      A member name, with its ports and outgoing links.
+ *     endpoint  An IP address and port number. It outlives its port, so that a packet in flight
+ *               is either lost or received by the next port bound to that address.
+ *     port      An open socket, bound to an endpoint and optionally in a multicast group.
+ *     link      One direction between two hosts, with a queue, settings and a random stream.
+ *     flight    One packet in transit to one endpoint.
  *
- * Nothing here is iterated by address or by hash: hosts, groups and ports stand in the order in
- * which they came. */
+ * The simulator owns all of these; pointers between them are borrowed unless marked otherwise.
+ * For determinism, hosts, groups and ports are always iterated in creation order. */
 
 #ifndef NEAP_SIM_NET_H
 #define NEAP_SIM_NET_H
@@ -21,27 +21,27 @@
 #include "debug/breakpoint.h"
 
 enum {
-  PLACES = 1024,         /* hash buckets; a chain each */
-  DATAGRAM_MAX = 65507,  /* what IP lets a datagram carry */
-  DATAGRAM_COST = 1300,  /* what a kernel charges a socket buffer beyond the bytes, about */
-  LOOPBACK_DELAY = 1000, /* ns to oneself; above 0, so that time goes on */
+  ENDPOINT_BUCKETS = 1024, /* Size of the endpoint hash table. */
+  DATAGRAM_MAX = 65507,    /* Maximum UDP payload over IPv4, in bytes. */
+  DATAGRAM_COST = 1300,    /* Approximate socket buffer overhead per datagram, in bytes. */
+  LOOPBACK_DELAY = 1000,   /* Delay within a host in ns; nonzero so that time advances. */
   FLIGHTS_PER_BLOCK = 256,
-  RULES_MAX = 256,  /* also those that are cleared */
-  OUTSIDE_PORT = 1, /* of hosts that are only made up */
+  RULES_MAX = 256, /* Includes cleared rules, because ids are not reused. */
+  INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
 
-/* ORDER: neap_sim_attrs. */
-struct net_spec {
+/* Values of the network settings, which neap_sim_attrs describes. */
+struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer;
   double loss, duplicate, reorder;
 };
 
-struct line {
+struct link {
   struct neap_random random;
-  uint64_t free_at;      /* when the queue will be empty */
-  uint64_t last_arrival; /* nothing passes it, reordered packets excepted */
-  struct net_spec *own;  /* NULL: the common settings */
-  uint32_t own_set;      /* bit per row of neap_sim_attrs */
+  uint64_t free_at;          /* Time at which the link's queue becomes empty. */
+  uint64_t last_arrival;     /* Latest in-order arrival time; keeps the link FIFO. */
+  struct net_config *config; /* Owned. NULL if the link uses the default settings. */
+  uint32_t overrides;        /* Bit i is set if the link overrides neap_sim_attrs[i]. */
   bool cut;
 };
 
@@ -50,29 +50,29 @@ struct host {
   uint32_t index;
   uint16_t next_port;
   bool paused;
-  bool killed;             /* until it opens a port again */
-  struct neap_link ports;  /* in the order of opening */
-  struct neap_addr member; /* address of the stack that opened a port last */
-  uint32_t line_count;
-  struct line **lines; /* by index of the receiver; NULL until used */
+  bool killed;             /* Cleared when the host opens a port again. */
+  struct neap_link ports;  /* Open ports, oldest first. */
+  struct neap_addr member; /* Logical address of the last stack that opened a port. */
+  uint32_t link_count;
+  struct link **links; /* Owned. Indexed by destination host; created on first use. */
 };
 
-struct place {
-  struct place *next; /* in its bucket */
+struct endpoint {
+  struct endpoint *next; /* Next endpoint in the hash bucket. */
   struct neap_addr addr;
-  struct host *host; /* whose port was there last */
-  struct port *port; /* NULL: nobody listens */
+  struct host *host; /* The host that last bound this address. */
+  struct port *port; /* NULL if no port is bound to this address. */
 };
 
 struct flight {
-  uint64_t at, id;
-  uint64_t row;        /* in the log, from 1; 0: none */
-  uint64_t digest;     /* of the bytes */
-  struct flight *next; /* due at the same time; in a socket buffer; in the pool */
-  struct place *to;
+  uint64_t at, id;     /* Arrival time, and a serial number that breaks ties. */
+  uint64_t log_id;     /* Id of the packet's log entry; 0 if it was not logged. */
+  uint64_t checksum;   /* Hash of the packet's bytes. */
+  struct flight *next; /* Next in the arrival chain, socket buffer or free list. */
+  struct endpoint *to;
   struct neap_addr from;
   struct host *sender;
-  struct neap_slab *slab;
+  struct neap_slab *slab; /* Owned reference that keeps `bytes` valid. */
   const uint8_t *bytes;
   uint32_t len;
   bool background;
@@ -80,35 +80,36 @@ struct flight {
 
 struct group {
   struct neap_addr addr;
-  struct port **ports; /* in the order of opening */
-  uint32_t count, room;
+  struct port **ports; /* Ports in the multicast group, oldest first. */
+  uint32_t count, capacity;
 };
 
 struct port {
-  struct neap_port port; /* first: what the transport holds */
+  struct neap_port port; /* The part that the transport sees. */
   struct host *host;
-  struct place *place;
+  struct endpoint *endpoint;
   struct group *group;
-  struct neap_link link;       /* in host->ports */
-  bool dead;                   /* being killed: nothing leaves any more */
-  struct flight *first, *last; /* socket buffer of a paused member */
-  uint64_t waiting;            /* bytes in it, as a kernel counts */
-  uint64_t buffer;             /* limit of it */
+  struct neap_link link;       /* Node in host->ports. */
+  bool dead;                   /* The member is being killed; its sends are discarded. */
+  struct flight *first, *last; /* Owned. Packets buffered while the member is paused. */
+  uint64_t buffered_bytes;     /* Includes DATAGRAM_COST for each buffered packet. */
+  uint64_t buffer;             /* Capacity of the socket buffer in bytes. */
 };
 
-struct due {
+struct chain {
   uint64_t at, id;
-  struct flight *flight; /* the first of those chained */
+  struct flight *flight; /* Owned. Head of a chain of packets that all arrive at `at`. */
 };
 
-struct log_row {
+/* Stored form of struct neap_sim_packet. It owns a reference to `slab`. */
+struct log_entry {
   uint64_t sent, arrives;
   const struct host *from, *to;
   struct neap_slab *slab;
   const uint8_t *bytes;
   uint32_t len;
   uint8_t lost;
-  bool background, twice, ruled, multicast;
+  bool background, duplicate, modified, multicast;
 };
 
 struct rule {
@@ -119,39 +120,39 @@ struct rule {
 };
 
 struct sim {
-  struct neap_world world; /* first */
-  struct net_spec common;
+  struct neap_world world; /* Must be first: neap_sim_of casts the pointer. */
+  struct net_config defaults;
   struct host **hosts;
-  uint32_t host_count, host_room;
-  struct place *places[PLACES];
+  uint32_t host_count, host_capacity;
+  struct endpoint *endpoints[ENDPOINT_BUCKETS];
   struct group **groups;
   uint32_t group_count;
   bool closing;
 
-  /* Where a run is, see sim.c: it may stop after anything. */
+  /* Scheduler state, kept here so that a run can stop and resume at any step (see sim.c). */
   uint8_t phase;
-  uint32_t turns;                   /* of this round so far */
-  uint32_t still;                   /* rounds without time going on */
-  uint64_t last_flight, last_timer; /* of this round: what came later waits for the next one */
+  uint32_t turns;                   /* Turns run in the current phase. */
+  uint32_t stalled_rounds;          /* Rounds since virtual time last advanced. */
+  uint64_t last_flight, last_timer; /* Id limits; newer events wait for the next round. */
 
-  /* Packets under way: a heap by (at, id) of chains. */
-  struct due *heap; /* from 1 */
-  uint32_t due_count, due_room;
-  struct flight *last_first, *last; /* the chain begun last, if it still flies */
-  struct flight *arriving;          /* what is left of the one that is being handed over */
+  /* Packets in flight (see packet_queue.c). */
+  struct chain *heap; /* Binary min-heap with its root at index 1. */
+  uint32_t heap_count, heap_capacity;
+  struct flight *last_chain, *last; /* Head and tail of the newest chain, while queued. */
+  struct flight *arriving;          /* Remainder of the chain that is being delivered. */
   struct flight *pool;
   struct flight **blocks;
   uint32_t block_count;
   uint64_t next_flight;
-  uint64_t flying, foreground; /* all; those that are not background */
+  uint64_t foreground; /* Packets in flight that are not background traffic. */
 
-  struct rule *rules; /* by id - 1 */
-  uint32_t rule_count, rules_live;
-  struct neap_registry registry; /* every header that anybody here may send */
-  struct neap_msg *scratch;      /* to decode into */
+  struct rule *rules; /* Fault rules, indexed by id - 1. */
+  uint32_t rule_count, active_rules;
+  struct neap_registry registry; /* Headers of all stacks in this world. */
+  struct neap_msg *scratch;      /* Owned. Reused for each decoded message. */
   uint32_t scratch_size;
 
-  struct log_row *log;
+  struct log_entry *log;
   uint32_t log_size;
   uint64_t logged;
 
@@ -159,24 +160,26 @@ struct sim {
   uint64_t hash;
 };
 
+/* Returns the simulator of a world that was created by neap_sim_new. */
 static inline struct sim *neap_sim_of(const struct neap_world *world)
 {
   return (struct sim *)(uintptr_t)world;
 }
 
-/* What is sent, before it is known to whom. */
+/* An outgoing packet, before it is turned into one flight per destination. */
 struct packet {
   struct host *from;
   const struct neap_addr *src;
   struct neap_slab *slab;
   const uint8_t *bytes;
   uint32_t len;
-  uint64_t digest;
-  bool background, multicast, twice, ruled;
+  uint64_t checksum;
+  bool background, multicast, duplicate, modified;
 };
 
 /* ---- sim.c ---- */
 
+/* The numeric values are part of the run hash: reordering them invalidates recordings. */
 enum sim_event {
   SIM_SENT,
   SIM_ARRIVED,
@@ -190,14 +193,18 @@ enum sim_event {
   SIM_RESUMED,
   SIM_KILLED,
   SIM_INJECTED,
-  SIM_NOTE,
-  SIM_STEPPED, /* a paused member did one thing */
-  SIM_HELD,    /* what lay in a mailbox was changed */
+  SIM_APP_EVENT,
+  SIM_STEPPED,      /* A paused member was single-stepped. */
+  SIM_MAILBOX_EDIT, /* A mailbox was edited at a breakpoint. */
 };
-void neap_sim_event(struct sim *sim, enum sim_event kind, const struct host *host, uint64_t what);
-uint64_t neap_sim_digest(const void *bytes, size_t len);
 
-/* Somebody wants to see packets, or to be stopped by them. */
+/* Mixes an event and the current time into the run hash. `host` may be NULL. */
+void neap_sim_hash_event(
+  struct sim *sim, enum sim_event kind, const struct host *host, uint64_t value);
+/* Returns a fast, non-cryptographic hash of `len` bytes. */
+uint64_t neap_sim_checksum(const void *bytes, size_t len);
+
+/* True if a trace tap or a breakpoint needs packet events. */
 static inline bool neap_sim_watched(const struct sim *sim)
 {
   return sim->world.taps || (sim->world.stops && sim->world.stops->count);
@@ -205,82 +212,88 @@ static inline bool neap_sim_watched(const struct sim *sim)
 
 /* ---- net.c ---- */
 
-/* The host of this name, made if need be; the one that is there, or NULL. */
+/* Returns the host called `name`, creating it if necessary. */
 struct host *neap_sim_host(struct sim *sim, const char *name);
+/* Returns the host called `name`, or NULL. */
 struct host *neap_sim_host_find(const struct sim *sim, const char *name);
-struct line *neap_sim_line(struct sim *sim, struct host *from, struct host *to);
+/* Returns the directed link between two hosts, creating it if necessary. */
+struct link *neap_sim_link(struct sim *sim, struct host *from, struct host *to);
 
+/* Implementations of port_open, port_send and port_close; see struct neap_world_class. */
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_error *trail);
+  struct neap_error *err);
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
 void neap_sim_port_close(struct neap_port *port);
+/* Applies the default network settings and registers the built-in headers. */
 void neap_sim_net_init(struct sim *sim);
-void neap_sim_net_done(struct sim *sim);
+/* Frees all hosts, links, endpoints and groups. All ports must be closed. */
+void neap_sim_net_free(struct sim *sim);
 
-/* ---- flight.c ---- */
+/* ---- packet_queue.c ---- */
 
-/* Puts a packet under way to `to`, due at `at`. */
-void neap_sim_fly(struct sim *sim, const struct packet *packet, struct place *to, uint64_t at);
-/* Due when; UINT64_MAX: nothing is under way. */
-uint64_t neap_sim_due(const struct sim *sim);
-/* Hands over the next packet that is due now, of those sent before flight `last`; false: none. */
-bool neap_sim_arrive(struct sim *sim, uint64_t last);
-/* Hands over the first packet in a socket buffer of this host, paused or not; false: none. */
+/* Schedules a packet to arrive at `to` at time `at`. Takes its own reference to the slab. */
+void neap_sim_schedule(
+  struct sim *sim, const struct packet *packet, struct endpoint *to, uint64_t at);
+/* Returns the earliest arrival time, or UINT64_MAX if no packet is in flight. */
+uint64_t neap_sim_next_arrival(const struct sim *sim);
+/* Delivers one due packet, ignoring chains begun after flight id `last`. False if none is due. */
+bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
+/* Delivers one buffered packet to a host, even if it is paused. Returns false if there is none. */
 bool neap_sim_read_buffer(struct sim *sim, struct host *host);
-/* Puts what waits in socket buffers of this host on its way again, due now. */
+/* Reschedules all packets in the host's socket buffers to arrive now. */
 void neap_sim_drain(struct sim *sim, struct host *host);
+/* Releases a flight's slab and returns the flight to the pool. */
 void neap_sim_flight_free(struct sim *sim, struct flight *flight);
-/* Gives up what is under way; then, when no port is left, the pools. */
+/* Discards all packets in flight. */
 void neap_sim_flights_drop(struct sim *sim);
-void neap_sim_flights_done(struct sim *sim);
+/* Frees the heap and the flight pool. All ports must be closed. */
+void neap_sim_flights_free(struct sim *sim);
 
-/* ---- read.c: packets that others sent ---- */
+/* ---- decode.c ---- */
 
-struct reading {
+struct decoder {
   struct neap_packet packet;
   struct neap_decode_info arrival;
-  const uint8_t *head, *first; /* of the packet; of its first message */
-  const uint8_t *begin, *end;  /* of the message read last */
-  bool list;                   /* its count stands in the four bytes before `first` */
+  const uint8_t *head, *first; /* Start of the packet and of its first message. */
+  const uint8_t *begin, *end;  /* Byte range of the last decoded message. */
+  bool list;                   /* A bundle; a 4-byte message count precedes `first`. */
 };
 
-/* Begins; false when nothing can be read. */
-bool neap_sim_read(struct sim *sim, struct reading *reading, const uint8_t *bytes, uint32_t len);
-/* The next message, valid until the one after; NULL at the end and where it cannot be read. */
-const struct neap_msg *neap_sim_read_next(struct sim *sim, struct reading *reading);
+/* Starts decoding a packet, borrowing `bytes`. Returns false if the packet header is malformed. */
+bool neap_sim_decode_begin(
+  struct sim *sim, struct decoder *decoder, const uint8_t *bytes, uint32_t len);
+/* Returns the next message, valid until the next call, or NULL at the end or on malformed data. */
+const struct neap_msg *neap_sim_decode_next(struct sim *sim, struct decoder *decoder);
 
-/* ---- rule.c ---- */
+/* ---- faults.c ---- */
 
-/* Is there a rule that could hit on this way? */
-bool neap_sim_rules_for(const struct sim *sim, const struct host *from, const struct host *to);
-/* The rule that decides about this message on this way; it has hit then.  `m` NULL: bytes that
- * cannot be read. */
-const struct rule *neap_sim_rule_hit(
-  struct sim *sim, const struct host *from, const struct host *to, const struct neap_msg *m);
-void neap_sim_rules_done(struct sim *sim);
+/* Frees all fault rules. */
+void neap_sim_rules_free(struct sim *sim);
 
-/* ---- sift.c ---- */
+enum rule_verdict {
+  VERDICT_FORWARD, /* The caller must schedule the packet, which may have been modified. */
+  VERDICT_DELAYED, /* Only delayed messages remain, and they are already scheduled. */
+  VERDICT_DROPPED, /* Every message was dropped. */
+};
 
-enum rules_left { RULES_LEFT_REST, RULES_LEFT_LATER, RULES_LEFT_NOTHING };
+/* Applies the fault rules to a packet that would arrive at time `at`. Delayed and duplicated
+ * messages are scheduled as separate packets. If this sets packet->modified, packet->slab is a new
+ * slab that the caller must release. */
+enum rule_verdict neap_sim_apply_rules(
+  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at);
 
-/* What is left of `packet` on this way once the rules have looked at each message: something, which
- * then may stand in a slab of its own, the caller's to free (`ruled`); nothing now, but something
- * later; nothing.  Messages that are delayed or doubled fly by themselves, at `at` and later. */
-enum rules_left neap_sim_rules(
-  struct sim *sim, struct packet *packet, struct place *to, uint64_t at);
-
-/* For filters: one of its messages is what the rule means. */
-bool neap_sim_packet_fits(
+/* True if any message in a traced packet matches `rule`. Used by trace filters. */
+bool neap_sim_packet_matches(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet);
 
 /* ---- log.c ---- */
 
-/* Remembers a packet; the number of its row, 0 when the log is off. */
+/* Logs a packet and returns the entry's id, which is at least 1. Logging must be enabled. */
 uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const struct host *to,
   enum neap_lost lost, uint64_t arrives);
-/* It was lost after all. */
-void neap_sim_log_lost(struct sim *sim, uint64_t row, enum neap_lost lost);
+/* Marks a logged packet as lost on arrival. Does nothing if its entry has been overwritten. */
+void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost);
 
 #endif

@@ -1,13 +1,13 @@
-/* Packets under way: a heap by (time, id) whose entries are chains.
+/* Packets in flight, ordered by (arrival time, id), and the socket buffers of paused members.
  *
- * What is sent in a row and arrives at the same time (a burst over links of equal latency, a
- * multicast) is chained to one entry, so most packets cost no heap operation:
+ * The queue is a binary heap of chains. Consecutive packets with the same arrival time, as in a
+ * burst or a multicast, share one chain, so most packets need no heap operation:
  *
- *     heap   [at 7.0, id 4] -> 4 -> 5 -> 6      [at 7.2, id 8] -> 8
- *                                        ^ `last`: a packet due at 7.0 would be chained here
+ *     [at 7.0, id 4] -> 4 -> 5 -> 6
+ *     [at 7.2, id 7] -> 7 -> 8         `last` is 8; another packet due at 7.2 is appended here
  *
- * Invariant: ids rise along each chain, and of two entries due at the same time the one that was
- * begun first holds the lower ids; so the order is that of (time, id) over all packets. */
+ * Invariant: only the newest chain grows, so each chain holds consecutive ids and ordering the
+ * chains orders all packets. */
 
 #include "sim/net.h"
 
@@ -15,7 +15,7 @@
 
 #include <stdlib.h>
 
-/* ---- the pool ---- */
+/* ---- Flight pool ---- */
 
 static struct flight *flight_new(struct sim *sim)
 {
@@ -41,39 +41,39 @@ void neap_sim_flight_free(struct sim *sim, struct flight *flight)
   sim->pool = flight;
 }
 
-/* ---- the heap ---- */
+/* ---- Heap ---- */
 
-static bool before(const struct due *a, const struct due *b)
+static bool before(const struct chain *a, const struct chain *b)
 {
   return a->at < b->at || (a->at == b->at && a->id < b->id);
 }
 
-static void heap_add(struct sim *sim, struct due due)
+static void heap_push(struct sim *sim, struct chain due)
 {
-  NEAP_ARRAY_RESERVE(sim->heap, sim->due_room, sim->due_count + 2);
-  uint32_t place = ++sim->due_count;
-  for (; place > 1 && before(&due, &sim->heap[place / 2]); place /= 2)
-    sim->heap[place] = sim->heap[place / 2];
-  sim->heap[place] = due;
+  NEAP_ARRAY_RESERVE(sim->heap, sim->heap_capacity, sim->heap_count + 2);
+  uint32_t index = ++sim->heap_count;
+  for (; index > 1 && before(&due, &sim->heap[index / 2]); index /= 2)
+    sim->heap[index] = sim->heap[index / 2];
+  sim->heap[index] = due;
 }
 
-static struct flight *heap_take(struct sim *sim)
+static struct flight *heap_pop(struct sim *sim)
 {
   struct flight *first = sim->heap[1].flight;
-  struct due last = sim->heap[sim->due_count--];
-  uint32_t place = 1;
-  for (uint32_t child = 2; child <= sim->due_count; child = 2 * place) {
-    if (child < sim->due_count && before(&sim->heap[child + 1], &sim->heap[child])) child++;
+  struct chain last = sim->heap[sim->heap_count--];
+  uint32_t index = 1;
+  for (uint32_t child = 2; child <= sim->heap_count; child = 2 * index) {
+    if (child < sim->heap_count && before(&sim->heap[child + 1], &sim->heap[child])) child++;
     if (!before(&sim->heap[child], &last)) break;
-    sim->heap[place] = sim->heap[child];
-    place = child;
+    sim->heap[index] = sim->heap[child];
+    index = child;
   }
-  sim->heap[place] = last;
-  if (first == sim->last_first) sim->last_first = sim->last = NULL;
+  sim->heap[index] = last;
+  if (first == sim->last_chain) sim->last_chain = sim->last = NULL;
   return first;
 }
 
-static void launch(struct sim *sim, struct flight *flight, uint64_t at)
+static void enqueue(struct sim *sim, struct flight *flight, uint64_t at)
 {
   flight->at = at;
   flight->id = ++sim->next_flight;
@@ -82,23 +82,24 @@ static void launch(struct sim *sim, struct flight *flight, uint64_t at)
   if (sim->last && sim->last->at == at) {
     sim->last->next = flight;
   } else {
-    heap_add(sim, (struct due){at, flight->id, flight});
-    sim->last_first = flight;
+    heap_push(sim, (struct chain){at, flight->id, flight});
+    sim->last_chain = flight;
   }
   sim->last = flight;
 }
 
-uint64_t neap_sim_due(const struct sim *sim)
+uint64_t neap_sim_next_arrival(const struct sim *sim)
 {
-  return sim->due_count ? sim->heap[1].at : UINT64_MAX;
+  return sim->heap_count ? sim->heap[1].at : UINT64_MAX;
 }
 
-/* ---- leaving and arriving ---- */
+/* ---- Scheduling and delivery ---- */
 
-void neap_sim_fly(struct sim *sim, const struct packet *packet, struct place *to, uint64_t at)
+void neap_sim_schedule(
+  struct sim *sim, const struct packet *packet, struct endpoint *to, uint64_t at)
 {
   struct flight *flight = flight_new(sim);
-  *flight = (struct flight){.digest = packet->digest,
+  *flight = (struct flight){.checksum = packet->checksum,
     .to = to,
     .from = *packet->src,
     .sender = packet->from,
@@ -106,38 +107,38 @@ void neap_sim_fly(struct sim *sim, const struct packet *packet, struct place *to
     .bytes = packet->bytes,
     .len = packet->len,
     .background = packet->background};
-  if (sim->log) flight->row = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
-  launch(sim, flight, at);
+  if (sim->log) flight->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
+  enqueue(sim, flight, at);
 }
 
-static void watched(
-  struct sim *sim, const struct flight *flight, enum neap_trace_kind move, const char *why)
+static void trace_flight(
+  struct sim *sim, const struct flight *flight, enum neap_trace_kind kind, const char *reason)
 {
   if (!neap_sim_watched(sim)) return;
   const char *to = flight->to->host->name;
-  neap_trace_packet(&sim->world, &(struct neap_trace_packet){move, to, flight->sender->name, to,
-                                   why, flight->len, flight->bytes, neap_sim_packet_fits});
+  neap_trace_packet(&sim->world, &(struct neap_trace_packet){kind, to, flight->sender->name, to,
+                                   reason, flight->len, flight->bytes, neap_sim_packet_matches});
 }
 
-static void lose(struct sim *sim, struct flight *flight, enum neap_lost lost)
+static void drop_flight(struct sim *sim, struct flight *flight, enum neap_lost lost)
 {
   sim->counts.lost[lost]++;
-  neap_sim_event(sim, SIM_LOST, flight->to->host, flight->digest + lost);
-  watched(sim, flight, NEAP_TRACE_LOST, neap_lost_text(lost));
-  if (flight->row) neap_sim_log_lost(sim, flight->row, lost);
+  neap_sim_hash_event(sim, SIM_LOST, flight->to->host, flight->checksum + lost);
+  trace_flight(sim, flight, NEAP_TRACE_LOST, neap_lost_text(lost));
+  if (flight->log_id) neap_sim_log_lost(sim, flight->log_id, lost);
   neap_sim_flight_free(sim, flight);
 }
 
-/* Into the socket buffer of a member that does not read. */
-static void keep(struct sim *sim, struct port *port, struct flight *flight)
+/* Buffers a packet for a paused member, or drops it on overflow. Takes ownership of `flight`. */
+static void buffer_flight(struct sim *sim, struct port *port, struct flight *flight)
 {
   uint64_t cost = (uint64_t)flight->len + DATAGRAM_COST;
-  if (port->waiting + cost > port->buffer) {
+  if (port->buffered_bytes + cost > port->buffer) {
     port->port.counts.receive_overflow++;
-    lose(sim, flight, NEAP_LOST_BUFFER);
+    drop_flight(sim, flight, NEAP_LOST_BUFFER);
     return;
   }
-  port->waiting += cost;
+  port->buffered_bytes += cost;
   flight->next = NULL;
   if (port->last)
     port->last->next = flight;
@@ -146,22 +147,22 @@ static void keep(struct sim *sim, struct port *port, struct flight *flight)
   port->last = flight;
 }
 
-static void hand_over(struct sim *sim, struct flight *flight)
+static void deliver(struct sim *sim, struct flight *flight)
 {
   struct port *port = flight->to->port;
   if (!port) {
-    lose(sim, flight, NEAP_LOST_NOBODY);
+    drop_flight(sim, flight, NEAP_LOST_NO_PORT);
     return;
   }
   if (port->host->paused) {
-    keep(sim, port, flight);
+    buffer_flight(sim, port, flight);
     return;
   }
   sim->counts.arrived++;
   port->port.counts.packets_received++;
   port->port.counts.bytes_received += flight->len;
-  neap_sim_event(sim, SIM_ARRIVED, port->host, flight->digest);
-  watched(sim, flight, NEAP_TRACE_ARRIVED, NULL);
+  neap_sim_hash_event(sim, SIM_ARRIVED, port->host, flight->checksum);
+  trace_flight(sim, flight, NEAP_TRACE_ARRIVED, NULL);
   sim->world.background = flight->background;
   flight->slab->background = flight->background;
   port->port.packet(port->port.layer, flight->slab, flight->bytes, flight->len, &flight->from);
@@ -169,17 +170,17 @@ static void hand_over(struct sim *sim, struct flight *flight)
   neap_sim_flight_free(sim, flight);
 }
 
-bool neap_sim_arrive(struct sim *sim, uint64_t last)
+bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
 {
   if (!sim->arriving) {
-    bool due = sim->due_count && sim->heap[1].at <= sim->world.now && sim->heap[1].id <= last;
+    bool due = sim->heap_count && sim->heap[1].at <= sim->world.now && sim->heap[1].id <= last;
     if (!due) return false;
-    sim->arriving = heap_take(sim);
+    sim->arriving = heap_pop(sim);
   }
   struct flight *flight = sim->arriving;
   sim->arriving = flight->next;
   if (!flight->background) sim->foreground--;
-  hand_over(sim, flight);
+  deliver(sim, flight);
   return true;
 }
 
@@ -191,10 +192,10 @@ bool neap_sim_read_buffer(struct sim *sim, struct host *host)
     if (!flight) continue;
     port->first = flight->next;
     if (!port->first) port->last = NULL;
-    port->waiting -= (uint64_t)flight->len + DATAGRAM_COST;
+    port->buffered_bytes -= (uint64_t)flight->len + DATAGRAM_COST;
     bool paused = host->paused;
     host->paused = false;
-    hand_over(sim, flight);
+    deliver(sim, flight);
     host->paused = paused;
     return true;
   }
@@ -205,10 +206,10 @@ static void drain(struct sim *sim, struct port *port)
 {
   struct flight *flight = port->first;
   port->first = port->last = NULL;
-  port->waiting = 0;
+  port->buffered_bytes = 0;
   for (struct flight *next; flight; flight = next) {
     next = flight->next;
-    launch(sim, flight, sim->world.now);
+    enqueue(sim, flight, sim->world.now);
   }
 }
 
@@ -220,8 +221,8 @@ void neap_sim_drain(struct sim *sim, struct host *host)
 
 void neap_sim_flights_drop(struct sim *sim)
 {
-  while (sim->due_count || sim->arriving) {
-    struct flight *flight = sim->arriving ? sim->arriving : heap_take(sim), *next;
+  while (sim->heap_count || sim->arriving) {
+    struct flight *flight = sim->arriving ? sim->arriving : heap_pop(sim), *next;
     for (sim->arriving = NULL; flight; flight = next) {
       next = flight->next;
       neap_sim_flight_free(sim, flight);
@@ -230,7 +231,7 @@ void neap_sim_flights_drop(struct sim *sim)
   sim->foreground = 0;
 }
 
-void neap_sim_flights_done(struct sim *sim)
+void neap_sim_flights_free(struct sim *sim)
 {
   for (uint32_t i = 0; i < sim->block_count; i++) free(sim->blocks[i]);
   free(sim->blocks);

@@ -1,14 +1,12 @@
-/* The world's life, its steps, and the hash over everything that happened.
+/* The simulator's scheduler and run hash. Each round has four phases:
  *
- *     turns until still -> something for the application? -> the earliest packet or timer -> again
- *          TURNS                      LOOK                      PACKETS       TIMERS
+ *     TURNS    Run the stacks that are ready.
+ *     ADVANCE  Return if the application has work; otherwise move the clock to the next event.
+ *     PACKETS  Deliver the packets that are due, in the order they were sent.
+ *     TIMERS   Fire the timers that are due, in the order they were started.
  *
- * Of what is due at the same time packets come first, in the order in which they were sent, then
- * timers, in the order in which they were started.
- *
- * A run may end after each turn, packet or timer, or in the middle of a turn.  Where it is stands
- * in `phase` and beside it, so it goes on from there: how often it was stopped makes no
- * difference. */
+ * A run can stop after any turn, packet or timer, or within a turn. All scheduler state is in
+ * struct sim, so stopping and resuming never changes the order of events. */
 
 #include "sim/net.h"
 #include "debug/observer.h"
@@ -17,12 +15,12 @@
 #include <stdlib.h>
 
 enum {
-  TURNS = 4096,         /* at a time, before looking for the application */
-  STILL_MAX = 10000000, /* rounds without time going on: something runs in a circle */
-  TRACE_ROWS = 1024,    /* moves for an assertion to print; about a percent of a run's time */
+  MAX_TURNS = 4096,              /* Turns to run before checking for application work. */
+  MAX_STALLED_ROUNDS = 10000000, /* This many rounds at one instant indicate a livelock. */
+  TRACE_CAPACITY = 1024,         /* Trace history for failed assertions; costs about 1% CPU. */
 };
 
-/* ---- the hash ---- */
+/* ---- Run hash ---- */
 
 static uint64_t fold(uint64_t a, uint64_t b)
 {
@@ -30,7 +28,7 @@ static uint64_t fold(uint64_t a, uint64_t b)
   return (uint64_t)product ^ (uint64_t)(product >> 64);
 }
 
-/* Two odd numbers without pattern: fractions of e and pi. */
+/* Arbitrary odd constants, taken from the fractional parts of e and pi. */
 #define SALT_A 0xb7e151628aed2a6bu
 #define SALT_B 0x243f6a8885a308d3u
 
@@ -41,7 +39,7 @@ static uint64_t word_at(const uint8_t *at)
   return word;
 }
 
-uint64_t neap_sim_digest(const void *bytes, size_t len)
+uint64_t neap_sim_checksum(const void *bytes, size_t len)
 {
   const uint8_t *at = bytes;
   uint64_t hash = SALT_A ^ len;
@@ -51,11 +49,12 @@ uint64_t neap_sim_digest(const void *bytes, size_t len)
   return fold(word_at(tail) ^ hash, word_at(tail + 8) ^ SALT_B);
 }
 
-void neap_sim_event(struct sim *sim, enum sim_event kind, const struct host *host, uint64_t what)
+void neap_sim_hash_event(
+  struct sim *sim, enum sim_event kind, const struct host *host, uint64_t data)
 {
-  uint64_t place = host ? host->index + 1u : 0;
-  uint64_t head = fold(sim->world.now ^ SALT_A, (place << 8 | kind) ^ SALT_B);
-  sim->hash = fold(sim->hash ^ head, what ^ SALT_B) + head;
+  uint64_t host_id = host ? host->index + 1u : 0;
+  uint64_t prefix = fold(sim->world.now ^ SALT_A, (host_id << 8 | kind) ^ SALT_B);
+  sim->hash = fold(sim->hash ^ prefix, data ^ SALT_B) + prefix;
 }
 
 const char *neap_sim_hash(const struct neap_world *world, char *text)
@@ -64,10 +63,12 @@ const char *neap_sim_hash(const struct neap_world *world, char *text)
   return text;
 }
 
-void neap_sim_note(struct neap_world *world, const char *name, const void *bytes, size_t len)
+void neap_sim_hash_app_event(
+  struct neap_world *world, const char *name, const void *bytes, size_t len)
 {
   struct sim *sim = neap_sim_of(world);
-  neap_sim_event(sim, SIM_NOTE, neap_sim_host_find(sim, name), neap_sim_digest(bytes, len));
+  neap_sim_hash_event(
+    sim, SIM_APP_EVENT, neap_sim_host_find(sim, name), neap_sim_checksum(bytes, len));
 }
 
 const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world)
@@ -75,10 +76,10 @@ const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world)
   return &neap_sim_of(world)->counts;
 }
 
-/* ---- steps ---- */
+/* ---- Scheduler ---- */
 
-/* Timers that are more than background work, of members that are not paused. */
-static bool foreground_timers(const struct sim *sim)
+/* True if a foreground timer is armed, ignoring the timers of paused members. */
+static bool has_foreground_timers(const struct sim *sim)
 {
   const struct neap_timers *timers = &sim->world.timers;
   if (!timers->foreground) return false;
@@ -92,118 +93,118 @@ static bool foreground_timers(const struct sim *sim)
   return false;
 }
 
-enum { RUNS_TURNS, RUNS_LOOK, RUNS_PACKETS, RUNS_TIMERS };
+enum { PHASE_TURNS, PHASE_ADVANCE, PHASE_PACKETS, PHASE_TIMERS };
 
-/* Not yet over; a step's outcome otherwise. */
-enum { GOES_ON = -1 };
+/* The phase functions return this to continue, or a NEAP_STEP_* code to stop the run. */
+enum { KEEP_RUNNING = -1 };
 
-/* Something was done: is that where to end?  ^C ends here too, at a place that can be kept. */
-static int after(struct sim *sim, const struct neap_sim_run *how)
+/* Counts a step and checks for a stop. Ctrl-C also stops here, at a reproducible position. */
+static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 {
   sim->world.steps++;
   if (sim->world.stops && neap_breakpoints_after_step(&sim->world)) return NEAP_STEP_STOP;
-  return how->once || sim->world.halt ? NEAP_STEP_STOP : GOES_ON;
+  return options->once || sim->world.halt ? NEAP_STEP_STOP : KEEP_RUNNING;
 }
 
-static int turns(struct sim *sim, const struct neap_sim_run *how)
+static int run_turn(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
-  if (sim->turns == TURNS || neap_list_empty(&world->ready)) {
+  if (sim->turns == MAX_TURNS || neap_list_empty(&world->ready)) {
     sim->turns = 0;
-    sim->phase = RUNS_LOOK;
-    return GOES_ON;
+    sim->phase = PHASE_ADVANCE;
+    return KEEP_RUNNING;
   }
   if (!neap_world_turn(world)) return NEAP_STEP_STOP;
   sim->turns++;
-  return after(sim, how);
+  return finish_step(sim, options);
 }
 
-/* Begins what happens at the next time that something does. */
-static int look(struct sim *sim, const struct neap_sim_run *how)
+/* Advances the clock to the next packet or timer, unless work is pending or the run is over. */
+static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
-  sim->phase = RUNS_TURNS;
+  sim->phase = PHASE_TURNS;
   if (!neap_list_empty(&world->busy)) {
     world->steps++;
     return NEAP_STEP_WORK;
   }
-  if (!neap_list_empty(&world->ready)) return GOES_ON;
+  if (!neap_list_empty(&world->ready)) return KEEP_RUNNING;
   bool flying = sim->foreground;
-  if (how->settle && !flying && !foreground_timers(sim)) return NEAP_STEP_IDLE;
+  if (options->settle && !flying && !has_foreground_timers(sim)) return NEAP_STEP_IDLE;
 
   struct neap_timer *timer = neap_timers_first(&world->timers);
-  uint64_t next = neap_sim_due(sim);
+  uint64_t next = neap_sim_next_arrival(sim);
   if (timer && timer->at < next) next = timer->at;
-  if (next > how->until || next == UINT64_MAX) {
-    if (how->until == UINT64_MAX) return NEAP_STEP_IDLE;
-    if (how->until > world->now) world->now = how->until;
+  if (next > options->until || next == UINT64_MAX) {
+    if (options->until == UINT64_MAX) return NEAP_STEP_IDLE;
+    if (options->until > world->now) world->now = options->until;
     return NEAP_STEP_TIME;
   }
-  NEAP_ASSERT(sim->still++ < STILL_MAX);
+  NEAP_ASSERT(sim->stalled_rounds++ < MAX_STALLED_ROUNDS);
   if (next > world->now) {
     world->now = next;
-    sim->still = 0;
+    sim->stalled_rounds = 0;
   }
-  sim->last_flight = sim->next_flight; /* What is sent from now on waits for the next round. */
-  sim->phase = RUNS_PACKETS;
-  return GOES_ON;
+  sim->last_flight = sim->next_flight; /* Packets sent later wait for the next round. */
+  sim->phase = PHASE_PACKETS;
+  return KEEP_RUNNING;
 }
 
-static int packets(struct sim *sim, const struct neap_sim_run *how)
+static int deliver_packet(struct sim *sim, const struct neap_sim_run *options)
 {
-  if (neap_sim_arrive(sim, sim->last_flight)) return after(sim, how);
+  if (neap_sim_deliver_next(sim, sim->last_flight)) return finish_step(sim, options);
   struct neap_timer *first = neap_world_due(&sim->world, UINT64_MAX);
   sim->last_timer = sim->world.timers.next_id;
-  sim->phase = first ? RUNS_TIMERS : RUNS_TURNS;
-  if (!first) return GOES_ON;
+  sim->phase = first ? PHASE_TIMERS : PHASE_TURNS;
+  if (!first) return KEEP_RUNNING;
   struct host *host = first->layer ? first->layer->stack->host : NULL;
-  neap_sim_event(sim, SIM_FIRED, host, first->id);
-  return GOES_ON;
+  neap_sim_hash_event(sim, SIM_FIRED, host, first->id);
+  return KEEP_RUNNING;
 }
 
-static int timers(struct sim *sim, const struct neap_sim_run *how)
+static int fire_timer(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
   struct neap_timer *timer = neap_world_due(world, sim->last_timer);
   if (!timer) {
-    sim->phase = RUNS_TURNS;
-    return GOES_ON;
+    sim->phase = PHASE_TURNS;
+    return KEEP_RUNNING;
   }
   if (world->stops && neap_breakpoints_before_timer(world, timer)) return NEAP_STEP_STOP;
   neap_world_fire_timer(world, timer);
-  return after(sim, how);
+  return finish_step(sim, options);
 }
 
-int neap_sim_run(struct neap_world *world, const struct neap_sim_run *how)
+int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options)
 {
   struct sim *sim = neap_sim_of(world);
-  struct neap_breakpoints *stops = neap_breakpoints_of(world);
-  int outcome = GOES_ON;
-  stops->resumed_timer = stops->halt.active ? stops->halt.timer : 0;
-  stops->halt.active = stops->halt.pending = false;
-  stops->steps = how->steps;
-  stops->items = how->items;
-  stops->armed = true;
-  while (outcome == GOES_ON) {
-    if (world->steps == stops->steps && neap_breakpoints_at_position(world)) {
+  struct neap_breakpoints *breakpoints = neap_breakpoints_of(world);
+  int outcome = KEEP_RUNNING;
+  breakpoints->resumed_timer = breakpoints->halt.active ? breakpoints->halt.timer : 0;
+  breakpoints->halt.active = breakpoints->halt.pending = false;
+  breakpoints->steps = options->steps;
+  breakpoints->items = options->items;
+  breakpoints->armed = true;
+  while (outcome == KEEP_RUNNING) {
+    if (world->steps == breakpoints->steps && neap_breakpoints_at_position(world)) {
       outcome = NEAP_STEP_STOP;
       break;
     }
     switch (sim->phase) {
-    case RUNS_TURNS:
-      outcome = turns(sim, how);
+    case PHASE_TURNS:
+      outcome = run_turn(sim, options);
       break;
-    case RUNS_LOOK:
-      outcome = look(sim, how);
+    case PHASE_ADVANCE:
+      outcome = advance_clock(sim, options);
       break;
-    case RUNS_PACKETS:
-      outcome = packets(sim, how);
+    case PHASE_PACKETS:
+      outcome = deliver_packet(sim, options);
       break;
     default:
-      outcome = timers(sim, how);
+      outcome = fire_timer(sim, options);
     }
   }
-  stops->armed = false;
+  breakpoints->armed = false;
   return outcome;
 }
 
@@ -218,14 +219,14 @@ int neap_sim_settle(struct neap_world *world, uint64_t deadline)
     world, &(struct neap_sim_run){.until = deadline, .settle = true, .steps = UINT64_MAX});
 }
 
-void neap_sim_held(struct neap_world *world, const void *what, size_t len)
+void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *data, size_t len)
 {
   const struct neap_stack *stack = neap_breakpoints_of(world)->halt.stack;
-  neap_sim_event(
-    neap_sim_of(world), SIM_HELD, stack ? stack->host : NULL, neap_sim_digest(what, len));
+  neap_sim_hash_event(
+    neap_sim_of(world), SIM_MAILBOX_EDIT, stack ? stack->host : NULL, neap_sim_checksum(data, len));
 }
 
-/* ---- life ---- */
+/* ---- Lifecycle ---- */
 
 static void sim_free(struct neap_world *world)
 {
@@ -234,19 +235,19 @@ static void sim_free(struct neap_world *world)
   neap_sim_flights_drop(sim);
   neap_sim_log_start(world, 0);
   neap_world_deinit(world);
-  neap_sim_flights_done(sim);
-  neap_sim_rules_done(sim);
-  neap_sim_net_done(sim);
+  neap_sim_flights_free(sim);
+  neap_sim_rules_free(sim);
+  neap_sim_net_free(sim);
   free(sim);
 }
 
-/* What is sent flies at once. */
+/* There is nothing to flush, because port_send schedules each packet immediately. */
 static void sim_flush(struct neap_port *port)
 {
   (void)port;
 }
 
-/* Whoever steps looks for work first, so nobody has to be woken. */
+/* No wakeup is needed, because the simulator never blocks. */
 static void sim_wake(struct neap_world *world)
 {
   (void)world;
@@ -270,7 +271,7 @@ struct neap_world *neap_sim_new(const struct neap_sim_options *options)
   neap_world_init(&sim->world, &sim_class, &neap_debug_observer, options->seed);
   sim->hash = fold(options->seed ^ SALT_A, SALT_B);
   neap_sim_net_init(sim);
-  neap_trace_start(&sim->world, TRACE_ROWS, false);
+  neap_trace_start(&sim->world, TRACE_CAPACITY, false);
   neap_sim_log_start(&sim->world, options->log);
   return &sim->world;
 }

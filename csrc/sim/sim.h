@@ -1,16 +1,14 @@
-/* sim: a world in virtual time, with a network that can be made to misbehave.
+/* A deterministic discrete-event simulator: virtual time and a network with fault injection.
  *
- * Every member name is a host with a place of its own (10.0.0.1, 10.0.0.2, ...); its ports carry
- * encoded packets, never structs.  Nothing happens between two events, so time costs nothing:
+ * Each member name is a host with its own IP address (10.0.0.1, 10.0.0.2, ...). Hosts exchange
+ * encoded packets, so the real codecs are exercised. When no stack has work, the clock jumps to the
+ * next packet arrival or timer.
  *
- *     step:   turns until still  ->  the earliest packet or timer  ->  its time is now  ->  again
+ *     port_send -> link (cut, queue, loss, delay) -> fault rules -> packet queue -> receiver
  *
- *     ann --port_send--> [cut? loss? rules?] --latency, jitter, queue--> heap --> bob's port
- *
- * The same seed and the same calls give the same run, which `neap_sim_hash` proves: it covers each
- * packet sent, arrived or lost, with its time, its ends and its bytes, each firing of timers, and
- * each call below that changes something.  Losses are drawn from one stream per link and rules from
- * one stream per rule, so neither disturbs the other. */
+ * The same seed and the same calls produce the same run; compare neap_sim_hash to verify this.
+ * Each link and each fault rule has its own random stream, so they do not affect each other's
+ * decisions. All times are in nanoseconds. */
 
 #ifndef NEAP_SIM_SIM_H
 #define NEAP_SIM_SIM_H
@@ -22,167 +20,177 @@
 
 struct neap_sim_options {
   uint64_t seed;
-  uint32_t log; /* packets to remember for neap_sim_log; 0: none */
+  uint32_t log; /* Capacity of the packet log; 0 disables it. */
 };
 
-/* A world of class "sim"; free it with neap_world_free. */
+/* Creates a simulated world. Free it with neap_world_free. Aborts if out of memory. */
 struct neap_world *neap_sim_new(const struct neap_sim_options *options);
 
-/* ---- the network ---- */
+/* ---- Network ---- */
 
-/* What can be set, as attribute rows: latency, jitter, loss, duplicate, reorder, capacity, queue
- * (of every link or of one), mtu and buffer (of ports opened from now on). */
+/* Declarations of the network settings. `mtu` and `buffer` apply to ports, the others to links. */
 extern const struct neap_attr neap_sim_attrs[];
 
-/* Sets one of them from now on, of every link (`from` and `to` NULL) or of the link from one member
- * to another, which then no longer follows the others.  `text` NULL: `number`.  0, or negative and
- * `why`: `loss = 1.5 is outside 0 .. 1`. */
 struct neap_sim_setting {
-  const char *from, *to; /* both or neither */
-  const char *name;
-  const char *text;
+  const char *from, *to; /* Member names of one directed link, or both NULL for all links. */
+  const char *name;      /* A name from neap_sim_attrs. */
+  const char *text;      /* The value as text, such as "5ms", or NULL to use `number`. */
   double number;
 };
-int neap_sim_set(
-  struct neap_world *world, const struct neap_sim_setting *setting, char *why, size_t size);
 
-/* What it is now; false when there is no such name. */
+/* Changes a network setting. A value set for one link overrides later changes for all links.
+ * Returns 0, or a negative code with a message in `reason` (`size` bytes). */
+int neap_sim_set(
+  struct neap_world *world, const struct neap_sim_setting *setting, char *reason, size_t size);
+
+/* Reads a link's setting, or the default if `from` is NULL. Returns false if `name` is unknown. */
 bool neap_sim_get(struct neap_world *world, const char *from, const char *to, const char *name,
   struct neap_value *value);
 
-/* Members of different groups no longer hear each other; those in no group hear everybody.
- * `groups` numbers the group of each name.  Names may come before their members. */
+/* Puts names[i] in partition groups[i] and cuts all links between different partitions. Unlisted
+ * members are unaffected. The members need not have joined yet. */
 void neap_sim_partition(
   struct neap_world *world, const char *const *names, const uint32_t *groups, uint32_t count);
-/* One way. */
+/* Drops all further packets from `from` to `to`. The reverse direction is unaffected. */
 void neap_sim_cut(struct neap_world *world, const char *from, const char *to);
-/* Is that way cut? */
+/* True if a cut or a partition blocks packets from `from` to `to`. */
 bool neap_sim_is_cut(const struct neap_world *world, const char *from, const char *to);
-/* Ends all partitions and cuts. */
+/* Removes all partitions and cuts. */
 void neap_sim_heal(struct neap_world *world);
 
-/* Sends a packet to every port of host `to`, or of all others (NULL), as if host `from` had, which
- * need not be there otherwise: what it is sent in turn finds nobody, and stands in the log.
- * Returns where it comes from. */
+/* Sends a copy of a raw packet from host `from` to every port of host `to`, or of all other hosts
+ * if `to` is NULL. If `from` has no open port, replies to it are logged as lost. Returns the source
+ * address, which the world owns. */
 const struct neap_addr *neap_sim_inject(
   struct neap_world *world, const char *from, const char *to, const uint8_t *at, uint32_t len);
 
-/* ---- rules: one message of a packet, the rest arrives ---- */
+/* ---- Fault rules, which act on individual messages within a packet ---- */
 
 enum neap_rule_act { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
 
-/* Rows as debug/match.h has them; `by` is how long a message is delayed, or how late its copy is. */
-struct neap_rule_rows {
+/* An action and its match terms (debug/match.h). The term `by` delays the message or its copy. */
+struct neap_sim_rule_spec {
   enum neap_rule_act act;
-  const struct neap_rule_term *rows;
+  const struct neap_rule_term *terms;
   uint32_t count;
 };
 
-/* The id of the new rule, or 0 and `why` says which row is wrong and what was expected. */
+/* Adds a fault rule. Returns its id, or 0 with a message in `reason` (`size` bytes). */
 uint32_t neap_sim_rule(
-  struct neap_world *world, const struct neap_rule_rows *given, char *why, size_t size);
+  struct neap_world *world, const struct neap_sim_rule_spec *spec, char *reason, size_t size);
 
-/* How often it has hit; also after it was cleared.  -1: there never was such a rule. */
+/* Returns how often a rule has fired, even if it has been cleared, or -1 for an unknown id. */
 int64_t neap_sim_rule_hits(const struct neap_world *world, uint32_t id);
-/* False when there is none. */
+/* Disables a rule. Returns false if the id is unknown or the rule is already cleared. */
 bool neap_sim_rule_clear(struct neap_world *world, uint32_t id);
 
-/* Header rows that rules and the log shall know besides core/headers and those of the layers in the
- * stacks of this world (which are learned as they open): layers written in Lua, before they run. */
-void neap_sim_know(struct neap_world *world, const struct neap_header *headers);
+/* Registers a header table, which is borrowed, so that fault rules and the log can decode it.
+ * Headers in schema/protocols.h and those of opened stacks are registered automatically. */
+void neap_sim_register_headers(struct neap_world *world, const struct neap_header *headers);
 
-/* ---- members ---- */
+/* ---- Members ----
+ *
+ * Functions that return int return 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 
-/* All return 0, or NEAP_NOT_A_MEMBER when no stack of that name is open. */
-
-/* Stops it like a signal would: its timers and packets wait, the socket buffer is bounded. */
+/* Suspends a member, like SIGSTOP. Timers are deferred and packets fill its socket buffer. */
 int neap_sim_pause(struct neap_world *world, const char *name);
-/* Overdue timers fire now, in order; what the buffer holds arrives now. */
+/* Resumes a paused member. Its overdue timers and buffered packets become due immediately. */
 int neap_sim_resume(struct neap_world *world, const char *name);
-/* Everything of it stops at once, without a goodbye; what it has sent is still under way. */
+/* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. */
 int neap_sim_kill(struct neap_world *world, const char *name);
-/* Its membership layer believes from now on that these are the members, in this order.  The members
- * are names of open stacks.  NEAP_REFUSED and `why` when the stack cannot. */
+/* Forces member `name` to install a view of `members`, in that order. Each must have an open stack.
+ * Returns NEAP_REFUSED with a message in `reason` if no layer has an inject_view operation. */
 int neap_sim_inject_view(struct neap_world *world, const char *name, const char *const *members,
-  uint32_t count, char *why, size_t size);
+  uint32_t count, char *reason, size_t size);
+/* True if the member is paused. */
 bool neap_sim_paused(const struct neap_world *world, const char *name);
-/* It was killed, and nobody has joined under its name since. */
+/* True if the member was killed and has not been restarted under the same name. */
 bool neap_sim_killed(const struct neap_world *world, const char *name);
 
-/* ---- running: neap_world_step, and ---- */
+/* ---- Execution control, in addition to neap_world_step ---- */
 
-/* As a step, but returns NEAP_STEP_IDLE as soon as only background timers and packets are left, and
- * NEAP_STEP_TIME at `deadline`.  (What a paused member has to do does not count.) */
+/* Like neap_world_step, but returns NEAP_STEP_IDLE once only background timers and packets remain.
+ * Ignores the pending work of paused members. Returns NEAP_STEP_TIME at `deadline`. */
 int neap_sim_settle(struct neap_world *world, uint64_t deadline);
 
-/* Where to end.  Whatever ends a run, the next one goes on as if it had not ended. */
+/* Stop conditions for neap_sim_run. Stopping and continuing does not change the outcome. */
 struct neap_sim_run {
-  uint64_t until;
-  bool settle;    /* as neap_sim_settle */
-  bool once;      /* after one thing: a turn, a packet, a timer, or the application's work */
-  uint64_t steps; /* at this place (debug/breakpoint.h); UINT64_MAX: none */
-  uint32_t items;
+  uint64_t until; /* Deadline in virtual time; UINT64_MAX for none. */
+  bool settle;    /* Stop when only background work remains. */
+  bool once;      /* Stop after one turn, packet or timer. */
+  uint64_t steps; /* Stop at this step count; UINT64_MAX for no limit. */
+  uint32_t items; /* Position within that step; see debug/breakpoint.h. */
 };
-/* NEAP_STEP_STOP: at the place, after one thing, or because of a stop; neap_breakpoints_of(world)->halt
- * then says where, if it is on. */
-int neap_sim_run(struct neap_world *world, const struct neap_sim_run *how);
 
-/* A paused member does one thing: the rest of its turn, a packet, or a timer that is due.  Time
- * does not move and everybody else stands still.  1 if there was something to do, 0 if not, or
- * negative: NEAP_REFUSED when it is not paused. */
+/* Runs the simulation and returns a NEAP_STEP_* code. NEAP_STEP_STOP means that `once`, `steps` or
+ * a breakpoint stopped it; neap_breakpoints_of(world)->halt, if active, gives the location. */
+int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options);
+
+/* Single-steps a paused member: finishes its turn, or handles one buffered packet or overdue timer.
+ * Time and the other members do not advance. Returns 1 if there was work, 0 if not, NEAP_REFUSED
+ * if the member is not paused, or NEAP_NOT_A_MEMBER. */
 int neap_sim_step(struct neap_world *world, const char *name);
 
-/* What lies in a mailbox where time stands was changed (debug/breakpoint.h): adds it to the record. */
-void neap_sim_held(struct neap_world *world, const void *what, size_t len);
+/* Adds the description of a mailbox edit, made at a breakpoint, to the run hash. */
+void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *edit, size_t len);
 
-/* What keeps a world from settling, a line each: members, layers, timers, packets under way. */
+/* Describes the timers and packets that keep the world from settling, one per line of `text`. */
 void neap_sim_pending(const struct neap_world *world, char *text, size_t size);
 
-/* ---- the record ---- */
+/* ---- Run hash, statistics and packet log ---- */
 
-/* Over all events so far; `text` has room for 17 bytes. */
+/* Writes the run hash as 16 hex digits to `text` (17 bytes) and returns `text`. The hash covers
+ * the time and contents of all packet events, timer rounds and injected faults so far. */
 const char *neap_sim_hash(const struct neap_world *world, char *text);
-/* Adds an event to it: what the application saw or did. */
-void neap_sim_note(struct neap_world *world, const char *name, const void *bytes, size_t len);
+/* Adds an application event at member `name`, such as a delivery, to the run hash. */
+void neap_sim_hash_app_event(
+  struct neap_world *world, const char *name, const void *bytes, size_t len);
 
-/* Why a packet did not arrive.  ORDER: neap_lost_text. */
+/* Reasons for packet loss. The numeric values are part of the run hash. */
 enum neap_lost {
   NEAP_ARRIVES,
-  NEAP_LOST_CHANCE, /* `loss` */
-  NEAP_LOST_CUT,    /* partition or cut */
-  NEAP_LOST_RULE,   /* every message in it was dropped by rules */
-  NEAP_LOST_QUEUE,  /* the link's queue was full */
-  NEAP_LOST_BUFFER, /* the receiver's socket buffer was full */
-  NEAP_LOST_NOBODY, /* no port there */
-  NEAP_LOST_SIZE,   /* larger than a datagram */
-  NEAP_LOSTS
+  NEAP_LOST_RANDOM,  /* Random loss caused by the `loss` setting. */
+  NEAP_LOST_CUT,     /* The link was cut or crossed a partition. */
+  NEAP_LOST_RULE,    /* Fault rules dropped every message in the packet. */
+  NEAP_LOST_QUEUE,   /* The link's queue was full. */
+  NEAP_LOST_BUFFER,  /* The receiver's socket buffer was full. */
+  NEAP_LOST_NO_PORT, /* No port was open at the destination address. */
+  NEAP_LOST_SIZE,    /* The packet exceeded the maximum UDP payload. */
+  NEAP_LOST_COUNT
 };
+
+/* Returns a static description of an enum neap_lost value. Lua also uses it as a table key. */
 const char *neap_lost_text(unsigned lost);
 
 struct neap_sim_counts {
   uint64_t sent, arrived, duplicated, reordered, delayed;
-  uint64_t lost[NEAP_LOSTS];
+  uint64_t lost[NEAP_LOST_COUNT];
 };
+
+/* Returns the network statistics. The pointer is valid until the world is freed. */
 const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world);
 
-/* One packet on one link.  The bytes are valid until the next step. */
+/* A log entry: one packet on one link. The bytes at `at` are valid until the next step. */
 struct neap_sim_packet {
-  uint64_t sent, arrives; /* ns; `arrives` is meaningless for a lost one */
-  const char *from, *to;  /* names; `to` "" when nobody was there */
+  uint64_t sent, arrives; /* Virtual times. `arrives` is undefined for a lost packet. */
+  const char *from, *to;  /* Host names. `to` is "" if the destination is unknown. */
   const uint8_t *at;
   uint32_t len;
-  uint8_t lost;                  /* enum neap_lost */
-  bool background, twice, ruled; /* a copy; only part of what was sent: a rule took the rest */
+  uint8_t lost;    /* enum neap_lost */
+  bool background; /* Periodic traffic that does not keep the world from settling. */
+  bool duplicate;  /* An extra copy caused by the `duplicate` setting. */
+  bool modified;   /* A fault rule rebuilt the packet from some of its messages. */
   bool multicast;
 };
 
-/* Rows held (0: the log is off); row 0 is the oldest. */
+/* Returns the number of entries in the packet log; 0 if logging is disabled. */
 uint32_t neap_sim_log_count(const struct neap_world *world);
-bool neap_sim_log(const struct neap_world *world, uint32_t row, struct neap_sim_packet *packet);
-/* Starts the log over with room for so many; 0 ends it. */
+/* Copies log entry `index` (0 is the oldest) to `packet`. Returns false if it is out of range. */
+bool neap_sim_log(const struct neap_world *world, uint32_t index, struct neap_sim_packet *packet);
+/* Clears the log and sets its capacity to `packets`. 0 disables logging. */
 void neap_sim_log_start(struct neap_world *world, uint32_t packets);
 
-/* "nakack msg seqno=5 | stable vote": the headers in a packet, for a person. */
+/* Writes a packet summary such as "nakack msg seqno=5, 100 B" to `text` and returns `text`. */
 const char *neap_sim_describe(
   struct neap_world *world, const uint8_t *at, uint32_t len, char *text, size_t size);
 
@@ -196,7 +204,7 @@ struct neap_result;
 void neap_sim_summarize(
   struct neap_world *world, const uint8_t *at, uint32_t len, struct neap_result *result);
 
-/* The registry that knows every header of this world: to decode what the log holds. */
+/* Returns the world's registry of all known headers, for decoding logged packets. */
 const struct neap_registry *neap_sim_registry(const struct neap_world *world);
 
 #endif

@@ -1112,13 +1112,13 @@ return {
   ["csrc/sim/net.c"] = {
     { id = 201, specs = { "sim/net_spec" },
       doc = "Link cuts and partitions do not drop packets.",
-      from = "enum neap_lost why = line->cut ? NEAP_LOST_CUT",
-      to = "line->cut = false; enum neap_lost why = line->cut ? NEAP_LOST_CUT" },
+      from = "enum neap_lost reason = link->cut ? NEAP_LOST_CUT",
+      to = "link->cut = false; enum neap_lost reason = link->cut ? NEAP_LOST_CUT" },
     { id = 202, specs = { "sim/net_spec" },
       doc = "Jitter reorders the packets of one link.",
-      from = "at = out + delay > line->last_arrival ? out + delay : line->last_arrival;",
-      to = [[line->last_arrival = 0; at = out + delay > line->last_arrival ? out + delay :
-        line->last_arrival;]] },
+      from = "at = out + delay > link->last_arrival ? out + delay : link->last_arrival;",
+      to = [[link->last_arrival = 0; at = out + delay > link->last_arrival ? out + delay :
+        link->last_arrival;]] },
   },
   ["csrc/sim/packet_queue.c"] = {
     { id = 203, specs = { "sim/member_spec" },

@@ -1,14 +1,14 @@
--- fifo and its Lua twin on real sockets: what arrives is in order, whatever discard swallows.
+-- The fifo and fifo_lua layers keep messages in order over real sockets with 10% loss.
 
 local neap = require "neap"
 
 local PORTS = { fifo = 7701, fifo_lua = 7702 }
 
-local function talk(layer)
-  local got, skipped = {}, nil
+local function exchange(layer)
+  local received, skipped = {}, nil
   local stack = neap.stack(function(s)
     return s.stack "fifo" {
-      "Order without repair.",
+      "FIFO ordering without retransmission.",
       s[layer] { gap_timeout = "5ms" }, s.discard { up = 0.1 },
       s.udp { group = "239.7.7.10:" .. PORTS[layer] },
     }
@@ -16,7 +16,7 @@ local function talk(layer)
   neap.run(function()
     local ann = assert(neap.join("fifo", { stack = stack, name = "ann" }))
     local bob = assert(neap.join("fifo", { stack = stack, name = "bob", on = {
-      message = function(msg) got[#got + 1] = tonumber(msg.body) end,
+      message = function(msg) received[#received + 1] = tonumber(msg.body) end,
     } }))
     for i = 1, 500 do
       ann:send(i)
@@ -27,16 +27,16 @@ local function talk(layer)
     ann:close()
     bob:close()
   end)
-  return got, skipped
+  return received, skipped
 end
 
 for _, layer in ipairs { "fifo", "fifo_lua" } do
   describe(layer .. " on real sockets #real", function()
-    it("never lets one message overtake another", function()
-      local got, skipped = talk(layer)
-      assert.is_true(#got > 300, #got)
+    it("delivers in order and skips lost messages", function()
+      local received, skipped = exchange(layer)
+      assert.is_true(#received > 300, #received)
       assert.is_true(skipped > 0)
-      for i = 2, #got do assert.is_true(got[i] > got[i - 1]) end
+      for i = 2, #received do assert.is_true(received[i] > received[i - 1]) end
     end)
   end)
 end

@@ -1,21 +1,21 @@
--- Processes that are stopped, killed and cut off while they talk: the group is one again, each
--- sender's messages came in order, and what a synchronous send promised is kept.
+-- Suspends, kills and disconnects member processes under load. Afterwards the group must agree on
+-- one view, with FIFO order intact and every acknowledged RSVP message delivered.
 
 local processes = require "support.processes"
 
-local here = require("neap.core").pid()
-local PORT = 21000 + here % 20000
-local function space(name) return ("neapc%d-%s"):format(here, name) end
+local pid = require("neap.core").pid()
+local PORT = 21000 + pid % 20000
+local function netns_name(name) return ("neapc%d-%s"):format(pid, name) end
 
--- Quick to suspect: nobody here is far.
-local function crowd(n, more)
-  local words = {
+-- Creates cluster number `n`, with short timeouts because all members run on this machine.
+local function new_cluster(n, overrides)
+  local args = {
     cluster = "crowd", ["udp.group"] = ("239.7.7.%d:%d"):format(20 + n, PORT),
     ["fd_all.timeout"] = "1s", ["fd_all.interval"] = "250ms", ["verify_suspect.timeout"] = "300ms",
     ["gms.join_timeout"] = "500ms", ["gms.max_rediscovery_interval"] = "500ms",
   }
-  for key, value in pairs(more or {}) do words[key] = value end
-  return processes.cluster(words)
+  for key, value in pairs(overrides or {}) do args[key] = value end
+  return processes.cluster(args)
 end
 
 local function list(...)
@@ -24,37 +24,38 @@ local function list(...)
   return table.concat(names, " ")
 end
 
--- In order; and whoever stayed in the view of a promise's sender has what was promised.
-local function kept(told)
-  local looked = 0
-  for name, row in pairs(told) do
-    assert.equal(0, row.wrong, name .. "\n" .. row.text)
-    local promised = row.acked
-    for other, theirs in pairs(told) do
-      local got = promised and theirs.got[row.address]
-      if got and promised.of:find(theirs.address, 1, true) then
-        looked = looked + 1
-        assert.is_true(got[2] >= promised.n, ("%s was promised %d at %s, which has %d..%d"):format(
-          name, promised.n, other, got[1], got[2]))
+-- Asserts FIFO order, and that each sender's last RSVP reached the members that acknowledged it.
+local function assert_delivered(results)
+  local checked = 0
+  for name, result in pairs(results) do
+    assert.equal(0, result.wrong, name .. "\n" .. result.text)
+    local acked = result.acked
+    for other, peer in pairs(results) do
+      local range = acked and peer.got[result.address]
+      if range and acked.of:find(peer.address, 1, true) then
+        checked = checked + 1
+        assert.is_true(range[2] >= acked.n, ("%s had message %d acked by %s, which has %d..%d")
+          :format(name, acked.n, other, range[1], range[2]))
       end
     end
   end
-  assert.is_true(looked > 1, "nothing was promised")
+  assert.is_true(checked > 1, "fewer than two RSVP acknowledgements were checked")
 end
 
--- Calls f(crowd) and leaves nobody behind.
-local function with(group, f)
-  local ok, problem = xpcall(f, debug.traceback, group)
+-- Calls f(group), then kills the group's processes even if f raised an error.
+local function with_cleanup(group, f)
+  local ok, err = xpcall(f, debug.traceback, group)
   group:close()
-  if not ok then error(problem, 0) end
+  if not ok then error(err, 0) end
 end
 
-local reason = processes.no_namespaces()
+local skip_reason = processes.no_namespaces()
 
--- Two hosts with a wire between them, as network namespaces; where there can be none, f gets nils.
-local function with_network(crowd_of, f)
-  local sh, left, right = processes.shell, space "left", space "right"
-  if reason then return with(crowd_of(), f) end
+-- Calls f(group, left, right) with two network namespaces connected by a veth pair. If namespaces
+-- are unavailable, `left` and `right` are nil and the members run on loopback.
+local function with_network(make_cluster, f)
+  local sh, left, right = processes.shell, netns_name "left", netns_name "right"
+  if skip_reason then return with_cleanup(make_cluster(), f) end
   sh("ip netns add " .. left)
   sh("ip netns add " .. right)
   sh(("ip link add eth0 netns %s type veth peer name eth0 netns %s"):format(left, right))
@@ -63,20 +64,20 @@ local function with_network(crowd_of, f)
     sh(("ip -n %s link set eth0 up"):format(ns))
     sh(("ip -n %s link set lo up"):format(ns))
   end
-  local ok, problem = pcall(with, crowd_of { ["udp.interface"] = "eth0" }, function(group)
+  local ok, err = pcall(with_cleanup, make_cluster { ["udp.interface"] = "eth0" }, function(group)
     f(group, left, right)
   end)
   sh("ip netns del " .. left)
   sh("ip netns del " .. right)
-  if not ok then error(problem, 0) end
+  if not ok then error(err, 0) end
 end
 
 local function in_network(n, f)
-  with_network(function(more) return crowd(n, more) end, f)
+  with_network(function(overrides) return new_cluster(n, overrides) end, f)
 end
 
 describe("processes over real sockets #real", function()
-  it("take back who was stopped (SIGSTOP) and goes on", function()
+  it("readmit a member after SIGSTOP and SIGCONT", function()
     in_network(1, function(group, left, right)
       group:start("ann", left)
       group:start("bob", right)
@@ -86,15 +87,15 @@ describe("processes over real sockets #real", function()
       group:agree(5, { "ann", "cho" })
       group:signal("bob", "CONT")
       group:agree(8, { "ann", "bob", "cho" })
-      kept(group:stop { "ann", "bob", "cho" })
+      assert_delivered(group:stop { "ann", "bob", "cho" })
     end)
   end)
 
-  it("outlive a coordinator killed while ten join at once", function()
+  it("survive a coordinator crash during ten concurrent joins", function()
     in_network(2, function(group, left, right)
       local names = { "bob" }
       group:start("ann", right)
-      group:await(5, function() return group:view "ann" == "ann" end, "no ann")
+      group:await(5, function() return group:view "ann" == "ann" end, "ann got no initial view")
       group:start("bob", left)
       group:agree(5, { "ann", "bob" })
       for n = 1, 10 do
@@ -104,11 +105,11 @@ describe("processes over real sockets #real", function()
       group:await(5, function() return group:view "ann" ~= list("ann", "bob") end, "no joiner")
       group:signal("ann", "KILL")
       group:agree(15, names)
-      kept(group:stop(names))
+      assert_delivered(group:stop(names))
     end)
   end)
 
-  it("know that who is killed on their own host is dead, by its port", function()
+  it("detect a crashed member on the same host by its closed port", function()
     in_network(4, function(group, left)
       group:start("ann", left)
       group:start("bob", left)
@@ -119,11 +120,11 @@ describe("processes over real sockets #real", function()
     end)
   end)
 
-  it("find each other when an interface was down (H29)", function()
-    if reason then pending(reason) return end
+  it("regroup after an interface outage (H29)", function()
+    if skip_reason then pending(skip_reason) return end
     in_network(3, function(group, left, right)
-      local function ip(words)
-        assert(processes.shell(("ip -n %s %s"):format(right, words)))
+      local function ip(args)
+        assert(processes.shell(("ip -n %s %s"):format(right, args)))
       end
       group:start("ann", left)
       group:start("bob", left)
@@ -134,19 +135,19 @@ describe("processes over real sockets #real", function()
       group:await(5, function() return group:view "cho" == "cho" end, "cho is not alone")
       ip "link set eth0 up"
       group:agree(8, { "ann", "bob", "cho" })
-      -- Without an address cho hears that it is out, and cannot even begin anew before it has one.
+      -- Without an IP address, cho still learns of its exclusion but cannot rejoin.
       for round = 1, 2 do
         local before = #group:text "cho"
         ip "addr del 10.78.0.2/24 dev eth0"
         group:agree(5, { "ann", "bob" })
         group:await(5, function()
           return group:text("cho"):find("rejoining: excluded", before, true)
-        end, "no word")
-        if round == 2 then break end -- It may end between two lives, too.
+        end, "cho did not report its exclusion")
+        if round == 2 then break end -- Also test shutting down while waiting to rejoin.
         ip "addr add 10.78.0.2/24 dev eth0"
         group:agree(8, { "ann", "bob", "cho" })
       end
-      kept(group:stop { "ann", "bob", "cho" })
+      assert_delivered(group:stop { "ann", "bob", "cho" })
     end)
   end)
 end)

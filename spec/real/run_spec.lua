@@ -1,9 +1,9 @@
--- neap.run on the real world: the same surface, real sockets on loopback.
+-- neap.run with the real event loop and sockets on loopback.
 
 local fails = require("support.expect").fails
 local neap = require "neap"
 
--- What an error hook would have said goes to the end of run; keep it off the screen.
+-- Like pcall(f), but discards the unhandled errors that Neap prints to stderr.
 local function quiet(f)
   local stderr = io.stderr
   io.stderr = { write = function() end } -- luacheck: ignore 122
@@ -23,7 +23,7 @@ describe("neap.run #real", function()
     assert.is_true(slept >= 20e6)
   end)
 
-  it("goes on while a channel is open", function()
+  it("keeps running while a channel is open", function()
     local log = {}
     neap.run(function()
       local ann = assert(neap.join("run", { stack = "bare", name = "ann" }))
@@ -37,41 +37,41 @@ describe("neap.run #real", function()
     assert.same({ "returned", "closing" }, log)
   end)
 
-  it("returns after stop, whatever is open", function()
+  it("returns after neap.stop even if a channel is open", function()
     neap.run(function()
       neap.join("run", { stack = "bare", name = "ann" })
       neap.stop()
     end)
   end)
 
-  it("raises what its function raised", function()
+  it("propagates the error value raised by its function", function()
     local value = { "a table" }
-    local ok, problem = pcall(neap.run, function()
+    local ok, err = pcall(neap.run, function()
       neap.sleep "1ms"
       error(value)
     end)
     assert.is_false(ok)
-    assert.equal(value, problem)
+    assert.equal(value, err)
   end)
 
-  it("raises at its end what nobody handled", function()
-    local ok, problem = quiet(function()
+  it("raises an unhandled coroutine error when it finishes", function()
+    local ok, err = quiet(function()
       neap.run(function()
         neap.spawn(function() error "in a coroutine" end)
         neap.sleep "1ms"
       end)
     end)
     assert.is_false(ok)
-    assert.truthy(problem:find("in a coroutine", 1, true))
+    assert.truthy(err:find("in a coroutine", 1, true))
   end)
 
-  it("says when its function waits for what cannot happen", function()
+  it("reports a deadlock when nothing can resume its function", function()
     fails("deadlock: the main function is waiting", neap.run, function()
       coroutine.yield()
     end)
   end)
 
-  it("cannot be nested, and what waits is called inside", function()
+  it("cannot be nested and is required by functions that use the event loop", function()
     neap.run(function()
       fails("cannot be called inside neap.run", neap.run, function() end)
     end)
@@ -82,10 +82,10 @@ describe("neap.run #real", function()
     fails("stop: must be called inside neap.run", neap.stop)
   end)
 
-  it("tells why it cannot open, and goes on", function()
+  it("keeps running when join fails to open a socket", function()
     neap.run(function()
       local ok, code, detail = neap.join("run", { stack = "bare", name = "ann", with = {
-        udp = { bind_addr = "192.0.2.1" }, -- an address that is nobody's
+        udp = { bind_addr = "192.0.2.1" }, -- Reserved for documentation (RFC 5737).
       } })
       assert.is_nil(ok)
       assert.equal("string", type(code))
@@ -93,14 +93,14 @@ describe("neap.run #real", function()
     end)
   end)
 
-  it("carries messages of a group", function()
-    local got, views = {}, {}
+  it("delivers multicasts between two members", function()
+    local received, views = {}, {}
     neap.run(function()
       local with = { udp = { group = "239.7.7.9:7699" } }
       local ann = assert(neap.join("run", { stack = "lan", name = "ann", with = with }))
-      ann:on("message", function() end) -- what nobody takes is not delivered
+      ann:on("message", function() end) -- The RSVP also waits for delivery at ann.
       local bob = assert(neap.join("run", { stack = "lan", name = "bob", with = with, on = {
-        message = function(msg) got[#got + 1] = msg.from .. " " .. msg.body end,
+        message = function(msg) received[#received + 1] = msg.from .. " " .. msg.body end,
         view = function(view) views[#views + 1] = #view.members end,
       } }))
       for i = 1, 100 do assert(ann:send(i)) end
@@ -109,8 +109,8 @@ describe("neap.run #real", function()
       assert(bob:leave())
       assert(ann:leave())
     end)
-    assert.equal(101, #got)
-    assert.equal("ann now", got[101])
+    assert.equal(101, #received)
+    assert.equal("ann now", received[101])
     assert.equal(2, views[1])
   end)
 end)

@@ -1,22 +1,22 @@
--- H35 over real sockets: more than the kernel takes at once.  Each send says what became of it, and
--- what was taken comes, once and in order.
+-- Overloads real socket buffers (hazard H35 in spec/catalogue.md). Accepted reliable messages must
+-- arrive once and in order, and dropped unreliable messages must be counted.
 
 local neap = require "neap"
 
--- Another one than that of whoever runs these specs on this host as well.
+-- A unique cluster name isolates concurrent runs of this spec on one host.
 local GROUP = "full " .. tostring({})
 
 describe("full send buffers #real", function()
-  it("lose nothing that was taken, whoever waits and whoever does not", function()
+  it("lose no accepted message, with blocking or non-blocking sends", function()
     local with = {
       udp = { send_buffer = "16KB" }, gms = { join_timeout = "200ms" },
       nakack = { window_bytes = "300KB" }, unicast = { window_bytes = "300KB" },
     }
     local body = ("x"):rep(10000)
-    local taken, got, turned, writable = { all = {}, bob = {} }, { all = {}, bob = {} }, 0, {}
+    local accepted, got, refused, writable = { all = {}, bob = {} }, { all = {}, bob = {} }, 0, {}
     local ann, bob
-    local function said(to, text)
-      local list = taken[to or "all"]
+    local function record(to, text)
+      local list = accepted[to or "all"]
       list[#list + 1] = text
     end
     neap.run(function()
@@ -31,18 +31,18 @@ describe("full send buffers #real", function()
       while #ann:view().members < 2 do neap.sleep "10ms" end
       for i = 1, 300 do
         for _, to in ipairs { "all", "bob" } do
-          local one = to ~= "all" and to or nil
-          local ok, code = ann:send("n" .. i .. body, { to = one, block = false })
-          if ok then said(one, "n" .. i) else turned = turned + 1 end
+          local dest = to ~= "all" and to or nil
+          local ok, code = ann:send("n" .. i .. body, { to = dest, block = false })
+          if ok then record(dest, "n" .. i) else refused = refused + 1 end
           assert(ok or code == "would block", code)
         end
-        if i % 30 == 0 then -- Waits.
+        if i % 30 == 0 then -- Interleave a blocking send.
           assert(ann:send("w" .. i .. body))
-          said(nil, "w" .. i)
+          record(nil, "w" .. i)
         end
       end
       assert(ann:flush_sent { timeout = "10s" })
-      local function missing() return #got.all < #taken.all or #got.bob < #taken.bob end
+      local function missing() return #got.all < #accepted.all or #got.bob < #accepted.bob end
       for _ = 1, 500 do
         if not missing() then break end
         neap.sleep "10ms"
@@ -50,28 +50,28 @@ describe("full send buffers #real", function()
       ann:close()
       bob:close()
     end)
-    assert.same(taken, got)
-    assert(turned > 0 and #taken.all > 10 and #taken.bob > 10, turned)
+    assert.same(accepted, got)
+    assert(refused > 0 and #accepted.all > 10 and #accepted.bob > 10, refused)
     assert.is_true(writable.all and writable.bob)
   end)
 
-  it("count what is not kept and had no room, and say so once a second", function()
+  it("count dropped unreliable messages and warn at most once per second", function()
     local with = {
       udp = { receive_buffer = "64KB", max_packet = "11KB", offload = false },
       gms = { join_timeout = "200ms" },
       unicast = { window_bytes = "64MB", window_messages = 16384 },
     }
     local stack = neap.stack(function(s)
-      return s.extend("lan", { "Nobody asks for less.", s.remove "mfc", s.remove "ufc" })
+      return s.extend("lan", { "No flow control.", s.remove "mfc", s.remove "ufc" })
     end)
-    local told, got, sent, lost = {}, 0, 0, 0
+    local warnings, got, sent, lost = {}, 0, 0, 0
     neap.run(function()
       local ann = assert(neap.join(GROUP, { stack = stack, name = "ann", with = with }))
       local bob = assert(neap.join(GROUP, { stack = stack, name = "bob", with = with }))
-      bob:on("warning", function(trouble) told[#told + 1] = trouble.text end)
+      bob:on("warning", function(warning) warnings[#warnings + 1] = warning.text end)
       bob:on("message", function(msg) got = got + (msg.body == "end" and 0 or 1) end)
       while #ann:view().members < 2 do neap.sleep "10ms" end
-      for _ = 1, 15 do -- Each is more than bob has room for before it may look.
+      for _ = 1, 15 do -- Each burst overflows bob's receive buffer before bob can read.
         for _ = 1, 100 do
           if ann:send(("x"):rep(10000), { to = "bob", reliable = false, block = false }) then
             sent = sent + 1
@@ -79,7 +79,8 @@ describe("full send buffers #real", function()
         end
         neap.sleep "100ms"
       end
-      assert(ann:send("end", { to = "bob" })) -- The kernel tells of a loss with the next packet.
+      -- The kernel reports drops only with the next packet that it delivers.
+      assert(ann:send("end", { to = "bob" }))
       neap.sleep "1100ms"
       lost = ann.udp.send_dropped + bob.udp.receive_overflow
       ann:close()
@@ -87,9 +88,9 @@ describe("full send buffers #real", function()
     end)
     assert(lost > 0 and sent > 100, lost)
     assert.equal(sent, got + lost)
-    assert(#told >= 1 and #told <= 3, #told)
+    assert(#warnings >= 1 and #warnings <= 3, #warnings)
     local sum = 0
-    for _, text in ipairs(told) do
+    for _, text in ipairs(warnings) do
       sum = sum + tonumber(text:match "(%d+) receive buffer full")
     end
     assert.equal(lost, sum)

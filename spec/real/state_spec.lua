@@ -1,4 +1,4 @@
--- A state of some megabytes over real sockets, in both modes, while another member talks.
+-- Transfers a 6 MB state over real sockets, in both modes, while the provider multicasts.
 
 local neap = require "neap"
 
@@ -12,9 +12,9 @@ local function join(name, mode, on)
   } }))
 end
 
--- What ann gives: her count, then a lot.
-local function story(mode)
-  local count, bytes, replayed, took = { ann = 0, bob = 0 }, 0, 0, nil
+-- bob fetches ann's state, which is her message count followed by padding.
+local function transfer(mode)
+  local count, bytes, replayed, ok = { ann = 0, bob = 0 }, 0, 0, nil
   neap.run(function()
     local ann = join("ann", mode, {
       message = function() count.ann = count.ann + 1 end,
@@ -37,33 +37,34 @@ local function story(mode)
         commit = function() count.bob, first = tonumber(text:match "%d+"), text end,
       },
     })
-    local talking = true
+    local sending = true
     neap.spawn(function()
-      while talking do
+      while sending do
         ann:send "one more"
         neap.sleep "1ms"
       end
     end)
     neap.sleep "20ms"
-    took = bob:get_state { timeout = "20s" }
-    talking = false
+    ok = bob:get_state { timeout = "20s" }
+    sending = false
     assert(first)
     assert(ann:flush_sent())
     neap.sleep "20ms"
     bob:close()
     ann:close()
   end)
-  return took, bytes, count, replayed
+  return ok, bytes, count, replayed
 end
 
 for _, mode in ipairs { "applied", "barrier" } do
-  describe("a state over real sockets, mode " .. mode .. " #real", function()
-    it("comes whole, and then what is not in it", function()
-      local took, bytes, count, replayed = story(mode)
-      assert.is_true(took)
+  describe("state transfer over real sockets, mode " .. mode .. " #real", function()
+    it("delivers the whole state and every later message", function()
+      local ok, bytes, count, replayed = transfer(mode)
+      assert.is_true(ok)
       assert.equal(#CHUNK * CHUNKS + 20, bytes)
       assert.is_true(count.ann > 20)
-      assert.equal(count.ann, count.bob + replayed) -- The count was written first: none is in it.
+      -- The count in the state excludes the replayed messages, so none is counted twice.
+      assert.equal(count.ann, count.bob + replayed)
     end)
   end)
 end

@@ -1,5 +1,5 @@
--- udp over the sockets of this machine: processes, namespaces, errors, forgeries, descriptors.
--- What needs no kernel is asked in spec/layers/transport/udp_spec.lua.
+-- The udp transport on real sockets: multiple processes, namespaces, system errors, malformed
+-- packets and descriptor leaks. Simulated tests are in spec/layers/transport/udp_spec.lua.
 
 local bit = require "bit"
 local ffi = require "ffi"
@@ -16,14 +16,14 @@ pcall(ffi.cdef, [[
 
 local INET, DGRAM = 2, 2
 
--- Specs may run twice on one machine at a time: names and ports are this process's own.
-local here = require("neap.core").pid()
-local PORT = 20000 + here % 20000
+-- Names and ports are derived from the pid to isolate concurrent runs on one machine.
+local pid = require("neap.core").pid()
+local PORT = 20000 + pid % 20000
 
 local function group(n) return ("239.7.7.%d:%d"):format(n, PORT) end
-local function space(name) return ("neap%d-%s"):format(here, name) end
+local function netns_name(name) return ("neap%d-%s"):format(pid, name) end
 
-local function place(a, b, c, d, port)
+local function sockaddr(a, b, c, d, port)
   local name = ffi.new "struct neap_spec_in"
   name.family = INET
   name.port = bit.bor(bit.lshift(port % 256, 8), math.floor(port / 256))
@@ -31,7 +31,7 @@ local function place(a, b, c, d, port)
   return name
 end
 
--- A socket of somebody else, bound there.
+-- Opens a plain UDP socket and binds it to the socket address `name`, if given.
 local function socket(name)
   local fd = ffi.C.socket(INET, DGRAM, 0)
   assert(fd >= 0)
@@ -39,8 +39,8 @@ local function socket(name)
   return fd
 end
 
--- Runs f with a channel on the bare stack; what it raises comes out.
-local function alone(with, f)
+-- Joins with the "bare" stack and passes the results of neap.join to f. Errors propagate.
+local function with_channel(with, f)
   neap.run(function()
     local channel, code, detail = neap.join("alone", { stack = "bare", name = "ann", with = with })
     f(channel, code, detail)
@@ -48,80 +48,81 @@ local function alone(with, f)
   end)
 end
 
-local function descriptors()
-  collectgarbage() -- Worlds of earlier specs have some, too.
+local function count_descriptors()
+  collectgarbage() -- Close the descriptors of worlds left by earlier specs.
   collectgarbage()
-  local pipe = io.popen("ls -l /proc/" .. here .. "/fd")
+  local pipe = io.popen("ls -l /proc/" .. pid .. "/fd")
   local text = pipe:read "*a"
   pipe:close()
-  -- Pipes are those of the command itself, whose far end may or may not be closed yet.
+  -- Ignore pipes: the write end of the popen pipe may still be open while ls runs.
   local _, all = text:gsub("%->", "")
   local _, pipes = text:gsub("%-> pipe", "")
   return all - pipes, text
 end
 
--- Everybody got everything of everybody, in order.
-local function assert_complete(told, names, multicasts, unicasts)
+-- Asserts that every member received all messages from every sender, in order.
+local function assert_complete(results, names, multicasts, unicasts)
   for _, name in ipairs(names) do
     for _, from in ipairs(names) do
-      local row = told[name].got[from]
-      assert(row, ("%s heard nothing of %s:\n%s"):format(name, from, told.text))
+      local counts = results[name].got[from]
+      assert(counts, ("%s received nothing from %s:\n%s"):format(name, from, results.text))
       local expected = from == name and 0 or unicasts
-      assert.same({ multicasts = multicasts, unicasts = expected, wrong = 0 }, row)
+      assert.same({ multicasts = multicasts, unicasts = expected, wrong = 0 }, counts)
     end
   end
 end
 
-local function group_of(names, words, each)
+local function group_of(names, args, each)
   local members = {}
   for n, name in ipairs(names) do
     members[n] = { name = name, members = #names, ["udp.group"] = group(41),
-      cluster = "processes" .. here }
-    for key, value in pairs(words) do members[n][key] = value end
+      cluster = "processes" .. pid }
+    for key, value in pairs(args) do members[n][key] = value end
     for key, value in pairs(each and each(n) or {}) do members[n][key] = value end
   end
   return members
 end
 
-describe("members as processes #real", function()
-  it("exchange everything, two of them", function()
-    local told = processes.run(group_of({ "ann", "bob" },
+describe("members in separate processes #real", function()
+  it("deliver all messages between two members", function()
+    local results = processes.run(group_of({ "ann", "bob" },
       { multicasts = 2000, unicasts = 200,  }))
-    assert_complete(told, { "ann", "bob" }, 2000, 200)
-    assert(told.ann.attr["udp.effective_receive_buffer"] > 0)
+    assert_complete(results, { "ann", "bob" }, 2000, 200)
+    assert(results.ann.attr["udp.effective_receive_buffer"] > 0)
   end)
 
-  it("exchange everything, three of them, when each loses a tenth", function()
-    local told = processes.run(group_of({ "ann", "bob", "cho" },
+  it("deliver all messages among three members with 10% loss", function()
+    local results = processes.run(group_of({ "ann", "bob", "cho" },
       { multicasts = 1000, unicasts = 100, stack = "lossy", show = "discard" }))
-    assert_complete(told, { "ann", "bob", "cho" }, 1000, 100)
-    assert(told.bob.attr["discard.dropped_up"] > 20)
+    assert_complete(results, { "ann", "bob", "cho" }, 1000, 100)
+    assert(results.bob.attr["discard.dropped_up"] > 20)
   end)
 
-  it("need no offload, no large buffer and no large packets", function()
-    local told = processes.run(group_of({ "ann", "bob" }, { multicasts = 20000, size = 1000,
+  it("work without offload, with small buffers and with 1472-byte packets", function()
+    local results = processes.run(group_of({ "ann", "bob" }, { multicasts = 20000, size = 1000,
       ["udp.offload"] = "off", ["udp.receive_buffer"] = "104KiB",
       ["udp.max_packet"] = "1472B" }))
-    assert_complete(told, { "ann", "bob" }, 20000, 0)
-    assert.equal(212992, told.ann.attr["udp.effective_receive_buffer"]) -- The usual default.
+    assert_complete(results, { "ann", "bob" }, 20000, 0)
+    -- Linux doubles the requested size; the result equals its usual default.
+    assert.equal(212992, results.ann.attr["udp.effective_receive_buffer"])
   end)
 end)
 
-describe("members in namespaces of their own #real", function()
-  local names, reason = { "ann", "bob", "cho" }, nil
+describe("members in separate network namespaces #real", function()
+  local names, skip_reason = { "ann", "bob", "cho" }, nil
 
   setup(function()
-    reason = processes.no_namespaces()
-    if reason then return end
+    skip_reason = processes.no_namespaces()
+    if skip_reason then return end
     local sh = processes.shell
-    local bridge = space "bridge"
+    local bridge = netns_name "bridge"
     sh("ip netns add " .. bridge)
     assert(sh(("ip -n %s link add sw0 type bridge mcast_snooping 0"):format(bridge)))
     assert(sh(("ip -n %s link set sw0 up"):format(bridge)))
     for n, name in ipairs(names) do
-      local ns = space(name)
+      local ns = netns_name(name)
       sh("ip netns add " .. ns)
-      -- Else an address of IPv6 is of no use until the kernel is sure that nobody else has it.
+      -- Disable duplicate address detection, so that IPv6 addresses are usable immediately.
       sh(("ip netns exec %s sh -c 'echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad'"):format(ns))
       assert(sh(("ip link add p%d netns %s type veth peer name eth0 netns %s")
         :format(n, bridge, ns)))
@@ -135,43 +136,44 @@ describe("members in namespaces of their own #real", function()
 
   teardown(function()
     for _, name in ipairs { "bridge", "ann", "bob", "cho" } do
-      processes.shell("ip netns del " .. space(name))
+      processes.shell("ip netns del " .. netns_name(name))
     end
   end)
 
-  local function members(words)
-    words["udp.interface"] = "eth0"
-    return group_of(names, words, function(n) return { ns = space(names[n]) } end)
+  local function members(args)
+    args["udp.interface"] = "eth0"
+    return group_of(names, args, function(n) return { ns = netns_name(names[n]) } end)
   end
 
   for _, offload in ipairs { "on", "off" } do
-    it("fill packets of the interface's MTU, offload " .. offload, function()
-      if reason then pending(reason) return end
-      local told = processes.run(members { multicasts = 5000, unicasts = 200, size = 200,
+    it("bundle messages up to the interface MTU, offload " .. offload, function()
+      if skip_reason then pending(skip_reason) return end
+      local results = processes.run(members { multicasts = 5000, unicasts = 200, size = 200,
         ["udp.offload"] = offload })
-      assert_complete(told, names, 5000, 200)
-      assert.equal(1472, told.ann.attr["udp.effective_max_packet"])
-      local packets, bytes = told.ann.attr["udp.packets_sent"], told.ann.attr["udp.bytes_sent"]
+      assert_complete(results, names, 5000, 200)
+      assert.equal(1472, results.ann.attr["udp.effective_max_packet"])
+      local packets, bytes =
+        results.ann.attr["udp.packets_sent"], results.ann.attr["udp.bytes_sent"]
       assert(bytes / packets > 700 and bytes / packets <= 1472, bytes / packets)
-      assert.equal(0, told.ann.attr["udp.oversize"])
+      assert.equal(0, results.ann.attr["udp.oversize"])
     end)
   end
 
-  it("speak IPv6 too", function()
-    if reason then pending(reason) return end
-    local six = members { multicasts = 500, unicasts = 50,  }
-    for _, member in ipairs(six) do member["udp.group"] = "[ff02::7:7]:" .. PORT end
-    assert_complete(processes.run(six), names, 500, 50)
+  it("communicate over IPv6", function()
+    if skip_reason then pending(skip_reason) return end
+    local ipv6 = members { multicasts = 500, unicasts = 50,  }
+    for _, member in ipairs(ipv6) do member["udp.group"] = "[ff02::7:7]:" .. PORT end
+    assert_complete(processes.run(ipv6), names, 500, 50)
   end)
 
-  it("take what a firewall forbids for lost", function()
-    if reason then pending(reason) return end
-    if not processes.shell "command -v nft" then pending "there is no nft command" return end
-    if not processes.shell(("ip netns exec %s nft list ruleset"):format(space "ann")) then
+  it("recover from sends that a firewall rejects", function()
+    if skip_reason then pending(skip_reason) return end
+    if not processes.shell "command -v nft" then pending "nft is not installed" return end
+    if not processes.shell(("ip netns exec %s nft list ruleset"):format(netns_name "ann")) then
       pending "nft is not permitted"
       return
     end
-    local rules = "/tmp/neap-firewall." .. here
+    local rules = os.tmpname()
     local file = assert(io.open(rules, "w"))
     file:write [[
       table inet neap {
@@ -182,55 +184,56 @@ describe("members in namespaces of their own #real", function()
       }
     ]]
     file:close()
-    assert(processes.shell(("ip netns exec %s nft -f %s"):format(space "ann", rules)))
+    assert(processes.shell(("ip netns exec %s nft -f %s"):format(netns_name "ann", rules)))
     os.remove(rules)
-    local told = processes.run(members { multicasts = 300, unicasts = 30, size = 500,
+    local results = processes.run(members { multicasts = 300, unicasts = 30, size = 500,
       ["udp.offload"] = "off" })
-    processes.shell(("ip netns exec %s nft flush ruleset"):format(space "ann"))
-    assert_complete(told, names, 300, 30)
-    assert(told.ann.attr["udp.send_refused"] > 0) -- How many packets there are is up to the clock.
-    assert.equal(0, told.ann.attr["udp.send_errors"])
+    processes.shell(("ip netns exec %s nft flush ruleset"):format(netns_name "ann"))
+    assert_complete(results, names, 300, 30)
+    assert(results.ann.attr["udp.send_refused"] > 0) -- The exact count depends on timing.
+    assert.equal(0, results.ann.attr["udp.send_errors"])
   end)
 
-  it("say plainly that there is no way to the group", function()
-    if reason then pending(reason) return end
-    local told = processes.run { { name = "ann", ns = space "ann", ["udp.bind_addr"] = "0.0.0.0" } }
-    assert.matches("group 239.7.7.7:7600: no route %(name an interface", told.ann.failed)
-    processes.shell(("ip -n %s link set eth0 down"):format(space "ann"))
-    told = processes.run { { name = "ann", ns = space "ann", ["udp.interface"] = "eth0" } }
-    processes.shell(("ip -n %s link set eth0 up"):format(space "ann"))
-    assert.matches("interface eth0: it is down", told.ann.failed)
+  it("report a missing multicast route and an interface that is down", function()
+    if skip_reason then pending(skip_reason) return end
+    local results =
+      processes.run { { name = "ann", ns = netns_name "ann", ["udp.bind_addr"] = "0.0.0.0" } }
+    assert.matches("group 239.7.7.7:7600: no route %(name an interface", results.ann.failed)
+    processes.shell(("ip -n %s link set eth0 down"):format(netns_name "ann"))
+    results = processes.run { { name = "ann", ns = netns_name "ann", ["udp.interface"] = "eth0" } }
+    processes.shell(("ip -n %s link set eth0 up"):format(netns_name "ann"))
+    assert.matches("interface eth0: link is down", results.ann.failed)
   end)
 end)
 
-describe("udp, when the system refuses #real", function()
-  it("names an interface that is not there, and an address that nobody has", function()
-    alone({ udp = { interface = "eth77" } }, function(channel, code, detail)
+describe("udp socket setup #real", function()
+  it("reports an unknown interface and a non-local address", function()
+    with_channel({ udp = { interface = "eth77" } }, function(channel, code, detail)
       assert.is_nil(channel)
       assert.equal("system", code)
       assert.equal("udp: cannot open: interface eth77: no such interface", detail)
     end)
-    alone({ udp = { bind_addr = "10.99.98.97" } }, function(_, code, detail)
+    with_channel({ udp = { bind_addr = "10.99.98.97" } }, function(_, code, detail)
       assert.equal("system", code)
       assert.equal("udp: cannot open: bind 10.99.98.97:0: no interface has this address", detail)
     end)
   end)
 
-  it("names a port in use, or takes one near it if it may", function()
-    local fd = socket(place(127, 0, 0, 1, PORT))
-    alone({ udp = { bind_port = PORT, port_range = 0 } }, function(_, code, detail)
+  it("reports a port in use, or tries the next one within port_range", function()
+    local fd = socket(sockaddr(127, 0, 0, 1, PORT))
+    with_channel({ udp = { bind_port = PORT, port_range = 0 } }, function(_, code, detail)
       assert.equal("system", code)
       assert.equal(("udp: cannot open: bind 127.0.0.1:%d: address in use"):format(PORT), detail)
     end)
-    alone({ udp = { bind_port = PORT, port_range = 5 } }, function(channel)
+    with_channel({ udp = { bind_port = PORT, port_range = 5 } }, function(channel)
       assert.equal(PORT + 1, channel.udp.local_port)
     end)
     ffi.C.close(fd)
   end)
 
-  it("names a group whose port somebody keeps for himself", function()
-    local fd = socket(place(239, 7, 7, 42, PORT))
-    alone({ udp = { group = group(42) } }, function(_, code, detail)
+  it("reports a multicast port that another socket has bound exclusively", function()
+    local fd = socket(sockaddr(239, 7, 7, 42, PORT))
+    with_channel({ udp = { group = group(42) } }, function(_, code, detail)
       assert.equal("system", code)
       assert.equal(("udp: cannot open: bind %s: address in use"):format(group(42)), detail)
     end)
@@ -238,12 +241,12 @@ describe("udp, when the system refuses #real", function()
   end)
 end)
 
-describe("udp, what strangers send #real", function()
-  -- Sends each text to the member's own port; returns what its counters grew by.
-  local function hears(packets)
-    local grown = {}
-    alone({ udp = { group = group(43) } }, function(channel)
-      local fd, to = socket(), place(127, 0, 0, 1, channel.udp.local_port)
+describe("udp receiving untrusted packets #real", function()
+  -- Sends raw packets to a member's unicast port and returns the increases of its metrics.
+  local function probe(packets)
+    local deltas = {}
+    with_channel({ udp = { group = group(43) } }, function(channel)
+      local fd, to = socket(), sockaddr(127, 0, 0, 1, channel.udp.local_port)
       local before = channel.stack:metrics().udp
       for _, packet in ipairs(packets) do
         ffi.C.sendto(fd, packet, #packet, 0, to, ffi.sizeof(to))
@@ -251,14 +254,14 @@ describe("udp, what strangers send #real", function()
       neap.sleep "50ms"
       ffi.C.close(fd)
       local after = channel.stack:metrics().udp
-      for _, word in ipairs { "short", "length", "value", "version", "cluster", "header", "type",
+      for _, reason in ipairs { "short", "length", "value", "version", "cluster", "header", "type",
         "address", "trailing", "target", "java" } do
-        local more = after["bad_" .. word] - before["bad_" .. word]
-        if more > 0 then grown[word] = more end
+        local delta = after["bad_" .. reason] - before["bad_" .. reason]
+        if delta > 0 then deltas[reason] = delta end
       end
-      grown.messages = after.messages_received - before.messages_received
+      deltas.messages = after.messages_received - before.messages_received
     end)
-    return grown
+    return deltas
   end
 
   local VERSION = "\41\70" -- 5.5.6
@@ -269,25 +272,26 @@ describe("udp, what strangers send #real", function()
     return VERSION .. "\3" .. dest .. UUID .. "\0" .. string.char(#cluster) .. cluster
       .. "\0\0\0" .. string.char(count) .. rest
   end
-  local good = "\0\2\2\0\0" .. UUID .. "\0\1" .. TP -- type EMPTY, with a source, one header
+  -- An EMPTY message with a source and one header.
+  local good = "\0\2\2\0\0" .. UUID .. "\0\1" .. TP
 
-  it("takes a good message, and counts each bad one by its reason", function()
-    assert.same({ messages = 1 }, hears { single(good) })
-    assert.same({ messages = 0, short = 2 }, hears { "", "\41" })
-    assert.same({ messages = 0, short = 1 }, hears { single(good:sub(1, 12)) })
-    assert.same({ messages = 0, length = 1 }, hears { single(good:sub(1, -3)) })
-    assert.same({ messages = 0, version = 1 }, hears { "\42\70\2" .. good })
-    assert.same({ messages = 0, type = 1 }, hears { single("\0\77" .. good:sub(3)) })
-    assert.same({ messages = 1, trailing = 1 }, hears { single(good .. "x") })
-    assert.same({ messages = 0, cluster = 1 }, hears { single(good:gsub("alone", "other")) })
-    assert.same({ messages = 0, cluster = 1 }, hears { list("\1", "other", 0, "") })
-    assert.same({ messages = 0, length = 1 }, hears { list("\1", "alone", 200, "") })
-    assert.same({ messages = 0, target = 1 }, hears { list("\2" .. ("t"):rep(16), "alone", 0, "") })
-    assert.same({ messages = 0, header = 1 }, hears { single(good:gsub("\57\0\60", "\57\0\61")) })
-    assert.same({ messages = 0, address = 1 }, hears { single("\0\2\2\0\0\99" .. good:sub(7)) })
+  it("accepts a valid message and counts malformed ones by reason", function()
+    assert.same({ messages = 1 }, probe { single(good) })
+    assert.same({ messages = 0, short = 2 }, probe { "", "\41" })
+    assert.same({ messages = 0, short = 1 }, probe { single(good:sub(1, 12)) })
+    assert.same({ messages = 0, length = 1 }, probe { single(good:sub(1, -3)) })
+    assert.same({ messages = 0, version = 1 }, probe { "\42\70\2" .. good })
+    assert.same({ messages = 0, type = 1 }, probe { single("\0\77" .. good:sub(3)) })
+    assert.same({ messages = 1, trailing = 1 }, probe { single(good .. "x") })
+    assert.same({ messages = 0, cluster = 1 }, probe { single(good:gsub("alone", "other")) })
+    assert.same({ messages = 0, cluster = 1 }, probe { list("\1", "other", 0, "") })
+    assert.same({ messages = 0, length = 1 }, probe { list("\1", "alone", 200, "") })
+    assert.same({ messages = 0, target = 1 }, probe { list("\2" .. ("t"):rep(16), "alone", 0, "") })
+    assert.same({ messages = 0, header = 1 }, probe { single(good:gsub("\57\0\60", "\57\0\61")) })
+    assert.same({ messages = 0, address = 1 }, probe { single("\0\2\2\0\0\99" .. good:sub(7)) })
   end)
 
-  it("lives through any bytes", function()
+  it("survives random and corrupted packets", function()
     local packets = {}
     math.randomseed(4)
     for n = 1, 300 do
@@ -295,51 +299,51 @@ describe("udp, what strangers send #real", function()
       for b = 2, math.random(2, 60) do bytes[b] = string.char(math.random(0, 255)) end
       packets[n] = table.concat(bytes)
     end
-    for n = 1, 300 do -- A good one with one byte changed.
+    for n = 1, 300 do -- Valid packets with one byte replaced.
       local text, at = single(good), math.random(1, #good)
       packets[300 + n] = text:sub(1, at - 1) .. string.char(math.random(0, 255)) .. text:sub(at + 1)
     end
-    local grown, all = hears(packets), 0
-    for _, count in pairs(grown) do all = all + count end
+    local deltas, all = probe(packets), 0
+    for _, count in pairs(deltas) do all = all + count end
     assert(all > 400, all)
   end)
 end)
 
-describe("real time #real", function()
-  it("comes back from a sleep of a millisecond after one, not two", function()
-    local late = {}
+describe("the real clock #real", function()
+  it("ends a 1 ms sleep in under 1.5 ms (median), and never early", function()
+    local elapsed = {}
     neap.run(function()
       for n = 1, 50 do
         local before = neap.now()
         neap.sleep "1ms"
-        late[n] = neap.now() - before
+        elapsed[n] = neap.now() - before
       end
     end)
-    table.sort(late)
-    assert(late[1] >= 1e6, late[1])
-    assert(late[25] < 1.5e6, late[25])
+    table.sort(elapsed)
+    assert(elapsed[1] >= 1e6, elapsed[1])
+    assert(elapsed[25] < 1.5e6, elapsed[25])
   end)
 end)
 
-describe("opening and closing in a loop #real", function()
-  it("leaves no descriptor behind, also when it fails", function()
-    local fd, counts, lists = socket(place(127, 0, 0, 1, PORT + 2)), {}, {}
+describe("repeatedly opening and closing a channel #real", function()
+  it("leaks no descriptors, even when opening fails", function()
+    local fd, counts, lists = socket(sockaddr(127, 0, 0, 1, PORT + 2)), {}, {}
     neap.run(function()
       for n = 1, 200 do
-        local taken = n % 10 == 0
-        local udp = { group = group(44), bind_port = taken and PORT + 2 or 0, port_range = 0 }
+        local in_use = n % 10 == 0
+        local udp = { group = group(44), bind_port = in_use and PORT + 2 or 0, port_range = 0 }
         local channel, code =
           neap.join("loop", { stack = "bare", name = "ann", with = { udp = udp } })
-        assert.equal(taken, channel == nil)
+        assert.equal(in_use, channel == nil)
         if channel then
           for m = 1, 10 do channel:send(tostring(m)) end
           channel:close()
-          channel:close() -- Twice is fine.
+          channel:close() -- Closing is idempotent.
         else
           assert.equal("system", code)
         end
         if n == 20 or n == 200 then
-          counts[#counts + 1], lists[#lists + 1] = descriptors()
+          counts[#counts + 1], lists[#lists + 1] = count_descriptors()
         end
       end
     end)
@@ -347,8 +351,8 @@ describe("opening and closing in a loop #real", function()
     assert(counts[1] == counts[2], lists[1] .. lists[2])
   end)
 
-  it("may be done from within a callback", function()
-    local got, views = 0, 0
+  it("works from a message callback", function()
+    local received, views = 0, 0
     neap.run(function()
       local channel
       local function open()
@@ -356,11 +360,11 @@ describe("opening and closing in a loop #real", function()
           with = { udp = { group = group(45) } } }))
         channel:on("view", function() views = views + 1 end)
         channel:on("message", function()
-          got = got + 1
-          for n = 1, 100 do channel:send(tostring(n)) end -- Pending when it closes.
+          received = received + 1
+          for n = 1, 100 do channel:send(tostring(n)) end -- Still queued at close.
           channel:close()
           channel:close()
-          if got < 5 then
+          if received < 5 then
             open()
             channel:send "again"
           end
@@ -368,8 +372,8 @@ describe("opening and closing in a loop #real", function()
       end
       open()
       channel:send "first"
-      while got < 5 do neap.sleep "5ms" end
+      while received < 5 do neap.sleep "5ms" end
     end)
-    assert.equal(5, got)
+    assert.equal(5, received)
   end)
 end)

@@ -1,25 +1,25 @@
--- Rules: one message of a packet is dropped, delayed or doubled; the rest arrives.
+-- Fault rules drop, delay or duplicate single messages; the rest of the packet still arrives.
 
 local neap = require "neap"
 
 local MS = 1e6
 
-local function world(options)
+local function new_group(options)
   local sim = neap.sim(options)
-  local got, chans = { bob = {}, cho = {} }, {}
+  local received, chans = { bob = {}, cho = {} }, {}
   for _, name in ipairs { "ann", "bob", "cho" } do
     chans[name] = sim:join("wire", { stack = "spec/fixtures/ordered.lua", name = name, on = {
       message = function(m)
-        if got[name] then table.insert(got[name], { at = sim:now(), body = m.body }) end
+        if received[name] then table.insert(received[name], { at = sim:now(), body = m.body }) end
       end,
     } })
   end
   sim:run "1ms"
-  return sim, chans, got
+  return sim, chans, received
 end
 
--- All in one packet: they are sent in one turn.
-local function say(sim, channel, ...)
+-- Sends the payloads in one turn, so that the transport bundles them into one packet.
+local function send(sim, channel, ...)
   local list = { ... }
   sim:spawn(function()
     for _, body in ipairs(list) do assert(channel:send(body)) end
@@ -28,130 +28,130 @@ end
 
 local function bodies(list)
   local texts = {}
-  for index, row in ipairs(list) do texts[index] = row.body end
+  for index, entry in ipairs(list) do texts[index] = entry.body end
   return table.concat(texts, " ")
 end
 
-describe("rules", function()
+describe("fault rules", function()
   it("drop one message of a bundle on one link", function()
-    local sim, chans, got = world { seed = 1, log = 100 }
+    local sim, chans, received = new_group { seed = 1, log = 100 }
     local id = sim:drop { from = "ann", to = "bob", layer = "fifo", seq = 1 }
-    say(sim, chans.ann, "one", "two", "three")
+    send(sim, chans.ann, "one", "two", "three")
     sim:run "20ms"
-    assert.equal("one three", bodies(got.bob))
-    assert.equal("one two three", bodies(got.cho))
+    assert.equal("one three", bodies(received.bob))
+    assert.equal("one two three", bodies(received.cho))
     assert.equal(1, sim:hits(id))
     local packets = {}
-    for _, row in ipairs(sim:log()) do
-      if row.from == "ann" and row.to ~= "ann" then packets[#packets + 1] = row end
+    for _, entry in ipairs(sim:log()) do
+      if entry.from == "ann" and entry.to ~= "ann" then packets[#packets + 1] = entry end
     end
-    assert.equal(2, #packets) -- They were one packet, and what is left of it still is.
+    assert.equal(2, #packets) -- One packet per receiver: the rule does not split the bundle.
     assert(packets[1].modified and not packets[2].modified)
     assert.equal("fifo seq=0, 3 B | fifo seq=2, 5 B", packets[1].text)
   end)
 
-  it("drop a range of numbers, both ends of it", function()
-    local sim, chans, got = world { seed = 1 }
+  it("drop an inclusive range of seqnos", function()
+    local sim, chans, received = new_group { seed = 1 }
     local id = sim:drop { to = "bob", layer = "fifo", seq = "1..2" }
-    say(sim, chans.ann, "zero", "one", "two", "three")
+    send(sim, chans.ann, "zero", "one", "two", "three")
     sim:run "20ms"
     assert.equal(2, sim:hits(id))
-    assert.equal("zero", got.bob[1].body)
-    assert.equal("three", got.bob[#got.bob].body)
-    assert.equal(4, #got.cho)
+    assert.equal("zero", received.bob[1].body)
+    assert.equal("three", received.bob[#received.bob].body)
+    assert.equal(4, #received.cho)
   end)
 
-  it("drop whole packets when every message fits", function()
-    local sim, chans, got = world { seed = 1 }
+  it("drop the whole packet when every message matches", function()
+    local sim, chans, received = new_group { seed = 1 }
     local id = sim:drop { from = "ann", to = "bob" }
-    say(sim, chans.ann, "one", "two")
-    say(sim, chans.cho, "three")
+    send(sim, chans.ann, "one", "two")
+    send(sim, chans.cho, "three")
     sim:run "20ms"
-    assert.equal("three", bodies(got.bob))
+    assert.equal("three", bodies(received.bob))
     assert.equal(2, sim:hits(id))
     assert.equal(1, sim:counts().lost["dropped by a rule"])
   end)
 
-  it("know the body", function()
-    local sim, chans, got = world { seed = 1 }
+  it("match the exact payload", function()
+    local sim, chans, received = new_group { seed = 1 }
     sim:drop { body = "two", to = "cho" }
-    say(sim, chans.ann, "one", "two", "twofold")
+    send(sim, chans.ann, "one", "two", "twofold")
     sim:run "20ms"
-    assert.equal("one twofold", bodies(got.cho))
-    assert.equal("one two twofold", bodies(got.bob))
+    assert.equal("one twofold", bodies(received.cho))
+    assert.equal("one two twofold", bodies(received.bob))
   end)
 
-  it("hit so many times, and not after they were cleared", function()
-    local sim, chans, got = world { seed = 1 }
+  it("stop firing after `times` hits or when cleared", function()
+    local sim, chans, received = new_group { seed = 1 }
     local id = sim:drop { to = "bob", layer = "fifo", times = 2 }
-    say(sim, chans.ann, "1", "2", "3")
+    send(sim, chans.ann, "1", "2", "3")
     sim:run "20ms"
-    assert.equal("3", bodies(got.bob))
+    assert.equal("3", bodies(received.bob))
     local other = sim:drop { to = "bob" }
     assert.is_true(sim:clear(other))
     assert.is_false(sim:clear(other))
-    say(sim, chans.ann, "4")
+    send(sim, chans.ann, "4")
     sim:run "20ms"
-    assert.equal("3 4", bodies(got.bob))
+    assert.equal("3 4", bodies(received.bob))
     assert.equal(2, sim:hits(id))
     assert.equal(0, sim:hits(other))
   end)
 
-  it("hit with their probability, and leave the losses alone", function()
-    local function story(probability)
-      local sim, chans, got = world { seed = 5, loss = 0.1 }
+  it("fire with the given probability without affecting random loss", function()
+    local function run(probability)
+      local sim, chans, received = new_group { seed = 5, loss = 0.1 }
       local id
       if probability then id = sim:drop { to = "bob", probability = probability } end
       for n = 1, 1000 do
-        say(sim, chans.ann, ("%04d"):format(n))
+        send(sim, chans.ann, ("%04d"):format(n))
         sim:run "2ms"
       end
       sim:run "50ms"
-      return got, id and sim:hits(id), sim:counts().lost["lost by chance"]
+      return received, id and sim:hits(id), sim:counts().lost["lost by chance"]
     end
-    local plain, _, lost = story(nil)
-    local ruled, hits, lost_too = story(0.3)
-    assert(hits > 220 and hits < 320, hits) -- Of the 900 that were not lost; four deviations.
-    assert.equal(lost, lost_too)
-    assert.equal(bodies(plain.cho), bodies(ruled.cho))
-    assert.equal(#plain.bob, #ruled.bob + hits)
+    local plain, _, lost = run(nil)
+    local with_rule, hits, lost_with_rule = run(0.3)
+    assert(hits > 220 and hits < 320, hits) -- 30% of about 900, within 4 standard deviations.
+    assert.equal(lost, lost_with_rule)
+    assert.equal(bodies(plain.cho), bodies(with_rule.cho))
+    assert.equal(#plain.bob, #with_rule.bob + hits)
   end)
 
-  it("delay a message, which then arrives by itself", function()
-    local sim, chans, got = world { seed = 1 }
+  it("deliver a delayed message separately from its bundle", function()
+    local sim, chans, received = new_group { seed = 1 }
     sim:delay { body = "two", to = "bob", by = "10ms" }
     local sent = sim:now()
-    say(sim, chans.ann, "one", "two")
+    send(sim, chans.ann, "one", "two")
     sim:run "50ms"
-    assert.equal("one two", bodies(got.bob))
-    assert.equal(1 * MS, got.bob[1].at - sent)
-    assert.equal(11 * MS, got.bob[2].at - sent)
+    assert.equal("one two", bodies(received.bob))
+    assert.equal(1 * MS, received.bob[1].at - sent)
+    assert.equal(11 * MS, received.bob[2].at - sent)
     assert.equal(1, sim:counts().delayed)
     assert.equal(0, sim:counts().lost["dropped by a rule"])
   end)
 
-  it("double a message", function()
-    local sim, chans, got = world { seed = 1 }
+  it("duplicate a message", function()
+    local sim, chans, received = new_group { seed = 1 }
     sim:duplicate { layer = "fifo", seq = 1, to = "bob", by = "3ms" }
-    say(sim, chans.ann, "one", "two", "three")
+    send(sim, chans.ann, "one", "two", "three")
     sim:run "50ms"
-    assert.equal("one two three", bodies(got.bob))
+    assert.equal("one two three", bodies(received.bob))
     assert.equal(1, chans.bob.fifo.stale)
     assert.equal(0, chans.cho.fifo.stale)
   end)
 
-  it("say what they expected", function()
-    local sim = world { seed = 1 }
-    local function why(rule)
+  it("reject invalid options and suggest corrections", function()
+    local sim = new_group { seed = 1 }
+    local function error_of(rule)
       local ok, text = pcall(function() sim:drop(rule) end)
       assert.is_false(ok)
       return text
     end
-    assert.matches("did you mean 'fifo'", why { layer = "fifi" }, 1, true)
-    assert.matches("did you mean 'seqno'", why { layer = "nakack", seqnr = 5 }, 1, true)
-    assert.matches("did you mean 'msg'", why { layer = "nakack", type = "mgs" }, 1, true)
-    assert.matches("times", why { times = 0 }, 1, true)
-    assert.matches("probability", why { probability = 2 }, 1, true)
-    assert.has_error(function() sim:delay { body = "x" } end) -- By how much?
+    assert.matches("did you mean 'fifo'", error_of { layer = "fifi" }, 1, true)
+    assert.matches("did you mean 'seqno'", error_of { layer = "nakack", seqnr = 5 }, 1, true)
+    assert.matches("did you mean 'msg'", error_of { layer = "nakack", type = "mgs" }, 1, true)
+    assert.matches("times", error_of { times = 0 }, 1, true)
+    assert.matches("probability", error_of { probability = 2 }, 1, true)
+    assert.has_error(function() sim:delay { body = "x" } end) -- The `by` option is missing.
   end)
 end)

@@ -1,26 +1,26 @@
--- The simulated network: latency, chance, links, queues, partitions.
+-- The simulated network: latency, random faults, bandwidth limits and partitions.
 
 local neap = require "neap"
 
 local MS = 1e6
 
--- Members on the bare wire, who note what came and when.
-local function world(options, ...)
+-- Joins the named members with the "bare" stack and records each delivery with its time.
+local function new_group(options, ...)
   local sim = neap.sim(options)
-  local got, chans = {}, {}
+  local received, chans = {}, {}
   for _, name in ipairs { ... } do
-    got[name] = {}
+    received[name] = {}
     chans[name] = sim:join("wire", { stack = "bare", name = name, on = {
       message = function(m)
-        table.insert(got[name], { at = sim:now(), body = m.body, from = m.from_address })
+        table.insert(received[name], { at = sim:now(), body = m.body, from = m.from_address })
       end,
     } })
   end
   sim:run "1ms"
-  return sim, chans, got
+  return sim, chans, received
 end
 
-local function say(sim, channel, ...)
+local function send(sim, channel, ...)
   for _, body in ipairs { ... } do
     sim:spawn(function() assert(channel:send(body)) end)
   end
@@ -28,201 +28,207 @@ end
 
 local function bodies(list)
   local texts = {}
-  for index, row in ipairs(list) do texts[index] = row.body end
+  for index, entry in ipairs(list) do texts[index] = entry.body end
   return table.concat(texts, " ")
 end
 
 describe("the simulated network", function()
-  it("takes exactly its latency", function()
-    local sim, chans, got = world({ seed = 1, latency = "5ms" }, "ann", "bob", "cho")
+  it("delays a packet by exactly the configured latency", function()
+    local sim, chans, received = new_group({ seed = 1, latency = "5ms" }, "ann", "bob", "cho")
     local sent = sim:now()
-    say(sim, chans.ann, "hello")
+    send(sim, chans.ann, "hello")
     sim:run "20ms"
-    assert.equal("hello", bodies(got.bob))
-    assert.equal(sent + 5 * MS, got.bob[1].at)
-    assert.equal(sent + 5 * MS, got.cho[1].at)
-    assert.equal(chans.ann.address, got.bob[1].from)
+    assert.equal("hello", bodies(received.bob))
+    assert.equal(sent + 5 * MS, received.bob[1].at)
+    assert.equal(sent + 5 * MS, received.cho[1].at)
+    assert.equal(chans.ann.address, received.bob[1].from)
   end)
 
-  it("has latency that changes from now on, for all or for one link", function()
-    local sim, chans, got = world({ seed = 1 }, "ann", "bob", "cho")
+  it("applies latency changes to all links or to a single link", function()
+    local sim, chans, received = new_group({ seed = 1 }, "ann", "bob", "cho")
     sim:set { latency = "2ms" }
     sim:set { from = "ann", to = "cho", latency = "30ms" }
     local sent = sim:now()
-    say(sim, chans.ann, "one")
+    send(sim, chans.ann, "one")
     sim:run "50ms"
-    assert.equal(2 * MS, got.bob[1].at - sent)
-    assert.equal(30 * MS, got.cho[1].at - sent)
-    sim:set { latency = "7ms" } -- The link of its own goes its own way.
+    assert.equal(2 * MS, received.bob[1].at - sent)
+    assert.equal(30 * MS, received.cho[1].at - sent)
+    sim:set { latency = "7ms" } -- The link from ann to cho keeps its override.
     sent = sim:now()
-    say(sim, chans.ann, "two")
+    send(sim, chans.ann, "two")
     sim:run "50ms"
-    assert.equal(7 * MS, got.bob[2].at - sent)
-    assert.equal(30 * MS, got.cho[2].at - sent)
+    assert.equal(7 * MS, received.bob[2].at - sent)
+    assert.equal(30 * MS, received.cho[2].at - sent)
   end)
 
-  it("keeps the order on a link in spite of jitter", function()
-    local sim, chans, got = world({ seed = 3, latency = "1ms", jitter = "20ms" }, "ann", "bob")
+  it("keeps each link FIFO despite jitter", function()
+    local sim, chans, received =
+      new_group({ seed = 3, latency = "1ms", jitter = "20ms" }, "ann", "bob")
     local sent, late = {}, 0
     for n = 1, 200 do
       sent[n] = sim:now()
-      say(sim, chans.ann, tostring(n))
+      send(sim, chans.ann, tostring(n))
       sim:run "1ms"
     end
     sim:run "50ms"
-    assert.equal(200, #got.bob)
-    for n, row in ipairs(got.bob) do
-      assert.equal(tostring(n), row.body)
-      local delay = row.at - sent[n]
+    assert.equal(200, #received.bob)
+    for n, entry in ipairs(received.bob) do
+      assert.equal(tostring(n), entry.body)
+      local delay = entry.at - sent[n]
       assert(delay >= MS and delay <= 21 * MS, delay)
       if delay > 2 * MS then late = late + 1 end
     end
     assert(late > 100)
   end)
 
-  it("lets packets pass each other only when told to", function()
-    local sim, chans, got = world({ seed = 3, reorder = 0.2 }, "ann", "bob")
+  it("reorders packets at the configured rate", function()
+    local sim, chans, received = new_group({ seed = 3, reorder = 0.2 }, "ann", "bob")
     for n = 1, 500 do
-      say(sim, chans.ann, ("%03d"):format(n))
+      send(sim, chans.ann, ("%03d"):format(n))
       sim:run "200us"
     end
     sim:run "50ms"
-    assert.equal(500, #got.bob)
-    local passed = 0
+    assert.equal(500, #received.bob)
+    local overtaken = 0
     for n = 2, 500 do
-      if got.bob[n].body < got.bob[n - 1].body then passed = passed + 1 end
+      if received.bob[n].body < received.bob[n - 1].body then overtaken = overtaken + 1 end
     end
-    assert(passed > 40 and passed < 110, passed)
+    assert(overtaken > 40 and overtaken < 110, overtaken)
     assert(sim:counts().reordered > 60)
   end)
 
-  it("loses and doubles as often as it was told, each link for itself", function()
-    local sim, chans, got = world({ seed = 9, loss = 0.1, duplicate = 0.05 }, "ann", "bob", "cho")
+  it("drops and duplicates at the configured rates, independently per link", function()
+    local sim, chans, received =
+      new_group({ seed = 9, loss = 0.1, duplicate = 0.05 }, "ann", "bob", "cho")
     for n = 1, 4000 do
-      say(sim, chans.ann, ("%04d"):format(n))
+      send(sim, chans.ann, ("%04d"):format(n))
       sim:run "1ms"
     end
     sim:run "50ms"
     local differ = false
     for _, name in ipairs { "bob", "cho" } do
-      local seen, twice = {}, 0
-      for _, row in ipairs(got[name]) do
-        if seen[row.body] then twice = twice + 1 end
-        seen[row.body] = true
+      local seen, duplicates = {}, 0
+      for _, entry in ipairs(received[name]) do
+        if seen[entry.body] then duplicates = duplicates + 1 end
+        seen[entry.body] = true
       end
       local lost = 0
       for n = 1, 4000 do
         if not seen[("%04d"):format(n)] then lost = lost + 1 end
       end
-      -- Four standard deviations: 4 * sqrt(4000 * 0.1 * 0.9) = 76; for the doubles 4 * 13.
+      -- Allow 4 standard deviations: 4 * sqrt(4000 * 0.1 * 0.9) = 76 losses, 4 * 13 duplicates.
       assert(lost > 324 and lost < 476, lost)
-      assert(twice > 128 and twice < 232, twice)
+      assert(duplicates > 128 and duplicates < 232, duplicates)
     end
-    for n = 1, #got.bob do differ = differ or got.bob[n].body ~= (got.cho[n] or {}).body end
+    for n = 1, #received.bob do
+      differ = differ or received.bob[n].body ~= (received.cho[n] or {}).body
+    end
     assert(differ)
-    assert.equal(4000, #got.ann) -- Nothing is lost on the way to oneself.
+    assert.equal(4000, #received.ann) -- Loopback delivery is lossless.
   end)
 
-  it("loses nothing and everything at the ends of the range", function()
-    local sim, chans, got = world({ seed = 1, loss = 1 }, "ann", "bob")
-    say(sim, chans.ann, "lost")
+  it("drops every packet at loss 1 and none at loss 0", function()
+    local sim, chans, received = new_group({ seed = 1, loss = 1 }, "ann", "bob")
+    send(sim, chans.ann, "lost")
     sim:run "10ms"
     sim:set { loss = 0 }
-    say(sim, chans.ann, "found")
+    send(sim, chans.ann, "found")
     sim:run "10ms"
-    assert.equal("found", bodies(got.bob))
+    assert.equal("found", bodies(received.bob))
     assert.equal(1, sim:counts().lost["lost by chance"])
   end)
 
-  it("sends at the capacity of a link, and loses what its queue cannot hold", function()
-    local sim, chans, got = world({ seed = 1, capacity = "1MB", queue = "60KB" }, "ann", "bob")
+  it("limits bandwidth and drops packets that overflow the link queue", function()
+    local sim, chans, received =
+      new_group({ seed = 1, capacity = "1MB", queue = "60KB" }, "ann", "bob")
     local sent = sim:now()
-    say(sim, chans.ann, ("x"):rep(50000))
+    send(sim, chans.ann, ("x"):rep(50000))
     sim:run "200ms"
-    local took = (got.bob[1].at - sent) / MS -- 1 ms of latency and a millisecond per kilobyte
-    assert(took > 51 and took < 51.5, took)
-    for _ = 1, 5 do say(sim, chans.ann, ("x"):rep(25000)) end
+    local elapsed = (received.bob[1].at - sent) / MS -- Expect 1 ms of latency plus 1 ms per kB.
+    assert(elapsed > 51 and elapsed < 51.5, elapsed)
+    for _ = 1, 5 do send(sim, chans.ann, ("x"):rep(25000)) end
     sim:run "1s"
-    assert.equal(3, #got.bob) -- The first, and two of 25 kB that the queue had room for.
+    assert.equal(3, #received.bob) -- The first message, and the two that fit in the queue.
     assert(sim:counts().lost["link queue full"] > 0)
   end)
 
-  it("parts groups, and heals", function()
-    local sim, chans, got = world({ seed = 1 }, "ann", "bob", "cho", "dee")
+  it("blocks traffic between partitions until healed", function()
+    local sim, chans, received = new_group({ seed = 1 }, "ann", "bob", "cho", "dee")
     sim:partition({ "ann" }, { "bob", "cho" })
-    say(sim, chans.ann, "a1")
-    say(sim, chans.bob, "b1")
-    say(sim, chans.dee, "d1") -- In no group: hears all, and all hear it.
+    send(sim, chans.ann, "a1")
+    send(sim, chans.bob, "b1")
+    send(sim, chans.dee, "d1") -- dee is in neither partition, so it stays connected to both.
     sim:run "10ms"
-    assert.equal("a1 d1", bodies(got.ann))
-    assert.equal("b1 d1", bodies(got.bob))
-    assert.equal("b1 d1", bodies(got.cho))
-    assert.equal("d1 a1 b1", bodies(got.dee))
+    assert.equal("a1 d1", bodies(received.ann))
+    assert.equal("b1 d1", bodies(received.bob))
+    assert.equal("b1 d1", bodies(received.cho))
+    assert.equal("d1 a1 b1", bodies(received.dee))
     sim:heal()
-    say(sim, chans.ann, "a2")
+    send(sim, chans.ann, "a2")
     sim:run "10ms"
-    assert.equal("b1 d1 a2", bodies(got.bob))
-    assert.equal(3, sim:counts().lost["lost at a cut"]) -- To bob, to cho, and to ann.
+    assert.equal("b1 d1 a2", bodies(received.bob))
+    assert.equal(3, sim:counts().lost["lost at a cut"]) -- ann to bob, ann to cho, bob to ann.
   end)
 
-  it("cuts one way", function()
-    local sim, chans, got = world({ seed = 1 }, "ann", "bob")
+  it("cuts a link in one direction only", function()
+    local sim, chans, received = new_group({ seed = 1 }, "ann", "bob")
     sim:cut { from = "ann", to = "bob" }
-    say(sim, chans.ann, "a1")
-    say(sim, chans.bob, "b1")
+    send(sim, chans.ann, "a1")
+    send(sim, chans.bob, "b1")
     sim:run "10ms"
-    assert.equal("b1", bodies(got.bob))
-    assert.equal("a1 b1", bodies(got.ann))
+    assert.equal("b1", bodies(received.bob))
+    assert.equal("a1 b1", bodies(received.ann))
   end)
 
-  it("carries packets that were under way before a cut", function()
-    local sim, chans, got = world({ seed = 1, latency = "10ms" }, "ann", "bob")
-    say(sim, chans.ann, "a1")
+  it("delivers packets that were in flight when the link was cut", function()
+    local sim, chans, received = new_group({ seed = 1, latency = "10ms" }, "ann", "bob")
+    send(sim, chans.ann, "a1")
     sim:run "1ms"
     sim:cut { from = "ann", to = "bob" }
     sim:run "20ms"
-    assert.equal("a1", bodies(got.bob))
+    assert.equal("a1", bodies(received.bob))
   end)
 
-  it("carries packets of a host that is only made up, and tells what it is sent", function()
-    local sim, chans, got = world({ seed = 1, log = 100 }, "ann", "bob")
-    local said = {}
-    local function ask(options) return pcall(sim.inject, sim, options) end
-    say(sim, chans.ann, "a1")
+  it("injects raw packets from a host that has no stack", function()
+    local sim, chans, received = new_group({ seed = 1, log = 100 }, "ann", "bob")
+    local captured = {}
+    local function try_inject(options) return pcall(sim.inject, sim, options) end
+    send(sim, chans.ann, "a1")
     sim:run "10ms"
-    for _, row in ipairs(sim:log()) do
-      if row.from == "ann" and row.to == "bob" then said[#said + 1] = row.bytes end
+    for _, entry in ipairs(sim:log()) do
+      if entry.from == "ann" and entry.to == "bob" then captured[#captured + 1] = entry.bytes end
     end
-    local place = sim:inject { from = "fay", to = "bob", bytes = said[1] }
-    assert.equal("10.0.0.3:1", place)
+    local source = sim:inject { from = "fay", to = "bob", bytes = captured[1] }
+    assert.equal("10.0.0.3:1", source)
     sim:inject { from = "fay", bytes = "no packet" }
     sim:run "10ms"
-    assert.equal("a1 a1", bodies(got.bob)) -- The bytes of ann's.
-    assert.equal("a1", bodies(got.ann))
-    assert.is_false((ask { to = "bob" }))
-    assert.is_false((ask { from = "fay", bytes = ("x"):rep(70000) }))
+    assert.equal("a1 a1", bodies(received.bob)) -- The second is the injected copy of ann's packet.
+    assert.equal("a1", bodies(received.ann))
+    assert.is_false((try_inject { to = "bob" }))
+    assert.is_false((try_inject { from = "fay", bytes = ("x"):rep(70000) }))
   end)
 
-  it("refuses a port that is taken, as a kernel would", function()
+  it("refuses to bind a port that is in use on the same host", function()
     local sim = neap.sim { seed = 1 }
     local with = { udp = { bind_port = 7800, port_range = 0 } }
     assert(sim:join("wire", { stack = "bare", name = "ann", with = with }))
-    assert(sim:join("wire", { stack = "bare", name = "bob", with = with })) -- Another host.
+    -- Each member name is a separate host.
+    assert(sim:join("wire", { stack = "bare", name = "bob", with = with }))
     local channel, code, detail = sim:join("wire", { stack = "bare", name = "ann", with = with })
     assert.is_nil(channel)
     assert.equal("system", code)
     assert(detail:find("udp: cannot open: bind 10.0.0.1:7800: address in use", 1, true), detail)
   end)
 
-  it("says what it expected when a setting is wrong", function()
-    local function why(settings)
+  it("explains why a setting is invalid", function()
+    local function error_of(settings)
       local ok, text = pcall(function() neap.sim { seed = 1 }:set(settings) end)
       assert.is_false(ok)
       return text
     end
-    assert.matches("loss: 1.5 is outside 0 .. 1", why { loss = 1.5 }, 1, true)
-    assert.matches("did you mean 'latency'", why { latencie = "1ms" }, 1, true)
-    assert.matches("latency", why { latency = 5 }, 1, true) -- A time has a unit.
-    assert.matches("must be given together", why { from = "ann", loss = 1 }, 1, true)
+    assert.matches("loss: 1.5 is outside 0 .. 1", error_of { loss = 1.5 }, 1, true)
+    assert.matches("did you mean 'latency'", error_of { latencie = "1ms" }, 1, true)
+    assert.matches("latency", error_of { latency = 5 }, 1, true) -- Durations need a unit.
+    assert.matches("must be given together", error_of { from = "ann", loss = 1 }, 1, true)
   end)
 end)

@@ -1,4 +1,4 @@
--- The simulated world as a whole: its clock, settling, and its hash.
+-- The simulator's virtual clock, sim:settle and the run hash.
 
 local neap = require "neap"
 
@@ -11,7 +11,7 @@ local function pair(options)
 end
 
 describe("virtual time", function()
-  it("goes as far as it is told", function()
+  it("advances by exactly the requested duration", function()
     local sim = neap.sim { seed = 1 }
     assert.equal(0, sim:now())
     sim:run "90s"
@@ -20,7 +20,7 @@ describe("virtual time", function()
     assert.equal(90e9 + 1, sim:now())
   end)
 
-  it("wakes coroutines on the nanosecond", function()
+  it("wakes a sleeping coroutine at the exact time", function()
     local sim = neap.sim { seed = 1 }
     local woke
     sim:spawn(function()
@@ -32,37 +32,37 @@ describe("virtual time", function()
   end)
 end)
 
-describe("settling", function()
-  it("ends when only heartbeats and their like are left", function()
+describe("sim:settle", function()
+  it("returns when only background traffic such as heartbeats remains", function()
     local sim, ann, bob = pair { seed = 2, loss = 0.2 }
-    local got = 0
-    bob:on("message", function() got = got + 1 end)
+    local received = 0
+    bob:on("message", function() received = received + 1 end)
     sim:spawn(function()
       for n = 1, 50 do ann:send(tostring(n)) end
     end)
-    local began = sim:now()
+    local start = sim:now()
     sim:settle()
-    assert.equal(50, got)
-    assert(sim:now() - began < 60e9)
+    assert.equal(50, received)
+    assert(sim:now() - start < 60e9)
     local heartbeats = bob.fd_all.heartbeats_received
     sim:run "10s"
     assert(bob.fd_all.heartbeats_received > heartbeats)
   end)
 
-  it("waits for packets that are under way", function()
+  it("waits for packets in flight", function()
     local sim = neap.sim { seed = 2, latency = "500ms" }
-    local got
+    local received
     local ann = sim:join("wire", { stack = "bare", name = "ann" })
     sim:join("wire", { stack = "bare", name = "bob", on = {
-      message = function(m) got = m.body end,
+      message = function(m) received = m.body end,
     } })
     sim:run "1ms"
     ann:send "on its way"
     sim:settle()
-    assert.equal("on its way", got)
+    assert.equal("on its way", received)
   end)
 
-  it("waits for coroutines that sleep", function()
+  it("waits for sleeping coroutines", function()
     local sim = pair { seed = 2 }
     local woke = false
     sim:spawn(function()
@@ -73,7 +73,7 @@ describe("settling", function()
     assert.is_true(woke)
   end)
 
-  it("does not wait for what a paused member has to do", function()
+  it("ignores the pending work of a paused member", function()
     local sim, ann = pair { seed = 2 }
     sim:spawn(function() ann:send "unheard" end)
     sim:run "1us"
@@ -82,16 +82,16 @@ describe("settling", function()
     assert(sim:now() < 10e9)
   end)
 
-  it("names what never ends", function()
+  it("names the responsible layer when it times out", function()
     local sim = pair { seed = 2 }
     sim:spawn(function()
       while true do neap.sleep "1s" end
     end)
     local stuck = neap.layer "stuck" {
-      doc = "Works for ever, in the foreground.",
+      doc = "Restarts a foreground timer forever.",
       open = function(self)
-        local function again(layer) layer:after("100ms", again) end
-        self:after("100ms", again)
+        local function restart(layer) layer:after("100ms", restart) end
+        self:after("100ms", restart)
       end,
     }
     assert(stuck)
@@ -103,7 +103,7 @@ describe("settling", function()
   end)
 end)
 
-describe("the hash", function()
+describe("the run hash", function()
   local function run(luajit, seed)
     local pipe = assert(io.popen(luajit .. " spec/fixtures/print_hash.lua " .. seed .. " 2>&1"))
     local text = pipe:read "*a"
@@ -112,7 +112,7 @@ describe("the hash", function()
     return text
   end
 
-  it("is the same in three processes, compiled, interpreted, and compiled at once", function()
+  it("is the same across processes with the JIT on, off and eager", function()
     for seed = 1, 3 do
       local hash = run("luajit", seed)
       assert.equal(hash, run("luajit -joff", seed))
@@ -135,7 +135,7 @@ describe("the hash", function()
     end
   end)
 
-  it("is the same whether batches stop at each layer or pass those that do nothing", function()
+  it("is the same whether or not batches bypass inactive layers", function()
     for seed = 1, 20 do
       local function hash(direct)
         local sim = pair { seed = seed, loss = 0.1, direct = direct }
@@ -146,16 +146,16 @@ describe("the hash", function()
     end
   end)
 
-  it("covers what is done to the world", function()
-    local function hash(act)
+  it("changes with every kind of injected fault", function()
+    local function hash(fault)
       local sim = pair { seed = 3 }
-      if act then act(sim) end
+      if fault then fault(sim) end
       sim:run "1s"
       return sim:hash()
     end
-    local plain = hash(nil)
-    assert.equal(plain, hash(nil))
-    for _, act in ipairs {
+    local baseline = hash(nil)
+    assert.equal(baseline, hash(nil))
+    for _, fault in ipairs {
       function(sim) sim:set { latency = "2ms" } end,
       function(sim) sim:partition({ "ann" }, { "bob" }) end,
       function(sim) sim:cut { from = "ann", to = "bob" } end,
@@ -164,7 +164,7 @@ describe("the hash", function()
       function(sim) sim:drop { to = "bob" } end,
       function(sim) sim:inject_view("bob", { "bob" }) end,
     } do
-      assert.are_not.equal(plain, hash(act))
+      assert.are_not.equal(baseline, hash(fault))
     end
   end)
 end)
