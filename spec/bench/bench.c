@@ -1,3 +1,5 @@
+/* Starts, samples and stops the member processes of a workload. See bench.h. */
+
 #include "bench/bench.h"
 
 #include <sched.h>
@@ -11,11 +13,11 @@
 #include <time.h>
 #include <unistd.h>
 
-/* A group that has not formed after this many seconds never will. */
+/* Timeout for all members to become ready. */
 enum { READY_SECONDS = 20 };
 
-/* Before the first look; the most of all CPU time that may be stolen; for a process to end. */
-static const double warm_seconds = 0.15, stolen_most = 0.05, end_seconds = 3;
+/* Warm-up time, maximum fraction of steal time in a valid run, and grace period before SIGKILL. */
+static const double warm_seconds = 0.15, max_steal = 0.05, exit_seconds = 3;
 
 uint64_t bench_now(void)
 {
@@ -24,21 +26,21 @@ uint64_t bench_now(void)
   return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
-unsigned bench_number(void)
+unsigned bench_port_offset(void)
 {
   return (unsigned)getpid() % 20000;
 }
 
-void bench_rest(double seconds)
+void bench_sleep(double seconds)
 {
   struct timespec t = {(time_t)seconds, (long)((seconds - (double)(time_t)seconds) * 1e9)};
   nanosleep(&t, NULL);
 }
 
-void bench_time(struct bench_shared *shared, uint64_t ns)
+void bench_record_latency(struct bench_shared *shared, uint64_t ns)
 {
-  uint32_t n = atomic_fetch_add_explicit(&shared->times_count, 1, memory_order_relaxed);
-  shared->times[n % BENCH_TIMES] = ns < UINT32_MAX ? (uint32_t)ns : UINT32_MAX;
+  uint32_t n = atomic_fetch_add_explicit(&shared->latency_count, 1, memory_order_relaxed);
+  shared->latencies[n % BENCH_MAX_LATENCIES] = ns < UINT32_MAX ? (uint32_t)ns : UINT32_MAX;
 }
 
 uint64_t bench_resident(pid_t pid)
@@ -52,7 +54,7 @@ uint64_t bench_resident(pid_t pid)
   return resident * (uint64_t)sysconf(_SC_PAGESIZE) / 1024;
 }
 
-/* ---- looking ---- */
+/* ---- Sampling ---- */
 
 static double cpu_of(pid_t pid)
 {
@@ -62,33 +64,33 @@ static double cpu_of(pid_t pid)
   return (double)t.tv_sec + (double)t.tv_nsec / 1e9;
 }
 
-static void look_at_host(struct bench_look *look)
+static void sample_steal_time(struct bench_sample *sample)
 {
   unsigned long long v[8] = {0};
   FILE *f = fopen("/proc/stat", "r");
-  look->ticks = look->stolen = 0;
+  sample->ticks = sample->stolen = 0;
   if (f && fscanf(f, "cpu %llu %llu %llu %llu %llu %llu %llu %llu", &v[0], &v[1], &v[2], &v[3],
              &v[4], &v[5], &v[6], &v[7]) == 8) {
-    for (int i = 0; i < 8; i++) look->ticks += v[i];
-    look->stolen = v[7];
+    for (int i = 0; i < 8; i++) sample->ticks += v[i];
+    sample->stolen = v[7];
   }
   if (f) fclose(f);
 }
 
-void bench_look(const struct bench_run *run, struct bench_look *look)
+void bench_sample(const struct bench_run *run, struct bench_sample *sample)
 {
-  look->time = bench_now();
+  sample->time = bench_now();
   for (unsigned i = 0; i < run->members; i++) {
-    look->messages[i] = run->shared->member[i].messages;
-    look->bytes[i] = run->shared->member[i].bytes;
-    look->overflow[i] = run->shared->member[i].overflow;
-    look->cpu[i] = cpu_of(run->pids[i]);
+    sample->messages[i] = run->shared->member[i].messages;
+    sample->bytes[i] = run->shared->member[i].bytes;
+    sample->overflow[i] = run->shared->member[i].overflow;
+    sample->cpu[i] = cpu_of(run->pids[i]);
   }
-  look_at_host(look);
+  sample_steal_time(sample);
 }
 
 struct bench_result bench_compare(
-  const struct bench_look *a, const struct bench_look *b, const struct bench_load *load)
+  const struct bench_sample *a, const struct bench_sample *b, const struct bench_load *load)
 {
   struct bench_result r = {0};
   double seconds = (double)(b->time - a->time) / 1e9;
@@ -110,38 +112,39 @@ struct bench_result bench_compare(
   for (unsigned i = 0; i <= load->receivers; i++) r.overflow += (double)b->overflow[i];
   uint64_t ticks = b->ticks - a->ticks;
   if (ticks) r.stolen = (double)(b->stolen - a->stolen) / (double)ticks;
-  r.good = r.stolen <= stolen_most;
+  r.ok = r.stolen <= max_steal;
   return r;
 }
 
-static int by_size(const void *a, const void *b)
+static int compare_latency(const void *a, const void *b)
 {
   uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
   return x < y ? -1 : x > y;
 }
 
-static uint32_t in_order(struct bench_shared *shared)
+static uint32_t sort_latencies(struct bench_shared *shared)
 {
-  uint32_t count = shared->times_count < BENCH_TIMES ? shared->times_count : BENCH_TIMES;
-  qsort(shared->times, count, sizeof *shared->times, by_size);
+  uint32_t count =
+    shared->latency_count < BENCH_MAX_LATENCIES ? shared->latency_count : BENCH_MAX_LATENCIES;
+  qsort(shared->latencies, count, sizeof *shared->latencies, compare_latency);
   return count;
 }
 
-double bench_middle(struct bench_shared *shared)
+double bench_median_latency(struct bench_shared *shared)
 {
-  uint32_t count = in_order(shared);
-  return count ? shared->times[count / 2] / 1e9 : 0;
+  uint32_t count = sort_latencies(shared);
+  return count ? shared->latencies[count / 2] / 1e9 : 0;
 }
 
-static void round_trips(struct bench_shared *shared, struct bench_result *r)
+static void compute_percentiles(struct bench_shared *shared, struct bench_result *r)
 {
-  uint32_t count = in_order(shared);
+  uint32_t count = sort_latencies(shared);
   if (!count) return;
-  r->p50 = shared->times[count / 2] / 1e9;
-  r->p99 = shared->times[count - 1 - count / 100] / 1e9;
+  r->p50 = shared->latencies[count / 2] / 1e9;
+  r->p99 = shared->latencies[count - 1 - count / 100] / 1e9;
 }
 
-/* ---- running ---- */
+/* ---- Process control ---- */
 
 static bool all_ready(const struct bench_run *run)
 {
@@ -150,7 +153,7 @@ static bool all_ready(const struct bench_run *run)
   return true;
 }
 
-static void settle_on(unsigned cores, unsigned me)
+static void pin_to_cpu(unsigned cores, unsigned me)
 {
   cpu_set_t set;
   if (!cores) return;
@@ -170,13 +173,13 @@ bool bench_start(struct bench_run *run, const struct bench_load *load, bench_wor
     run->pids[i] = fork();
     if (run->pids[i]) continue;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    settle_on(load->cores, i);
+    pin_to_cpu(load->cores, i);
     if (load->namespaces) bench_net_enter(i);
     work(load, run->shared, i);
     _exit(0);
   }
   uint64_t limit = bench_now() + (uint64_t)READY_SECONDS * 1000000000u;
-  while (!all_ready(run) && bench_now() < limit) bench_rest(0.005);
+  while (!all_ready(run) && bench_now() < limit) bench_sleep(0.005);
   bool ready = all_ready(run);
   run->shared->go = ready;
   return ready;
@@ -184,11 +187,11 @@ bool bench_start(struct bench_run *run, const struct bench_load *load, bench_wor
 
 void bench_stop(struct bench_run *run)
 {
-  uint64_t limit = bench_now() + (uint64_t)(end_seconds * 1e9);
+  uint64_t limit = bench_now() + (uint64_t)(exit_seconds * 1e9);
   run->shared->stop = true;
   for (unsigned i = 0; i < run->members; i++) {
     while (waitpid(run->pids[i], NULL, WNOHANG) == 0) {
-      bench_rest(0.005);
+      bench_sleep(0.005);
       if (bench_now() > limit) kill(run->pids[i], SIGKILL);
     }
   }
@@ -198,16 +201,16 @@ void bench_stop(struct bench_run *run)
 struct bench_result bench_measure(const struct bench_load *load, bench_work *work)
 {
   struct bench_run run;
-  struct bench_look before, after;
+  struct bench_sample before, after;
   struct bench_result result = {0};
   if (bench_start(&run, load, work)) {
-    bench_rest(warm_seconds);
-    run.shared->times_count = 0;
-    bench_look(&run, &before);
-    bench_rest(load->seconds);
-    bench_look(&run, &after);
+    bench_sleep(warm_seconds);
+    run.shared->latency_count = 0;
+    bench_sample(&run, &before);
+    bench_sleep(load->seconds);
+    bench_sample(&run, &after);
     result = bench_compare(&before, &after, load);
-    round_trips(run.shared, &result);
+    compute_percentiles(run.shared, &result);
   }
   bench_stop(&run);
   return result;

@@ -1,15 +1,12 @@
-/* bench: how the figures are taken.
+/* The benchmark harness. See README.md for usage and results.
  *
- * The members of a workload are processes of their own, begun by fork, that share a page of
- * counters with the parent.  The parent says go, looks twice at the counters and at the processes'
- * CPU clocks, and says stop:
+ * Each member of a workload is a forked process that shares counters with the parent. The parent
+ * samples the counters and the CPU clocks before and after the measured interval:
  *
- *      ready ............ go ... look ======== look ... stop
- *                             warm    measured
+ *      all ready -> go -> warm-up -> sample -> measured interval -> sample -> stop
  *
- * A virtual machine's host takes CPU away after seconds of load: runs are short, the baseline is
- * interleaved, and a run in which more than a twentieth was stolen does not count.  What is quoted
- * is best and median, and ratios within one sitting. */
+ * Hypervisors throttle sustained load, so runs are short and alternate with their baseline. A run
+ * with more than 5% CPU steal time is marked invalid. */
 
 #ifndef NEAP_BENCH_BENCH_H
 #define NEAP_BENCH_BENCH_H
@@ -24,64 +21,64 @@ struct neap_channel;
 struct neap_stack_spec;
 struct neap_world;
 
-enum { BENCH_MEMBERS = 8, BENCH_TIMES = 1 << 16, BENCH_CROWD = 256 };
+enum { BENCH_MEMBERS = 8, BENCH_MAX_LATENCIES = 1 << 16, BENCH_MAX_CLUSTER = 256 };
 
-/* Each on a cache line of its own. */
+/* Counters of one member, aligned to a cache line to avoid false sharing. */
 struct bench_member {
-  _Alignas(64) _Atomic uint64_t messages, bytes; /* received */
-  _Atomic uint64_t overflow;                     /* packets its socket buffers had no room for */
-  _Atomic uint64_t longest;                      /* ns: the longest wait, see state.c */
+  _Alignas(64) _Atomic uint64_t messages, bytes; /* Totals delivered to this member. */
+  _Atomic uint64_t overflow;                     /* Packets dropped by its full socket buffers. */
+  _Atomic uint64_t longest;                      /* Longest stall in ns; see state.c. */
   _Atomic bool ready;
 };
 
 struct bench_shared {
   _Alignas(64) _Atomic bool go, stop;
-  struct bench_member member[BENCH_MEMBERS]; /* [0] sends, or asks */
-  _Atomic uint32_t times_count;              /* round trips */
-  uint32_t times[BENCH_TIMES];               /* ns each, the last ones */
+  struct bench_member member[BENCH_MEMBERS]; /* Member 0 is the sender. */
+  _Atomic uint32_t latency_count;            /* Latency samples recorded so far. */
+  uint32_t latencies[BENCH_MAX_LATENCIES];   /* Ring buffer of latency samples in ns. */
 };
 
-/* What is asked for. */
+/* Parameters of a workload. */
 struct bench_load {
   unsigned receivers;
-  uint32_t size;   /* bytes of a message, or of a bare datagram */
-  uint64_t window; /* bare: bytes under way, at most */
-  bool offload;    /* bare: let the kernel cut and join */
-  bool traced;     /* a tap looks at every move, and at messages: see bench_trace */
+  uint32_t size;   /* Payload bytes per message or raw datagram. */
+  uint64_t window; /* Raw UDP only: maximum bytes in flight. */
+  bool offload;    /* Raw UDP only: use UDP_SEGMENT and UDP_GRO. */
+  bool traced;     /* Enable tracing with bench_trace. */
   bool all_send;
-  bool namespaces;   /* each process in a network namespace of its own, see net.c */
-  unsigned cores;    /* 0 where the kernel likes, 1 all on one, 2 one each */
-  double loss;       /* chance at each receiver */
-  uint64_t pause;    /* late: ns between two messages */
-  uint64_t late;     /* late: one that took so long was lost, and the first that did is counted */
-  uint64_t state;    /* bytes of a state that is given */
-  double seconds;    /* measured */
-  unsigned run;      /* tells apart what runs at the same time: bench_number */
-  const char *stack; /* layers, top first */
-  const char *set;   /* "layer.attr=value layer.attr=value" */
+  bool namespaces;   /* Run each member in its own network namespace. */
+  unsigned cores;    /* Pin members round-robin to this many CPUs; 0 disables pinning. */
+  double loss;       /* Drop probability at each member; needs the discard layer. */
+  uint64_t interval; /* Recovery workload: ns between messages. */
+  uint64_t late;     /* Recovery workload: latency in ns that indicates a loss. */
+  uint64_t state;    /* State transfer workload: state size in bytes. */
+  double seconds;    /* Length of the measured interval. */
+  unsigned run;      /* UDP port offset, from bench_port_offset. */
+  const char *stack; /* Space-separated layer names, top first. */
+  const char *set;   /* Space-separated "layer.attr=value" overrides, or NULL. */
 };
 
-/* One look at everybody. */
-struct bench_look {
+/* A snapshot of the counters of all members. */
+struct bench_sample {
   uint64_t time;
   uint64_t messages[BENCH_MEMBERS], bytes[BENCH_MEMBERS], overflow[BENCH_MEMBERS];
-  double cpu[BENCH_MEMBERS]; /* seconds so far */
-  uint64_t ticks, stolen;
+  double cpu[BENCH_MEMBERS]; /* Cumulative CPU seconds. */
+  uint64_t ticks, stolen;    /* Total and steal ticks from /proc/stat. */
 };
 
 struct bench_result {
-  bool good;                            /* it ran, and the host did not interfere */
-  double messages, bytes;               /* per second at the slowest receiver */
-  double cpu_sender, cpu_receiver, cpu; /* seconds of CPU per second: one, one on average, all */
-  double stolen;                        /* share of all CPU time */
-  double p50, p99;                      /* of round trips, seconds */
-  double overflow;                      /* packets lost in socket buffers, since the beginning */
+  bool ok;                              /* The workload ran, with acceptable steal time. */
+  double messages, bytes;               /* Rates per second at the slowest receiver. */
+  double cpu_sender, cpu_receiver, cpu; /* Cores used: sender, mean receiver, total. */
+  double stolen;                        /* Steal time as a fraction of all CPU time. */
+  double p50, p99;                      /* Latency percentiles in seconds. */
+  double overflow;                      /* Socket buffer drops, including the warm-up. */
 };
 
-/* What a process does until shared->stop. */
+/* The main function of the process for member number `me`. Returns when shared->stop is set. */
 typedef void bench_work(const struct bench_load *load, struct bench_shared *shared, unsigned me);
 
-/* A workload that is running. */
+/* A running workload. */
 struct bench_run {
   const struct bench_load *load;
   struct bench_shared *shared;
@@ -91,115 +88,136 @@ struct bench_run {
 
 /* ---- bench.c ---- */
 
+/* Forks the members and waits until they are ready. Returns false if they do not start in time.
+ * Call bench_stop in either case. */
 bool bench_start(struct bench_run *run, const struct bench_load *load, bench_work *work);
-void bench_look(const struct bench_run *run, struct bench_look *look);
+/* Reads the current counters into `sample`. */
+void bench_sample(const struct bench_run *run, struct bench_sample *sample);
+/* Computes the rates between sample `a` and the later sample `b`. */
 struct bench_result bench_compare(
-  const struct bench_look *a, const struct bench_look *b, const struct bench_load *load);
+  const struct bench_sample *a, const struct bench_sample *b, const struct bench_load *load);
+/* Stops the members, killing those that do not exit in time, and unmaps the shared counters. */
 void bench_stop(struct bench_run *run);
-/* All of that: starts, warms, measures, stops. */
+/* Starts a workload, warms it up, measures it for load->seconds and stops it. */
 struct bench_result bench_measure(const struct bench_load *load, bench_work *work);
 
+/* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t bench_now(void);
-/* Another one in each process: two sittings on one machine must not hear each other. */
-unsigned bench_number(void);
-void bench_rest(double seconds);
-/* A round trip took so long. */
-void bench_time(struct bench_shared *shared, uint64_t ns);
-/* What the one in the middle took, in seconds; 0: there was none. */
-double bench_middle(struct bench_shared *shared);
-/* Kilobytes of memory that a process has resident. */
+/* Returns a port offset derived from the pid, to isolate concurrent benchmark runs. */
+unsigned bench_port_offset(void);
+/* Blocks the process for the given time. */
+void bench_sleep(double seconds);
+/* Records one latency sample. */
+void bench_record_latency(struct bench_shared *shared, uint64_t ns);
+/* Sorts the latency samples and returns their median in seconds, or 0 if there are none. */
+double bench_median_latency(struct bench_shared *shared);
+/* Returns the resident set size of a process in KiB, or 0 on failure. */
 uint64_t bench_resident(pid_t pid);
 
-/* ---- net.c ---- */
+/* ---- netns.c ---- */
 
-/* Namespaces on a bridge, MTU 1500; false, and why not, when there can be none. */
-bool bench_net_up(unsigned members, const char **why);
+/* Creates one bridged namespace per member. On failure, returns false and a static `reason`. */
+bool bench_net_up(unsigned members, const char **reason);
+/* Deletes the benchmark's namespaces, including those left by an earlier run. */
 void bench_net_down(void);
-/* This process moves into its own. */
+/* Moves the calling process into the namespace of member `me`. Exits on failure. */
 void bench_net_enter(unsigned me);
 
-/* ---- workloads ---- */
+/* ---- Workloads (raw_udp.c, group.c, state.c) ---- */
 
-bench_work bench_bare;      /* bare.c: datagrams as fast as the kernel takes them */
-bench_work bench_bare_echo; /* bare.c: one request and one answer at a time, through poll */
-bench_work bench_group;     /* group.c: a real group */
-bench_work bench_group_echo;
-bench_work bench_group_idle;
-bench_work bench_group_late; /* how late is what was lost? */
-bench_work bench_group_rsvp; /* one synchronous multicast at a time */
-bench_work bench_state;      /* state.c: one gives, one takes, the others send */
+bench_work bench_raw_udp;        /* Raw UDP multicast throughput. */
+bench_work bench_raw_udp_echo;   /* Raw UDP round-trip time. */
+bench_work bench_group;          /* Multicast throughput of a stack. */
+bench_work bench_group_echo;     /* Unicast round-trip time of a stack. */
+bench_work bench_group_idle;     /* A group without application traffic. */
+bench_work bench_group_recovery; /* Latency of lost and retransmitted messages. */
+bench_work bench_group_rsvp;     /* Latency of RSVP multicasts. */
+bench_work bench_state;          /* Repeated state transfers under load. */
 
-/* member.c: the stack of a load, checked. */
-const struct neap_stack_spec *bench_plan(const struct bench_load *load);
-/* BENCH_TELL=1: what the layers of a member counted. */
-void bench_tell(const struct neap_channel *channel);
-/* One of these; 0 when there is no such thing. */
-double bench_told(const struct neap_channel *channel, const char *layer, const char *attr);
+/* ---- member.c, trace.c, path.c ---- */
 
-/* trace.c: what it is to trace: a tap that looks at every message that goes into one layer. */
+/* Builds a workload's stack, valid until the next call. Exits if the stack is invalid. */
+const struct neap_stack_spec *bench_stack_spec(const struct bench_load *load);
+/* Prints a channel's nonzero metrics to stderr if BENCH_METRICS is set in the environment. */
+void bench_print_metrics(const struct neap_channel *channel);
+/* Returns an integer attribute of a layer, or 0 if the layer or attribute does not exist. */
+double bench_get_attr(const struct neap_channel *channel, const char *layer, const char *attr);
+
+/* Opens a trace tap that tests every message at nakack and matches none. */
 void bench_trace(struct neap_world *world);
 
-/* path.c: the whole path in one process, for callgrind.  Messages that arrived. */
+/* Sends `rounds` batches between two members in memory. Returns the messages delivered. */
 uint64_t bench_path(const struct bench_load *load, unsigned batch, unsigned rounds);
 
-/* sim.c: deliveries per second of CPU in a simulated group that sends, and virtual seconds per real
- * second in one that is idle. */
+/* ---- sim.c: these functions return 0 if the group does not form ---- */
+
+/* Returns deliveries per CPU second while all members send. */
 double bench_sim_busy(const struct bench_load *load, unsigned members);
+/* Returns virtual seconds simulated per CPU second for an idle group. */
 double bench_sim_idle(const struct bench_load *load, unsigned members);
-/* Messages per virtual second at the slowest receiver: one sends what the gate lets through. */
+/* Returns messages per virtual second at the slowest receiver, with one sender at full speed. */
 double bench_sim_flow(const struct bench_load *load, unsigned members);
 
-/* Reports that a sender gets for each message, one message in a millisecond. */
+/* Returns the acks that a sender receives per message, at one message per millisecond. */
 double bench_sim_acks(const struct bench_load *load, unsigned members);
 
-/* ---- crowd.c ---- */
+/* ---- cluster.c ---- */
 
-/* Members that share a world.  Who has gone leaves a hole. */
-struct bench_crowd {
+/* Members that share one world. Removing a member leaves a NULL entry in `channels`. */
+struct bench_cluster {
   struct neap_world *world;
   const struct neap_stack_spec *plan;
-  struct neap_channel *channels[BENCH_CROWD];
-  uint32_t sizes[BENCH_CROWD]; /* members of the view that each has; 0: none yet */
-  unsigned count, present;
-  const struct neap_channel *leaving; /* does not count; or NULL */
-  bool accusers[BENCH_CROWD];         /* they have suspected somebody */
+  struct neap_channel *channels[BENCH_MAX_CLUSTER];
+  uint32_t sizes[BENCH_MAX_CLUSTER];     /* Size of each member's view; 0 before the first. */
+  unsigned count, present;               /* Members ever added, and members not yet removed. */
+  const struct neap_channel *leaving;    /* Ignored when comparing views; may be NULL. */
+  bool has_suspected[BENCH_MAX_CLUSTER]; /* Set when that member reports a suspicion. */
 };
 
-/* One more begins to join; false, and the reason is printed, when it cannot. */
-bool bench_crowd_join(struct bench_crowd *c);
-/* It is not there any more, and says nothing. */
-void bench_crowd_gone(struct bench_crowd *c, unsigned i);
-/* All that are present have a view of that many members. */
-bool bench_crowd_agrees(const struct bench_crowd *c);
-/* Until something happens, for at most so long; for so long; until they agree, or false. */
-void bench_crowd_step(struct bench_crowd *c, uint64_t most);
-void bench_crowd_run(struct bench_crowd *c, uint64_t time);
-bool bench_crowd_form(struct bench_crowd *c);
-void bench_crowd_end(struct bench_crowd *c);
+/* Starts joining one more member. Returns false if the cluster is full or opening fails. */
+bool bench_cluster_join(struct bench_cluster *c);
+/* Frees the channel of member `i` without running the leave protocol. */
+void bench_cluster_remove(struct bench_cluster *c, unsigned i);
+/* True if every remaining member has a view of c->present members. */
+bool bench_cluster_agrees(const struct bench_cluster *c);
+/* Steps the world once, for at most `timeout` ns, and processes the channels' events. */
+void bench_cluster_step(struct bench_cluster *c, uint64_t timeout);
+/* Runs the world for `time` ns. */
+void bench_cluster_run(struct bench_cluster *c, uint64_t time);
+/* Runs the world until the views agree. Returns false after 60 s. */
+bool bench_cluster_form(struct bench_cluster *c);
+/* Frees all channels and the world. */
+void bench_cluster_free(struct bench_cluster *c);
+/* Returns the CPU time of this process in seconds. */
 double bench_cpu_now(void);
 
-void bench_crowd_rows(bool json); /* a real one */
+/* Measures and prints the join time and memory of 64 members on real sockets. */
+void bench_cluster_rows(bool json);
 
 /* ---- state.c ---- */
 
+/* Measures and prints state transfer throughput and its effect on other traffic. */
 void bench_state_rows(bool json);
 
 /* ---- views.c ---- */
 
-void bench_view_rows(bool json); /* simulated */
+/* Measures and prints the cost of view changes in the simulator. */
+void bench_view_rows(bool json);
 
-/* ---- table.c ---- */
+/* ---- suite.c ---- */
 
-/* A figure and what it should be: at least, or (below 0) at most. */
+/* A result. A positive goal is a minimum, a negative one is a negated maximum, and 0 is none. */
 struct bench_figure {
   const char *name;
   double value, goal;
 };
 
-void bench_line(bool json, const char *row, const struct bench_figure *figures, unsigned count);
-/* What a row begins with: the shipped stack, so many bytes in a message. */
-struct bench_load bench_load_of(uint32_t size);
-/* All of it. */
-void bench_table(bool json);
+/* Prints one labelled row of results, as text or as a JSON object. */
+void bench_print_row(
+  bool json, const char *row, const struct bench_figure *figures, unsigned count);
+/* Returns the default workload: the layers of "lan", three receivers, `size`-byte messages. */
+struct bench_load bench_default_load(uint32_t size);
+/* Runs all C benchmarks and prints their results. */
+void bench_run_suite(bool json);
 
 #endif

@@ -1,19 +1,19 @@
-/* group: what a real group does: pours, echoes, waits, looks how late things are. */
+/* Workloads for a group on real sockets: throughput, idle, round trips, RSVP and loss recovery. */
 
 #include "bench/member.h"
 
 #include <string.h>
 
-/* Messages between two steps, so that what is sent is still warm when it goes down. */
-enum { POUR = 256 };
+/* Messages sent per step; few enough that the stack finds them in the CPU cache. */
+enum { BURST = 256 };
 
 void bench_group(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared};
   member_join(&m, me);
   while (!shared->stop) {
-    if ((!me || load->all_send) && m.room) {
-      for (int i = 0; i < POUR && member_say(&m, NULL); i++) continue;
+    if ((!me || load->all_send) && m.writable) {
+      for (int i = 0; i < BURST && member_send(&m, NULL); i++) continue;
       member_step(&m, 0);
     } else {
       member_step(&m, NEAP_MS(20));
@@ -22,7 +22,6 @@ void bench_group(const struct bench_load *load, struct bench_shared *shared, uns
   member_leave(&m);
 }
 
-/* Nobody says anything. */
 void bench_group_idle(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared};
@@ -31,7 +30,7 @@ void bench_group_idle(const struct bench_load *load, struct bench_shared *shared
   member_leave(&m);
 }
 
-/* Member 0 asks, member 1 answers. */
+/* Member 0 sends one unicast at a time, and member 1 echoes it. */
 void bench_group_echo(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared, .echo = true};
@@ -41,15 +40,15 @@ void bench_group_echo(const struct bench_load *load, struct bench_shared *shared
       member_step(&m, NEAP_MS(20));
       continue;
     }
-    uint64_t begun = bench_now(), before = m.taken;
-    if (!member_say(&m, m.other)) member_fail("send", "no room for one message");
-    while (!shared->stop && m.taken == before) member_step(&m, NEAP_MS(20));
-    bench_time(shared, bench_now() - begun);
+    uint64_t start = bench_now(), before = m.delivered;
+    if (!member_send(&m, m.other)) member_fail("send", "unexpected backpressure");
+    while (!shared->stop && m.delivered == before) member_step(&m, NEAP_MS(20));
+    bench_record_latency(shared, bench_now() - start);
   }
   member_leave(&m);
 }
 
-/* Member 0 sends synchronously, one after the other; all have to be done with it, itself too. */
+/* Member 0 multicasts and waits until all members, including itself, acknowledge delivery. */
 void bench_group_rsvp(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared, .rsvp = true};
@@ -59,26 +58,26 @@ void bench_group_rsvp(const struct bench_load *load, struct bench_shared *shared
       member_step(&m, NEAP_MS(20));
       continue;
     }
-    uint64_t begun = bench_now();
+    uint64_t start = bench_now();
     m.done = false;
-    if (!member_say(&m, NULL)) member_fail("send", "no room for one message");
+    if (!member_send(&m, NULL)) member_fail("send", "unexpected backpressure");
     while (!shared->stop && !m.done) member_step(&m, NEAP_MS(20));
-    bench_time(shared, bench_now() - begun);
+    bench_record_latency(shared, bench_now() - start);
   }
   member_leave(&m);
 }
 
-/* Member 0 sends a message now and then; the others look how old those are that come late. */
-void bench_group_late(const struct bench_load *load, struct bench_shared *shared, unsigned me)
+/* Member 0 multicasts timestamps at a fixed rate; the receivers record the late ones' latency. */
+void bench_group_recovery(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared, .stamped = me != 0};
   member_join(&m, me);
   while (!shared->stop) {
     uint64_t now = bench_now();
     if (!me) memcpy(m.body, &now, sizeof now);
-    if (!me) member_say(&m, NULL);
-    do member_step(&m, load->pause / 8 + 1);
-    while (!shared->stop && !me && bench_now() - now < load->pause);
+    if (!me) member_send(&m, NULL);
+    do member_step(&m, load->interval / 8 + 1);
+    while (!shared->stop && !me && bench_now() - now < load->interval);
   }
   member_leave(&m);
 }

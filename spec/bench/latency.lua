@@ -1,23 +1,21 @@
--- gates: how fast the rules are where nothing costs CPU, in virtual time.  `make bench` prints
--- them, specs hold them to their goals (that of the crowd by a harder story of its own).
+-- Protocol latency and overhead in virtual time. `make bench` prints these measurements, and
+-- spec/layers/nakack/latency_spec.lua asserts limits on them.
 --
---     gates.toggle { seed = 3, first = "nak" }  ->  { live = 0.15, drained = 4.1 }     ms
---
--- Every network is 1 ms wide, one way, unless a gate says otherwise.
+-- Every function accepts `options.seed`. The one-way latency is 1 ms unless stated otherwise.
 
-local gates = {}
+local measure = {}
 
 local MS = 1e6
 
--- A group in one view, its members joined one by one; those of a crowd all at once.
+-- Forms a group. Members join one at a time unless `options.concurrent` is set.
 local function group(options)
   local neap = require "neap"
   local g = { names = options.names, sim = neap.sim { seed = options.seed or 1, latency = "1ms",
     jitter = options.jitter or "0ms", checking = options.checking } }
   for index, name in ipairs(g.names) do
     g[name] = g.sim:join("gates", { stack = "lan", name = name, with = options.with,
-      on = { message = function(msg) if g.heard then g.heard(name, msg) end end } })
-    if index == 1 or not options.crowd then g.sim:run "2s" end
+      on = { message = function(msg) if g.on_message then g.on_message(name, msg) end end } })
+    if index == 1 or not options.concurrent then g.sim:run "2s" end
   end
   for _ = 1, 60 do
     if #g[g.names[1]]:view().members == #g.names then break end
@@ -27,9 +25,9 @@ local function group(options)
   return g
 end
 
-local FEW = { "ann", "bob", "cho" }
+local THREE_MEMBERS = { "ann", "bob", "cho" }
 
--- Until f has returned, in virtual time; what it returned.
+-- Runs f in a coroutine, advances the simulation until it finishes, and returns its results.
 local function call(g, f)
   local result
   g.sim:spawn(function() result = { f() } end)
@@ -37,22 +35,20 @@ local function call(g, f)
     if result then return unpack(result) end
     g.sim:run "100ms"
   end
-  error "it did not return within 100 s"
+  error "the measured call did not return within 100 s of virtual time"
 end
 
--- ---- a toggle under load ------------------------------------------------------------------------
-
--- The longest pause in ms between two deliveries at a receiver, while ann sends each 100 us for
--- 20 ms and `switch` runs in the middle; if it waits, so does she.
+-- Returns the longest gap in ms between deliveries at a receiver. ann sends 200 messages, 100 us
+-- apart, and calls `switch` halfway; sending stops for as long as `switch` yields.
 local function longest_pause(options, switch)
   local neap = require "neap"
-  local g = group { names = FEW, seed = options.seed, jitter = "50us",
+  local g = group { names = THREE_MEMBERS, seed = options.seed, jitter = "50us",
     with = { nakack = { retransmission = options.first } } }
-  local last, longest, got = {}, 0, 0
-  function g.heard(name)
+  local last, longest, received = {}, 0, 0
+  function g.on_message(name)
     local now = g.sim:now() / MS
     if last[name] and name ~= "ann" then longest = math.max(longest, now - last[name]) end
-    last[name], got = now, got + 1
+    last[name], received = now, received + 1
   end
   call(g, function()
     for i = 1, 200 do
@@ -62,14 +58,15 @@ local function longest_pause(options, switch)
     end
   end)
   g.sim:run "1s"
-  assert(got == 600, got)
+  assert(received == 600, received)
   g.sim:close()
   return longest
 end
 
--- `first`: the mode that it begins in.  `drained`: the same where everybody has to have everything
--- before the mode changes, which is how protocols are switched elsewhere.
-function gates.toggle(options)
+--- Measures the longest delivery gap while nakack changes its retransmission mode under load.
+---@param options table `first`: the initial mode, "nak" or "ack"
+---@return table gaps in ms: `live`, and `drained` for a sender that flushes before switching
+function measure.mode_switch(options)
   local other = { nakack = { retransmission = options.first == "nak" and "ack" or "nak" } }
   return {
     live = longest_pause(options, function(g)
@@ -82,26 +79,30 @@ function gates.toggle(options)
   }
 end
 
--- ---- a lost last message, and silence -----------------------------------------------------------
-
--- How much later than the others it is there, in ms.
-function gates.last_lost(options)
-  local g = group { names = FEW, seed = options.seed,
+--- Measures recovery when the last message of a burst is lost.
+---@param options table `mode`: "nak" or "ack"
+---@return number delay in ms, beyond the network latency
+function measure.last_lost(options)
+  local g = group { names = THREE_MEMBERS, seed = options.seed,
     with = { nakack = { retransmission = options.mode } } }
-  local came
-  function g.heard(name, msg) if name == "cho" and msg.body == "5" then came = g.sim:now() end end
+  local arrival
+  function g.on_message(name, msg)
+    if name == "cho" and msg.body == "5" then arrival = g.sim:now() end
+  end
   g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
   local sent = g.sim:now()
   for i = 1, 5 do g.ann:send(tostring(i)) end
   g.sim:run "100ms"
   g.sim:close()
-  return (came - sent) / MS - 1
+  return (arrival - sent) / MS - 1
 end
 
--- What a group of three says in ten minutes of silence: packets in all, those that heartbeats and
--- votes account for, and announcements, requests and reports.
-function gates.idle(options)
-  local g = group { names = FEW, seed = options.seed,
+--- Counts the traffic of three members that are idle for ten minutes after a period of loss.
+---@param options table `mode`: "nak" or "ack"
+---@return table counts `packets` (total), `periodic` (heartbeats and stability messages) and
+---  `repairs` (seqno announcements, NAKs and acks)
+function measure.idle(options)
+  local g = group { names = THREE_MEMBERS, seed = options.seed,
     with = { nakack = { retransmission = options.mode } } }
   g.sim:set { loss = 0.1 }
   for i = 1, 50 do
@@ -111,69 +112,72 @@ function gates.idle(options)
   g.sim:set { loss = 0 }
   g.sim:run "1min"
   g.sim:settle()
-  local function said()
-    local sum = { packets = 0, known = 0, repairs = 0 }
+  local function totals()
+    local sum = { packets = 0, periodic = 0, repairs = 0 }
     for _, name in ipairs(g.names) do
       local s = g[name].stack
       sum.packets = sum.packets + s.udp.packets_sent
-      sum.known = sum.known + s.fd_all.heartbeats_sent + s.stable.votes_sent + s.stable.rounds
+      sum.periodic = sum.periodic + s.fd_all.heartbeats_sent + s.stable.votes_sent + s.stable.rounds
       sum.repairs = sum.repairs + s.nakack.announcements_sent + s.nakack.xmit_reqs_sent
         + s.nakack.acks_sent
     end
     return sum
   end
-  local before = said()
+  local before = totals()
   g.sim:run "10min"
-  local after = said()
+  local after = totals()
   g.sim:close()
-  return { packets = after.packets - before.packets, known = after.known - before.known,
+  return { packets = after.packets - before.packets, periodic = after.periodic - before.periodic,
     repairs = after.repairs - before.repairs }
 end
 
--- ---- synchronous sends, tables that are lost, crowds --------------------------------------------
-
--- Round trips until a multicast to five members returns.
-function gates.synchronous(options)
+--- Measures an RSVP multicast to five members.
+---@return number duration in round trips
+function measure.synchronous(options)
   local neap = require "neap"
   local g = group { names = { "ann", "bob", "cho", "dee", "eve" }, seed = options.seed }
-  local took = call(g, function()
+  local elapsed = call(g, function()
     local sent = neap.now()
     assert(g.ann:send("now", { rsvp = "delivery" }))
     return neap.now() - sent
   end)
   g.sim:close()
-  return took / (2 * MS)
+  return elapsed / (2 * MS)
 end
 
--- bob has lost his table of connections: ms from ann's next message until ten are there, what he
--- asked, and what went again.  `sync`: the kind of question.
-function gates.table_lost(options)
+--- Measures recovery after a unicast receiver loses its connection state.
+---@param options table `sync`: the value of unicast.sync
+---@return table result `delay_ms` until ten messages are delivered, the receiver's sync `requests`
+---  and the sender's `retransmissions`
+function measure.connection_lost(options)
   local g = group { names = { "ann", "bob" }, seed = options.seed,
     with = { unicast = { sync = options.sync } } }
   local ann, bob = g.ann.stack.unicast, g.bob.stack.unicast
   g.ann:send("0", { to = "bob" })
   g.sim:settle()
   bob:drop_receiver "ann"
-  local before, got, came = ann.xmit_rsps_sent, 0, nil
-  function g.heard()
-    got = got + 1
-    if got == 10 then came = g.sim:now() end
+  local before, received, arrival = ann.xmit_rsps_sent, 0, nil
+  function g.on_message()
+    received = received + 1
+    if received == 10 then arrival = g.sim:now() end
   end
   local sent = g.sim:now()
   for i = 1, 10 do g.ann:send(tostring(i), { to = "bob" }) end
   g.sim:settle()
-  local result = { late = (came - sent) / MS, asked = bob.first_seqno_reqs_sent + bob.syncs_sent,
-    again = ann.xmit_rsps_sent - before }
+  local result = { delay_ms = (arrival - sent) / MS, retransmissions = ann.xmit_rsps_sent - before,
+    requests = bob.first_seqno_reqs_sent + bob.syncs_sent }
   g.sim:close()
   return result
 end
 
--- Requests, and answers, for each message that 63 of 64 members have lost, once these know how far
--- away they are: the first twenty losses do not count.
-function gates.crowd(options)
+--- Measures NAK suppression when all 63 receivers lose the same message. The first 20 losses only
+--- train the RTT estimates; the next 20 are measured.
+---@param options table `latency`: the one-way latency, for example "5ms"
+---@return table averages `requests` and `responses` per lost message
+function measure.shared_loss(options)
   local names = {}
   for i = 1, 64 do names[i] = ("m%02d"):format(i) end
-  local g = group { names = names, seed = options.seed, crowd = true, checking = false }
+  local g = group { names = names, seed = options.seed, concurrent = true, checking = false }
   g.sim:set { latency = options.latency }
   local function lose()
     for i = 1, 100 do
@@ -184,17 +188,17 @@ function gates.crowd(options)
       g.sim:run "4ms"
     end
     g.sim:run "2s"
-    local sum = { requests = 0, answers = 0 }
+    local sum = { requests = 0, responses = 0 }
     for _, name in ipairs(names) do
       sum.requests = sum.requests + g[name].stack.nakack.xmit_reqs_sent
-      sum.answers = sum.answers + g[name].stack.nakack.xmit_rsps_sent
+      sum.responses = sum.responses + g[name].stack.nakack.xmit_rsps_sent
     end
     return sum
   end
   local before, after = lose(), lose()
   g.sim:close()
   return { requests = (after.requests - before.requests) / 20,
-    answers = (after.answers - before.answers) / 20 }
+    responses = (after.responses - before.responses) / 20 }
 end
 
-return gates
+return measure

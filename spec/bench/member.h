@@ -1,4 +1,4 @@
-/* member: one process of a real group, see member.c. */
+/* One member process of a benchmark on real sockets. */
 
 #ifndef NEAP_BENCH_MEMBER_H
 #define NEAP_BENCH_MEMBER_H
@@ -11,32 +11,33 @@
 struct member {
   const struct bench_load *load;
   struct bench_shared *shared;
-  struct bench_member *mine;
+  struct bench_member *counters;
   struct neap_world *world;
   struct neap_channel *channel;
-  struct neap_peer *other; /* somebody else in the view */
+  struct neap_peer *other; /* Borrowed. The last other member in the view. */
   uint8_t *body;
-  unsigned view;                    /* members */
-  bool room;                        /* as far as is known */
-  bool echo;                        /* answers each message, or waits for the answer */
-  bool rsvp;                        /* sends are synchronous */
-  bool done;                        /* the last one has ended */
-  bool stamped;                     /* messages begin with the time at which they were sent */
-  bool waiting;                     /* late: the last one was late as well */
-  const struct neap_attr *overflow; /* of the lowest layer: what its sockets had no room for */
-  uint64_t taken;
-  void (*heard)(struct member *m, const struct neap_event *event); /* what else was told; or NULL */
-  void *more;                                                      /* of the workload */
+  unsigned view;                    /* Number of members in the current view. */
+  bool writable;                    /* False from a blocked send until WRITABLE. */
+  bool echo;                        /* Members other than 0 reply to each message. */
+  bool rsvp;                        /* Send with RSVP. */
+  bool done;                        /* The last RSVP has completed. */
+  bool stamped;                     /* Payloads begin with their send time. */
+  bool previous_late;               /* The previous message exceeded load->late. */
+  const struct neap_attr *overflow; /* The transport's receive_overflow metric. */
+  uint64_t delivered;
+  void (*on_event)(struct member *m, const struct neap_event *event); /* Optional. */
+  void *context; /* Borrowed workload state for on_event. */
 };
 
-/* Prints it, and ends the process. */
-void member_fail(const char *what, const char *why);
-/* Until all are there, and the parent says go. */
+/* Prints the failed operation and the reason, then exits with status 1. */
+void member_fail(const char *what, const char *reason);
+/* Joins as member number `me`, then waits for the full view and the parent's start signal. */
 void member_join(struct member *m, unsigned me);
-/* Until something happens, for at most so long; then takes what there is. */
-void member_step(struct member *m, uint64_t most);
-/* False: there is no room now. */
-bool member_say(struct member *m, struct neap_peer *to);
+/* Steps the world once, for at most `timeout` ns, and consumes all deliveries. */
+void member_step(struct member *m, uint64_t timeout);
+/* Sends to `to`, or multicasts if it is NULL. Returns false if blocked; exits on other errors. */
+bool member_send(struct member *m, struct neap_peer *to);
+/* Closes the channel and frees the member's resources. */
 void member_leave(struct member *m);
 
 #endif

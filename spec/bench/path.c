@@ -1,12 +1,12 @@
-/* path: what a message costs, counted and not timed.
+/* A deterministic workload for counting the instructions per message on the data path.
  *
- * Two members live in one process on a wire that is a list of packets, so that callgrind can count
- * the instructions of one side at a time:
+ * Two members in one process exchange packets through an in-memory queue, so that callgrind can
+ * count each side separately and without system calls:
  *
  *     valgrind --tool=callgrind --collect-atstart=no --toggle-collect=bench_sender_side ...
  *
- * Each round one side sends a batch, the packets are carried over, the other side takes the
- * messages, and what it has to say (credits, reports) is carried back to the sender's account. */
+ * In each round the sender multicasts a batch, without local delivery, and the receiver consumes
+ * it. Processing the receiver's credits and acks is charged to the sender. */
 
 #include "bench/bench.h"
 
@@ -17,15 +17,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Virtual time between two rounds, and while the group forms. */
+/* Virtual time per round, during the measurement and while the group forms. */
 #define ROUND NEAP_US(100)
 #define FORMING NEAP_MS(1)
 enum { FORMING_ROUNDS = 6000, TURNS = 8 };
 
-struct parcel {
-  struct parcel *next;
+struct queued_packet {
+  struct queued_packet *next;
   struct neap_port *from;
-  struct neap_addr to; /* kind none: the group */
+  struct neap_addr to; /* NEAP_ADDR_NONE for a multicast. */
   struct neap_slab *slab;
   const uint8_t *at;
   uint32_t len;
@@ -35,16 +35,16 @@ struct wire {
   struct neap_world world;
   struct neap_port *ports[2];
   unsigned count;
-  struct parcel *first, *last, *pool;
+  struct queued_packet *first, *last, *pool;
 };
 
 static int wire_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
-  struct neap_error *trail)
+  struct neap_error *err)
 {
   struct wire *wire = (struct wire *)world;
   struct neap_port *p = calloc(1, sizeof *p);
-  (void)trail;
+  (void)err;
   NEAP_ASSERT(p && wire->count < 2);
   *p = (struct neap_port){.world = world,
     .layer = layer,
@@ -65,14 +65,14 @@ static void wire_send(struct neap_port *port, const struct neap_addr *to, struct
   const uint8_t *at, uint32_t len, bool background)
 {
   struct wire *wire = (struct wire *)port->world;
-  struct parcel *p = wire->pool;
+  struct queued_packet *p = wire->pool;
   (void)background;
   if (p)
     wire->pool = p->next;
   else
     p = malloc(sizeof *p);
   NEAP_ASSERT(p);
-  *p = (struct parcel){NULL, port, {.kind = NEAP_ADDR_NONE}, neap_slab_ref(slab), at, len};
+  *p = (struct queued_packet){NULL, port, {.kind = NEAP_ADDR_NONE}, neap_slab_ref(slab), at, len};
   if (to) p->to = *to;
   if (wire->last)
     wire->last->next = p;
@@ -102,10 +102,10 @@ static const struct neap_world_class wire_class = {
   .port_close = wire_close,
 };
 
-/* Carries the packets that are there now to whom they are for. */
-static void carry(struct wire *wire)
+/* Delivers all queued packets. Packets sent in response stay queued for the next call. */
+static void deliver_packets(struct wire *wire)
 {
-  struct parcel *p = wire->first, *next;
+  struct queued_packet *p = wire->first, *next;
   wire->first = wire->last = NULL;
   for (; p; p = next) {
     next = p->next;
@@ -121,27 +121,27 @@ static void carry(struct wire *wire)
   }
 }
 
-static void wire_done(struct wire *wire)
+static void wire_deinit(struct wire *wire)
 {
-  carry(wire);
+  deliver_packets(wire);
   while (wire->pool) {
-    struct parcel *p = wire->pool;
+    struct queued_packet *p = wire->pool;
     wire->pool = p->next;
     free(p);
   }
   neap_world_deinit(&wire->world);
 }
 
-/* ---- sides ---- */
+/* ---- Sender and receiver ---- */
 
 struct side {
   struct neap_channel *channel;
   uint64_t messages;
   unsigned view;
-  bool room;
+  bool writable;
 };
 
-static void turns(struct side *side)
+static void run_turns(struct side *side)
 {
   struct neap_stack *stack = side->channel->stack;
   if (neap_list_empty(&stack->ready)) return;
@@ -149,25 +149,25 @@ static void turns(struct side *side)
   while (neap_stack_turn(stack)) continue;
 }
 
-static void take(struct side *side)
+static void drain_channel(struct side *side)
 {
-  struct neap_delivery row;
-  while (neap_channel_next(side->channel, &row)) {
-    if (row.event) {
-      if (row.event->kind == NEAP_EVENT_VIEW) side->view = row.event->view.view->count;
-      if (row.event->kind == NEAP_EVENT_WRITABLE) side->room = true;
-      neap_channel_free_event(row.event);
+  struct neap_delivery item;
+  while (neap_channel_next(side->channel, &item)) {
+    if (item.event) {
+      if (item.event->kind == NEAP_EVENT_VIEW) side->view = item.event->view.view->count;
+      if (item.event->kind == NEAP_EVENT_WRITABLE) side->writable = true;
+      neap_channel_free_event(item.event);
       continue;
     }
     struct neap_msg *msg;
-    while ((msg = neap_inbox_take(side->channel, row.inbox))) {
+    while ((msg = neap_inbox_take(side->channel, item.inbox))) {
       side->messages++;
       neap_msg_free(msg);
     }
   }
 }
 
-/* Not static, so that callgrind finds them by name. */
+/* These have external linkage and are not inlined, so that callgrind can find them by name. */
 void bench_sender_side(
   struct wire *wire, struct side *side, const struct neap_send *send, unsigned batch);
 void bench_receiver_side(struct wire *wire, struct side *side);
@@ -175,69 +175,71 @@ void bench_receiver_side(struct wire *wire, struct side *side);
 __attribute__((noinline)) void bench_sender_side(
   struct wire *wire, struct side *side, const struct neap_send *send, unsigned batch)
 {
-  carry(wire); /* What the others said meanwhile. */
-  turns(side);
-  take(side);
-  for (unsigned i = 0; side->room && i < batch; i++)
-    side->room = neap_channel_send(side->channel, send) >= 0;
-  turns(side);
+  deliver_packets(wire); /* Credits and acks from the previous round. */
+  run_turns(side);
+  drain_channel(side);
+  for (unsigned i = 0; side->writable && i < batch; i++)
+    side->writable = neap_channel_send(side->channel, send) >= 0;
+  run_turns(side);
 }
 
 __attribute__((noinline)) void bench_receiver_side(struct wire *wire, struct side *side)
 {
-  carry(wire);
-  turns(side);
-  take(side);
-  turns(side);
+  deliver_packets(wire);
+  run_turns(side);
+  drain_channel(side);
+  run_turns(side);
 }
 
-static void pass_time(struct wire *wire, uint64_t by)
+static void advance_clock(struct wire *wire, uint64_t by)
 {
   wire->world.now += by;
   neap_world_fire(&wire->world);
 }
 
-static void form(struct wire *wire, struct side *ann, struct side *bob)
+static void form_group(struct wire *wire, struct side *sender, struct side *receiver)
 {
-  for (int i = 0; i < FORMING_ROUNDS && ann->view + (bob ? bob->view : 1u) < (bob ? 4u : 2u); i++) {
-    pass_time(wire, FORMING);
-    carry(wire);
+  for (int i = 0;
+       i < FORMING_ROUNDS && sender->view + (receiver ? receiver->view : 1u) < (receiver ? 4u : 2u);
+       i++) {
+    advance_clock(wire, FORMING);
+    deliver_packets(wire);
     neap_world_turns(&wire->world, TURNS);
-    take(ann);
-    if (bob) take(bob);
+    drain_channel(sender);
+    if (receiver) drain_channel(receiver);
   }
 }
 
 uint64_t bench_path(const struct bench_load *load, unsigned batch, unsigned rounds)
 {
   struct wire wire = {0};
-  struct side ann = {.room = true}, bob = {.room = true};
-  struct neap_error trail = {""};
+  struct side sender = {.writable = true}, receiver = {.writable = true};
+  struct neap_error err = {""};
   uint8_t *body = calloc(1, load->size + 1u);
   struct neap_send send = {
     .body = body, .len = load->size, .timeout = UINT64_MAX, .no_loopback = true};
-  const struct neap_stack_spec *spec = bench_plan(load);
+  const struct neap_stack_spec *spec = bench_stack_spec(load);
   neap_world_init(&wire.world, &wire_class, &neap_debug_observer, 1);
-  ann.channel = neap_channel_open(&wire.world, spec, "bench", "ann", &trail);
-  form(&wire, &ann, NULL);
-  bob.channel = neap_channel_open(&wire.world, spec, "bench", "bob", &trail);
-  form(&wire, &ann, &bob);
+  sender.channel = neap_channel_open(&wire.world, spec, "bench", "ann", &err);
+  form_group(&wire, &sender, NULL);
+  receiver.channel = neap_channel_open(&wire.world, spec, "bench", "bob", &err);
+  form_group(&wire, &sender, &receiver);
   if (load->traced) bench_trace(&wire.world);
 
-  uint64_t before = bob.messages;
+  uint64_t before = receiver.messages;
   for (unsigned i = 0; i < rounds; i++) {
-    bench_sender_side(&wire, &ann, &send, batch);
-    bench_receiver_side(&wire, &bob);
-    pass_time(&wire, ROUND);
-    turns(&ann);
-    turns(&bob);
+    bench_sender_side(&wire, &sender, &send, batch);
+    bench_receiver_side(&wire, &receiver);
+    advance_clock(&wire, ROUND);
+    run_turns(&sender);
+    run_turns(&receiver);
   }
-  uint64_t arrived = bob.messages - before;
-  neap_channel_close(ann.channel);
-  neap_channel_close(bob.channel);
-  neap_channel_free(ann.channel);
-  neap_channel_free(bob.channel);
-  wire_done(&wire);
+  uint64_t arrived = receiver.messages - before;
+  neap_channel_close(sender.channel);
+  neap_channel_close(receiver.channel);
+  neap_channel_free(sender.channel);
+  neap_channel_free(receiver.channel);
+  wire_deinit(&wire);
   free(body);
   return arrived;
 }

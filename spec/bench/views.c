@@ -1,5 +1,5 @@
-/* views: what a change of members takes, in round trips and bytes, where nothing costs time but the
- * wire: simulated groups, which say the same on every machine. */
+/* The cost of view changes in round trips and bytes. The groups are simulated, so all results
+ * except CPU time are the same on every machine. */
 
 #include "bench/bench.h"
 
@@ -10,168 +10,170 @@
 #include <stdio.h>
 #include <string.h>
 
-/* LARGE: the goals speak of 200 members. */
-enum { EIGHT = 8, MANY = 64, LARGE = 200 };
+/* Group sizes. */
+enum { SMALL = 8, MEDIUM = 64, LARGE = 200 };
 
-/* Of what could not be measured: no goal is met by it. */
-#define NONE 1e9
+/* Reported for a failed measurement; large enough to miss any goal. */
+#define FAILED 1e9
 
-/* One way; a round trip; how exactly times are taken; while nothing happens any more. */
+/* One-way latency, round-trip time, timing resolution, and time for a group to become idle. */
 #define LATENCY NEAP_MS(1)
-#define TRIP (2 * LATENCY)
-#define SLICE NEAP_US(20)
-#define STILL NEAP_S(120)
+#define RTT (2 * LATENCY)
+#define RESOLUTION NEAP_US(20)
+#define SETTLE_TIME NEAP_S(120)
 
-static double told(const struct bench_crowd *c, unsigned i, const char *layer, const char *attr)
+static double metric(const struct bench_cluster *c, unsigned i, const char *layer, const char *attr)
 {
-  return bench_told(c->channels[i], layer, attr);
+  return bench_get_attr(c->channels[i], layer, attr);
 }
 
-/* A group of so many that has fallen quiet: the first begins, the others come all at once. */
-static bool form(struct bench_crowd *c, const struct bench_load *load, unsigned members)
+/* Starts a coordinator, then joins all other members concurrently. Returns false on failure. */
+static bool form_group(struct bench_cluster *c, const struct bench_load *load, unsigned members)
 {
   struct neap_sim_options options = {.seed = 1};
   struct neap_sim_setting latency = {.name = "latency", .text = "1ms"};
-  *c = (struct bench_crowd){.world = neap_sim_new(&options), .plan = bench_plan(load)};
-  bool good = neap_sim_set(c->world, &latency, NULL, 0) == 0 && bench_crowd_join(c);
-  if (good) bench_crowd_run(c, NEAP_MS(1500));
-  while (good && c->count < members) good = bench_crowd_join(c);
-  return good && bench_crowd_form(c);
+  *c = (struct bench_cluster){.world = neap_sim_new(&options), .plan = bench_stack_spec(load)};
+  bool ok = neap_sim_set(c->world, &latency, NULL, 0) == 0 && bench_cluster_join(c);
+  if (ok) bench_cluster_run(c, NEAP_MS(1500));
+  while (ok && c->count < members) ok = bench_cluster_join(c);
+  return ok && bench_cluster_form(c);
 }
 
-/* ---- time ---- */
+/* ---- Duration of a view change ---- */
 
-/* Round trips until all agree, from now. */
-static double trips(struct bench_crowd *c)
+/* Runs until the views agree and returns the elapsed time in round trips. */
+static double round_trips_to_agree(struct bench_cluster *c)
 {
   uint64_t since = c->world->now;
-  while (!bench_crowd_agrees(c) && c->world->now - since < NEAP_S(60)) bench_crowd_step(c, SLICE);
-  return (double)(c->world->now - since) / TRIP;
+  while (!bench_cluster_agrees(c) && c->world->now - since < NEAP_S(60))
+    bench_cluster_step(c, RESOLUTION);
+  return (double)(c->world->now - since) / RTT;
 }
 
-/* From when it asks the coordinator: half a round trip before that hears it. */
-static double join(struct bench_crowd *c)
+/* Times a join from when the request is sent, half a round trip before the coordinator sees it. */
+static double join(struct bench_cluster *c)
 {
-  double asked = told(c, 0, "gms", "join_requests");
-  if (!bench_crowd_join(c)) return 0;
-  while (told(c, 0, "gms", "join_requests") == asked) bench_crowd_step(c, SLICE);
-  return 0.5 + trips(c);
+  double requests = metric(c, 0, "gms", "join_requests");
+  if (!bench_cluster_join(c)) return 0;
+  while (metric(c, 0, "gms", "join_requests") == requests) bench_cluster_step(c, RESOLUTION);
+  return 0.5 + round_trips_to_agree(c);
 }
 
-static double leave(struct bench_crowd *c, unsigned i)
+static double leave(struct bench_cluster *c, unsigned i)
 {
   neap_channel_leave(c->channels[i]);
   c->present--;
   c->leaving = c->channels[i];
-  double took = trips(c);
-  bench_crowd_run(c, NEAP_S(1));
+  double elapsed = round_trips_to_agree(c);
+  bench_cluster_run(c, NEAP_S(1));
   c->present++;
   c->leaving = NULL;
-  bench_crowd_gone(c, i);
-  return took;
+  bench_cluster_remove(c, i);
+  return elapsed;
 }
 
-/* From when it is suspected by whoever has to act. */
-static double crash(struct bench_crowd *c, unsigned i, unsigned acts)
+/* Kills member `i` and times the view change from when member `coordinator` suspects it. */
+static double crash(struct bench_cluster *c, unsigned i, unsigned coordinator)
 {
   neap_sim_kill(c->world, c->channels[i]->name);
-  bench_crowd_gone(c, i);
-  c->accusers[acts] = false;
-  while (!c->accusers[acts]) bench_crowd_step(c, SLICE);
-  return trips(c);
+  bench_cluster_remove(c, i);
+  c->has_suspected[coordinator] = false;
+  while (!c->has_suspected[coordinator]) bench_cluster_step(c, RESOLUTION);
+  return round_trips_to_agree(c);
 }
 
-static void times(bool json, const struct bench_load *load)
+static void report_durations(bool json, const struct bench_load *load)
 {
-  struct bench_crowd c;
-  bool good = form(&c, load, EIGHT);
-  if (good) bench_crowd_run(&c, NEAP_S(5));
+  struct bench_cluster c;
+  bool ok = form_group(&c, load, SMALL);
+  if (ok) bench_cluster_run(&c, NEAP_S(5));
   struct bench_figure figures[] = {
-    {"join", good ? join(&c) : NONE, -2},
-    {"leave", good ? leave(&c, 4) : NONE, -2},
-    {"crash", good ? crash(&c, 5, 0) : NONE, -2},
-    {"coordinator_leaves", good ? leave(&c, 0) : NONE, -2},
-    {"next_one_dies", good ? crash(&c, 1, 2) : NONE, -2},
+    {"join", ok ? join(&c) : FAILED, -2},
+    {"leave", ok ? leave(&c, 4) : FAILED, -2},
+    {"crash", ok ? crash(&c, 5, 0) : FAILED, -2},
+    {"coordinator_leaves", ok ? leave(&c, 0) : FAILED, -2},
+    {"coordinator_crashes", ok ? crash(&c, 1, 2) : FAILED, -2},
   };
-  bench_line(json, "round trips of a change, 8 members", figures, 5);
-  bench_crowd_end(&c);
+  bench_print_row(json, "view change round trips, 8 members", figures, 5);
+  bench_cluster_free(&c);
 }
 
-/* ---- bytes ---- */
+/* ---- Traffic ---- */
 
-static double sent(const struct bench_crowd *c, unsigned i)
+static double bytes_sent(const struct bench_cluster *c, unsigned i)
 {
-  return told(c, i, "udp", "bytes_sent");
+  return metric(c, i, "udp", "bytes_sent");
 }
 
-/* What the coordinator says when the last `gone` members leave at the same time: before the others
- * have acknowledged it, which is not its doing. */
-static double bytes(const struct bench_load *load, unsigned members, unsigned gone, bool *good)
+/* Returns the bytes that the coordinator sends when the last `leavers` members leave together.
+ * Counting stops before the view acks arrive. Clears *ok if the resulting view is wrong. */
+static double leave_bytes(
+  const struct bench_load *load, unsigned members, unsigned leavers, bool *ok)
 {
-  struct bench_crowd c;
+  struct bench_cluster c;
   double result = 0;
-  if (form(&c, load, members)) {
-    bench_crowd_run(&c, NEAP_S(30));
-    double before = sent(&c, 0);
-    for (unsigned i = members - gone; i < members; i++) neap_channel_leave(c.channels[i]);
-    bench_crowd_run(&c, TRIP + LATENCY / 2);
-    result = sent(&c, 0) - before;
-    *good &= told(&c, 0, "gms", "members") == members - gone;
+  if (form_group(&c, load, members)) {
+    bench_cluster_run(&c, NEAP_S(30));
+    double before = bytes_sent(&c, 0);
+    for (unsigned i = members - leavers; i < members; i++) neap_channel_leave(c.channels[i]);
+    bench_cluster_run(&c, RTT + LATENCY / 2);
+    result = bytes_sent(&c, 0) - before;
+    *ok &= metric(&c, 0, "gms", "members") == members - leavers;
   }
-  bench_crowd_end(&c);
+  bench_cluster_free(&c);
   return result;
 }
 
-static void sizes(bool json, const struct bench_load *load)
+static void report_sizes(bool json, const struct bench_load *load)
 {
-  bool good = true;
-  double few = bytes(load, EIGHT, 1, &good), many = bytes(load, MANY, 1, &good);
-  double four = bytes(load, MANY, 4, &good), most = bytes(load, MANY, 16, &good);
+  bool ok = true;
+  double few = leave_bytes(load, SMALL, 1, &ok), many = leave_bytes(load, MEDIUM, 1, &ok);
+  double four = leave_bytes(load, MEDIUM, 4, &ok), sixteen = leave_bytes(load, MEDIUM, 16, &ok);
   struct bench_figure figures[] = {
-    {"1_of_8", good ? few : NONE, 0},
-    {"1_of_64", good ? many : NONE, -few - 100},
-    {"4_of_64", good ? four : NONE, -4 * many},
-    {"16_of_64", good ? most : NONE, -16 * many},
+    {"1_of_8", ok ? few : FAILED, 0},
+    {"1_of_64", ok ? many : FAILED, -few - 100},
+    {"4_of_64", ok ? four : FAILED, -4 * many},
+    {"16_of_64", ok ? sixteen : FAILED, -16 * many},
   };
-  bench_line(json, "bytes of a view without ...", figures, 4);
+  bench_print_row(json, "view change bytes, N of M leave", figures, 4);
 }
 
-/* Bytes that a member sends in a minute when nobody has anything to say. */
-static double background(struct bench_crowd *c)
+/* Returns the mean bytes per minute that a member of an idle group sends. */
+static double background(struct bench_cluster *c)
 {
   double before = 0, after = 0;
-  bench_crowd_run(c, STILL);
-  for (unsigned i = 0; i < c->count; i++) before += sent(c, i);
-  bench_crowd_run(c, NEAP_S(300));
-  for (unsigned i = 0; i < c->count; i++) after += sent(c, i);
+  bench_cluster_run(c, SETTLE_TIME);
+  for (unsigned i = 0; i < c->count; i++) before += bytes_sent(c, i);
+  bench_cluster_run(c, NEAP_S(300));
+  for (unsigned i = 0; i < c->count; i++) after += bytes_sent(c, i);
   return (after - before) / 5 / c->count;
 }
 
-static void crowds(bool json, const struct bench_load *load)
+static void report_scaling(bool json, const struct bench_load *load)
 {
-  static const unsigned counts[] = {EIGHT, MANY, LARGE};
-  double quiet[3] = {0}, seconds = 0, virtual = 0;
+  static const unsigned counts[] = {SMALL, MEDIUM, LARGE};
+  double idle_bytes[3] = {0}, seconds = 0, virtual = 0;
   for (unsigned k = 0; k < 3; k++) {
-    struct bench_crowd c;
-    double begun = bench_cpu_now();
-    bool good = form(&c, load, counts[k]);
-    seconds = good ? bench_cpu_now() - begun : NONE;
+    struct bench_cluster c;
+    double start = bench_cpu_now();
+    bool ok = form_group(&c, load, counts[k]);
+    seconds = ok ? bench_cpu_now() - start : FAILED;
     virtual = (double)c.world->now / 1e9;
-    if (good) quiet[k] = background(&c);
-    bench_crowd_end(&c);
+    if (ok) idle_bytes[k] = background(&c);
+    bench_cluster_free(&c);
   }
   struct bench_figure large[] = {{"full_view_cpu_s", seconds, -60}, {"virtual_s", virtual, 0}};
-  bench_line(json, "200 members, simulated", large, 2);
-  struct bench_figure idle[] = {
-    {"of_8", quiet[0], 0}, {"of_64", quiet[1], 0}, {"of_200", quiet[2], 0}};
-  bench_line(json, "idle member, bytes a minute", idle, 3);
+  bench_print_row(json, "200 members, simulated", large, 2);
+  struct bench_figure idle[] = {{"8_members", idle_bytes[0], 0}, {"64_members", idle_bytes[1], 0},
+    {"200_members", idle_bytes[2], 0}};
+  bench_print_row(json, "idle member, bytes per minute", idle, 3);
 }
 
 void bench_view_rows(bool json)
 {
-  struct bench_load load = bench_load_of(100);
+  struct bench_load load = bench_default_load(100);
   load.set = "gms.join_timeout=1s";
-  times(json, &load);
-  sizes(json, &load);
-  crowds(json, &load);
+  report_durations(json, &load);
+  report_sizes(json, &load);
+  report_scaling(json, &load);
 }

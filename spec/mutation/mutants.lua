@@ -11,7 +11,7 @@
 return {
   ["csrc/bind/breakpoint.c"] = {
     { id = 716, specs = { "lua/debug/held_messages_spec" },
-      from = "neap_sim_held(world, description, (size_t)n",
+      from = "neap_sim_hash_mailbox_edit(world, description, (size_t)n",
       to = "(void)(world && description[0] && (size_t)n" },
   },
   ["csrc/bind/editline.c"] = {

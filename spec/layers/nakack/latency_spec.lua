@@ -12,7 +12,7 @@ describe("a mode change under load", function()
     it(("to %s pauses delivery far less than draining before the switch"):format(
       other), function()
       seeds.each(20, function(seed)
-        local pause = measure.toggle { seed = seed, first = first }
+        local pause = measure.mode_switch { seed = seed, first = first }
         assert(pause.live <= 3 * ONE_WAY, pause.live)
         assert(pause.drained >= 4 * ONE_WAY and pause.drained > 4 * pause.live, pause.drained)
       end)
@@ -24,8 +24,8 @@ describe("a lost last message", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("is delayed by announce_delay plus one round trip, in %s mode"):format(mode), function()
       seeds.each(20, function(seed)
-        local late = measure.last_lost { seed = seed, mode = mode }
-        assert(late >= 5 + 2 * ONE_WAY and late <= 5 + 2 * ONE_WAY + 3 / 8, late)
+        local delay_ms = measure.last_lost { seed = seed, mode = mode }
+        assert(delay_ms >= 5 + 2 * ONE_WAY and delay_ms <= 5 + 2 * ONE_WAY + 3 / 8, delay_ms)
       end)
     end)
   end
@@ -36,7 +36,7 @@ describe("an idle group", function()
     it(("sends only heartbeats and stability messages, in %s mode"):format(mode), function()
       local traffic = measure.idle { seed = 7, mode = mode }
       assert.equal(0, traffic.repairs)
-      assert(traffic.packets > 0 and traffic.packets <= traffic.known, traffic.packets)
+      assert(traffic.packets > 0 and traffic.packets <= traffic.periodic, traffic.packets)
     end)
   end
 end)
@@ -51,9 +51,9 @@ describe("a lost unicast connection table", function()
   for _, sync in ipairs { "timestamp", "handshake" } do
     it(("costs one request and at most one retransmission, with %s sync"):format(sync), function()
       seeds.each(20, function(seed)
-        local lost = measure.table_lost { seed = seed, sync = sync }
-        assert.equal(1, lost.asked)
-        assert(lost.again <= 1 and lost.late <= 4.25 * ONE_WAY, lost.late)
+        local lost = measure.connection_lost { seed = seed, sync = sync }
+        assert.equal(1, lost.requests)
+        assert(lost.retransmissions <= 1 and lost.delay_ms <= 4.25 * ONE_WAY, lost.delay_ms)
       end)
     end)
   end

@@ -1,4 +1,4 @@
-/* net: a network namespace for each process, joined by a bridge, as if they were hosts.
+/* Emulates separate hosts with one network namespace per member, connected by a bridge.
  *
  *      neap-bench-0   neap-bench-1   neap-bench-2        eth0, 10.78.0.1, .2, .3, MTU 1500
  *            |              |              |
@@ -13,8 +13,6 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-static unsigned made; /* namespaces of members */
-
 static bool shell(const char *format, ...)
 {
   char line[512];
@@ -26,35 +24,33 @@ static bool shell(const char *format, ...)
   return system(line) == 0;
 }
 
-bool bench_net_up(unsigned members, const char **why)
+bool bench_net_up(unsigned members, const char **reason)
 {
   bench_net_down();
-  *why = "ip netns is not permitted";
+  *reason = "ip netns is unavailable or not permitted";
   if (!shell("ip netns add neap-bench-net")) return false;
-  *why = "the bridge could not be made";
-  bool good = shell("ip -n neap-bench-net link add sw0 type bridge mcast_snooping 0") &&
-              shell("ip -n neap-bench-net link set sw0 up");
-  for (unsigned i = 0; good && i < members; i++) {
-    made = i + 1;
-    good = shell("ip netns add neap-bench-%u", i) &&
-           shell("ip link add p%u netns neap-bench-net type veth "
-                 "peer name eth0 netns neap-bench-%u",
-             i, i) &&
-           shell("ip -n neap-bench-net link set p%u master sw0", i) &&
-           shell("ip -n neap-bench-net link set p%u up", i) &&
-           shell("ip -n neap-bench-%u addr add 10.78.0.%u/24 dev eth0", i, i + 1) &&
-           shell("ip -n neap-bench-%u link set eth0 up", i) &&
-           shell("ip -n neap-bench-%u link set lo up", i);
+  *reason = "cannot create the bridge or its veth pairs";
+  bool ok = shell("ip -n neap-bench-net link add sw0 type bridge mcast_snooping 0") &&
+            shell("ip -n neap-bench-net link set sw0 up");
+  for (unsigned i = 0; ok && i < members; i++) {
+    ok = shell("ip netns add neap-bench-%u", i) &&
+         shell("ip link add p%u netns neap-bench-net type veth "
+               "peer name eth0 netns neap-bench-%u",
+           i, i) &&
+         shell("ip -n neap-bench-net link set p%u master sw0", i) &&
+         shell("ip -n neap-bench-net link set p%u up", i) &&
+         shell("ip -n neap-bench-%u addr add 10.78.0.%u/24 dev eth0", i, i + 1) &&
+         shell("ip -n neap-bench-%u link set eth0 up", i) &&
+         shell("ip -n neap-bench-%u link set lo up", i);
   }
-  if (!good) bench_net_down();
-  return good;
+  if (!ok) bench_net_down();
+  return ok;
 }
 
 void bench_net_down(void)
 {
   for (unsigned i = 0; i < BENCH_MEMBERS; i++) shell("ip netns del neap-bench-%u", i);
   shell("ip netns del neap-bench-net");
-  made = 0;
 }
 
 void bench_net_enter(unsigned me)
