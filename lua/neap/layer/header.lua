@@ -167,7 +167,7 @@ local function build_accessors(fields, struct)
     local start = ffi.cast("char *", m) + at
     local hdr = ffi.cast(pointer, start)
     m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
-    start[-8] = 0 -- Selects variant 0; the variant is stored NEAP_SLOT_PREFIX bytes earlier.
+    start[-C.NEAP_SLOT_PREFIX] = 0 -- The variant number; Lua headers have only variant 0.
     if all_scalar then
       for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
       return

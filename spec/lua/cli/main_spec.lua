@@ -28,7 +28,7 @@ describe("neap help", function()
     local text = neap "help gap_delay"
     has(text, "nakack.gap_delay - ")
     has(text, "unicast.gap_delay - ")
-    has(neap "help lan", "stack lan - Reliable messages")
+    has(neap "help lan", "stack lan - Reliable FIFO messaging")
     has(neap "help check", "Usage: neap check [-h] <stack> [<stack>] ...")
   end)
 
