@@ -1,15 +1,15 @@
--- neap.map: everybody's map is the same, whatever happens to the members.
+-- The replicated map, neap.map: replicas converge despite joins, concurrent writes and crashes.
 
 local neap = require "neap"
 local seeds = require "support.seeds"
 
 local function contents(map)
-  local rows = {}
-  for key, value in map:each() do rows[#rows + 1] = key .. "=" .. value end
-  return table.concat(rows, " ")
+  local entries = {}
+  for key, value in map:each() do entries[#entries + 1] = key .. "=" .. value end
+  return table.concat(entries, " ")
 end
 
--- Joins as time runs; maps[name] is there when it has its state.
+-- Starts a join in the background. maps[name] is set once the replica has its initial state.
 local function join(sim, maps, name, with, options)
   sim:spawn(function()
     options = options or {}
@@ -28,7 +28,7 @@ local function pair(options)
 end
 
 describe("neap.map", function()
-  it("shows what was put and removed everywhere, and to whom joins later", function()
+  it("replicates puts and removals to current members and later joiners", function()
     local sim, maps = pair()
     maps.ann:put("tea", "3")
     maps.bob:put("rum", "9")
@@ -47,7 +47,7 @@ describe("neap.map", function()
     assert.equal(contents(maps.ann), contents(maps.cho))
   end)
 
-  it("returns from a synchronous put when everybody has it", function()
+  it("returns from a synchronous put after all replicas have applied it", function()
     local sim, maps = pair()
     local done
     sim:spawn(function()
@@ -58,12 +58,12 @@ describe("neap.map", function()
     assert.equal("4", done)
   end)
 
-  it("tells whoever watches what was, what is and who did it", function()
+  it("passes the key, new value, old value and writer to watchers", function()
     local sim, maps = pair()
     local seen = {}
-    maps.bob:watch(function(key, value, before, by)
-      seen[#seen + 1] = ("%s %s->%s %s"):format(key, tostring(before), tostring(value),
-        by == maps.ann.channel.address and "ann" or "bob")
+    maps.bob:watch(function(key, value, previous, writer)
+      seen[#seen + 1] = ("%s %s->%s %s"):format(key, tostring(previous), tostring(value),
+        writer == maps.ann.channel.address and "ann" or "bob")
     end)
     maps.ann:put("tea", "3")
     sim:run "50ms"
@@ -75,7 +75,7 @@ describe("neap.map", function()
     assert.same({ "tea nil->3 ann", "tea 3->4 ann", "tea 4->nil bob" }, seen)
   end)
 
-  it("agrees on a winner where two write at once", function()
+  it("converges after concurrent writes to the same key", function()
     seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "5ms", jitter = "4ms" }
       for i = 1, 50 do
@@ -89,7 +89,7 @@ describe("neap.map", function()
     end)
   end)
 
-  it("heals what somebody who died had told to some only", function()
+  it("spreads an update that reached only one survivor before its writer crashed", function()
     seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "1ms" }
       local with = { fd_all = { timeout = "600ms", interval = "100ms" },
@@ -108,7 +108,7 @@ describe("neap.map", function()
     end)
   end)
 
-  it("refuses keys and values that are no strings", function()
+  it("rejects keys, values and watchers of the wrong type", function()
     local _, maps = pair()
     assert.has_error(function() maps.ann:put(1, "x") end)
     assert.has_error(function() maps.ann:put("x", 1) end)

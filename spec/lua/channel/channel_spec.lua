@@ -1,14 +1,15 @@
--- channel: messages, callbacks, views, joining and the end.
+-- The channel API: message objects, callbacks, views, joining, leaving and closing.
 
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
 
+-- Runs f in a coroutine, advances virtual time by 30 seconds, and returns f's results.
 local function in_sim(sim, f)
   local result
   sim:spawn(function() result = { f() } end)
   sim:run "30s"
-  assert(result, "it still waits")
+  assert(result, "the coroutine did not finish within 30s")
   return unpack(result)
 end
 
@@ -16,7 +17,7 @@ describe("a message", function()
   local sim, m
   before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
 
-  it("says who sent it, to whom, and what", function()
+  it("exposes its sender, destination, body and flags", function()
     local seen = {}
     m.bob:on("message", function(msg)
       seen[#seen + 1] = {
@@ -30,26 +31,26 @@ describe("a message", function()
     m.ann:send ""
     m.ann:send(5)
     sim:settle()
-    local function row(body)
+    local function with_body(body)
       for _, message in ipairs(seen) do
         if message.body == body then return message end
       end
     end
     assert.equal(5, #seen)
-    assert.equal("ann", row("all").from)
-    assert.equal(m.ann.address, row("all").from_address)
-    assert.is_nil(row("all").to)
-    assert.is_false(row("all").oob)
-    assert.is_false(row("all").replayed)
-    assert.equal("number", type(row("all").seqno))
-    assert.equal("bob", row("one").to)
-    assert.is_true(row("one").oob)
-    assert.is_nil(row(nil).body)
-    assert.equal("", row("").body)
-    assert.equal("5", row("5").body)
+    assert.equal("ann", with_body("all").from)
+    assert.equal(m.ann.address, with_body("all").from_address)
+    assert.is_nil(with_body("all").to)
+    assert.is_false(with_body("all").oob)
+    assert.is_false(with_body("all").replayed)
+    assert.equal("number", type(with_body("all").seqno))
+    assert.equal("bob", with_body("one").to)
+    assert.is_true(with_body("one").oob)
+    assert.is_nil(with_body(nil).body)
+    assert.equal("", with_body("").body)
+    assert.equal("5", with_body("5").body)
   end)
 
-  it("is valid until its callback returned", function()
+  it("becomes invalid when its callback returns", function()
     local kept
     m.bob:on("message", function(msg) kept = msg end)
     m.ann:send "x"
@@ -59,7 +60,7 @@ describe("a message", function()
     assert.equal("a message that is no longer valid", tostring(kept))
   end)
 
-  it("stays valid while its callback waits", function()
+  it("stays valid while its callback is suspended", function()
     local body
     m.bob:on("message", function(msg)
       neap.sleep "1s"
@@ -70,7 +71,7 @@ describe("a message", function()
     assert.equal("x", body)
   end)
 
-  it("cannot be changed, and has no other fields", function()
+  it("rejects assignments and unknown fields", function()
     local problems = {}
     m.bob:on("message", function(msg)
       problems[1] = select(2, pcall(function() msg.body = "y" end))
@@ -87,7 +88,7 @@ describe("callbacks", function()
   local sim, m
   before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
 
-  it("run one at a time per sender; one that waits holds back its own sender only", function()
+  it("run one at a time per sender, so a suspended callback blocks only that sender", function()
     local log = {}
     m.cho:on("message", function(msg)
       local body = msg.body
@@ -104,7 +105,7 @@ describe("callbacks", function()
     assert.same({ "other", "slow", "after slow" }, log)
   end)
 
-  it("see views in order, between the messages, also while one waits", function()
+  it("receive a view while a message callback is suspended", function()
     local log = {}
     m.ann:on("message", function(msg)
       log[#log + 1] = msg.body
@@ -118,21 +119,21 @@ describe("callbacks", function()
     assert.same({ "slow", 2 }, log)
   end)
 
-  it("get what arrived together as one list with on batch", function()
+  it("receive messages that arrive together as one batch", function()
     m.bob:on("message", nil)
-    local lists = {}
+    local batches = {}
     m.bob:on("batch", function(list)
       local bodies = {}
       for index, msg in ipairs(list) do bodies[index] = msg.body end
-      lists[#lists + 1] = table.concat(bodies, " ")
+      batches[#batches + 1] = table.concat(bodies, " ")
     end)
     for i = 1, 5 do m.ann:send("m" .. i) end
     sim:settle()
-    assert.equal("m1 m2 m3 m4 m5", table.concat(lists, " "))
-    assert.is_true(#lists < 5)
+    assert.equal("m1 m2 m3 m4 m5", table.concat(batches, " "))
+    assert.is_true(#batches < 5)
   end)
 
-  it("may do with their list what they like", function()
+  it("cannot keep a message valid by removing it from the batch", function()
     local kept
     m.bob:on("message", nil)
     m.bob:on("batch", function(list) kept = table.remove(list, 1) end)
@@ -141,22 +142,22 @@ describe("callbacks", function()
     fails("no longer valid", function() return kept.body end)
   end)
 
-  it("take either messages or batches", function()
+  it("cannot be set for both 'message' and 'batch'", function()
     fails("mutually exclusive; 'message' is already set", m.bob.on, m.bob, "batch", function() end)
   end)
 
-  it("get what waited for them", function()
-    local sim2, d = members.group({ "ann", "bob" })
-    d.bob:on("message", nil)
-    for i = 1, 10 do d.ann:send(i) end
+  it("receive the messages queued before they were set", function()
+    local sim2, pair = members.group({ "ann", "bob" })
+    pair.bob:on("message", nil)
+    for i = 1, 10 do pair.ann:send(i) end
     sim2:settle()
-    local got = {}
-    d.bob:on("message", function(msg) got[#got + 1] = msg.body end)
+    local received = {}
+    pair.bob:on("message", function(msg) received[#received + 1] = msg.body end)
     sim2:run "1ms"
-    assert.equal("1 2 3 4 5 6 7 8 9 10", table.concat(got, " "))
+    assert.equal("1 2 3 4 5 6 7 8 9 10", table.concat(received, " "))
   end)
 
-  it("may send, and what they cannot send waits in a small queue", function()
+  it("can send into a bounded queue when the send window is full", function()
     local results = {}
     m.bob:on("message", function(msg)
       if msg.from == "ann" then
@@ -169,7 +170,7 @@ describe("callbacks", function()
     end)
     m.ann:send "go"
     sim:run "10s"
-    -- The window takes some, the queue takes 64 more, then it would block.
+    -- Sends succeed until both the send window and the 64-message queue are full.
     assert.equal("would block", results[#results])
     assert.is_true(#results > 65)
     local count = 0
@@ -179,7 +180,7 @@ describe("callbacks", function()
     assert.equal(#results - 1, count)
   end)
 
-  it("are known by name", function()
+  it("require a known event name and a function", function()
     fails("unknown event 'mesage' (did you mean 'message'?)", m.ann.on, m.ann, "mesage",
       print)
     fails("handler must be a function", m.ann.on, m.ann, "view", 5)
@@ -187,7 +188,7 @@ describe("callbacks", function()
 end)
 
 describe("a view", function()
-  it("lists names in order, with who came and who went", function()
+  it("lists the members in order, and those that joined and left", function()
     local sim, m = members.group { "ann", "bob", "cho" }
     local view = m.ann:view()
     local last = m.bob.views[#m.bob.views]
@@ -207,11 +208,11 @@ describe("a view", function()
   end)
 end)
 
-describe("the end of a channel", function()
+describe("closing a channel", function()
   local sim, m
   before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
 
-  it("is good order with leave", function()
+  it("with leave removes the member from the view", function()
     assert.is_true(in_sim(sim, function() return m.bob:leave() end))
     assert.equal(2, #m.ann:view().members)
     assert.same({ "bob" }, m.ann:view().left)
@@ -219,7 +220,7 @@ describe("the end of a channel", function()
     assert.is_true(in_sim(sim, function() return m.bob:leave() end))
   end)
 
-  it("is at once with close; twice is fine", function()
+  it("with close is immediate and idempotent", function()
     assert.is_true(m.bob:close())
     assert.is_true(m.bob:close())
     assert.is_false(m.bob:is_open())
@@ -231,7 +232,7 @@ describe("the end of a channel", function()
     fails("bob is closed", function() return m.bob.nakack.buffered end)
   end)
 
-  it("comes to those who wait", function()
+  it("wakes blocked senders with 'closed'", function()
     local results = {}
     sim:spawn(function()
       for _ = 1, 300 do
@@ -248,13 +249,13 @@ describe("the end of a channel", function()
     assert.same({ "closed" }, results)
   end)
 
-  it("waits are called inside a coroutine", function()
+  it("requires method call syntax, and a coroutine if leave has to wait", function()
     fails("leave may yield and must be called inside sim:spawn", m.ann.leave, m.ann)
     for _, method in ipairs { "on", "view", "send", "flush_sent", "leave", "close", "is_open" } do
       for _, bad in ipairs { "x", 5, {} } do
-        local function slip() m.ann[method](bad) end
-        local line = debug.getinfo(slip, "S").linedefined
-        fails(("channel_spec.lua:%d: %s must be called with a colon"):format(line, method), slip)
+        local function misuse() m.ann[method](bad) end
+        local line = debug.getinfo(misuse, "S").linedefined
+        fails(("channel_spec.lua:%d: %s must be called with a colon"):format(line, method), misuse)
       end
     end
     assert.is_true(m.ann:leave { wait = false })
@@ -264,7 +265,7 @@ describe("the end of a channel", function()
 end)
 
 describe("get_state", function()
-  it("is refused by a stack that has no layer for it", function()
+  it("is refused if the stack has no state_transfer layer", function()
     local _, m = members.group { "ann", "bob" }
     assert.same({ nil, "refused", "the stack has no state_transfer layer" },
       { m.ann:get_state { from = "bob" } })
@@ -275,7 +276,7 @@ describe("join", function()
   local sim
   before_each(function() sim = neap.sim { seed = 1 } end)
 
-  it("knows its options", function()
+  it("validates the group name and options", function()
     fails("join: unknown option 'stak' (did you mean 'stack'?)", sim.join, sim, "g",
       { stak = "lan" })
     fails("join: option 'stack' is required", sim.join, sim, "g", {})
@@ -283,7 +284,7 @@ describe("join", function()
     fails("option 'name' must be a string", sim.join, sim, "g", { stack = "bare", name = 5 })
   end)
 
-  it("opens nothing when a handler is wrong", function()
+  it("creates no member if a handler is invalid", function()
     fails("unknown event 'mesage'", sim.join, sim, "g",
       { stack = "bare", name = "ann", on = { mesage = print } })
     fails("handler must be a function", sim.join, sim, "g",
@@ -293,14 +294,14 @@ describe("join", function()
     assert.same({ nil, "not a member", "unknown member 'ann'" }, { sim:pause "ann" })
   end)
 
-  it("takes handlers at once", function()
+  it("installs the handlers in `on` before the first view", function()
     local views = 0
     sim:join("g", { stack = "bare", on = { view = function() views = views + 1 end } })
     sim:run "1ms"
     assert.equal(1, views)
   end)
 
-  it("returns with the first view inside a coroutine", function()
+  it("waits for the first view when called in a coroutine", function()
     local view
     sim:spawn(function()
       local ann = assert(neap.join("g", { stack = "lan", name = "ann" }))
@@ -311,7 +312,7 @@ describe("join", function()
     assert.same({ "ann" }, view.members)
   end)
 
-  it("gives members without a name one", function()
+  it("generates distinct default member names", function()
     local a, b = sim:join("g", { stack = "bare" }), sim:join("g", { stack = "bare" })
     assert.is_true(a.name ~= b.name)
   end)

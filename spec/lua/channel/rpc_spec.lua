@@ -1,4 +1,4 @@
--- neap.call and neap.serve: who asks has an answer, or hears why there is none.
+-- Remote procedure calls with neap.call and neap.serve: results, errors, ordering and limits.
 
 local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
@@ -8,7 +8,7 @@ local seeds = require "support.seeds"
 
 local NAMES = { "ann", "bob", "cho" }
 
--- Calls f in virtual time; what it returned, when it has.
+-- Runs f in a coroutine, advances virtual time until it finishes, and returns its results.
 local function in_sim(sim, f)
   local result
   sim:spawn(function() result = { f() } end)
@@ -16,14 +16,14 @@ local function in_sim(sim, f)
     if result then return unpack(result, 1, 3) end
     sim:run "100ms"
   end
-  error "it still waits"
+  error "the coroutine did not finish within 20s"
 end
 
--- "ann=1 bob=left"
-local function shown(answers)
+-- Formats the responses to a group call, sorted by member: "ann=1 bob=left".
+local function summarize(responses)
   local parts = {}
-  for index, row in ipairs(answers) do
-    parts[index] = ("%s=%s"):format(row.member, tostring(row.code or row.value))
+  for index, response in ipairs(responses) do
+    parts[index] = ("%s=%s"):format(response.member, tostring(response.code or response.value))
   end
   table.sort(parts)
   return table.concat(parts, " ")
@@ -42,7 +42,7 @@ describe("neap.call", function()
     end
   end)
 
-  it("gives what the function of the one that was asked returned", function()
+  it("returns the result of the remote function", function()
     assert.same({ "bob", "ann", { a = 1 } }, in_sim(sim, function()
       return neap.call(m.ann, "bob", "name", { a = 1 })
     end))
@@ -55,31 +55,31 @@ describe("neap.call", function()
     assert.same({}, m.bob.got)
   end)
 
-  it("gives a row for each when all are asked, in the order of the view", function()
-    local answers = in_sim(sim, function() return neap.call(m.bob, nil, "slow", "10ms") end)
-    assert.equal("ann=ann bob=bob cho=cho", shown(answers))
-    assert.equal("cho", answers.cho.value)
+  it("returns one response per member, in view order, for a group call", function()
+    local responses = in_sim(sim, function() return neap.call(m.bob, nil, "slow", "10ms") end)
+    assert.equal("ann=ann bob=bob cho=cho", summarize(responses))
+    assert.equal("cho", responses.cho.value)
     for index, name in ipairs(m.bob:view().members) do
-      assert.equal(name, answers[index].member)
+      assert.equal(name, responses[index].member)
     end
-    assert.is_nil(answers.dee)
-    answers = in_sim(sim, function()
+    assert.is_nil(responses.dee)
+    responses = in_sim(sim, function()
       return neap.call(m.bob, nil, "slow", "10ms", { loopback = false })
     end)
-    assert.equal("ann=ann cho=cho", shown(answers))
+    assert.equal("ann=ann cho=cho", summarize(responses))
   end)
 
-  it("says who did not answer in time, and goes by its own clock", function()
+  it("reports 'no answer' for a member when the timeout expires", function()
     sim:pause "bob"
-    local began, ended = sim:now(), nil
-    local answers = in_sim(sim, function()
-      local rows = neap.call(m.ann, nil, "slow", "10ms", { timeout = "300ms" })
+    local started, ended = sim:now(), nil
+    local responses = in_sim(sim, function()
+      local result = neap.call(m.ann, nil, "slow", "10ms", { timeout = "300ms" })
       ended = sim:now()
-      return rows
+      return result
     end)
-    assert.equal("ann=ann bob=no answer cho=cho", shown(answers))
-    assert.equal(300e6, ended - began)
-    assert.equal("timed out after 300ms", answers.bob.detail)
+    assert.equal("ann=ann bob=no answer cho=cho", summarize(responses))
+    assert.equal(300e6, ended - started)
+    assert.equal("timed out after 300ms", responses.bob.detail)
     sim:resume "bob"
     local value, code = in_sim(sim, function()
       return neap.call(m.ann, "bob", "slow", "2s", { timeout = "1s" })
@@ -88,9 +88,9 @@ describe("neap.call", function()
     assert.equal("no answer", code)
   end)
 
-  it("says who left meanwhile", function()
-    local answers, code
-    sim:spawn(function() answers = neap.call(m.ann, nil, "slow", "1min", { timeout = 0 }) end)
+  it("reports 'left' for a member that leaves during the call", function()
+    local responses, code
+    sim:spawn(function() responses = neap.call(m.ann, nil, "slow", "1min", { timeout = 0 }) end)
     sim:spawn(function()
       code = select(2, neap.call(m.ann, "bob", "slow", "1h", { timeout = 0 }))
     end)
@@ -99,30 +99,30 @@ describe("neap.call", function()
     sim:run "30s"
     assert.equal("left", code)
     sim:run "40s"
-    assert.equal("ann=ann bob=left cho=cho", shown(answers))
+    assert.equal("ann=ann bob=left cho=cho", summarize(responses))
     code = select(2, in_sim(sim, function() return neap.call(m.ann, "bob", "name") end))
     assert.equal("not a member", code)
   end)
 
-  it("brings back what the function raised, and what is not served", function()
-    local function told(name, args)
+  it("reports remote errors and unknown function names", function()
+    local function call_bob(name, args)
       return in_sim(sim, function() return neap.call(m.ann, "bob", name, args) end)
     end
     neap.serve(m.bob, "bad", function(args) error(args) end)
     neap.serve(m.bob, "odd", function() return { at = { print } } end)
-    local _, code, detail = told("bad", "no tea")
+    local _, code, detail = call_bob("bad", "no tea")
     assert.equal("error", code)
     assert.truthy(detail:find("rpc_spec.lua:%d+: no tea$"), detail)
-    assert.equal("error", (select(2, told("bad", { 1 }))))
-    _, code, detail = told "odd"
+    assert.equal("error", (select(2, call_bob("bad", { 1 }))))
+    _, code, detail = call_bob "odd"
     assert.equal("error: result.at.1: cannot serialize a function", code .. ": " .. detail)
-    _, code, detail = told "nam"
+    _, code, detail = call_bob "nam"
     assert.equal("refused: bob does not serve 'nam' (did you mean 'name'?)", code .. ": " .. detail)
     neap.serve(m.bob, "bad", nil)
-    assert.equal("refused", (select(2, told "bad")))
+    assert.equal("refused", (select(2, call_bob "bad")))
   end)
 
-  it("keeps its place among messages", function()
+  it("is delivered in order with the caller's other unicasts", function()
     local seen = {}
     m.bob:on("message", function(msg) seen[#seen + 1] = msg.body end)
     neap.serve(m.bob, "seen", function() return table.concat(seen, " ") end)
@@ -132,12 +132,12 @@ describe("neap.call", function()
       sim.world:spawn(function() m.ann:send("3", { to = "bob" }) end)
       return neap.call(m.ann, "bob", "seen")
     end):sub(1, 3))
-    local lists = {}
+    local bodies = {}
     m.bob:on("message", nil)
     m.bob:on("batch", function(list)
-      for _, msg in ipairs(list) do lists[#lists + 1] = msg.body end
+      for _, msg in ipairs(list) do bodies[#bodies + 1] = msg.body end
     end)
-    neap.serve(m.bob, "lists", function() return table.concat(lists, " ") end)
+    neap.serve(m.bob, "lists", function() return table.concat(bodies, " ") end)
     assert.equal("a b", in_sim(sim, function()
       m.ann:send("a", { to = "bob" })
       m.ann:send("b", { to = "bob" })
@@ -145,7 +145,7 @@ describe("neap.call", function()
     end))
   end)
 
-  it("can be made in a callback, also of the member whose message it has got", function()
+  it("can call the sender of a message from the message callback", function()
     local answer
     m.ann:on("message", function(msg)
       answer = neap.call(m.ann, msg.from, "name")[1] .. " " .. msg.body
@@ -154,12 +154,12 @@ describe("neap.call", function()
     m.bob:send("second, as long as an answer", { to = "ann" })
     sim:run "100ms"
     assert.equal("bob second, as long as an answer", answer)
-    -- And by the function that answers, of whoever asks.
+    -- A served function can also call back to its caller.
     neap.serve(m.bob, "back", function(_, from) return neap.call(m.bob, from, "name")[1] end)
     assert.equal("ann", in_sim(sim, function() return neap.call(m.ann, "bob", "back") end))
   end)
 
-  it("is answered by members that take no messages", function()
+  it("works on members that have no message handler", function()
     local dee = sim:join("spec", { stack = members.grouped(), name = "dee" })
     sim:run "5s"
     neap.serve(dee, "name", function() return "dee" end)
@@ -167,7 +167,7 @@ describe("neap.call", function()
     assert.equal("ann", in_sim(sim, function() return neap.call(dee, "ann", "name") end)[1])
   end)
 
-  it("is bounded on both sides", function()
+  it("limits concurrent calls at the caller and at the server", function()
     local codes = {}
     for _ = 1, 1200 do
       sim:spawn(function()
@@ -176,23 +176,23 @@ describe("neap.call", function()
       end)
     end
     sim:run "1s"
-    -- Refused at once: by ann's own bound, and by bob's.
+    -- Calls beyond ann's limit or bob's limit are rejected without waiting for the timeout.
     assert.same({ ["would block"] = 1200 - 256 }, codes)
     sim:run "10s"
     assert.same({ ["would block"] = 1200 - 256, ok = 256 }, codes)
   end)
 
-  it("carries what takes many packets, and says what is too big", function()
+  it("returns large results and reports oversized ones", function()
     neap.serve(m.bob, "text", function(n) return ("x"):rep(n) end)
     local function length(n)
       return in_sim(sim, function() return neap.call(m.ann, "bob", "text", n) end)
     end
     assert.equal(40000, #length(40000))
-    assert.equal("too big", (select(2, length(900000)))) -- This stack has no frag.
+    assert.equal("too big", (select(2, length(900000)))) -- The stack cannot fragment.
     assert.equal("error", (select(2, length(1000000))))
   end)
 
-  it("ends with its channel", function()
+  it("fails with 'closed' when the caller's channel closes", function()
     local codes = {}
     for _, name in ipairs { "ann", "bob" } do
       sim:spawn(function()
@@ -208,7 +208,7 @@ describe("neap.call", function()
     end))))
   end)
 
-  it("loses no question and no answer when the network does", function()
+  it("completes despite packet loss and reordering", function()
     seeds.each(10, function(seed)
       local world, group = members.group({ "ann", "bob" }, { seed = seed, latency = "1ms" })
       neap.serve(group.bob, "double", function(n) return 2 * n end)
@@ -222,7 +222,7 @@ describe("neap.call", function()
     end)
   end)
 
-  it("counts what it cannot read, and goes on", function()
+  it("counts malformed RPC messages and keeps serving", function()
     for _, text in ipairs { "?", "!", "?d1;", "?d1;s4:name", "?nnn", "?d1;d2;n", "!d1;t",
       "x", "?T1:tt" } do
       m.ann:send("\0neap call " .. text, { to = "bob" })
@@ -233,13 +233,13 @@ describe("neap.call", function()
     assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
   end)
 
-  it("refuses what is no call", function()
+  it("validates its arguments", function()
     fails("call: expected a channel", neap.call, "ann", "bob", "x")
     fails("serve: expected a function or nil", neap.serve, m.ann, "x", 1)
     fails("name must be a string of 1 to 64 bytes", neap.serve, m.ann, "", print)
     fails("unknown option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
     fails("args.1: cannot serialize a function", neap.call, m.ann, "bob", "x", { print })
-    fails("call", neap.call, m.ann, "bob", "name") -- Outside a coroutine.
+    fails("call", neap.call, m.ann, "bob", "name") -- Raises because it is not in a coroutine.
   end)
 end)

@@ -1,4 +1,4 @@
--- attrs: what is read and set through ann.stack.
+-- Reading attributes, changing parameters and running operations through channel.stack.
 
 local settings_group = require "support.settings_group"
 local fails = require("support.expect").fails
@@ -9,7 +9,7 @@ describe("an attribute", function()
   local m
   before_each(function() m = select(2, members.group({ "ann", "bob" }, nil, nil, "lan")) end)
 
-  it("is read as what it is", function()
+  it("is read as a value of its declared type", function()
     assert.equal("20s", tostring(m.ann.stack.stable.interval))
     assert.equal(20e9, m.ann.stack.stable.interval.ns)
     assert.equal("2MB", tostring(m.ann.stack.stable.max_bytes))
@@ -21,7 +21,7 @@ describe("an attribute", function()
     assert.equal("auto", m.ann.stack.udp.max_packet)
   end)
 
-  it("is set by assignment, with the checks of the stack file", function()
+  it("is set by assignment and validated as in a stack file", function()
     m.ann.stack.stable.interval = "5s"
     assert.equal("5s", tostring(m.ann.stack.stable.interval))
     m.ann.stack.stable.interval = m.bob.stack.stable.interval / 2
@@ -34,13 +34,13 @@ describe("an attribute", function()
     assert.equal("10s", tostring(m.ann.stack.stable.interval))
   end)
 
-  it("raises at the line that assigned", function()
+  it("raises at the line of an invalid assignment", function()
     local ok, problem = pcall(function() m.ann.stack.stable.interval = 5 end)
     assert.is_false(ok)
     assert.truthy(problem:match "stack_proxy_spec.lua:%d+: stable.interval: ", problem)
   end)
 
-  it("is a period or 0, but never next to nothing", function()
+  it("accepts an interval of 0, but no other value below the minimum", function()
     fails("mfc.max_block_time: 1us is outside 1ms .. 1h (0 is also allowed)", function()
       neap.sim({}):join("g", { stack = "lan", with = { mfc = { max_block_time = "1us" } } })
     end)
@@ -51,7 +51,7 @@ describe("an attribute", function()
     assert.equal("0", tostring(m.ann.stack.stable.interval))
   end)
 
-  it("cannot be changed when it is read only, or fixed by the file", function()
+  it("cannot be assigned if it is a metric or is fixed at startup", function()
     fails("nakack.buffered cannot be changed while running", function()
       m.ann.stack.nakack.buffered = 0
     end)
@@ -60,7 +60,7 @@ describe("an attribute", function()
     end)
   end)
 
-  it("is answered with the nearest name when nobody knows it", function()
+  it("raises for an unknown name and suggests the closest match", function()
     fails("stable has no attribute 'intervall' (did you mean 'interval'?)", function()
       return m.ann.stack.stable.intervall
     end)
@@ -72,7 +72,7 @@ describe("an attribute", function()
     fails("cannot assign to a layer", function() m.ann.stack.stable = {} end)
   end)
 
-  it("is reached by the channel, too", function()
+  it("is also accessible directly on the channel", function()
     assert.equal("20s", tostring(m.ann.stable.interval))
     assert.is_nil(m.ann.no_such_layer)
   end)
@@ -82,7 +82,7 @@ describe("stack:set", function()
   local sim, m
   before_each(function() sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan") end)
 
-  it("sets several, all or nothing", function()
+  it("changes several parameters atomically", function()
     assert.is_true(m.ann.stack:set { stable = { interval = "5s" }, fd_all = { timeout = "9s" } })
     assert.equal("5s", tostring(m.ann.stable.interval))
     assert.equal("9s", tostring(m.ann.fd_all.timeout))
@@ -91,7 +91,7 @@ describe("stack:set", function()
     assert.equal("5s", tostring(m.ann.stable.interval))
   end)
 
-  it("says what it does not know", function()
+  it("rejects unknown layers, unknown options and malformed arguments", function()
     fails("the stack has no layer called 'stabel' (did you mean 'stable'?)", m.ann.stack.set,
       m.ann.stack, { stabel = {} })
     fails("expected a table of parameters", m.ann.stack.set, m.ann.stack, { stable = "5s" })
@@ -100,7 +100,7 @@ describe("stack:set", function()
       { al = true })
   end)
 
-  it("returns at once outside a coroutine, and counts who has not followed a mode", function()
+  it("returns outside a coroutine while a mode change is still pending", function()
     assert.is_true(m.ann.stack:set { nakack = { retransmission = "ack" } })
     assert.equal("ack", m.ann.nakack.retransmission)
     assert.is_true(m.ann.nakack.mode_pending > 0)
@@ -108,20 +108,20 @@ describe("stack:set", function()
     assert.equal(0, m.ann.nakack.mode_pending)
   end)
 
-  it("waits for a mode inside a coroutine", function()
-    local result, took
+  it("waits in a coroutine until a mode change completes", function()
+    local result, elapsed
     sim:spawn(function()
       local before = neap.now()
       result = m.ann.stack:set { nakack = { retransmission = "ack" } }
-      took = neap.now() - before
+      elapsed = neap.now() - before
       assert.equal(0, m.ann.nakack.mode_pending)
     end)
     sim:run "2s"
     assert.is_true(result)
-    assert.is_true(took > 0)
+    assert.is_true(elapsed > 0)
   end)
 
-  it("names who has not followed in time", function()
+  it("lists the members that have not switched mode on timeout", function()
     sim:pause "cho"
     local result
     sim:spawn(function()
@@ -134,23 +134,23 @@ describe("stack:set", function()
     assert.equal("ack", m.ann.nakack.retransmission)
   end)
 
-  it("refuses what breaks a promise, and keeps everything", function()
+  it("refuses a change whose required guarantee is missing, and applies nothing", function()
     local without_stable = neap.stack(function(s)
       return s.extend("lan", { s.remove "stable", s.nakack { retransmission = "ack" } })
     end)
-    local _, d = members.group({ "ann", "bob" }, nil, nil, without_stable)
-    local ok, code, why = d.ann.stack:set {
+    local _, pair = members.group({ "ann", "bob" }, nil, nil, without_stable)
+    local ok, code, detail = pair.ann.stack:set {
       nakack = { retransmission = "nak" }, fd_all = { timeout = "9s" },
     }
     assert.is_nil(ok)
     assert.equal("refused", code)
-    assert.truthy(why:find("stable", 1, true), why)
-    assert.equal("ack", d.ann.nakack.retransmission)
-    assert.equal("40s", tostring(d.ann.fd_all.timeout))
-    fails("stable", function() d.ann.nakack.retransmission = "nak" end)
+    assert.truthy(detail:find("stable", 1, true), detail)
+    assert.equal("ack", pair.ann.nakack.retransmission)
+    assert.equal("40s", tostring(pair.ann.fd_all.timeout))
+    fails("stable", function() pair.ann.nakack.retransmission = "nak" end)
   end)
 
-  it("says all that is wrong at once", function()
+  it("reports all problems in one error", function()
     local ok, problem = pcall(m.ann.stack.set, m.ann.stack, {
       stable = { intervall = "5s", desired_avg_gossip = "5s", bytes_since_vote = 7 }, nakak = {},
       fd_all = { timeout = "many" },
@@ -165,14 +165,14 @@ describe("stack:set", function()
     } do assert.truthy(problem:find(text, 1, true), problem) end
   end)
 
-  it("says what it set and when that takes effect", function()
+  it("returns the changes and when each takes effect", function()
     local _, entry = m.ann.stack:set {
       nakack = { announce_delay = "20ms", resend_last_seqno_max_times = 3 },
       stable = { interval = "5s" },
     }
     local effects = {}
-    for index, row in ipairs(entry) do
-      effects[index] = ("%s %s: %s"):format(row.name, tostring(row.to), row.effect)
+    for index, change in ipairs(entry) do
+      effects[index] = ("%s %s: %s"):format(change.name, tostring(change.to), change.effect)
     end
     assert.same({
       "announce_delay 20ms: applies at its next use",
@@ -187,29 +187,30 @@ describe("stack:set", function()
     assert.equal("applies per stream as receivers switch", entry[1].effect)
   end)
 
-  it("for all members waits, and outside a coroutine tells later what came of it", function()
-    local ok, asked = m.ann.stack:set({ stable = { interval = "5s" } }, { all = true })
+  it("with all = true returns a pending request outside a coroutine", function()
+    local ok, request = m.ann.stack:set({ stable = { interval = "5s" } }, { all = true })
     assert.is_true(ok)
-    assert.is_nil(asked.ended)
+    assert.is_nil(request.ended)
     assert.equal("20s", tostring(m.bob.stable.interval))
     sim:run "1s"
-    assert.is_true(asked.ended and asked.ok)
-    assert.equal(1, asked.entry.epoch)
+    assert.is_true(request.ended and request.ok)
+    assert.equal(1, request.entry.epoch)
     assert.equal("5s", tostring(m.bob.stable.interval))
     fails("'timeout' requires all = true", m.ann.stack.set, m.ann.stack, {}, { timeout = "1s" })
   end)
 
-  it("for all members is refused where nothing agrees on it", function()
-    local _, d = members.group({ "ann", "bob" })
-    local ok, code, why = d.ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true })
+  it("with all = true is refused if the stack has no settings layer", function()
+    local _, pair = members.group({ "ann", "bob" })
+    local ok, code, detail = pair.ann.stack:set({ nakack = { retransmission = "ack" } },
+      { all = true })
     assert.is_nil(ok)
     assert.equal("refused", code)
-    assert.truthy(why:find("settings {} above gms", 1, true), why)
-    assert.equal("nak", d.ann.nakack.retransmission)
+    assert.truthy(detail:find("settings {} above gms", 1, true), detail)
+    assert.equal("nak", pair.ann.nakack.retransmission)
   end)
 
-  it("for all members says to who asked and leaves that it is made, or closed", function()
-    local made = 0
+  it("with all = true succeeds or returns 'closed' if the requester leaves", function()
+    local committed = 0
     for step = 1, 40 do
       local g = settings_group.group {}
       local ok, code
@@ -220,9 +221,9 @@ describe("stack:set", function()
       g.sim:spawn(function() g.bob:leave() end)
       g.sim:run "1s"
       assert.is_true(ok or code == "closed", tostring(code))
-      made = made + (ok and 1 or 0)
+      committed = committed + (ok and 1 or 0)
     end
-    assert.is_true(made > 0 and made < 40)
+    assert.is_true(committed > 0 and committed < 40)
   end)
 end)
 
@@ -230,7 +231,7 @@ describe("stack:undo", function()
   local m
   before_each(function() m = select(2, members.group({ "ann", "bob" }, nil, nil, "lan")) end)
 
-  it("takes back what was set last, one set at a time", function()
+  it("reverts one set call at a time, latest first", function()
     m.ann.stable.interval = "5s"
     m.ann.stack:set { stable = { interval = "6s" }, fd_all = { timeout = "9s" } }
     assert.equal(2, #m.ann.stack:journal())
@@ -244,14 +245,14 @@ describe("stack:undo", function()
       { m.ann.stack:undo() })
   end)
 
-  it("of a mode is a toggle back", function()
+  it("reverts a mode change with a second mode change", function()
     m.ann.nakack.retransmission = "ack"
     assert.is_true(m.ann.stack:undo())
     assert.equal("nak", m.ann.nakack.retransmission)
     assert.equal(2, m.ann.nakack.mode_changes)
   end)
 
-  it("stays in the journal, which is bounded", function()
+  it("is recorded in the journal, which keeps the last 256 changes", function()
     m.ann.stable.interval = "5s"
     m.ann.stack:undo()
     local journal = m.ann.stack:journal()
@@ -269,8 +270,8 @@ describe("stack:undo", function()
   end)
 end)
 
-describe("a member that was excluded", function()
-  it("comes back with what it had set, and with what the group has set", function()
+describe("an excluded member", function()
+  it("rejoins with its local and group-wide parameter changes", function()
     local sim, m = members.group({ "ann", "bob", "cho" }, nil,
       { fd_all = { timeout = "3s", interval = "500ms" } }, "lan")
     m.cho.stack:set { stable = { interval = "5s" }, nakack = { ack_delay = "7ms" } }
@@ -310,21 +311,21 @@ describe("a stack", function()
     assert.equal("stack lan: " .. table.concat(m.ann.stack:layers(), " "), tostring(m.ann.stack))
   end)
 
-  it("gives its gauges and counters as numbers and quantities", function()
+  it("returns counters and gauges, but no parameters, from metrics()", function()
     local metrics = m.ann.stack:metrics()
     assert.equal(0, metrics.nakack.buffered)
     assert.is_true(metrics.udp.messages_sent > 0)
     assert.is_nil(metrics.stable.interval)
   end)
 
-  it("runs operations", function()
+  it("exposes layer operations as methods", function()
     m.ann:send "x"
     sim:run "1s"
     assert.truthy(m.ann.stack.stable:gossip_now())
     assert.truthy(m.ann.stack.nakack:trigger_xmit())
   end)
 
-  it("prints a layer with every attribute", function()
+  it("formats a layer with its description and attributes", function()
     local text = tostring(m.ann.stable)
     assert.truthy(text:match "^stable %- ")
     assert.truthy(text:match "interval +20s ")

@@ -1,17 +1,17 @@
--- state: what becomes of a transfer when the application makes a mistake.
+-- State transfer when application handlers raise errors or misuse the API.
 
 local state_group = require "support.state_group"
 local neap = require "neap"
 
-local function fails() error "the disk is full" end
+local function raise_error() error "the disk is full" end
 
 describe("get_state", function()
-  for _, part in ipairs { "begin", "chunk", "commit", "the function" } do
-    it(("fails when %s raises, and all goes on as if nobody had asked"):format(part), function()
+  for _, part in ipairs { "begin", "chunk", "commit", "function" } do
+    it(("fails and resumes delivery if the %s handler raises"):format(part), function()
       for _, mode in ipairs { "applied", "barrier" } do
         local g, aborts = state_group.new { with = { state_transfer = { mode = mode } } }, 0
-        g.bob:on("state", part == "the function" and fails
-          or { [part] = fails, abort = function() aborts = aborts + 1 end })
+        g.bob:on("state", part == "function" and raise_error
+          or { [part] = raise_error, abort = function() aborts = aborts + 1 end })
         local result = state_group.get(g, "bob")
         for n = 1, 5 do
           g.cho:send(tostring(n))
@@ -20,7 +20,7 @@ describe("get_state", function()
         g.sim:run "1s"
         assert.same({ code = "refused", detail = "the state handler raised an error" }, result)
         assert.equal(1, #g.errors)
-        assert.equal(part == "the function" and 0 or 1, aborts)
+        assert.equal(part == "function" and 0 or 1, aborts)
         assert.equal("1 2 3 4 5", g:got "bob")
         state_group.serve(g, "bob")
         state_group.assert_transferred(g, state_group.get(g, "bob"))
@@ -28,13 +28,13 @@ describe("get_state", function()
     end)
   end
 
-  it("goes on when progress raises", function()
+  it("completes even if the progress callback raises", function()
     local g = state_group.new {}
-    state_group.assert_transferred(g, state_group.get(g, "bob", { progress = fails }))
+    state_group.assert_transferred(g, state_group.get(g, "bob", { progress = raise_error }))
     assert.matches("the disk is full", g.errors[1])
   end)
 
-  it("returns when messages wait for a handler", function()
+  it("is refused if messages are queued and there is no message handler", function()
     local g = state_group.new {}
     g.bob:on("message", nil)
     g.ann:send "1"
@@ -44,14 +44,14 @@ describe("get_state", function()
     assert.equal("refused", result.code)
   end)
 
-  it("asks nobody when its time cannot be read, and has no limit with 0", function()
+  it("sends no request if the timeout is invalid, and treats 0 as no timeout", function()
     local g = state_group.new {}
     assert.is_false((g:call(function() return pcall(g.bob.get_state, g.bob, { timeout = "" }) end)))
     assert.equal(0, g.bob.state_transfer.requests_sent)
     state_group.assert_transferred(g, state_group.get(g, "bob", { timeout = 0 }))
   end)
 
-  it("leaves nothing held, whenever its time ends", function()
+  it("stops fetching at whichever stage the timeout expires", function()
     local g = state_group.new {}
     g.ann:on("state_request", function() return "small" end)
     for us = 1000, 3000, 250 do
@@ -62,8 +62,8 @@ describe("get_state", function()
   end)
 end)
 
-describe("who gives a state", function()
-  it("is told that it has left, when it writes on", function()
+describe("a state provider", function()
+  it("gets 'closed' from out:write after leaving the group", function()
     local g, code = state_group.new {}, nil
     g.ann:on("state_request", function(out)
       g.ann:leave()
@@ -74,7 +74,7 @@ describe("who gives a state", function()
     assert.equal("closed", code)
   end)
 
-  it("is told what a size is", function()
+  it("gets an error from out:size if the size is not a number", function()
     local g = state_group.new {}
     g.ann:on("state_request", function(out) out:size "much" end)
     state_group.assert_transferred(g, state_group.get(g, "bob"))
