@@ -111,7 +111,7 @@ local function deliver_one(self, worker, handler)
     deliver_rpc(self, m)
     return end_delivery(self, worker, token, true)
   end
-  if self.world.collector then self.world.collector:delivered(self.channel, m) end
+  if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
   local box = message.box(m)
   worker.from_self, worker.call = m.from.self, next_callback_id(self)
   worker.box, worker.since = box, self.world:now()
@@ -132,7 +132,7 @@ local function deliver_batch(self, worker, handler)
       break
     end
     worker.from_self = m.from.self
-    if self.world.collector then self.world.collector:delivered(self.channel, m) end
+    if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
     local box = message.box(m)
     boxes[#boxes + 1], list[#list + 1] = box, box
   end

@@ -160,7 +160,7 @@ function Channel.open(world, cluster, options)
   channel.stack = Stack.new(channel)
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
-  if world.collector then world.collector:opened(channel) end
+  if world.collector then world.collector:on_open(channel) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   return channel
 end
@@ -392,7 +392,7 @@ function on_event.view(channel, payload, event)
   wake_all(private.joiners, true)
   private.sender:view_changed()
   private.rpc:view_changed()
-  if private.world.collector then private.world.collector:view(channel, private.view) end
+  if private.world.collector then private.world.collector:on_view(channel, private.view) end
   if private.world.repl_server then private.world.repl_server:view(channel, private.view) end
   deliver_view(channel, private.view)
   return true
@@ -442,7 +442,7 @@ function on_event.warning(channel, payload)
   local warning = { text = ffi.string(payload.text) }
   if payload.peer ~= nil then warning.peer = message.name(payload.peer) end
   private.last_warning = warning
-  if private.world.collector then private.world.collector:warning(channel, warning.text) end
+  if private.world.collector then private.world.collector:on_warning(channel, warning.text) end
   if private.world.repl_server then private.world.repl_server:warning(channel, warning.text) end
   local handler = private.handlers.warning
   if handler then private.world:start(function() private.dispatcher:call(handler, warning) end) end
@@ -540,7 +540,7 @@ end
 function Channel:shut()
   local private = self[PRIVATE]
   if private.closed then return end
-  if private.world.collector then private.world.collector:ends(self) end
+  if private.world.collector then private.world.collector:on_close(self) end
   private.closed = true
   private.peers, private.by_address = {}, {} -- The peers were freed with the stack.
   private.world.open_channels = private.world.open_channels - 1

@@ -207,7 +207,9 @@ function Sender:try(entry)
     send.timeout = timeout
   end
   local code = C.neap_bind_send(self.private.pointer, send)
-  if code >= 0 and self.world.collector then self.world.collector:sent(self.channel, send.len) end
+  if code >= 0 and self.world.collector then
+    self.world.collector:on_send(self.channel, send.len)
+  end
   if entry.to and code >= 0 and not self.is_used[entry.stream] and not entry.to.self then
     self.is_used[entry.stream] = true
     table.insert(self.used, entry.stream)

@@ -1,139 +1,155 @@
--- witness: sees a simulated run, for its report (neap.sim { report = true }).
+-- Collects data for the report of a simulation that was created with neap.sim { report = true }.
 --
---     marks        what happened, and when: views, changes, kills, cuts, what layers dropped, ...
---     deliveries   who handed which message to its application, and when
---     samples      counters and gauges of every member, over virtual time
+--     marks        timeline events: views, parameter changes, injected faults, dropped messages
+--     deliveries   the time, member, sender and seqno of each delivery to an application
+--     samples      counters and gauges of every member over virtual time
 --
--- All three are bounded, however long the run is.  While nothing happens, nothing is sampled, and
--- the witness looks less and less often.  Samples thin out: when there are SAMPLES_MAX, every other
--- one goes, and from then on they are twice as far apart; of a counter the later value stays, of a
--- gauge the larger.  A witness reads and never acts, so the run and its hash are those of a run
--- without it.
+-- All three are bounded. The earliest marks and the latest deliveries are kept. When there are
+-- MAX_SAMPLES samples, adjacent pairs are merged and the sampling interval doubles. While the
+-- simulation is idle, no samples are stored and polling backs off.
+--
+-- Invariant: the collector only observes, so it changes neither the run nor its hash.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
-local changes = require "neap.channel.reconfig"
 local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
+local reconfig = require "neap.channel.reconfig"
+local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 
-local Witness = {}
-Witness.__index = Witness
+local Collector = {}
+Collector.__index = Collector
 
-local FIRST_STEP = 1e6  -- ns between samples at first
-local SAMPLES_MAX = 1024
-local REST_MAX = 128    -- steps between looks while nothing happens
-local MARKS_MAX = 4096
-local DELIVERIES_MAX = 65536
-local TEXT_MAX = 240    -- bytes of a mark
+local INITIAL_INTERVAL = 1e6 -- Nanoseconds between samples.
+local MAX_BACKOFF = 128      -- Longest gap between polls of an idle simulation, in intervals.
 
-if not pcall(ffi.typeof, "struct neap_witness_row") then
-  ffi.cdef [[struct neap_witness_row { double time, seqno; int32_t member, from, to; };]]
+-- These limits keep the page to a few megabytes.
+local MAX_SAMPLES = 1024
+local MAX_MARKS = 4096 -- Applies separately to parameter changes, drops and other marks.
+local MAX_DELIVERIES = 65536
+local MAX_TEXT_BYTES = 240
+
+if not pcall(ffi.typeof, "struct neap_report_delivery") then
+  ffi.cdef [[struct neap_report_delivery { double time, seqno; int32_t member, from, to; };]]
 end
 
--- What is sampled: the sum of these attributes, of those that a stack has.  `own` rows are counted
--- here.  A counter only grows; a gauge is as it is now.  `asked`: named by who made the sim.
-Witness.METRICS = {
-  { name = "sent", own = true, counter = true },
-  { name = "sent_bytes", own = true, counter = true },
-  { name = "delivered", own = true, counter = true },
-  { name = "delivered_bytes", own = true, counter = true },
-  { name = "again", counter = true,
-    of = { "nakack.xmit_rsps_sent", "unicast.xmit_rsps_sent", "unicast.tail_xmits" } },
-  { name = "asked", counter = true, of = { "nakack.xmit_reqs_sent", "unicast.xmit_reqs_sent" } },
-  { name = "window", of = { "nakack.retained_bytes" } },
-  { name = "bound", of = { "nakack.effective_window_bytes" } },
-  { name = "unacked", of = { "unicast.unacked" } },
-  { name = "waiting", of = { "nakack.buffered", "unicast.buffered" } },
+-- The metrics that are always sampled. One with `attributes` is the sum of those that the member's
+-- stack has; the collector counts the others itself. A metric that is not a counter is a gauge.
+local BUILTIN_METRICS = {
+  { name = "sent", counter = true },
+  { name = "sent_bytes", counter = true },
+  { name = "delivered", counter = true },
+  { name = "delivered_bytes", counter = true },
+  { name = "retransmissions", counter = true,
+    attributes = { "nakack.xmit_rsps_sent", "unicast.xmit_rsps_sent", "unicast.tail_xmits" } },
+  { name = "xmit_requests", counter = true,
+    attributes = { "nakack.xmit_reqs_sent", "unicast.xmit_reqs_sent" } },
+  { name = "window", attributes = { "nakack.retained_bytes" } },
+  { name = "window_limit", attributes = { "nakack.effective_window_bytes" } },
+  { name = "unacked", attributes = { "unicast.unacked" } },
+  { name = "buffered", attributes = { "nakack.buffered", "unicast.buffered" } },
 }
 
--- Calls of a sim (Sim.INPUT_METHODS) that are about one member.
-local ABOUT_ONE = keys.set { "pause", "resume", "kill", "inject_view" }
+-- The methods in Sim.INPUT_METHODS whose first argument is a member.
+local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view" }
 
-local function own_of(channel) return channel[PRIVATE] end
+-- ---- Marks --------------------------------------------------------------------------------------
 
--- ---- marks --------------------------------------------------------------------------------------
-
--- Something happened, at a member or everywhere (nil).
-function Witness:mark(kind, member, text, label)
-  if #self.marks >= MARKS_MAX then
-    self.marks_left_off = self.marks_left_off + 1
+--- Adds a mark to the timeline at the current time.
+---@param kind string "view", "warning", "end", or the name of a Sim method
+---@param member? string nil if the event concerns the whole network
+---@param text? string full description
+---@param label? string short description for the diagram
+function Collector:mark(kind, member, text, label)
+  if #self.marks >= MAX_MARKS then
+    self.marks_omitted = self.marks_omitted + 1
     return
   end
   table.insert(self.marks, { time = self.world:now(), kind = kind, member = member,
-    text = (text or ""):sub(1, TEXT_MAX), label = label })
+    text = (text or ""):sub(1, MAX_TEXT_BYTES), label = label })
 end
 
-local function shown(value)
+-- Formats a value in Lua syntax, except that a channel is shown as its member name.
+local function format_value(value)
   if type(value) ~= "table" then
     return type(value) == "string" and ("%q"):format(value) or tostring(value)
   end
   if value.name and value.stack then return value.name end
   local parts = {}
-  for index, item in ipairs(value) do parts[index] = shown(item) end
+  for index, item in ipairs(value) do parts[index] = format_value(item) end
   for _, key in ipairs(keys.sorted(value)) do
-    if type(key) == "string" then parts[#parts + 1] = key .. " = " .. shown(value[key]) end
+    if type(key) == "string" then parts[#parts + 1] = key .. " = " .. format_value(value[key]) end
   end
   return "{ " .. table.concat(parts, ", ") .. " }"
 end
 
-local function call_text(args)
+local function format_arguments(args)
   local parts = {}
-  for index = 1, args.n do parts[index] = shown(args[index]) end
+  for index = 1, args.n do parts[index] = format_value(args[index]) end
   return table.concat(parts, ", ")
 end
 
--- A call of the sim was made with these; what it gave, which is given back.
-function Witness:did(call, args, result, code, ...)
+--- Marks a call of a Sim method, unless it failed. Returns the method's results unchanged.
+---@param method string
+---@param args table the arguments, with their count in `n`
+---@param result any the method's first result; the others follow
+function Collector:on_sim_call(method, args, result, code, ...)
   if result ~= nil or code == nil then
     local first = args[1]
-    local one = ABOUT_ONE[call] and (type(first) == "table" and first.name or first) or nil
-    local row = call == "kill" and self.by_name[one]
-    if row and row.channel then row.killed = true end -- Its end needs no mark of its own.
-    self:mark(call, one, one and call ~= "inject_view" and "" or call_text(args))
+    local name = MEMBER_METHODS[method] and (type(first) == "table" and first.name or first) or nil
+    local member = method == "kill" and self.by_name[name]
+    if member and member.channel then member.killed = true end -- Suppresses the "end" mark.
+    self:mark(method, name, name and method ~= "inject_view" and "" or format_arguments(args))
   end
   return result, code, ...
 end
 
--- ---- members ------------------------------------------------------------------------------------
+-- ---- Members ------------------------------------------------------------------------------------
 
--- The row of a name; who comes back under the same name goes on in it.
-local function row_of(witness, name)
-  local row = witness.by_name[name]
-  if row then return row end
-  row = { name = name, values = {}, base = {}, series = {}, stacks = {} }
-  for index, metric in ipairs(witness.metrics) do
-    row.values[metric.name], row.base[index], row.series[index] = 0, 0, {}
-    for at = 1, #witness.times do row.series[index][at] = false end
+-- Finds or creates a member's record. A member that restarts under the same name reuses it.
+local function member_record(collector, name)
+  local member = collector.by_name[name]
+  if member then return member end
+  member = {
+    name = name,
+    values = {}, -- By metric name: the totals that the collector counts itself.
+    base = {},   -- By metric index: counter totals of the member's closed channels.
+    series = {}, -- By metric index: one value per sample, or false if there was none.
+  }
+  for index, metric in ipairs(collector.metrics) do
+    member.values[metric.name], member.base[index], member.series[index] = 0, 0, {}
+    for i = 1, #collector.times do member.series[index][i] = false end
   end
-  witness.by_name[name] = row
-  table.insert(witness.rows, row)
-  row.index = #witness.rows
-  return row
+  collector.by_name[name] = member
+  table.insert(collector.members, member)
+  member.index = #collector.members
+  return member
 end
 
--- Rows for attributes that somebody asked for.
-local function with_asked(names)
+-- Returns the built-in metrics, followed by a custom metric for each "layer.attribute" in `names`.
+local function list_metrics(names)
   local metrics = {}
-  for index, metric in ipairs(Witness.METRICS) do metrics[index] = metric end
+  for index, metric in ipairs(BUILTIN_METRICS) do metrics[index] = metric end
   for _, name in ipairs(type(names) == "table" and names or {}) do
-    metrics[#metrics + 1] = { name = name, asked = true, of = { name }, doc = "", unit = "" }
+    table.insert(metrics,
+      { name = name, custom = true, attributes = { name }, doc = "", unit = "" })
   end
   return metrics
 end
 
--- What a stack says of an attribute that was asked for: its kind, unit and doc, or what is wrong.
-local function learn(metric, channel, layer, name)
+-- Copies an attribute's kind, unit and description to a custom metric, or sets metric.problem.
+local function resolve_metric(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
   name = aliases.resolve(aliases.attributes[ffi.string(class.name)], name)
   local known, found = {}, nil
-  for _, row in ipairs(require("neap.channel.stack_proxy").describe(class)) do
-    known[#known + 1] = row.name
-    if row.name == name then found = row end
+  for _, attr in ipairs(stack_proxy.describe(class)) do
+    known[#known + 1] = attr.name
+    if attr.name == name then found = attr end
   end
   if not found then
     metric.problem = ("%s has no attribute '%s'%s"):format(layer, name,
@@ -144,36 +160,36 @@ local function learn(metric, channel, layer, name)
   metric.problem, metric.known = nil, true
 end
 
--- Where the sampled attributes of this channel's stack are.
-local function places_of(witness, channel)
-  local places = {}
-  for index, metric in ipairs(witness.metrics) do
-    places[index] = {}
-    for _, name in ipairs(metric.of or {}) do
+-- Returns, for each metric, the { layer, attr } pairs whose layer is in the channel's stack.
+local function find_sources(collector, channel)
+  local sources = {}
+  for index, metric in ipairs(collector.metrics) do
+    sources[index] = {}
+    for _, name in ipairs(metric.attributes or {}) do
       local layer, attr = name:match "^(.-)%.(.*)$"
       if channel.stack[attribute.LAYER](layer) then
-        table.insert(places[index], { layer = layer, attr = attr })
-        if metric.asked and not metric.known then learn(metric, channel, layer, attr) end
+        table.insert(sources[index], { layer = layer, attr = attr })
+        if metric.custom and not metric.known then resolve_metric(metric, channel, layer, attr) end
       end
     end
   end
-  return places
+  return sources
 end
 
--- A channel was opened.
-function Witness:opened(channel)
-  local row = row_of(self, channel.name)
-  row.channel, row.places = channel, places_of(self, channel)
-  local inside, layers = own_of(channel), {}
-  for index, layer in ipairs(inside.description.layers) do layers[index] = layer.name end
-  row.stack, row.layers = inside.description.name, layers
+--- Starts sampling a channel that has just been opened.
+function Collector:on_open(channel)
+  local member = member_record(self, channel.name)
+  member.channel, member.sources = channel, find_sources(self, channel)
+  local private, layers = channel[PRIVATE], {}
+  for index, layer in ipairs(private.description.layers) do layers[index] = layer.name end
+  member.stack, member.layers = private.description.name, layers
 end
 
-local function read(channel, places)
+local function sum_attributes(channel, sources)
   local sum = 0
-  for _, place in ipairs(places) do
-    local layer = C.neap_bind_layer_of(own_of(channel).pointer, place.layer)
-    local attr = layer ~= nil and attribute.find(layer, place.attr) or nil
+  for _, source in ipairs(sources) do
+    local layer = C.neap_bind_layer_of(channel[PRIVATE].pointer, source.layer)
+    local attr = layer ~= nil and attribute.find(layer, source.attr) or nil
     if attr ~= nil then
       local value = attribute.read(layer, attr)
       sum = sum + (type(value) == "cdata" and tonumber(value.number) or tonumber(value) or 0)
@@ -182,107 +198,115 @@ local function read(channel, places)
   return sum
 end
 
-local function can_be_read(channel)
-  local pointer = channel and own_of(channel).pointer
+local function has_stack(channel)
+  local pointer = channel and channel[PRIVATE].pointer
   return pointer and pointer.stack ~= nil
 end
 
-local function value_of(witness, row, index)
-  local metric = witness.metrics[index]
-  if metric.own then return row.values[metric.name] end
-  if not can_be_read(row.channel) then return metric.counter and row.base[index] or false end
-  local places = row.places[index]
-  if #places == 0 then return row.base[index] > 0 and row.base[index] or false end
-  return read(row.channel, places) + (metric.counter and row.base[index] or 0)
+-- Returns a member's current value of the metric at `index`, or false if it has none.
+local function metric_value(collector, member, index)
+  local metric = collector.metrics[index]
+  if not metric.attributes then return member.values[metric.name] end
+  if not has_stack(member.channel) then return metric.counter and member.base[index] or false end
+  local sources = member.sources[index]
+  if #sources == 0 then return member.base[index] > 0 and member.base[index] or false end
+  return sum_attributes(member.channel, sources) + (metric.counter and member.base[index] or 0)
 end
 
--- It ends: what its counters came to stays, and what it had set.
-function Witness:ends(channel)
-  local row = self.by_name[channel.name]
-  if not row or row.channel ~= channel then return end
+--- Saves the counter totals and parameter changes of a channel that is closing.
+function Collector:on_close(channel)
+  local member = self.by_name[channel.name]
+  if not member or member.channel ~= channel then return end
   for index, metric in ipairs(self.metrics) do
-    if metric.counter and not metric.own then
-      local series = row.series[index]
-      row.base[index] = can_be_read(row.channel) and value_of(self, row, index)
+    if metric.counter and metric.attributes then
+      local series = member.series[index]
+      member.base[index] = has_stack(member.channel) and metric_value(self, member, index)
         or series[#series] or 0
     end
   end
   self:read_journal(channel)
-  if not row.killed then self:mark("end", channel.name, own_of(channel).layer_error or "") end
-  row.channel, row.killed = nil, nil
+  if not member.killed then self:mark("end", channel.name, channel[PRIVATE].layer_error or "") end
+  member.channel, member.killed = nil, nil
 end
 
--- ---- what channels tell -------------------------------------------------------------------------
+-- ---- Channel events -----------------------------------------------------------------------------
 
-function Witness:view(channel, view)
-  local row = self.by_name[channel.name]
+--- Marks the installation of a view (neap.View) at a channel.
+function Collector:on_view(channel, view)
+  local member = self.by_name[channel.name]
   self:mark("view", channel.name, ("%s: %s"):format(view.id, table.concat(view.members, " ")),
     view.id)
-  if row then row.view = view.id end
+  if member then member.view = view.id end
 end
 
-function Witness:warning(channel, text) self:mark("warning", channel.name, text) end
+--- Marks a warning that a channel has reported.
+function Collector:on_warning(channel, text) self:mark("warning", channel.name, text) end
 
--- A message was taken by the stack.
-function Witness:sent(channel, bytes)
-  local row = self.by_name[channel.name]
-  if not row then return end
-  local values = row.values
+--- Counts a message with a body of `bytes` bytes that the channel's stack has accepted.
+function Collector:on_send(channel, bytes)
+  local member = self.by_name[channel.name]
+  if not member then return end
+  local values = member.values
   self:wake()
   values.sent, values.sent_bytes = values.sent + 1, values.sent_bytes + bytes
 end
 
--- The number of an address.
-local function source(witness, peer)
+-- Returns the index of a peer's address in address_list, adding the address if it is new.
+local function intern_address(collector, peer)
   local address = message.address(peer)
-  local number = witness.addresses[address]
+  local number = collector.addresses[address]
   if not number then
-    table.insert(witness.address_list, address)
-    number = #witness.address_list
-    witness.addresses[address] = number
+    table.insert(collector.address_list, address)
+    number = #collector.address_list
+    collector.addresses[address] = number
   end
   return number
 end
 
--- A message (in C) goes to the application of this channel.
-function Witness:delivered(channel, m)
-  local row = self.by_name[channel.name]
-  if not row then return end
-  local values = row.values
+--- Records a delivery to the channel's application. `m` is a borrowed struct neap_msg pointer.
+function Collector:on_deliver(channel, m)
+  local member = self.by_name[channel.name]
+  if not member then return end
+  local values = member.values
   self:wake()
   values.delivered, values.delivered_bytes = values.delivered + 1, values.delivered_bytes + m.len
-  local at = self.ring[self.written % DELIVERIES_MAX]
+  local slot = self.ring[self.written % MAX_DELIVERIES]
   self.written = self.written + 1
-  at.time, at.seqno, at.member = self.world:now(), tonumber(m.seqno), row.index
-  at.from, at.to = source(self, m.from), m.to ~= nil and source(self, m.to) or 0
+  slot.time, slot.seqno, slot.member = self.world:now(), tonumber(m.seqno), member.index
+  slot.from = intern_address(self, m.from)
+  slot.to = m.to ~= nil and intern_address(self, m.to) or 0
 end
 
--- Calls f(time, row, from, to, seqno) for the deliveries that are remembered, oldest first.
-function Witness:each_delivery(f)
-  for n = math.max(0, self.written - DELIVERIES_MAX), self.written - 1 do
-    local at = self.ring[n % DELIVERIES_MAX]
-    f(at.time, self.rows[at.member], self.address_list[at.from], self.address_list[at.to], at.seqno)
+--- Calls f(time, member, from, to, seqno) for each retained delivery, oldest first.
+--- `member` is the receiver's record. `from` and `to` are addresses; `to` is nil for a multicast.
+function Collector:each_delivery(f)
+  local addresses = self.address_list
+  for n = math.max(0, self.written - MAX_DELIVERIES), self.written - 1 do
+    local slot = self.ring[n % MAX_DELIVERIES]
+    f(slot.time, self.members[slot.member], addresses[slot.from], addresses[slot.to], slot.seqno)
   end
 end
 
--- ---- settings -----------------------------------------------------------------------------------
+-- ---- Parameter changes --------------------------------------------------------------------------
 
-local function entry_text(channel, entry)
-  local rows = {}
-  for index, row in ipairs(entry) do
-    rows[index] = ("%s.%s %s -> %s"):format(row.layer, row.name, row.from_text, row.to_text)
+local function format_journal_entry(channel, entry)
+  local parts = {}
+  for i, change in ipairs(entry) do
+    parts[i] = ("%s.%s %s -> %s"):format(change.layer, change.name, change.from_text,
+      change.to_text)
   end
-  return table.concat(rows, ", ") .. (entry.by ~= channel.name and ", by " .. entry.by or "")
-    .. (entry.all and ", for all" or "") .. (entry.undo and ", undo" or "")
+  return table.concat(parts, ", ") .. (entry.by ~= channel.name and ", by " .. entry.by or "")
+    .. (entry.all and ", group-wide" or "") .. (entry.undo and ", undo" or "")
 end
 
--- What was set at a channel, as marks; each entry once.
-function Witness:read_journal(channel)
-  local row = self.by_name[channel.name]
-  for _, entry in ipairs(changes.journal(channel)) do
+--- Adds a mark for each new entry in a channel's journal of parameter changes. The kind is "toggle"
+--- for a change of the retransmission mode, and "setting" otherwise.
+function Collector:read_journal(channel)
+  local member = self.by_name[channel.name]
+  for _, entry in ipairs(reconfig.journal(channel)) do
     local key = ("%s %d %d"):format(channel.name, entry.time, entry.set)
-    local text = entry_text(channel, entry)
-    if row and not self.journaled[key] and #self.set < MARKS_MAX then
+    local text = format_journal_entry(channel, entry)
+    if member and not self.journaled[key] and #self.change_marks < MAX_MARKS then
       self.journaled[key] = true
       local label
       for _, change in ipairs(entry) do
@@ -291,34 +315,35 @@ function Witness:read_journal(channel)
         end
       end
       local kind = label and "toggle" or "setting"
-      table.insert(self.set, { time = entry.time, kind = kind, member = channel.name,
-        text = text:sub(1, TEXT_MAX), label = label })
+      table.insert(self.change_marks, { time = entry.time, kind = kind, member = channel.name,
+        text = text:sub(1, MAX_TEXT_BYTES), label = label })
     end
   end
 end
 
--- ---- all marks ----------------------------------------------------------------------------------
+-- ---- Timeline -----------------------------------------------------------------------------------
 
--- What layers dropped: the first MARKS_MAX as marks, and how many in all.
-local function read_drops(witness)
-  local rows, _, more = core.tap_take(witness.world.handle, witness.tap)
-  for _, row in ipairs(rows) do
-    table.insert(witness.drops, { time = row.time, kind = "dropped", member = row.member,
-      label = "by " .. row.layer,
-      text = ("by %s: %s%s from %s"):format(row.layer, row.what,
-        row.seqno and " " .. row.seqno or "", row.from or "a stranger") })
+-- Adds marks for the first MAX_MARKS messages that layers dropped, and updates the total count.
+local function read_drops(collector)
+  local drops, _, omitted = core.tap_take(collector.world.handle, collector.tap)
+  for _, drop in ipairs(drops) do
+    table.insert(collector.drops, { time = drop.time, kind = "dropped", member = drop.member,
+      label = "by " .. drop.layer,
+      text = ("by %s: %s%s from %s"):format(drop.layer, drop.what,
+        drop.seqno and " " .. drop.seqno or "", drop.from or "an unknown sender") })
   end
-  witness.dropped = #witness.drops + more
+  collector.dropped = #collector.drops + omitted
 end
 
--- Marks in the order of time, those of the journals and drops among them.
-function Witness:all_marks()
-  for _, row in ipairs(self.rows) do
-    if can_be_read(row.channel) then self:read_journal(row.channel) end
+--- Returns all marks in time order, including parameter changes and dropped messages.
+---@return table[] marks `{ time, kind, member, text, label }`
+function Collector:all_marks()
+  for _, member in ipairs(self.members) do
+    if has_stack(member.channel) then self:read_journal(member.channel) end
   end
   read_drops(self)
   local all = {}
-  for _, marks in ipairs { self.marks, self.set, self.drops } do
+  for _, marks in ipairs { self.marks, self.change_marks, self.drops } do
     for _, mark in ipairs(marks) do table.insert(all, { mark = mark }) end
   end
   for index, entry in ipairs(all) do entry.index = index end
@@ -330,85 +355,90 @@ function Witness:all_marks()
   return all
 end
 
--- ---- samples ------------------------------------------------------------------------------------
+-- ---- Samples ------------------------------------------------------------------------------------
 
-local function thin(series, counter)
+-- Halves a series in place. Of each pair, a counter keeps the later value and a gauge the larger.
+local function downsample(series, counter)
   local kept = 0
-  for at = 2, #series, 2 do
-    local a, b = series[at - 1], series[at]
+  for i = 2, #series, 2 do
+    local a, b = series[i - 1], series[i]
     kept = kept + 1
     series[kept] = counter and b or a and b and math.max(a, b) or a or b
   end
-  for at = #series, kept + 1, -1 do series[at] = nil end
+  for i = #series, kept + 1, -1 do series[i] = nil end
 end
 
-local function append(witness, time, value)
-  for _, row in ipairs(witness.rows) do
-    for index in ipairs(witness.metrics) do
-      local series = row.series[index]
-      local now = value(row, index, series[#series])
-      series[#series + 1] = now
+-- Appends a sample to every series, using value(member, metric_index, previous_value).
+local function append(collector, time, value)
+  for _, member in ipairs(collector.members) do
+    for index in ipairs(collector.metrics) do
+      local series = member.series[index]
+      series[#series + 1] = value(member, index, series[#series])
     end
   end
-  witness.times[#witness.times + 1] = time
+  collector.times[#collector.times + 1] = time
 end
 
--- Something happens again: the next look is soon.
-function Witness:wake()
-  if self.rest > 1 then self.at, self.rest = math.min(self.at, self.world:now()), 1 end
+--- Cancels the idle backoff, so that the start of new activity is sampled.
+function Collector:wake()
+  if self.backoff > 1 then self.due, self.backoff = math.min(self.due, self.world:now()), 1 end
 end
 
--- Called by the world when its clock shows `at`, or is beyond.
-function Witness:sample(now)
+--- Takes a sample unless no turn has run since the last one. The world calls this at `self.due`.
+---@param now number virtual time in nanoseconds
+function Collector:sample(now)
   local turn = tonumber(self.world.pointer.turn)
   if turn == self.turn then
-    self.quiet_at, self.rest = now, math.min(self.rest * 2, REST_MAX)
-    self.at = now + self.step * self.rest
+    self.idle_until, self.backoff = now, math.min(self.backoff * 2, MAX_BACKOFF)
+    self.due = now + self.interval * self.backoff
     return
   end
-  if self.quiet_at and #self.times > 0 then -- Until then all was as before.
-    append(self, self.quiet_at, function(_, _, last) return last end)
+  if self.idle_until and #self.times > 0 then
+    -- Repeat the last sample at the end of the idle period, so that charts stay flat across it.
+    append(self, self.idle_until, function(_, _, last) return last end)
   end
-  append(self, now, function(row, index) return value_of(self, row, index) end)
-  self.turn, self.quiet_at, self.rest = turn, nil, 1
-  if #self.times >= SAMPLES_MAX then
-    thin(self.times, true)
-    for _, row in ipairs(self.rows) do
-      for index, metric in ipairs(self.metrics) do thin(row.series[index], metric.counter) end
+  append(self, now, function(member, index) return metric_value(self, member, index) end)
+  self.turn, self.idle_until, self.backoff = turn, nil, 1
+  if #self.times >= MAX_SAMPLES then
+    downsample(self.times, true)
+    for _, member in ipairs(self.members) do
+      for i, metric in ipairs(self.metrics) do downsample(member.series[i], metric.counter) end
     end
-    self.step = self.step * 2
+    self.interval = self.interval * 2
   end
-  self.at = now + self.step
+  self.due = now + self.interval
 end
 
--- What a counter comes to now, of all members together.
-function Witness:total(name)
+--- Returns the current value of the named metric, summed over all members.
+function Collector:total(name)
   local sum = 0
   for index, metric in ipairs(self.metrics) do
-    for _, row in ipairs(metric.name == name and self.rows or {}) do
-      sum = sum + (value_of(self, row, index) or 0)
+    for _, member in ipairs(metric.name == name and self.members or {}) do
+      sum = sum + (metric_value(self, member, index) or 0)
     end
   end
   return sum
 end
 
--- ---- making one ---------------------------------------------------------------------------------
+-- ---- Construction -------------------------------------------------------------------------------
 
--- Of a sim that nobody has joined yet; `names`: a list of attributes to sample besides, or true.
-function Witness.new(sim, names)
-  local witness = setmetatable({
-    world = sim.world, at = 0, step = FIRST_STEP, rest = 1, turn = -1,
-    metrics = with_asked(names), times = {},
-    rows = {}, by_name = {},
-    marks = {}, marks_left_off = 0,
-    set = {}, journaled = {},
-    tap = assert(core.tap_open(sim.world.handle, { "dropped", 1 }, MARKS_MAX, -1)),
+--- Creates a collector and installs it as sim.world.collector.
+---@param sim neap.Sim must not have members yet
+---@param names true|string[] additional attributes to sample, as "layer.attribute"
+function Collector.new(sim, names)
+  local collector = setmetatable({
+    world = sim.world, due = 0, interval = INITIAL_INTERVAL, backoff = 1, turn = -1,
+    metrics = list_metrics(names), times = {},
+    members = {}, by_name = {},
+    marks = {}, marks_omitted = 0,
+    change_marks = {}, journaled = {},
+    tap = assert(core.tap_open(sim.world.handle, { "dropped", 1 }, MAX_MARKS, -1)),
     drops = {}, dropped = 0,
-    ring = ffi.new("struct neap_witness_row[?]", DELIVERIES_MAX), written = 0,
+    ring = ffi.new("struct neap_report_delivery[?]", MAX_DELIVERIES), written = 0,
     addresses = {}, address_list = {},
-  }, Witness)
-  sim.world.collector = witness
-  return witness
+  }, Collector)
+  sim.world.collector = collector
+  return collector
 end
 
-return Witness
+return Collector

@@ -1,31 +1,37 @@
--- delays: how long messages took, from leaving the sender for the first time until they were given
--- to the application.
+-- Computes delivery latency: the time from the first transmission of a message until it is passed
+-- to the receiving application.
 --
--- Both sides are in the order of time: when a numbered message was first sent (packets.lua) and
--- what the witness saw handed over.  A number that comes again in a stream, after its connection
--- began anew, stands for the later one from then on.
+-- First transmissions (from packets.lua) and deliveries (from the collector) are both in time order
+-- and are joined in one pass. If a new connection reuses a seqno, a delivery is matched with the
+-- latest message that had that seqno.
 
 local delays = {}
 
-local function place(from, to, seqno) return ("%s>%s#%s"):format(from or "?", to or "", seqno) end
+local function message_id(from, to, seqno)
+  return ("%s>%s#%s"):format(from or "?", to or "", seqno)
+end
 
--- Four numbers for each delivery of another's message: time since the one before, lane, key, delay.
-function delays.read(witness, read, lane_of)
-  local list, sent, next_first, before = {}, {}, 1, 0
-  witness:each_delivery(function(time, row, from, to, seqno)
-    local first = read.firsts[next_first]
+--- Matches deliveries with transmissions. Skips a member's own messages and those not in the log.
+---@param collector table
+---@param decoded table the result of packets.read
+---@return number[] deliveries four numbers per delivery: nanoseconds since the previous delivery,
+---  the receiver's lane, the message key, and the latency in nanoseconds
+function delays.read(collector, decoded)
+  local list, sent, next_first, previous_time = {}, {}, 1, 0
+  collector:each_delivery(function(time, member, from, to, seqno)
+    local first = decoded.first_sends[next_first]
     while first and first.time <= time do
-      sent[place(first.from, first.to, first.seqno)] = first
+      sent[message_id(first.from, first.to, first.seqno)] = first
       next_first = next_first + 1
-      first = read.firsts[next_first]
+      first = decoded.first_sends[next_first]
     end
-    local message = sent[place(from, to, seqno)]
-    local lane = lane_of[row.name]
-    if message and lane and read.names[from] ~= row.name then
-      local at = #list
-      list[at + 1], list[at + 2], list[at + 3] = time - before, lane, message.key
-      list[at + 4] = time - message.time
-      before = time
+    local message = sent[message_id(from, to, seqno)]
+    local lane = decoded.lane_of[member.name]
+    if message and lane and decoded.names[from] ~= member.name then
+      local n = #list
+      list[n + 1], list[n + 2], list[n + 3] = time - previous_time, lane, message.key
+      list[n + 4] = time - message.time
+      previous_time = time
     end
   end)
   return list

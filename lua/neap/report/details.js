@@ -1,8 +1,9 @@
-// details: what is known about the chosen packet, beside the diagram.
+// The panel beside the diagram. It describes the selected packet, or shows help if there is none.
 
+const MAX_HISTORY = 12; // Limit on the related packets, and on the deliveries, listed per message.
 const details = byId("details");
 
-function row(table, name, value, title) {
+function addRow(table, name, value, title) {
   const line = table.insertRow();
   const head = line.insertCell();
   head.textContent = name;
@@ -20,120 +21,130 @@ function linkTo(packet, text) {
   const link = element("button", "link", text);
   link.type = "button";
   link.addEventListener("click", () => {
-    choose(packet, true);
-    showTime(packet.sent);
+    select(packet, true);
+    scrollToTime(packet.sent);
   });
   return link;
 }
 
-function steps() {
+function stepButtons() {
   const box = element("div", "steps");
-  for (const [text, step, title] of [["\u2190", -1, "The one before"], ["\u2192", 1, "The next"]]) {
+  const buttons = [["\u2190", -1, "Previous packet"], ["\u2192", 1, "Next packet"]];
+  for (const [text, step, title] of buttons) {
     const button = element("button", "", text);
     button.type = "button";
     button.title = title;
-    button.addEventListener("click", () => chooseNext(step));
+    button.addEventListener("click", () => selectNext(step));
     box.append(button);
   }
   return box;
 }
 
-// ---- the packet ---------------------------------------------------------------------------------
+// ---- Packet -------------------------------------------------------------------------------------
 
 function receiverText(packet, copy) {
-  const end = copy.lost ? copy.lost : `${timeText(copy.at, NS.us)}, after ${
-    durationText(copy.at - packet.sent)}`;
-  const marks = (copy.marks & TWICE ? ", a copy" : "")
-    + (copy.marks & RULED ? ", without what a rule took" : "");
-  return end + marks;
+  const outcome = copy.lost
+    || `${timeText(copy.arrival, NS.us)}, after ${durationText(copy.arrival - packet.sent)}`;
+  return outcome + (copy.flags & DUPLICATE ? ", duplicated by the network" : "")
+    + (copy.flags & MODIFIED ? ", modified by a fault rule" : "");
 }
 
 function showPacket(packet) {
   const kind = run.kinds[packet.kind];
-  details.append(steps(), element("div", "title", packet.label));
-  const way = element("div", "way");
+  details.append(stepButtons(), element("div", "title", packet.label));
+  const badges = element("div", "badges");
   const chip = badge(kind.name);
   chip.title = kind.doc;
   chip.prepend(lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name]), " ");
-  way.append(chip);
-  if (packet.marks & MULTICAST) way.append(badge("multicast"));
-  if (packet.marks & BACKGROUND) way.append(badge("background"));
-  if (packet.marks & BROKEN) way.append(badge("cannot be decoded", true));
-  details.append(way);
+  badges.append(chip);
+  if (packet.flags & MULTICAST) badges.append(badge("multicast"));
+  if (packet.flags & BACKGROUND) badges.append(badge("background"));
+  if (packet.flags & MALFORMED) badges.append(badge("cannot be decoded", true));
+  details.append(badges);
   const table = element("table");
-  row(table, "from", run.lanes[packet.from]);
-  row(table, "sent", timeText(packet.sent, NS.us));
-  row(table, "size", bytesText(packet.size));
+  addRow(table, "from", run.lanes[packet.from]);
+  addRow(table, "sent", timeText(packet.sent, NS.us));
+  addRow(table, "size", bytesText(packet.size));
   for (const copy of packet.copies) {
     const text = receiverText(packet, copy);
-    row(table, `to ${copy.to >= 0 ? run.lanes[copy.to] : "nobody"}`,
+    addRow(table, `to ${copy.to >= 0 ? run.lanes[copy.to] : "unknown host"}`,
       copy.lost ? badge(text, true) : text);
   }
   details.append(table);
 }
 
-// ---- its messages -------------------------------------------------------------------------------
+// ---- Messages -----------------------------------------------------------------------------------
 
-function showHeader([number, ...values]) {
-  const [layer, word, names, docs] = run.templates[number];
+function renderHeader([number, ...values]) {
+  const [layer, type, names, docs] = run.templates[number];
   const box = element("div", "header");
   const head = element("div");
   const name = element("span", "layer", layer);
-  name.title = run.layers.find((one) => one.name === layer)?.doc || "";
-  head.append(name, " ", element("span", "word", word));
+  name.title = run.layers.find((item) => item.name === layer)?.doc || "";
+  head.append(name, " ", element("span", "type", type));
   box.append(head);
   const table = element("table");
-  for (const [at, field] of names.entries()) {
-    if (field === "type" && word) continue;
-    row(table, field, String(values[at]), docs[at]);
+  for (const [i, field] of names.entries()) {
+    if (field === "type" && type) continue;
+    addRow(table, field, String(values[i]), docs[i]);
   }
   if (table.rows.length) box.append(table);
   return box;
 }
 
-// The other times that this message was sent, asked for, and given to applications.
-function showFate(message) {
+// Returns a table of a message's other transmissions, the requests for it, and its deliveries.
+function messageHistory(message) {
   const table = element("table");
-  const others = [message.key, ...message.asked].flatMap((key) => carriers.get(key) || [])
-    .filter(({ packet }) => packet !== view.chosen).sort((a, b) => a.packet.sent - b.packet.sent);
-  for (const { packet, asks } of others.slice(0, 12)) {
-    row(table, asks ? "asked for" : "sent", linkTo(packet,
+  const others = [message.key, ...message.requested]
+    .flatMap((key) => packetsByKey.get(key) || [])
+    .filter(({ packet }) => packet !== view.selected)
+    .sort((a, b) => a.packet.sent - b.packet.sent);
+  for (const { packet, isRequest } of others.slice(0, MAX_HISTORY)) {
+    addRow(table, isRequest ? "requested" : "sent", linkTo(packet,
       `${timeText(packet.sent, NS.us)} by ${run.lanes[packet.from]}`));
   }
-  if (others.length > 12) row(table, "", `and ${others.length - 12} more`);
-  for (const delivery of (deliveries.byKey.get(message.key) || []).slice(0, 12)) {
-    row(table, "delivered", `${run.lanes[delivery.lane]}, after ${durationText(delivery.delay)}`);
+  if (others.length > MAX_HISTORY) addRow(table, "", `and ${others.length - MAX_HISTORY} more`);
+  for (const delivery of (deliveries.byKey.get(message.key) || []).slice(0, MAX_HISTORY)) {
+    addRow(table, "delivered",
+      `${run.lanes[delivery.lane]}, after ${durationText(delivery.delay)}`);
   }
   return table;
 }
 
-function showMessage(message, place) {
+function renderMessage(message, title) {
   const box = element("div", "message");
-  const head = element("div", "way");
-  head.append(element("b", "", place), element("span", "quiet",
+  const head = element("div", "badges");
+  head.append(element("b", "", title), element("span", "muted",
     `${message.from || "?"} \u2192 ${message.to || "all"}`));
   for (const flag of message.flags.split("|")) if (flag) head.append(badge(flag));
   box.append(head);
   if (message.body) box.append(element("code", "body mono", message.body));
-  if (message.length) box.append(element("div", "quiet", `body of ${bytesText(message.length)}`));
-  for (const header of message.headers) box.append(showHeader(header));
-  const fate = showFate(message);
-  if (fate.rows.length) box.append(fate);
+  if (message.length) box.append(element("div", "muted", `body of ${bytesText(message.length)}`));
+  for (const header of message.headers) box.append(renderHeader(header));
+  const historyTable = messageHistory(message);
+  if (historyTable.rows.length) box.append(historyTable);
   return box;
 }
 
-const SIGNS = [["view", "came to a view"], ["toggle", "from nak to ack, or back"],
-  ["setting", "something else was set"], ["kill", "killed"], ["end", "closed"],
-  ["dropped", "a layer dropped a message"],
-  ["pause", "stands still"], ["warning", "warning"], ["cut", "the network was changed"]];
+const LEGEND = [
+  ["view", "View installed"],
+  ["toggle", "Retransmission mode changed"],
+  ["setting", "Parameter changed"],
+  ["kill", "Member killed"],
+  ["end", "Channel closed"],
+  ["dropped", "Message dropped by a layer"],
+  ["pause", "Member paused"],
+  ["warning", "Warning"],
+  ["cut", "Link cut or network partitioned"],
+];
 
-// How to go about it, and what the signs in the diagram say.
-function showHint() {
+// Shows usage instructions and the legend of mark icons.
+function showHelp() {
   const box = element("div", "empty");
-  box.append("Choose an arrow: its headers are shown here, and every other packet about the same "
-    + "message stands out. ", element("kbd", "", "\u2190"), " ", element("kbd", "", "\u2192"),
-  " step from packet to packet, ", element("kbd", "", "Ctrl"), " with the wheel zooms.");
-  for (const [kind, text] of SIGNS) {
+  box.append("Click an arrow to see its headers and highlight related packets. Press ",
+    element("kbd", "", "\u2190"), " or ", element("kbd", "", "\u2192"),
+    " to step through packets. Hold ", element("kbd", "", "Ctrl"), " and scroll to zoom.");
+  for (const [kind, text] of LEGEND) {
     const line = element("div", "sign");
     line.append(glyph(kind), text);
     box.append(line);
@@ -144,10 +155,10 @@ function showHint() {
 function showDetails(packet) {
   details.replaceChildren();
   details.scrollTop = 0;
-  if (!packet) return showHint();
+  if (!packet) return showHelp();
   showPacket(packet);
   const many = packet.messages.length > 1;
-  for (const [at, message] of packet.messages.entries()) {
-    details.append(showMessage(message, many ? `message ${at + 1}` : "message"));
+  for (const [i, message] of packet.messages.entries()) {
+    details.append(renderMessage(message, many ? `message ${i + 1}` : "message"));
   }
 }

@@ -1,65 +1,68 @@
--- report: one page about a simulated run, in one file that needs nothing else.
+-- Writes a self-contained HTML report of a simulation.
 --
---     local sim = neap.sim { seed = 7, report = true }     -- a witness watches from the start
+--     local sim = neap.sim { seed = 7, report = true }
 --     ...
 --     sim:report "run.html"
 --
---     log -> packets.lua -> decoded packets  \
---     witness.lua -> marks, samples,          > page.html with style.css, *.js and the run as JSON
---                    deliveries (delays.lua) /
+-- packets.lua decodes the packet log, collector.lua supplies timeline marks and metric samples, and
+-- delays.lua combines the two into delivery latencies. This file inserts the result into page.html
+-- as JSON, along with style.css and the scripts that render it. Without the option `report` there
+-- is no collector, and the page is drawn from the packet log alone.
 --
--- A sim that was made without `report` has no witness: what its log holds is drawn all the same,
--- and the page says what is missing.  Texts of the run are hostile: they are in the JSON only
--- (json.lua), and the page shows them as text.
+-- Member names and message bodies are untrusted. They appear only in the JSON, whose encoder
+-- escapes HTML metacharacters, and the scripts never insert them as markup.
 
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
-local errors = require "neap.base.errors"
 local packets = require "neap.report.packets"
 
 local report = {}
 
-local EVENTS = 20000 -- packets on links, the last ones
-local EVENTS_MAX = 200000
+-- Limits for the option `events`: how many of the latest packet log entries the diagram shows.
+local DEFAULT_EVENTS = 20000
+local MAX_EVENTS = 200000
 local OPTIONS = { title = "string", events = "number" }
-local SCRIPTS = { "model.js", "scale.js", "diagram.js", "touch.js", "details.js", "charts.js",
+
+-- The scripts are concatenated in this order and share one scope.
+local SCRIPTS = { "model.js", "scale.js", "diagram.js", "navigation.js", "details.js", "charts.js",
   "summary.js", "page.js" }
 
-local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
+local ASSET_DIR = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 
--- ---- what the page is told ----------------------------------------------------------------------
+-- ---- Page data ----------------------------------------------------------------------------------
 
-local function kind_rows()
-  local rows = {}
-  for index, kind in ipairs(kinds.list) do rows[index] = { name = kind, doc = kinds.doc[kind] } end
-  return rows
+local function describe_kinds()
+  local list = {}
+  for index, kind in ipairs(kinds.list) do list[index] = { name = kind, doc = kinds.doc[kind] } end
+  return list
 end
 
-local function layer_rows(read)
-  local known, rows = keys.set(classes.names()), {}
-  for index, name in ipairs(read.layers) do
+local function describe_layers(decoded)
+  local known, list = keys.set(classes.names()), {}
+  for index, name in ipairs(decoded.layers) do
     local class = known[name] and classes.find(name)
     local doc = class and class.class.doc ~= nil and ffi.string(class.class.doc) or ""
-    rows[index] = { name = name, doc = doc }
+    list[index] = { name = name, doc = doc }
   end
-  return rows
+  return list
 end
 
--- The settings of the network as they are now.
-local function settings_of(sim)
-  local rows = {}
+-- Returns the current settings of the simulated network as a list of { name, value }.
+local function network_settings(sim)
+  local list = {}
   for name in core.sim_setting_names():gmatch "%S+" do
-    rows[#rows + 1] = { name = name, value = core.sim_get(sim.handle, name) or "" }
+    list[#list + 1] = { name = name, value = core.sim_get(sim.handle, name) or "" }
   end
-  return rows
+  return list
 end
 
 local function open_channels(sim)
@@ -71,30 +74,32 @@ local function open_channels(sim)
   return list
 end
 
--- Rows of members: those that a witness saw, or those that are open now.
-local function member_rows(sim)
-  local rows, witness = {}, sim.world.collector
+-- Describes every member that the collector has seen or, without a collector, the open channels.
+local function describe_members(sim)
+  local list, collector = {}, sim.world.collector
   local open = {}
   for _, channel in ipairs(open_channels(sim)) do open[channel.name] = channel end
   local function add(name, stack, layers, last_view)
     local view = open[name] and open[name]:view()
-    rows[#rows + 1] = { name = name, stack = stack, layers = layers,
+    list[#list + 1] = { name = name, stack = stack, layers = layers,
       view = view and view.id or last_view or "", open = open[name] ~= nil }
   end
-  if witness then
-    for _, row in ipairs(witness.rows) do add(row.name, row.stack, row.layers, row.view) end
-    return rows
+  if collector then
+    for _, member in ipairs(collector.members) do
+      add(member.name, member.stack, member.layers, member.view)
+    end
+    return list
   end
   for _, channel in ipairs(open_channels(sim)) do
-    local layers = {}
-    for index, layer in ipairs(channel[PRIVATE].description.layers) do layers[index] = layer.name end
-    add(channel.name, channel[PRIVATE].description.name, layers)
+    local description, layers = channel[PRIVATE].description, {}
+    for index, layer in ipairs(description.layers) do layers[index] = layer.name end
+    add(channel.name, description.name, layers)
   end
-  return rows
+  return list
 end
 
--- Which checkers watch, with the sentence of each; and what they complained of.
-local function verdicts_of(sim, members)
+-- Returns the checker layers in use, their violations, and whether invariants were checked.
+local function check_results(sim, members)
   local checkers, seen = {}, {}
   for _, member in ipairs(members) do
     for _, name in ipairs(member.layers) do
@@ -109,105 +114,109 @@ local function verdicts_of(sim, members)
     checked = sim.world.pointer.checking and true or false }
 end
 
-local function series_of(witness)
+local function sample_data(collector)
   local members, metrics = {}, {}
-  for index, metric in ipairs(witness.metrics) do
+  for index, metric in ipairs(collector.metrics) do
     metrics[index] = { name = metric.name, counter = metric.counter or false }
-    if metric.asked then
-      metrics[index].asked = { unit = metric.unit, doc = metric.doc, problem = metric.problem
-        or not metric.known and ("no stack has %s"):format(metric.of[1]) or "" }
+    if metric.custom then
+      local problem = metric.problem
+        or not metric.known and ("no stack has the attribute %s"):format(metric.name) or ""
+      metrics[index].custom = { unit = metric.unit, doc = metric.doc, problem = problem }
     end
   end
-  for index, row in ipairs(witness.rows) do
-    members[index] = { name = row.name, series = row.series }
+  for index, member in ipairs(collector.members) do
+    members[index] = { name = member.name, series = member.series }
   end
-  return { times = witness.times, metrics = metrics, members = members }
+  return { times = collector.times, metrics = metrics, members = members }
 end
 
-local function mark_rows(witness, lane_of)
-  local rows = {}
-  for index, mark in ipairs(witness:all_marks()) do
-    rows[index] = { mark.time, mark.kind, mark.member and lane_of[mark.member] or -1, mark.text,
+-- Encodes each mark as { time, kind, lane, text, label }. Lane -1 stands for the whole network.
+local function encode_marks(collector, lane_of)
+  local list = {}
+  for index, mark in ipairs(collector:all_marks()) do
+    list[index] = { mark.time, mark.kind, mark.member and lane_of[mark.member] or -1, mark.text,
       mark.label }
   end
-  return rows
+  return list
 end
 
--- The last rows of the log, and how many there are before them; `full`: and were once.
-local function log_of(sim, events)
-  local rows, count = {}, core.sim_log_count(sim.handle)
+-- Returns the last `events` entries of the packet log, the number of earlier entries, and whether
+-- the log is full, in which case older entries may have been overwritten.
+local function log_tail(sim, events)
+  local list, count = {}, core.sim_log_count(sim.handle)
   local first = math.max(1, count - events + 1)
-  for row = first, count do rows[#rows + 1] = core.sim_log(sim.handle, row) end
-  return rows, first - 1, count > 0 and count == sim.world.log_size
+  for index = first, count do list[#list + 1] = core.sim_log(sim.handle, index) end
+  return list, first - 1, count > 0 and count == sim.world.log_size
 end
 
-local function told(sim, options)
-  local witness, members = sim.world.collector, member_rows(sim)
-  local rows, before, full = log_of(sim, options.events or EVENTS)
-  local read = packets.read(rows, sim.world, sim.hosts)
-  local lane_of = {}
-  for index, name in ipairs(read.lanes) do lane_of[name] = index - 1 end
-  if witness then witness:sample(sim:now()) end
-  local marks = witness and mark_rows(witness, lane_of) or {}
+-- Returns the table that the scripts see as `run`.
+local function page_data(sim, options)
+  local collector, members = sim.world.collector, describe_members(sim)
+  local log, skipped, full = log_tail(sim, options.events or DEFAULT_EVENTS)
+  local decoded = packets.read(log, sim.world, sim.hosts)
+  if collector then collector:sample(sim:now()) end
+  local marks = collector and encode_marks(collector, decoded.lane_of) or {}
   return {
     title = options.title or "", seed = sim.seed, now = sim:now(), hash = sim:hash(),
-    watched = witness ~= nil, logged = sim.world.log_size > 0,
-    settings = settings_of(sim), members = members, verdicts = verdicts_of(sim, members),
-    counts = sim:counts(), lanes = read.lanes, kinds = kind_rows(), layers = layer_rows(read),
-    strings = read.strings, templates = read.templates, packets = read.list,
-    events = read.events, left_off = before + read.left_off, log_full = full,
-    deliveries = witness and delays.read(witness, read, lane_of) or {},
-    marks = marks, dropped = witness and witness.dropped or 0,
-    marks_left_off = witness and witness.marks_left_off or 0,
-    samples = witness and series_of(witness) or { times = {}, metrics = {}, members = {} },
+    collected = collector ~= nil, logged = sim.world.log_size > 0,
+    settings = network_settings(sim), members = members, checks = check_results(sim, members),
+    counts = sim:counts(), lanes = decoded.lanes,
+    kinds = describe_kinds(), layers = describe_layers(decoded),
+    strings = decoded.strings, templates = decoded.templates, packets = decoded.list,
+    events = decoded.events, omitted = skipped + decoded.omitted, log_full = full,
+    deliveries = collector and delays.read(collector, decoded) or {},
+    marks = marks, dropped = collector and collector.dropped or 0,
+    marks_omitted = collector and collector.marks_omitted or 0,
+    samples = collector and sample_data(collector) or { times = {}, metrics = {}, members = {} },
   }
 end
 
--- ---- the page -----------------------------------------------------------------------------------
+-- ---- HTML ---------------------------------------------------------------------------------------
 
-local function text_of(name)
-  local file = assert(io.open(here .. name, "rb"))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
+local function read_asset(name) return assert(fs.read_file(ASSET_DIR .. name)) end
 
--- For what stands in HTML itself: the title.
-local function escaped(text)
+local function escape_html(text)
   return (text:gsub("[&<>\"']", function(c) return ("&#%d;"):format(c:byte()) end))
 end
 
-local function check(options)
+local function check_options(options)
   local events = Options.check("report", options, OPTIONS).events
-  if events and not (events >= 1 and events <= EVENTS_MAX) then
-    errors.raise("report: option 'events' must be between 1 and %d, got %s", EVENTS_MAX, events)
+  if events and not (events >= 1 and events <= MAX_EVENTS) then
+    errors.raise("report: option 'events' must be between 1 and %d, got %s", MAX_EVENTS, events)
   end
 end
 
--- The page as text.
+--- Renders the report. Raises an error if an option is invalid or the simulation is closed.
+---@param sim neap.Sim
+---@param options? table `title` and `events`, as for sim:report
+---@return string html
 function report.html(sim, options)
   options = options or {}
-  check(options)
-  if sim.world.finished then errors.raise "a report is made before its sim is closed" end
+  check_options(options)
+  if sim.world.finished then errors.raise "report: the simulation is already closed" end
   local scripts = {}
-  for index, name in ipairs(SCRIPTS) do scripts[index] = text_of(name) end
+  for index, name in ipairs(SCRIPTS) do scripts[index] = read_asset(name) end
   local parts = {
-    title = escaped(options.title or ("Neap, seed %d"):format(sim.seed)),
-    style = text_of "style.css",
+    title = escape_html(options.title or ("Neap, seed %d"):format(sim.seed)),
+    style = read_asset "style.css",
     script = "(() => {\n\"use strict\";\n" .. table.concat(scripts, "\n") .. "})();",
-    data = json.encode(told(sim, options)),
+    data = json.encode(page_data(sim, options)),
   }
-  return (text_of("page.html"):gsub("{{(%w+)}}", parts))
+  return (read_asset("page.html"):gsub("{{(%w+)}}", parts))
 end
 
--- Writes it: true, or nil, "system" and why.
+--- Writes the result of report.html(sim, options) to the file `path`.
+---@return true|nil ok
+---@return string? code "system" if the file cannot be written
+---@return string? detail
 function report.write(sim, path, options)
   if type(path) ~= "string" or path == "" then
-    errors.raise("report takes a file to write: report \"run.html\"")
+    errors.raise("report: expected a file name such as \"run.html\", got %s",
+      path == "" and "an empty string" or type(path))
   end
-  local ok, why = fs.write_file(path, report.html(sim, options))
+  local ok, detail = fs.write_file(path, report.html(sim, options))
   if ok then return true end
-  return nil, "system", why
+  return nil, "system", detail
 end
 
 return report

@@ -1,28 +1,31 @@
--- kinds: what a message is for, in eight words, so that a picture needs eight kinds of lines.
+-- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
--- A row names a header and a word of its type (true: any).  Of a message's headers, top first, the
--- first with a row that is more than "data" decides.  A message that was there before is "again",
--- whatever it carries.  Headers of layers without a row, such as one's own, make it "other" if
--- nobody else numbers it.
+-- Headers are examined from the top of the stack down, and the first whose kind is not "data"
+-- decides. If no header has a kind, the message is "data", unless it has no body and carries a
+-- header of an unlisted layer, which makes it "other".
 
 local kinds = {}
 
-kinds.list = { "data", "again", "request", "ack", "announcement", "control", "heartbeat", "other" }
+--- The kind names in legend order. model.js and style.css define a line style for each.
+kinds.list = { "data", "retransmission", "request", "ack", "announcement", "control", "heartbeat",
+  "other" }
 
+--- Tooltips for the legend, by kind.
 kinds.doc = {
-  data = "a message, for the first time",
-  again = "a message that was sent before",
-  request = "asks for what is missing",
-  ack = "says what is there: acks, votes, credits, answers to rsvp",
-  announcement = "says how far the sender is",
-  control = "discovery, membership, modes, settings, states",
-  heartbeat = "is anybody there?",
-  other = "of layers that this page has no word for",
+  data = "First transmission of a message",
+  retransmission = "Repeated transmission of a message",
+  request = "Request for missing messages (NAK) or for flow control credits",
+  ack = "Ack, stability message, credit grant or RSVP response",
+  announcement = "Announcement of a sender's progress, which lets receivers detect tail loss",
+  control = "Discovery, membership, mode change, group settings or state transfer",
+  heartbeat = "Failure detection",
+  other = "Undecodable packet, or control message of a custom layer",
 }
 
-local ROWS = {
-  nakack = { msg = "data", xmit_req = "request", xmit_rsp = "again", highest = "announcement",
-    ack = "ack", mode = "control", purged = "ack" },
+-- Kinds by layer name and header type. The key `true` matches all remaining types.
+local HEADER_KINDS = {
+  nakack = { msg = "data", xmit_req = "request", xmit_rsp = "retransmission",
+    highest = "announcement", ack = "ack", mode = "control", purged = "ack" },
   unicast = { data = "data", xmit_req = "request", send_first = "request", ack = "ack",
     stable = "ack", empty = "announcement", none = "ack", [true] = "control" },
   stable = { [true] = "ack" },
@@ -39,39 +42,41 @@ local ROWS = {
   verify_suspect = { [true] = "heartbeat" },
 }
 
--- The header's word: "msg", "ack"; nil where it has none.
-local function row_of(header)
-  local rows = ROWS[header.name]
-  if not rows then return nil end
-  return header.type_name and rows[header.type_name] or rows[true]
+-- Returns the kind that a header implies, or nil if it implies none.
+local function header_kind(header)
+  local by_type = HEADER_KINDS[header.name]
+  if not by_type then return nil end
+  return header.type_name and by_type[header.type_name] or by_type[true]
 end
 
--- The kind of a message as neap.dissect gives it, and the header that decided.
-function kinds.of(message)
-  local numbered, foreign
+--- Classifies a message.
+---@param message table as decoded by neap.wire.dissect
+---@return string kind
+---@return table|nil header the header that determined the kind
+function kinds.classify(message)
+  local data_header, unlisted
   for _, header in ipairs(message.headers) do
-    local kind = row_of(header)
-    if kind == "again" then return "again", header end
+    local kind = header_kind(header)
     if kind == "data" then
-      numbered = numbered or header
+      data_header = data_header or header
     elseif kind then
       return kind, header
-    elseif header.name ~= "tp" and not ROWS[header.name] then
-      foreign = foreign or header
+    elseif header.name ~= "tp" and not HEADER_KINDS[header.name] then
+      unlisted = unlisted or header
     end
   end
-  if numbered then return "data", numbered end
-  if foreign then return message.body and "data" or "other", foreign end
+  if data_header then return "data", data_header end
+  if unlisted then return message.body and "data" or "other", unlisted end
   return "data", nil
 end
 
--- Of several messages in one packet, what it is drawn as.
-local RANK = { again = 8, control = 7, request = 6, data = 5, other = 4, ack = 3, announcement = 2,
-  heartbeat = 1 }
+local PRIORITY = { retransmission = 8, control = 7, request = 6, data = 5, other = 4, ack = 3,
+  announcement = 2, heartbeat = 1 }
 
-function kinds.stronger(a, b)
+--- Returns the kind to draw for a packet that bundles messages of kinds `a` (may be nil) and `b`.
+function kinds.dominant(a, b)
   if not a then return b end
-  return RANK[b] > RANK[a] and b or a
+  return PRIORITY[b] > PRIORITY[a] and b or a
 end
 
 return kinds

@@ -1,30 +1,34 @@
-// model: the run as arrays, and words for its times.
+// Unpacks the embedded run data (see init.lua and packets.lua), and defines the filter state and
+// the formatting helpers that the other scripts share. Times are in virtual nanoseconds.
 //
-// Whatever comes from the run gets into the page as text (textContent, fillText), never as markup.
+// Strings from the run are untrusted. Insert them with textContent or fillText, never as markup.
 
 const run = JSON.parse(document.getElementById("run").textContent);
 const NS = { us: 1e3, ms: 1e6, s: 1e9 };
-const MULTICAST = 1, BACKGROUND = 2, BROKEN = 4; // ORDER: packets.lua
-const TWICE = 1, RULED = 2;
+
+// Packet flags, copy flags and the width of the layer bit mask. These must match packets.lua.
+const MULTICAST = 1, BACKGROUND = 2, MALFORMED = 4;
+const DUPLICATE = 1, MODIFIED = 2;
+const MAX_LAYERS = 30;
 
 const byId = (id) => document.getElementById(id);
 
 function element(tag, className, text) {
-  const made = document.createElement(tag);
-  if (className) made.className = className;
-  if (text !== undefined) made.textContent = text;
-  return made;
+  const node = document.createElement(tag);
+  if (className) node.className = className;
+  if (text !== undefined) node.textContent = text;
+  return node;
 }
 
-function drawn(tag, attributes) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  for (const name in attributes) made.setAttribute(name, attributes[name]);
-  return made;
+function svgNode(tag, attributes) {
+  const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const name in attributes) node.setAttribute(name, attributes[name]);
+  return node;
 }
 
-// ---- words --------------------------------------------------------------------------------------
+// ---- Formatting ---------------------------------------------------------------------------------
 
-// Three digits that count: 12.4 ms, 1.20 s.
+// Formats a duration with three significant digits: "12.4 ms", "1.20 s".
 function durationText(ns) {
   if (ns === 0) return "0 ms";
   const [unit, name] = ns >= NS.s ? [NS.s, "s"] : ns >= NS.ms ? [NS.ms, "ms"]
@@ -34,7 +38,7 @@ function durationText(ns) {
   return `${value.toFixed(digits)} ${name}`;
 }
 
-// A point in time; `step`: how close the next one could be.
+// Formats a time in seconds, with enough decimals to distinguish times that are `step` apart.
 function timeText(ns, step = NS.ms / 10) {
   const digits = step >= NS.s ? 0 : Math.min(9, Math.ceil(-Math.log10(step / NS.s) - 1e-9));
   return `${(ns / NS.s).toFixed(digits)} s`;
@@ -50,30 +54,32 @@ function bytesText(bytes) {
   return bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
 }
 
-function plural(count, word) {
-  return `${countText(count)} ${word}${count === 1 ? "" : "s"}`;
+function plural(count, noun) {
+  return `${countText(count)} ${noun}${count === 1 ? "" : "s"}`;
 }
 
-// ---- packets ------------------------------------------------------------------------------------
+// ---- Packets ------------------------------------------------------------------------------------
 
-function unpack(list, strings) {
+// Converts encoded packets to objects. A packet has one copy per receiver. A lost copy has a null
+// `arrival` and the reason in `lost`.
+function unpackPackets(list, strings) {
   let time = 0;
-  return list.map(([since, from, kind, label, layers, marks, size, messages, raw], index) => {
-    time += since;
+  return list.map(([delta, from, kind, label, layers, flags, size, messages, raw], index) => {
+    time += delta;
     const copies = [];
-    for (let at = 0; at < raw.length; at += 3) {
-      const took = raw[at + 1];
-      copies.push({ to: raw[at], at: took < 0 ? null : time + took, marks: raw[at + 2],
-        lost: took < 0 ? strings[-1 - took] : null });
+    for (let i = 0; i < raw.length; i += 3) {
+      const transit = raw[i + 1];
+      copies.push({ to: raw[i], arrival: transit < 0 ? null : time + transit, flags: raw[i + 2],
+        lost: transit < 0 ? strings[-1 - transit] : null });
     }
-    return { index, sent: time, from, kind, label: strings[label], layers, marks, size, copies,
+    return { index, sent: time, from, kind, label: strings[label], layers, flags, size, copies,
       messages: messages.map((message) => unpackMessage(message, strings)) };
   });
 }
 
-function unpackMessage([kind, flags, from, to, body, length, key, headers, asked], strings) {
+function unpackMessage([kind, flags, from, to, body, length, key, headers, requested], strings) {
   return { kind, flags: strings[flags], from: strings[from], to: strings[to], body: strings[body],
-    length, key, headers, asked: asked || [] };
+    length, key, headers, requested: requested || [] };
 }
 
 function median(values) {
@@ -81,48 +87,51 @@ function median(values) {
   return sorted.length ? sorted[sorted.length >> 1] : 0;
 }
 
-// One arrow for each receiver, in the order of sending.  What was lost is drawn as if it had taken
-// as long as packets take as a rule.
-function arrowsOf(packets) {
-  const flights = [];
-  for (const packet of packets) {
-    for (const copy of packet.copies) if (copy.at !== null) flights.push(copy.at - packet.sent);
-  }
-  const usual = median(flights) || NS.ms;
-  const list = [];
-  let longest = usual;
+// Builds one arrow per copy, sorted by send time. Also returns the median (`typical`) and longest
+// transit times. A lost copy is drawn with the slope of the median transit time.
+function buildArrows(packets) {
+  const transits = [];
   for (const packet of packets) {
     for (const copy of packet.copies) {
-      const end = copy.at === null ? packet.sent + usual : copy.at;
+      if (copy.arrival !== null) transits.push(copy.arrival - packet.sent);
+    }
+  }
+  const typical = median(transits) || NS.ms;
+  const list = [];
+  let longest = typical;
+  for (const packet of packets) {
+    for (const copy of packet.copies) {
+      const end = copy.arrival === null ? packet.sent + typical : copy.arrival;
       longest = Math.max(longest, end - packet.sent);
       list.push({ packet, copy, from: packet.from, to: copy.to, sent: packet.sent, end });
     }
   }
-  return { list, usual, longest };
+  return { list, typical, longest };
 }
 
-// Which packets carry a message, or ask for it, by its key.
-function carriersOf(packets) {
-  const carriers = new Map();
-  const add = (key, packet, asks) => {
-    if (!carriers.has(key)) carriers.set(key, []);
-    carriers.get(key).push({ packet, asks });
+// Maps each message key to the packets that carry the message or request its retransmission.
+function indexByKey(packets) {
+  const packetsByKey = new Map();
+  const add = (key, packet, isRequest) => {
+    if (!packetsByKey.has(key)) packetsByKey.set(key, []);
+    packetsByKey.get(key).push({ packet, isRequest });
   };
   for (const packet of packets) {
     for (const message of packet.messages) {
       if (message.key >= 0) add(message.key, packet, false);
-      for (const key of message.asked) add(key, packet, true);
+      for (const key of message.requested) add(key, packet, true);
     }
   }
-  return carriers;
+  return packetsByKey;
 }
 
-function deliveriesOf(raw) {
+// Unpacks the output of delays.lua and indexes it by message key.
+function unpackDeliveries(raw) {
   const list = [], byKey = new Map();
   let time = 0;
-  for (let at = 0; at < raw.length; at += 4) {
-    time += raw[at];
-    const delivery = { time, lane: raw[at + 1], key: raw[at + 2], delay: raw[at + 3] };
+  for (let i = 0; i < raw.length; i += 4) {
+    time += raw[i];
+    const delivery = { time, lane: raw[i + 1], key: raw[i + 2], delay: raw[i + 3] };
     list.push(delivery);
     if (!byKey.has(delivery.key)) byKey.set(delivery.key, []);
     byKey.get(delivery.key).push(delivery);
@@ -130,74 +139,82 @@ function deliveriesOf(raw) {
   return { list, byKey };
 }
 
-const packets = unpack(run.packets, run.strings);
-const arrows = arrowsOf(packets);
-const carriers = carriersOf(packets);
-const deliveries = deliveriesOf(run.deliveries);
+const packets = unpackPackets(run.packets, run.strings);
+const arrows = buildArrows(packets);
+const packetsByKey = indexByKey(packets);
+const deliveries = unpackDeliveries(run.deliveries);
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
 
-// ---- what is shown ------------------------------------------------------------------------------
+// ---- Filters ------------------------------------------------------------------------------------
 
-// Layers and lanes: those that were chosen, all if none is.
-const shown = { kinds: new Set(run.kinds.map((_, index) => index)), layers: 0, lanes: new Set(),
+// An empty `layers` mask or `lanes` set selects everything. Heartbeats are hidden initially.
+const filters = { kinds: new Set(run.kinds.map((_, index) => index)), layers: 0, lanes: new Set(),
   find: "" };
-shown.kinds.delete(run.kinds.findIndex((kind) => kind.name === "heartbeat"));
+filters.kinds.delete(run.kinds.findIndex((kind) => kind.name === "heartbeat"));
 
-function textOf(message) {
-  const words = [message.body, message.from, message.to, message.flags];
+function searchText(message) {
+  const terms = [message.body, message.from, message.to, message.flags];
   for (const [number, ...values] of message.headers) {
-    const [layer, word, names] = run.templates[number];
-    words.push(layer, word, ...names.map((name, at) => `${name}=${values[at]}`));
+    const [layer, type, names] = run.templates[number];
+    terms.push(layer, type, ...names.map((name, i) => `${name}=${values[i]}`));
   }
-  return words.join(" ");
+  return terms.join(" ");
 }
 
 function matches(packet, find) {
   if (packet.label.toLowerCase().includes(find)) return true;
-  return packet.messages.some((message) => textOf(message).toLowerCase().includes(find));
+  return packet.messages.some((message) => searchText(message).toLowerCase().includes(find));
 }
 
-// Which packets are shown, by index.
+// Returns an array, indexed by packet, with 1 for each packet that passes the filter.
 function visiblePackets() {
   const visible = new Uint8Array(packets.length);
-  const find = shown.find.trim().toLowerCase();
+  const find = filters.find.trim().toLowerCase();
   for (const packet of packets) {
-    visible[packet.index] = shown.kinds.has(packet.kind)
-      && (!shown.layers || (packet.layers & shown.layers) !== 0)
+    visible[packet.index] = filters.kinds.has(packet.kind)
+      && (!filters.layers || (packet.layers & filters.layers) !== 0)
       && (!find || matches(packet, find)) ? 1 : 0;
   }
   return visible;
 }
 
-// The place of each lane from the left, -1 for those left out.
-function lanePlaces() {
+// Returns the column of each lane, counted from the left, or -1 if the lane is filtered out.
+function laneColumns() {
   let next = 0;
-  return run.lanes.map((_, lane) => !shown.lanes.size || shown.lanes.has(lane) ? next++ : -1);
+  return run.lanes.map((_, lane) => !filters.lanes.size || filters.lanes.has(lane) ? next++ : -1);
 }
 
-// ---- colours ------------------------------------------------------------------------------------
+// ---- Colours and line styles --------------------------------------------------------------------
 
 const probe = element("span");
 probe.hidden = true;
 document.body.append(probe);
 
-// What a colour of the style sheet is now, light or dark.
-function colour(name) {
+// Resolves a CSS colour variable for the current theme, because a canvas cannot use var().
+function resolveColour(name) {
   probe.style.color = `var(--${name})`;
   return getComputedStyle(probe).color;
 }
 
-const DASHES = { data: [], again: [9, 4], request: [2, 3], ack: [7, 3, 2, 3],
+const DASHES = { data: [], retransmission: [9, 4], request: [2, 3], ack: [7, 3, 2, 3],
   announcement: [4, 5], control: [], heartbeat: [1, 4], other: [12, 3, 3, 3] };
-const WIDTHS = { data: 1.4, again: 2, request: 2.2, ack: 1.3, announcement: 1.3, control: 2.2,
-  heartbeat: 1.2, other: 1.5 };
+const WIDTHS = { data: 1.4, retransmission: 2, request: 2.2, ack: 1.3, announcement: 1.3,
+  control: 2.2, heartbeat: 1.2, other: 1.5 };
 
 const MEMBER_COLOURS = ["one", "two", "three", "four", "five", "six", "seven", "eight"];
 const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1 2"];
 
-// ---- small pictures -----------------------------------------------------------------------------
+// ---- Marks and icons ----------------------------------------------------------------------------
 
+// Display names of mark kinds. Kinds that are not listed are displayed unchanged.
+const MARK_NAMES = { toggle: "mode change", setting: "parameter change", set: "network settings",
+  drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed" };
+
+const markName = (mark) => MARK_NAMES[mark.kind] || mark.kind;
+const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(" ");
+
+// SVG paths on a 16 x 16 grid, by mark kind. `note` is the fallback.
 const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H5l3-3m-3 3 3 3",
   setting: "M2 4h12M2 8h12M2 12h12M5 2v4M11 6v4M7 10v4", kill: "M3 3 13 13M13 3 3 13",
   dropped: "M8 2a6 6 0 1 0 .01 0M4 12l8-8",
@@ -206,17 +223,18 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8" };
 
 function glyph(kind) {
-  const svg = drawn("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
-  const tone = { kill: "bad", dropped: "bad", end: "soft", warning: "warn", toggle: "two",
+  const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
+  const colour = { kill: "bad", dropped: "bad", end: "soft", warning: "warn", toggle: "two",
     view: "accent" }[kind];
-  svg.append(drawn("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
-    stroke: `var(--${tone || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
+  svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
+    stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
   return svg;
 }
 
-function lineSample(tone, dash, width) {
-  const svg = drawn("svg", { width: 26, height: 10, "aria-hidden": "true" });
-  svg.append(drawn("path", { d: "M1 5h24", fill: "none", stroke: `var(--${tone})`,
+// Returns a short line for a legend.
+function lineSample(colour, dash, width) {
+  const svg = svgNode("svg", { width: 26, height: 10, "aria-hidden": "true" });
+  svg.append(svgNode("path", { d: "M1 5h24", fill: "none", stroke: `var(--${colour})`,
     "stroke-width": width, "stroke-dasharray": dash }));
   return svg;
 }

@@ -1,20 +1,17 @@
--- packets: the log of a simulated network, decoded for a page.
+-- Decodes the simulator's packet log into the compact arrays that model.js unpacks.
 --
---     packets.read(rows, world)   rows: sim:log().  Gives
---       strings     what texts stand for by number, from 0
---       templates   kinds of headers: { layer, word, names of fields, docs of fields }
---       layers      names of layers that speak
---       list        a packet each: { sent since the one before, lane of the sender, kind, label,
---                   layers (bits), marks (bits), size, messages, copies }
---       firsts      when each numbered message was sent first: { time, stream, seqno, key }
+--     packet     { ns since the previous packet, sender lane, kind, label*, layer bit mask,
+--                  packet flags, size, messages, copies }
+--     message    { kind, flags*, source*, destination*, body preview*, body length, key or -1,
+--                  headers, keys requested for retransmission }
+--     header     { template index, field value ... }
+--     template   { layer name, header type, field names, field descriptions }
+--     copies     three numbers per receiver: lane, transit time in ns, copy flags. For a lost copy,
+--                the transit time is replaced by -1 - reason*.
 --
---     message     { kind, flags, source, destination, body, length, key, headers, keys asked for }
---     header      { template, value of each field ... }
---     copies      for each receiver: lane, time it took (lost: -1 - number of the reason), marks
---
--- A key is the number of one message of one stream, the same whenever it is sent.  Texts that come
--- often stand once.  Of a packet the first MESSAGES_SHOWN messages are told in full, and of all
--- packets DETAILS_MAX; labels and keys are those of all.
+-- Fields marked * are indexes into a string table. All indexes start at 0, for JavaScript. A lane
+-- is a member's column in the diagram. A key identifies one seqno of one stream, which links a
+-- message with its NAKs, retransmissions and deliveries.
 
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
@@ -24,41 +21,44 @@ local wire_format = require "neap.wire.format"
 
 local packets = {}
 
-local BYTES_MAX = 16 * 1024 * 1024 -- that are decoded, the last ones of the log
-local MESSAGES_SHOWN, DETAILS_MAX = 16, 80000
-local BODY_SHOWN = 48
-local RUNS_SHOWN = 6
-local LAYERS_MAX = 30 -- bits
+local MAX_LOG_BYTES = 16 * 1024 * 1024 -- Only this much of the end of the log is decoded.
 
--- Bits of a packet, and of a copy.
-local MULTICAST, BACKGROUND, BROKEN = 1, 2, 4
-local TWICE, RULED = 1, 2
+-- Limits on the messages encoded per packet and in total, to bound the page size. The first message
+-- of a packet is always encoded.
+local MAX_PER_PACKET, MAX_MESSAGES = 16, 80000
+local BODY_PREVIEW_BYTES = 48
+local MAX_RANGES = 6  -- Seqno ranges per label.
+local MAX_LAYERS = 30 -- The layer bit mask must fit in a positive 32-bit integer.
+
+-- Packet flags and copy flags. model.js has the same values.
+local MULTICAST, BACKGROUND, MALFORMED = 1, 2, 4
+local DUPLICATE, MODIFIED = 1, 2
 
 local kind_number = {}
 for number, kind in ipairs(kinds.list) do kind_number[kind] = number - 1 end
 
--- Texts by number, each once.
-local function numbers()
-  local list, of = {}, {}
+-- Returns an empty list, and a function that adds a string if it is new and returns its index.
+local function new_string_table()
+  local list, index_of = {}, {}
   return list, function(text)
-    if not of[text] then
+    if not index_of[text] then
       list[#list + 1] = text
-      of[text] = #list - 1
+      index_of[text] = #list - 1
     end
-    return of[text]
+    return index_of[text]
   end
 end
 
--- ---- words --------------------------------------------------------------------------------------
+-- ---- Labels -------------------------------------------------------------------------------------
 
--- "5 7..9" of a list of numbers that rises.
-local function runs(list)
+-- Formats an ascending list of seqnos as ranges, such as "5 7..9".
+local function format_ranges(list)
   local parts, first, last = {}, list[1], list[1]
   for index = 2, #list + 1 do
     local number = list[index]
     if number ~= last + 1 or index > #list then
       parts[#parts + 1] = first == last and tostring(first) or ("%d..%d"):format(first, last)
-      if #parts == RUNS_SHOWN and index <= #list then
+      if #parts == MAX_RANGES and index <= #list then
         parts[#parts + 1] = "..."
         break
       end
@@ -69,7 +69,8 @@ local function runs(list)
   return table.concat(parts, " ")
 end
 
-local function asked_of(message)
+-- Returns the seqnos listed in a retransmission request, or nil for any other message.
+local function requested_seqnos(message)
   local payload = message.payload
   local list = type(payload) == "table" and type(payload.value) == "table" and payload.value
   if list and type(list[1]) == "number" then return list end
@@ -80,33 +81,34 @@ local function seqno_of(header)
   return type(seqno) == "number" and seqno or nil
 end
 
-local ON_ALL_LAYERS = { nakack = true, unicast = true } -- whose words say enough
+-- Labels omit the names of these layers, which send most of the traffic.
+local IMPLIED_LAYERS = { nakack = true, unicast = true }
 
--- "msg 5", "xmit_req 7..9", "gms view": a message in a few words, and its number if it has one.
-local function label_of(message, header)
+-- Returns a short label such as "msg", "xmit_req 7..9" or "gms view", and the seqno if any.
+local function message_label(message, header)
   if not header then return "message" end
-  local word = header.type_name or ""
-  if not ON_ALL_LAYERS[header.name] or word == "" then
-    word = header.name .. (word ~= "" and " " .. word or "")
+  local label = header.type_name or ""
+  if not IMPLIED_LAYERS[header.name] or label == "" then
+    label = header.name .. (label ~= "" and " " .. label or "")
   end
-  local asked = asked_of(message)
-  if asked then return word .. " " .. runs(asked) end
-  return word, seqno_of(header)
+  local requested = requested_seqnos(message)
+  if requested then return label .. " " .. format_ranges(requested) end
+  return label, seqno_of(header)
 end
 
--- Of a packet: neighbours with rising numbers together, "msg 5..9, ack 3".
-local function together(labels)
+-- Joins the { label, seqno } pairs of a packet, merging consecutive seqnos: "msg 5..9, ack 3".
+local function join_labels(labels)
   local parts, index = {}, 1
   while index <= #labels do
-    local word, first = labels[index][1], labels[index][2]
+    local label, first = labels[index][1], labels[index][2]
     local last, upto = first, index
-    while first and labels[upto + 1] and labels[upto + 1][1] == word
+    while first and labels[upto + 1] and labels[upto + 1][1] == label
       and labels[upto + 1][2] == last + 1 do
       upto, last = upto + 1, last + 1
     end
     local number = first and (last > first and (" %d..%d"):format(first, last) or " " .. first)
-    parts[#parts + 1] = word .. (number or "")
-    if #parts == RUNS_SHOWN and upto < #labels then
+    parts[#parts + 1] = label .. (number or "")
+    if #parts == MAX_RANGES and upto < #labels then
       parts[#parts + 1] = ("and %d more"):format(#labels - upto)
       break
     end
@@ -115,44 +117,45 @@ local function together(labels)
   return table.concat(parts, ", ")
 end
 
+-- Returns false if the body has control characters or bytes that never occur in UTF-8.
 local function is_text(body)
   return not body:find "[%z\1-\8\11-\31\127]" and not body:find "[\192\193\245-\255]"
 end
 
-local function body_of(names, message)
-  local asked = asked_of(message)
-  if asked then return "asks for " .. runs(asked) end
+local function body_preview(names, message)
+  local requested = requested_seqnos(message)
+  if requested then return "requests " .. format_ranges(requested) end
   if message.payload_kind then return wire_format.body(names, message) end
   local body = message.body
   if not body then return "" end
-  local part = body:sub(1, BODY_SHOWN)
-  local text = is_text(part) and part or Field.hex(part:sub(1, BODY_SHOWN / 2))
+  local part = body:sub(1, BODY_PREVIEW_BYTES)
+  local text = is_text(part) and part or Field.hex(part:sub(1, BODY_PREVIEW_BYTES / 2))
   return text .. (#body > #part and "..." or "")
 end
 
--- ---- reading ------------------------------------------------------------------------------------
+-- ---- Packet encoding ----------------------------------------------------------------------------
 
 local Reader = {}
 Reader.__index = Reader
 
 local function field_docs()
   local docs = {}
-  for _, row in ipairs(dissect.headers()) do
-    for _, field in ipairs(row.fields) do docs[row.name .. "." .. field.name] = field.doc end
+  for _, header in ipairs(dissect.headers()) do
+    for _, field in ipairs(header.fields) do docs[header.name .. "." .. field.name] = field.doc end
   end
   return docs
 end
 
 local function new_reader(world)
-  local strings, string_number = numbers()
-  local layers, layer_number = numbers()
-  local _, key_number = numbers()
+  local strings, string_number = new_string_table()
+  local layers, layer_number = new_string_table()
+  local _, key_number = new_string_table()
   local reader = setmetatable({
     strings = strings, string = string_number,
     layers = layers, layer = layer_number, key = key_number,
     templates = {}, template_of = {}, docs = field_docs(),
     names = {}, lanes = {}, lane_of = {},
-    list = {}, firsts = {}, seen = {}, details = 0,
+    list = {}, first_sends = {}, seen = {}, message_count = 0,
     wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free),
   }, Reader)
   for id = 1, world.last_id or 0 do
@@ -162,6 +165,7 @@ local function new_reader(world)
   return reader
 end
 
+-- Returns a host's lane, adding one if necessary. An empty name (no such host) gives -1.
 function Reader:lane(name)
   if name == "" then return -1 end
   if not self.lane_of[name] then
@@ -171,74 +175,75 @@ function Reader:lane(name)
   return self.lane_of[name]
 end
 
--- The number of this kind of header.
+-- Returns the index of the template for a header's layer, type and fields, adding it if new.
 function Reader:template(header)
-  local word = header.type_name or ""
-  local key = header.name .. " " .. word .. " " .. table.concat(header.order, " ")
+  local label = header.type_name or ""
+  local key = header.name .. " " .. label .. " " .. table.concat(header.order, " ")
   if not self.template_of[key] then
     local docs = {}
     for index, name in ipairs(header.order) do
       docs[index] = self.docs[header.name .. "." .. name] or ""
     end
-    table.insert(self.templates, { header.name, word, header.order, docs })
+    table.insert(self.templates, { header.name, label, header.order, docs })
     self.template_of[key] = #self.templates - 1
   end
   return self.template_of[key]
 end
 
-function Reader:header(header)
-  local row = { self:template(header) }
+function Reader:encode_header(header)
+  local encoded = { self:template(header) }
   for index, name in ipairs(header.order) do
     local value = header.fields[name]
-    if type(value) == "number" then
-      row[index + 1] = value
-    elseif value == nil then
-      row[index + 1] = ""
-    else
-      row[index + 1] = name == "type" and header.type_name or wire_format.value(self.names, value)
+    if value == nil then
+      value = ""
+    elseif type(value) ~= "number" then
+      value = name == "type" and header.type_name or wire_format.value(self.names, value)
     end
+    encoded[index + 1] = value
   end
-  return row
+  return encoded
 end
 
--- To whom a stream is: multicasts are to all, also when they are sent again to one.
-local function target_of(message, packet, header)
+-- Returns the destination of a stream: "" for a multicast, even if it is retransmitted by unicast.
+local function stream_destination(message, packet, header)
   return header.name == "nakack" and "" or message.dest or packet.dest or ""
 end
 
--- The stream a numbered message belongs to, and its number in it.
-local function place_of(message, packet, header)
+-- Returns the id of a message's stream and its seqno, or nil if the header has no seqno.
+local function stream_position(message, packet, header)
   local seqno = header and seqno_of(header)
   if not seqno then return nil end
   local conn = header.fields.conn
-  return ("%s>%s%s%s"):format(message.src or "?", target_of(message, packet, header), header.name,
-    conn and " " .. conn or ""), seqno
+  return ("%s>%s%s%s"):format(message.src or "?", stream_destination(message, packet, header),
+    header.name, conn and " " .. conn or ""), seqno
 end
 
--- Kind and key; a message that was there before is "again".
-function Reader:judge(row, message, packet)
-  local kind, header = kinds.of(message)
+-- Returns a message's kind, the header that determined it, and its key if it has one. A key that
+-- was seen before indicates a retransmission, unless the network duplicated the packet.
+function Reader:classify(entry, message, packet)
+  local kind, header = kinds.classify(message)
   local stream, seqno
-  if kind == "again" or (kind == "data" and header) then
-    stream, seqno = place_of(message, packet, header)
+  if kind == "retransmission" or (kind == "data" and header) then
+    stream, seqno = stream_position(message, packet, header)
   end
   if not stream then return kind, header end
   local key = self.key(stream .. "#" .. seqno)
-  if self.seen[key] and not row.duplicate then
-    kind = "again"
+  if self.seen[key] and not entry.duplicate then
+    kind = "retransmission"
   elseif not self.seen[key] then
     self.seen[key] = true
-    self.firsts[#self.firsts + 1] = { time = row.sent, from = message.src, seqno = seqno,
-      to = target_of(message, packet, header), key = key }
+    table.insert(self.first_sends, { time = entry.sent, from = message.src, seqno = seqno,
+      to = stream_destination(message, packet, header), key = key })
   end
   return kind, header, key
 end
 
-local function asked_keys(self, message, packet, header, list)
-  local asked = asked_of(message)
-  if not asked or not header then return end
+-- Returns the keys of the messages that a retransmission request lists, or nil for other messages.
+local function requested_keys(self, message, packet, header)
+  local requested, list = requested_seqnos(message), {}
+  if not requested or not header then return end
   local multicast = header.fields.sender
-  for _, seqno in ipairs(asked) do
+  for _, seqno in ipairs(requested) do
     local stream = multicast and ("%s>nakack"):format(multicast)
       or ("%s>%sunicast %s"):format(message.dest or packet.dest or "", message.src or "?",
         tostring(header.fields.conn or 0))
@@ -247,104 +252,121 @@ local function asked_keys(self, message, packet, header, list)
   return list
 end
 
-function Reader:message(message, packet, judged)
+function Reader:encode_message(message, packet, info)
   local flags, headers = wire_format.flags(message.flags):gsub("^ ", ""), {}
   for _, header in ipairs(message.headers) do
-    if header.name ~= "tp" then headers[#headers + 1] = self:header(header) end
+    if header.name ~= "tp" then headers[#headers + 1] = self:encode_header(header) end
   end
-  local function who(address) return address and wire_format.value(self.names, address) or "" end
-  return { kind_number[judged.kind], self.string(flags), self.string(who(message.src)),
-    self.string(who(message.dest or packet.dest)), self.string(body_of(self.names, message)),
-    message.body and #message.body or 0, judged.key or -1, headers,
-    asked_keys(self, message, packet, judged.header, {}) }
+  local function name_index(address)
+    return self.string(address and wire_format.value(self.names, address) or "")
+  end
+  return { kind_number[info.kind], self.string(flags), name_index(message.src),
+    name_index(message.dest or packet.dest), self.string(body_preview(self.names, message)),
+    message.body and #message.body or 0, info.key or -1, headers,
+    requested_keys(self, message, packet, info.header) }
 end
 
--- Who sends under which address, by the first packets: those of discovery, if there is one.
-local function learn(self, row, packet)
+-- Names an unknown source address, such as a closed channel's, after the first host that uses it.
+local function learn_name(self, entry, packet)
   local first = packet.messages[1]
   local address = packet.src or first and first.src
-  if address and not self.names[address] then self.names[address] = row.from end
+  if address and not self.names[address] then self.names[address] = entry.from end
 end
 
--- One packet; `rows` are its copies.
-function Reader:packet(rows, before)
-  local row = rows[1]
-  local decoded = dissect.packet(row.bytes, nil, self.wire)
-  learn(self, row, decoded)
+-- Encodes a packet from its log entries, one per receiver.
+function Reader:encode_packet(entries, previous_time)
+  local entry = entries[1]
+  local decoded = dissect.packet(entry.bytes, nil, self.wire)
+  learn_name(self, entry, decoded)
   local kind, labels, layers, messages = nil, {}, 0, {}
   for index, message in ipairs(decoded.messages) do
-    local judged = {}
-    judged.kind, judged.header, judged.key = self:judge(row, message, decoded)
-    kind = kinds.stronger(kind, judged.kind)
-    labels[index] = { label_of(message, judged.header) }
+    local info = {}
+    info.kind, info.header, info.key = self:classify(entry, message, decoded)
+    kind = kinds.dominant(kind, info.kind)
+    labels[index] = { message_label(message, info.header) }
     for _, header in ipairs(message.headers) do
       local number = header.name ~= "tp" and self.layer(header.name)
-      if number and number < LAYERS_MAX then layers = bit.bor(layers, bit.lshift(1, number)) end
+      if number and number < MAX_LAYERS then layers = bit.bor(layers, bit.lshift(1, number)) end
     end
-    if index == 1 or index <= MESSAGES_SHOWN and self.details < DETAILS_MAX then
-      self.details = self.details + 1
-      messages[index] = self:message(message, decoded, judged)
+    if index == 1 or index <= MAX_PER_PACKET and self.message_count < MAX_MESSAGES then
+      self.message_count = self.message_count + 1
+      messages[index] = self:encode_message(message, decoded, info)
     end
   end
-  local broken = decoded.fault or #decoded.messages == 0
-  local label = #labels > 0 and together(labels) or ("%d bytes of no known kind"):format(#row.bytes)
-  local marks = (row.multicast and MULTICAST or 0) + (row.background and BACKGROUND or 0)
-    + (broken and BROKEN or 0)
-  return { row.sent - before, self:lane(row.from), kind_number[kind or "other"],
-    self.string(label), layers, marks, #row.bytes, messages, self:copies(rows) }
+  local malformed = decoded.fault or #decoded.messages == 0
+  local label = #labels > 0 and join_labels(labels) or ("%d undecodable bytes"):format(#entry.bytes)
+  local flags = (entry.multicast and MULTICAST or 0) + (entry.background and BACKGROUND or 0)
+    + (malformed and MALFORMED or 0)
+  return { entry.sent - previous_time, self:lane(entry.from), kind_number[kind or "other"],
+    self.string(label), layers, flags, #entry.bytes, messages, self:encode_copies(entries) }
 end
 
-function Reader:copies(rows)
+function Reader:encode_copies(entries)
   local copies = {}
-  for _, row in ipairs(rows) do
-    if row.to ~= row.from then
-      copies[#copies + 1] = self:lane(row.to)
-      copies[#copies + 1] = row.lost and -1 - self.string(row.lost) or row.arrives - row.sent
-      copies[#copies + 1] = (row.duplicate and TWICE or 0) + (row.modified and RULED or 0)
+  for _, entry in ipairs(entries) do
+    if entry.to ~= entry.from then
+      copies[#copies + 1] = self:lane(entry.to)
+      copies[#copies + 1] = entry.lost and -1 - self.string(entry.lost)
+        or entry.arrives - entry.sent
+      copies[#copies + 1] = (entry.duplicate and DUPLICATE or 0)
+        + (entry.modified and MODIFIED or 0)
     end
   end
   return copies
 end
 
--- ---- all of them --------------------------------------------------------------------------------
+-- ---- Log ----------------------------------------------------------------------------------------
 
-local function same(a, b)
+local function is_same_multicast(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
     and a.bytes == b.bytes and not b.duplicate
 end
 
--- The first row that is decoded.
-local function first_row(rows)
+-- Returns the index of the oldest log entry that is within MAX_LOG_BYTES of the end.
+local function first_to_decode(entries)
   local bytes = 0
-  for index = #rows, 1, -1 do
-    bytes = bytes + #rows[index].bytes
-    if bytes > BYTES_MAX then return index + 1 end
+  for index = #entries, 1, -1 do
+    bytes = bytes + #entries[index].bytes
+    if bytes > MAX_LOG_BYTES then return index + 1 end
   end
   return 1
 end
 
--- `names`: members that have a lane, in this order, whether they send or not; others follow.
-function packets.read(rows, world, names)
+--- Decodes a packet log. The result has these fields:
+---
+---     list                         the encoded packets
+---     strings, templates, layers   the tables that the packets refer to
+---     lanes, lane_of               host names in lane order, and lanes by host name
+---     names                        member names by address
+---     first_sends                  { time, from, to, seqno, key } for each key, in time order
+---     events, omitted              the numbers of log entries decoded and skipped
+---@param entries neap.LoggedPacket[]
+---@param world table the simulation's world
+---@param names string[] the hosts that get the first lanes, even if they sent nothing
+---@return table decoded
+function packets.read(entries, world, names)
   local reader = new_reader(world)
   for _, name in ipairs(names) do reader:lane(name) end
-  local first, before = first_row(rows), 0
+  local first, previous_time = first_to_decode(entries), 0
   local index = first
-  while index <= #rows do
-    local group = { rows[index] }
-    while rows[index + 1] and same(group[1], rows[index + 1]) do
+  while index <= #entries do
+    local group = { entries[index] }
+    while entries[index + 1] and is_same_multicast(group[1], entries[index + 1]) do
       index = index + 1
-      group[#group + 1] = rows[index]
+      group[#group + 1] = entries[index]
     end
     index = index + 1
-    local packet = reader:packet(group, before)
-    if #packet[9] > 0 then -- Else nobody but the sender itself.
+    local packet = reader:encode_packet(group, previous_time)
+    local copies = packet[9]
+    if #copies > 0 then -- A packet that only reached its own sender has no arrow.
       reader.list[#reader.list + 1] = packet
-      before = group[1].sent
+      previous_time = group[1].sent
     end
   end
   return { strings = reader.strings, templates = reader.templates, layers = reader.layers,
-    lanes = reader.lanes, list = reader.list, firsts = reader.firsts, names = reader.names,
-    events = #rows - first + 1, left_off = first - 1 }
+    lanes = reader.lanes, lane_of = reader.lane_of, names = reader.names,
+    list = reader.list, first_sends = reader.first_sends,
+    events = #entries - first + 1, omitted = first - 1 }
 end
 
 return packets

@@ -1,42 +1,43 @@
-// page: puts the parts together.
+// Entry point of the report page: sets up the theme and the filters, and renders every section.
 
-function press(buttons, of) {
-  for (const button of buttons) button.setAttribute("aria-pressed", String(of(button)));
+function setPressed(buttons, isPressed) {
+  for (const button of buttons) button.setAttribute("aria-pressed", String(isPressed(button)));
 }
 
-// ---- light and dark -----------------------------------------------------------------------------
+// ---- Theme --------------------------------------------------------------------------------------
 
 function setTheme(theme) {
   if (theme === "auto") document.documentElement.removeAttribute("data-theme");
   else document.documentElement.dataset.theme = theme;
-  press(document.querySelectorAll("[data-theme]:not(html)"),
+  setPressed(document.querySelectorAll("[data-theme]:not(html)"),
     (button) => button.dataset.theme === theme);
   repaint();
 }
 
 function repaint() {
-  readTones();
+  readTheme();
   drawDiagram();
 }
 
-// ---- what is shown ------------------------------------------------------------------------------
+// ---- Filters ------------------------------------------------------------------------------------
 
-function filterAgain() {
+function applyFilters() {
   view.visible = visiblePackets();
-  const count = view.visible.reduce((sum, one) => sum + one, 0);
+  const count = view.visible.reduce((sum, item) => sum + item, 0);
   const all = count === packets.length;
   byId("found").textContent = all ? ""
     : `${countText(count)} of ${plural(packets.length, "packet")}`;
-  scaleAgain();
+  rebuildScale();
 }
 
-// The lanes that were chosen, or all.
-function lanesAgain() {
-  view.places = lanePlaces();
-  view.lanes = view.places.filter((place) => place >= 0).length;
-  filterAgain();
+// Lays out the lanes again after the member filter has changed.
+function applyLaneFilter() {
+  view.columns = laneColumns();
+  view.lanes = view.columns.filter((column) => column >= 0).length;
+  applyFilters();
 }
 
+// Creates a toggle button for a filter. `count` and `picture` may be null.
 function chip(label, count, title, picture) {
   const button = element("button", "chip");
   button.type = "button";
@@ -47,55 +48,55 @@ function chip(label, count, title, picture) {
   return button;
 }
 
-function kindChips() {
+function addKindChips() {
   const counts = run.kinds.map(() => 0);
   for (const packet of packets) counts[packet.kind]++;
   for (const [number, kind] of run.kinds.entries()) {
     if (!counts[number]) continue;
     const button = chip(kind.name, counts[number], kind.doc,
       lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name] + 0.4));
-    press([button], () => shown.kinds.has(number));
+    setPressed([button], () => filters.kinds.has(number));
     button.addEventListener("click", () => {
-      if (!shown.kinds.delete(number)) shown.kinds.add(number);
-      press([button], () => shown.kinds.has(number));
-      filterAgain();
+      if (!filters.kinds.delete(number)) filters.kinds.add(number);
+      setPressed([button], () => filters.kinds.has(number));
+      applyFilters();
     });
     byId("kinds").append(button);
   }
 }
 
-function layerChips() {
+function addLayerChips() {
   const box = byId("layers");
-  if (run.layers.length) box.append(element("span", "quiet", "Only layers"));
-  for (const [number, layer] of run.layers.slice(0, 30).entries()) {
+  if (run.layers.length) box.append(element("span", "muted", "Filter by layer"));
+  for (const [number, layer] of run.layers.slice(0, MAX_LAYERS).entries()) {
     const bit = 1 << number;
     const count = packets.filter((packet) => packet.layers & bit).length;
-    if (!count) continue; // Only to oneself.
+    if (!count) continue; // The layer appears only in packets that a member sent to itself.
     const button = chip(layer.name, count, layer.doc, null);
     button.classList.add("layer");
-    press([button], () => false);
+    setPressed([button], () => false);
     button.addEventListener("click", () => {
-      shown.layers ^= bit;
-      press([button], () => (shown.layers & bit) !== 0);
-      filterAgain();
+      filters.layers ^= bit;
+      setPressed([button], () => (filters.layers & bit) !== 0);
+      applyFilters();
     });
     box.append(button);
   }
 }
 
-// Two lanes need no choice.
-function laneChips() {
+// Adds the member filter, which is hidden if there are fewer than three members.
+function addLaneChips() {
   const box = byId("lanes");
   box.parentElement.hidden = run.lanes.length < 3;
-  box.append(element("span", "quiet", "Only between"));
+  box.append(element("span", "muted", "Filter by member"));
   for (const [lane, name] of run.lanes.entries()) {
     const button = chip(name, null, "", null);
     button.classList.add("layer");
-    press([button], () => false);
+    setPressed([button], () => false);
     button.addEventListener("click", () => {
-      if (!shown.lanes.delete(lane)) shown.lanes.add(lane);
-      press([button], () => shown.lanes.has(lane));
-      lanesAgain();
+      if (!filters.lanes.delete(lane)) filters.lanes.add(lane);
+      setPressed([button], () => filters.lanes.has(lane));
+      applyLaneFilter();
     });
     box.append(button);
   }
@@ -103,79 +104,80 @@ function laneChips() {
 
 function noteText() {
   if (!packets.length) {
-    return run.logged ? "Nothing was sent."
-      : "The log is off: neap.sim { report = true } keeps the last 20 000 packets.";
+    return run.logged ? "No packets were sent."
+      : "The packet log is disabled. Enable it with neap.sim { report = true }.";
   }
-  const parts = [`${plural(run.events, "packet")} on links`];
-  if (run.log_full || run.left_off) parts.push("the last ones of this run");
-  return `${parts.join(", ")}. Time runs down; lost ones end in a cross.`;
+  const omitted = run.log_full || run.omitted ? " (older ones omitted)" : "";
+  return `${plural(run.events, "packet")}, counted per receiver${omitted}. `
+    + "Time runs downwards. A cross marks a lost packet.";
 }
 
-// ---- beginning ----------------------------------------------------------------------------------
+// ---- Initialization -----------------------------------------------------------------------------
 
-// What one came for: the first thing that was done to the group, else the first lost or repeated
-// message, else the first one.
-function firstOfInterest() {
+// Returns the time at which the diagram opens: the first fault or mode change, or else the first
+// loss or retransmission, or else the first message.
+function initialTime() {
   const wanted = ["toggle", "kill", "pause", "cut", "partition"];
-  const mark = marks.find((one) => wanted.includes(one.kind));
+  const mark = marks.find((item) => wanted.includes(item.kind));
   if (mark) return mark.time;
   const kindOf = (packet) => run.kinds[packet.kind].name;
-  const sent = packets.filter((packet) => ["data", "again"].includes(kindOf(packet)));
-  const first = sent.find((packet) => kindOf(packet) === "again"
+  const sent = packets.filter((packet) => ["data", "retransmission"].includes(kindOf(packet)));
+  const first = sent.find((packet) => kindOf(packet) === "retransmission"
     || packet.copies.some((copy) => copy.lost)) || sent[0] || packets[0];
   return first ? first.sent : 0;
 }
 
-function begin() {
+function init() {
   byId("zoom-in").addEventListener("click", () => zoom(1.6));
   byId("zoom-out").addEventListener("click", () => zoom(1 / 1.6));
-  byId("zoom-all").addEventListener("click", showAll);
-  byId("squeeze").addEventListener("change", scaleAgain);
+  byId("zoom-all").addEventListener("click", zoomToFit);
+  byId("collapse-idle").addEventListener("change", rebuildScale);
   byId("find").addEventListener("input", (event) => {
-    shown.find = event.target.value;
-    filterAgain();
+    filters.find = event.target.value;
+    applyFilters();
   });
-  byId("find").addEventListener("keydown", (event) => { // From one to the next.
-    if (event.key === "Enter") chooseNext(event.shiftKey ? -1 : 1, true);
+  byId("find").addEventListener("keydown", (event) => { // Enter steps through the matches.
+    if (event.key === "Enter") selectNext(event.shiftKey ? -1 : 1, true);
   });
   for (const button of document.querySelectorAll("button[data-theme]")) {
     button.addEventListener("click", () => setTheme(button.dataset.theme));
   }
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", repaint);
   byId("diagram-note").textContent = noteText();
-  readTones();
-  kindChips();
-  layerChips();
-  laneChips();
-  view.scaleOf = makeScale(true);
+  readTheme();
+  addKindChips();
+  addLayerChips();
+  addLaneChips();
+  view.timeScale = diagramScale(true);
   view.width = canvas.clientWidth;
   view.height = canvas.clientHeight;
-  usualZoom(firstOfInterest());
-  showTime(firstOfInterest());
-  const [, named] = location.hash.match(/^#packet-(\d+)$/) || [];
+  setInitialZoom(initialTime());
+  scrollToTime(initialTime());
+  const [, linkedIndex] = location.hash.match(/^#packet-(\d+)$/) || [];
   showDetails(null);
   showSummary();
   showCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);
   new ResizeObserver(drawCharts).observe(byId("charts"));
   setTheme("auto");
-  if (packets[named]) choose(packets[named], true);
+  if (packets[linkedIndex]) select(packets[linkedIndex], true);
 }
 
-begin();
+init();
 
-// For scripts: where an arrow is on the page, what is chosen, how many are in sight.
+// Hooks for browser tests and other scripts.
 window.neapReport = {
   packets, marks,
-  place(packet, copy = 0) {
-    showTime(packets[packet].sent);
+  // Scrolls to a packet, given by index, and returns the viewport position of its arrow's middle.
+  locate(packet, copy = 0) {
+    scrollToTime(packets[packet].sent);
     drawDiagram();
-    const arrow = arrows.list.find((one) => one.packet.index === packet
-      && one.copy === packets[packet].copies[copy]);
-    const line = endOf(arrow), box = canvas.getBoundingClientRect();
+    const arrow = arrows.list.find((item) => item.packet.index === packet
+      && item.copy === packets[packet].copies[copy]);
+    const line = arrowLine(arrow), box = canvas.getBoundingClientRect();
     return { x: box.left + (line.x0 + line.x1) / 2, y: box.top + (line.y0 + line.y1) / 2 };
   },
-  chosen: () => view.chosen && view.chosen.index,
-  seen: () => inSight().length,
+  selected: () => view.selected && view.selected.index,
+  arrowCount: () => arrowsInView().length,
   draw: drawDiagram,
 };

@@ -1,28 +1,31 @@
-// scale: time to height.  Quiet times, when nothing that is shown is on its way, may be squeezed:
+// Piecewise linear time scales that collapse idle periods. A scale maps a time to a "height": the
+// position along the axis, in nanoseconds, after the idle periods have been shortened.
 //
 //     time     |--a--|.......................|--b--|
 //     height   |--a--|..|--b--|
 
-function makeScale(squeeze) {
-  const quiet = [];
-  const end = Math.max(run.now, arrows.usual);
-  if (squeeze) {
-    const most = arrows.usual * 6;
+// Returns the diagram's scale. With `collapseIdle`, long gaps shrink to six median transit times.
+function diagramScale(collapseIdle) {
+  const idle = [];
+  const end = Math.max(run.now, arrows.typical);
+  if (collapseIdle) {
+    const size = arrows.typical * 6;
     const times = busyTimes(isShown).filter((time) => time <= end);
     times.push(end);
-    let before = 0;
+    let previous = 0;
     for (const time of times) {
-      if (time - before > most * 1.5) quiet.push({ from: before, to: time, most });
-      before = time;
+      if (time - previous > size * 1.5) idle.push({ from: previous, to: time, size });
+      previous = time;
     }
   }
-  return scaleOf(end, quiet);
+  return buildScale(end, idle);
 }
 
-// When something was sent, arrived or happened.
-function busyTimes(counts) {
+// Returns the sorted, distinct times of all marks and of both ends of the arrows that `include`
+// accepts.
+function busyTimes(include) {
   const times = [];
-  for (const arrow of arrows.list) if (counts(arrow)) times.push(arrow.sent, arrow.end);
+  for (const arrow of arrows.list) if (include(arrow)) times.push(arrow.sent, arrow.end);
   for (const mark of marks) times.push(mark.time);
   return Float64Array.from(times).sort().reduce((list, time) => {
     if (list[list.length - 1] !== time) list.push(time);
@@ -30,77 +33,84 @@ function busyTimes(counts) {
   }, []);
 }
 
-// When a sampled counter had grown.
+// Returns the sample times at which any counter had changed since the previous sample.
 function changeTimes() {
   const { times, metrics, members } = run.samples;
-  const counters = metrics.map((metric, at) => metric.counter ? at : -1).filter((at) => at >= 0);
-  return times.filter((_, at) => at > 0 && members.some((member) =>
-    counters.some((number) => member.series[number][at] !== member.series[number][at - 1])));
+  const counters = metrics.map((metric, i) => metric.counter ? i : -1).filter((i) => i >= 0);
+  return times.filter((_, i) => i > 0 && members.some((member) =>
+    counters.some((number) => member.series[number][i] !== member.series[number][i - 1])));
 }
 
-// For charts: quiet times that would take more than a 25th of the width take a 60th.
-function makeAxis() {
+// Returns the charts' scale, on which an idle period wider than 1/25 of the axis shrinks to 1/60.
+// Collapsing one period makes the others relatively wider, so the calculation is repeated.
+function chartScale() {
   const end = Math.max(run.now, 1);
-  const times = [...busyTimes(({ packet }) => !(packet.marks & BACKGROUND)), ...changeTimes(), end]
+  const times = [...busyTimes(({ packet }) => !(packet.flags & BACKGROUND)), ...changeTimes(), end]
     .filter((time) => time <= end).sort((a, b) => a - b);
-  let scale = scaleOf(end, []);
+  let scale = buildScale(end, []);
   for (let round = 0; round < 8; round++) {
-    const quiet = [];
-    let before = 0;
+    const idle = [];
+    let previous = 0;
     for (const time of times) {
-      if (time - before > scale.height / 25) {
-        quiet.push({ from: before, to: time, most: Math.min(time - before, scale.height / 60) });
+      if (time - previous > scale.height / 25) {
+        idle.push({ from: previous, to: time, size: Math.min(time - previous, scale.height / 60) });
       }
-      before = time;
+      previous = time;
     }
-    scale = scaleOf(end, quiet);
+    scale = buildScale(end, idle);
   }
   return scale;
 }
 
-// Straight pieces: between knots at times T and heights V.
-function scaleOf(end, quiet) {
-  const T = [0], V = [0];
+// Builds a scale from 0 to `end`. `idle` lists the periods to collapse, in order, as
+// { from, to, size }. Each gets the fields `top` and `bottom`, the heights of its ends.
+function buildScale(end, idle) {
+  const times = [0], heights = [0];
   const add = (time, height) => {
-    T.push(time);
-    V.push(height);
+    times.push(time);
+    heights.push(height);
   };
-  for (const gap of quiet) {
-    const last = T.length - 1;
-    if (gap.from > T[last]) add(gap.from, V[last] + gap.from - T[last]);
-    gap.top = V[V.length - 1];
-    gap.bottom = gap.top + gap.most;
+  for (const gap of idle) {
+    const last = times.length - 1;
+    if (gap.from > times[last]) add(gap.from, heights[last] + gap.from - times[last]);
+    gap.top = heights[heights.length - 1];
+    gap.bottom = gap.top + gap.size;
     add(gap.to, gap.bottom);
   }
-  const last = T.length - 1;
-  if (end > T[last]) add(end, V[last] + end - T[last]);
-  return { quiet, height: V[V.length - 1], toHeight: (time) => between(T, V, time),
-    toTime: (height) => between(V, T, height) };
+  const last = times.length - 1;
+  if (end > times[last]) add(end, heights[last] + end - times[last]);
+  return {
+    idle,
+    height: heights[heights.length - 1],
+    toHeight: (time) => interpolate(times, heights, time),
+    toTime: (height) => interpolate(heights, times, height),
+  };
 }
 
-function between(X, Y, x) {
-  let low = 0, high = X.length - 1;
+// Evaluates the polyline through the points (xs[i], ys[i]) at x. `xs` must be ascending.
+function interpolate(xs, ys, x) {
+  let low = 0, high = xs.length - 1;
   if (high < 1) return x;
   while (high - low > 1) {
     const middle = (low + high) >> 1;
-    if (X[middle] <= x) low = middle; else high = middle;
+    if (xs[middle] <= x) low = middle; else high = middle;
   }
-  return Y[low] + (x - X[low]) * (Y[high] - Y[low]) / (X[high] - X[low] || 1);
+  return ys[low] + (x - xs[low]) * (ys[high] - ys[low]) / (xs[high] - xs[low] || 1);
 }
 
-// A step of 1, 2 or 5 times a power of ten that is at least `least`.
-function niceStep(least) {
-  const power = 10 ** Math.floor(Math.log10(least));
-  for (const factor of [1, 2, 5, 10]) if (factor * power >= least * 0.999) return factor * power;
+// Rounds `min` up to 1, 2 or 5 times a power of ten.
+function niceStep(min) {
+  const power = 10 ** Math.floor(Math.log10(min));
+  for (const factor of [1, 2, 5, 10]) if (factor * power >= min * 0.999) return factor * power;
   return 10 * power;
 }
 
-// The first place in a list, sorted by `of`, that is not below.
-function firstFrom(list, of, least) {
+// Returns the first index with keyOf(list[index]) >= min. The list must be sorted by that key.
+function lowerBound(list, keyOf, min) {
   let low = 0, high = list.length;
   while (low < high) {
     const middle = (low + high) >> 1;
-    if (of(list[middle]) < least) low = middle + 1; else high = middle;
+    if (keyOf(list[middle]) < min) low = middle + 1; else high = middle;
   }
   return low;
 }

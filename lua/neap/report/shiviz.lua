@@ -1,42 +1,48 @@
--- shiviz: packets of a simulated run as a log for ShiViz, which draws what happened before what.
+-- Exports the packet log of a simulation for ShiViz, a viewer of happened-before graphs.
 --
---     local text = require "neap.report.shiviz" (sim)     the last 1000 packets on links
+--     local text = require "neap.report.shiviz" (sim)
+--
+-- Each event takes two lines, in ShiViz's default format:
 --
 --     sends nakack msg seqno=5, 2 B
 --     ann {"ann":12,"bob":7}
---     gets nakack msg seqno=5, 2 B
+--     receives nakack msg seqno=5, 2 B
 --     bob {"ann":12,"bob":8}
 --
--- Two lines an event, as ShiViz reads them unless told otherwise.  Clocks are counted here: a
--- packet brings its sender's along.  What was lost was sent, and nobody got it.
+-- The vector clocks are reconstructed from the log. A lost packet has only a send event.
 
 local json = require "neap.base.json"
 
-local EVENTS = 1000 -- ShiViz draws all that it is given
-local TEXT_MAX = 160 -- bytes
+local DEFAULT_EVENTS = 1000 -- Kept small because ShiViz draws the whole log at once.
+local MAX_TEXT_BYTES = 160
+local RECEIVE, SEND = 1, 2  -- Event kinds, in the order in which simultaneous events are listed.
 
--- Hosts are told apart by blanks.
+-- Replaces whitespace, which ShiViz would take for the end of the host name.
 local function host(name) return (name:gsub("%s", "_")) end
 
-local function words(row)
-  local text = row.text:gsub("%c", " ")
-  return #text > TEXT_MAX and text:sub(1, TEXT_MAX) .. "..." or text
+local function summary(entry)
+  local text = entry.text:gsub("%c", " ")
+  return #text > MAX_TEXT_BYTES and text:sub(1, MAX_TEXT_BYTES) .. "..." or text
 end
 
--- Sends and arrivals in the order of time; of what is at the same time, what comes is first.
-local function events_of(rows)
-  local events, before = {}, nil
-  for index, row in ipairs(rows) do
-    local same = before and row.multicast and before.row.multicast and before.row.sent == row.sent
-      and before.row.from == row.from and before.row.bytes == row.bytes and not row.duplicate
-    if not same then
-      before = { time = row.sent, kind = 2, index = index, row = row, host = host(row.from) }
-      events[#events + 1] = before
+-- Returns the send and receive events in time order. The copies of a multicast share one send.
+local function list_events(entries)
+  local events, send = {}, nil
+  for index, entry in ipairs(entries) do
+    local previous = send and send.entry
+    local is_copy = previous and entry.multicast and previous.multicast and not entry.duplicate
+      and previous.sent == entry.sent and previous.from == entry.from
+      and previous.bytes == entry.bytes
+    if not is_copy then
+      send = { time = entry.sent, kind = SEND, index = index, entry = entry,
+        host = host(entry.from) }
+      events[#events + 1] = send
     end
-    if row.arrives and row.to ~= row.from then
-      local time = math.max(row.arrives, row.sent + 1) -- Without latency, too, sent before.
-      events[#events + 1] = { time = time, kind = 1, index = index, row = row,
-        host = host(row.to), of = before }
+    if entry.arrives and entry.to ~= entry.from then
+      -- A receive must sort after its send, even on a link with zero latency.
+      local time = math.max(entry.arrives, entry.sent + 1)
+      events[#events + 1] = { time = time, kind = RECEIVE, index = index, entry = entry,
+        host = host(entry.to), send = send }
     end
   end
   table.sort(events, function(a, b)
@@ -47,32 +53,35 @@ local function events_of(rows)
   return events
 end
 
-local function copied(clock, names)
+local function copy_clock(clock, names)
   local copy = {}
   for _, name in ipairs(names) do copy[name] = clock[name] end
   return copy
 end
 
--- options: events, how many packets on links at most.
+--- Formats the end of the packet log as ShiViz input.
+---@param sim neap.Sim
+---@param options? table `events`: the maximum number of log entries to export (default 1000)
+---@return string text
 return function(sim, options)
-  local log, rows, lines = sim:log(), {}, {}
-  local most = options and options.events or EVENTS
-  for index = math.max(1, #log - most + 1), #log do rows[#rows + 1] = log[index] end
+  local log, entries, lines = sim:log(), {}, {}
+  local limit = options and options.events or DEFAULT_EVENTS
+  for index = math.max(1, #log - limit + 1), #log do entries[#entries + 1] = log[index] end
   local clocks, names = {}, {}
-  for _, event in ipairs(events_of(rows)) do
+  for _, event in ipairs(list_events(entries)) do
     local clock = clocks[event.host]
     if not clock then
       clock = {}
       clocks[event.host] = clock
       names[#names + 1] = event.host
     end
-    for _, name in ipairs(event.of and event.of.clock and names or {}) do
-      local there = event.of.clock[name]
-      if there then clock[name] = math.max(clock[name] or 0, there) end
+    for _, name in ipairs(event.send and event.send.clock and names or {}) do
+      local sender_count = event.send.clock[name]
+      if sender_count then clock[name] = math.max(clock[name] or 0, sender_count) end
     end
     clock[event.host] = (clock[event.host] or 0) + 1
-    if not event.of then event.clock = copied(clock, names) end
-    lines[#lines + 1] = (event.of and "gets " or "sends ") .. words(event.row)
+    if not event.send then event.clock = copy_clock(clock, names) end
+    lines[#lines + 1] = (event.send and "receives " or "sends ") .. summary(event.entry)
     lines[#lines + 1] = event.host .. " " .. json.encode(clock)
   end
   return table.concat(lines, "\n") .. "\n"

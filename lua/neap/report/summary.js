@@ -1,158 +1,160 @@
-// summary: the run in a few numbers, what the checkers say, what happened, who was there.
+// The text sections of the report: summary tiles, check results, timeline and member table.
 
-const MARKS_SHOWN = 500;
+const MAX_TIMELINE = 500;
 
-function percentile(sorted, part) {
-  return sorted.length ? sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * part))] : 0;
+function percentile(sorted, fraction) {
+  if (!sorted.length) return 0;
+  return sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * fraction))];
 }
 
-// The last value of a metric, of one member or of all together.
-function lastOf(metric, member) {
-  const number = run.samples.metrics.findIndex((one) => one.name === metric);
-  return run.samples.members.filter((one) => !member || one.name === member)
-    .reduce((sum, one) => sum + (one.series[number]?.at(-1) || 0), 0);
+// Returns the last sample of a metric for the named member, or the sum over all if none is named.
+function finalValue(metric, member) {
+  const number = run.samples.metrics.findIndex((item) => item.name === metric);
+  return run.samples.members.filter((item) => !member || item.name === member)
+    .reduce((sum, item) => sum + (item.series[number]?.at(-1) || 0), 0);
 }
 
-// ---- tiles --------------------------------------------------------------------------------------
+// ---- Tiles --------------------------------------------------------------------------------------
 
-function tile(name, value, more, tone) {
-  const box = element("div", tone ? `tile ${tone}` : "tile");
+function addTile(name, value, more, colour) {
+  const box = element("div", colour ? `tile ${colour}` : "tile");
   box.append(element("div", "name", name), element("div", "value", value),
     element("div", "more", more || "\u00a0"));
   byId("tiles").append(box);
 }
 
-// "by third", once for each layer that dropped something.
-function droppers() {
+// Returns a label such as "by discard" for each layer that dropped a message.
+function dropLabels() {
   const drops = marks.filter((mark) => mark.kind === "dropped");
   return [...new Set(drops.map((mark) => mark.label))];
 }
 
+// Describes the most frequent cause of loss and counts the rest.
 function lostText() {
   const reasons = Object.entries(run.counts.lost)
-    .concat([[`dropped ${droppers().join(", ")}`, run.dropped]])
+    .concat([[`dropped ${dropLabels().join(", ")}`, run.dropped]])
     .filter(([, count]) => count > 0).sort((a, b) => b[1] - a[1]);
-  if (!reasons.length) return "nothing";
+  if (!reasons.length) return "no packet loss";
   const rest = reasons.slice(1).reduce((sum, [, count]) => sum + count, 0);
   const first = `${countText(reasons[0][1])} ${reasons[0][0]}`;
-  return rest ? `${first}, ${countText(rest)} otherwise` : first;
+  return rest ? `${first}, ${countText(rest)} for other reasons` : first;
 }
 
 function showTiles() {
-  const sent = lastOf("sent"), again = lastOf("again");
+  const sent = finalValue("sent"), retransmissions = finalValue("retransmissions");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
-  const delays = Float64Array.from(deliveries.list, (one) => one.delay).sort();
-  const bad = run.verdicts.violations.length;
-  const watchers = run.verdicts.checkers.length;
-  tile("Verdict", bad ? plural(bad, "complaint") : "All well",
-    watchers ? `${plural(watchers, "checker")} watched` : "invariants only", bad ? "bad" : "good");
+  const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
+  const violations = run.checks.violations.length;
+  const checkers = run.checks.checkers.length;
+  addTile("Checks", violations ? plural(violations, "violation") : "Passed",
+    checkers ? plural(checkers, "checker") : "no checker layers", violations ? "bad" : "good");
   const open = run.members.filter((member) => member.open).length;
-  tile("Members", String(run.members.length), open === run.members.length ? "all in the end"
-    : `${open} in the end`);
-  tile("Virtual time", timeText(run.now, NS.ms), `seed ${run.seed}`);
-  if (run.watched) {
-    tile("Messages", countText(sent), `sent; ${countText(lastOf("delivered"))} delivered`);
+  addTile("Members", String(run.members.length), `${open} running at the end`);
+  addTile("Virtual time", timeText(run.now, NS.ms), `seed ${run.seed}`);
+  if (run.collected) {
+    addTile("Messages sent", countText(sent), `${countText(finalValue("delivered"))} deliveries`);
   }
-  tile("Packets", countText(run.counts.sent),
-    `sent; ${countText(run.counts.arrived)} arrived, of multicasts each copy`);
-  tile("Lost", countText(lost + run.dropped), lostText());
-  if (run.watched) {
-    tile("Sent again", countText(again),
-      sent ? `${(100 * again / sent).toFixed(1)} for 100 sent` : "");
+  addTile("Packets sent", countText(run.counts.sent),
+    `${countText(run.counts.arrived)} copies received`);
+  addTile("Lost in transit", countText(lost + run.dropped), lostText());
+  if (run.collected) {
+    addTile("Retransmissions", countText(retransmissions),
+      sent ? `${(100 * retransmissions / sent).toFixed(1)} per 100 messages` : "");
   }
   if (delays.length) {
-    tile("Delay", durationText(percentile(delays, 0.5)),
-      `median; 99 %: ${durationText(percentile(delays, 0.99))}`);
+    addTile("Median latency", durationText(percentile(delays, 0.5)),
+      `p99: ${durationText(percentile(delays, 0.99))}`);
   }
 }
 
-// ---- verdicts and marks -------------------------------------------------------------------------
+// ---- Checks and timeline ------------------------------------------------------------------------
 
-function verdict(tone, sign, head, text) {
-  const box = element("div", `verdict ${tone}`);
-  const said = element("div", "said");
-  said.append(element("b", "", head), " ", element("span", "quiet", text));
-  box.append(element("span", "sign", sign), said);
-  byId("verdicts").append(box);
+function addResult(colour, sign, head, text) {
+  const box = element("div", `result ${colour}`);
+  const body = element("div", "description");
+  body.append(element("b", "", head), " ", element("span", "muted", text));
+  box.append(element("span", "sign", sign), body);
+  byId("checks").append(box);
 }
 
-function showVerdicts() {
-  const { violations, checkers, checked } = run.verdicts;
-  const left = new Set(violations);
+function showChecks() {
+  const { violations, checkers, checked } = run.checks;
+  const unmatched = new Set(violations);
   for (const checker of checkers) {
-    const own = violations.filter((line) => line.includes(checker.name));
-    for (const line of own) left.delete(line);
-    if (!own.length) verdict("good", "\u2713", checker.name, checker.doc);
-    for (const line of own.slice(0, 20)) verdict("bad", "\u2717", checker.name, line);
+    const matching = violations.filter((line) => line.includes(checker.name));
+    for (const line of matching) unmatched.delete(line);
+    if (!matching.length) addResult("good", "\u2713", checker.name, checker.doc);
+    for (const line of matching.slice(0, 20)) addResult("bad", "\u2717", checker.name, line);
   }
-  for (const line of [...left].slice(0, 20)) verdict("bad", "\u2717", "complaint", line);
+  for (const line of [...unmatched].slice(0, 20)) addResult("bad", "\u2717", "violation", line);
   if (checked) {
-    verdict("good", "\u2713", "invariants", "Each layer's own check held after every turn.");
+    addResult("good", "\u2713", "invariants", "All layer invariants held after every turn.");
   }
   if (!checkers.length) {
-    verdict("none", "\u2013", "no checkers",
-      "None of these stacks has one: put check_fifo {} above the layer that promises the order.");
+    addResult("none", "\u2013", "no checkers",
+      "To verify a guarantee, add a checker such as check_fifo above the layer that provides it.");
   }
 }
 
-// Members who came to the same view one after the other stand in one line.  Drops would drown all
-// else: they are in the diagram.
-function markLines() {
+// Returns the timeline entries. Consecutive installations of the same view share an entry. Dropped
+// messages are too numerous to list, so they appear only in the diagram.
+function timelineEntries() {
   const lines = [];
-  for (const mark of marks.filter((one) => one.kind !== "dropped")) {
-    const before = lines.findLast((line) => line.kind === "view");
+  for (const mark of marks.filter((item) => item.kind !== "dropped")) {
+    const previous = lines.findLast((line) => line.kind === "view");
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";
-    if (mark.kind === "view" && before && before.text === mark.text) before.names.push(name);
+    if (mark.kind === "view" && previous && previous.text === mark.text) previous.names.push(name);
     else lines.push({ ...mark, names: [name] });
   }
   return lines;
 }
 
-function showMarks() {
-  const box = byId("marks"), lines = markLines();
-  for (const mark of lines.slice(0, MARKS_SHOWN)) {
+function showTimeline() {
+  const box = byId("marks"), lines = timelineEntries();
+  for (const mark of lines.slice(0, MAX_TIMELINE)) {
     const line = element("button", "mark");
     line.type = "button";
     line.append(element("span", "time", timeText(mark.time)), glyph(mark.kind),
       element("b", "", mark.names.slice(0, 6).join(" ")),
-      element("span", "text", [mark.kind, mark.text].filter(Boolean).join(" ")));
+      element("span", "text", describeMark(mark)));
     line.addEventListener("click", () => {
-      showTime(mark.time);
+      scrollToTime(mark.time);
       byId("diagram").scrollIntoView({ block: "nearest" });
     });
     box.append(line);
   }
-  const more = Math.max(0, lines.length - MARKS_SHOWN) + run.marks_left_off;
-  if (more > 0) box.append(element("p", "quiet", `and ${more} more`));
+  const more = Math.max(0, lines.length - MAX_TIMELINE) + run.marks_omitted;
+  if (more > 0) box.append(element("p", "muted", `and ${more} more`));
   if (!marks.length) {
-    box.append(element("p", "empty", run.watched ? "Nothing: no view, no change, no fault."
-      : "Nobody watched: neap.sim { report = true } does, and changes nothing in the run."));
+    box.append(element("p", "empty", run.collected ? "No views, parameter changes or faults."
+      : "No events were collected. Enable them with neap.sim { report = true }."));
   }
 }
 
-// ---- members ------------------------------------------------------------------------------------
+// ---- Members ------------------------------------------------------------------------------------
 
 function showMembers() {
   const table = element("table", "list");
-  const heads = ["member", "in the end", "sent", "delivered", "bytes delivered", "sent again",
-    "asked for", "delay 50 %", "99 %", "stack"];
+  const titles = ["Member", "Final state", "Sent", "Delivered", "Bytes delivered", "Retransmitted",
+    "NAKs sent", "Latency p50", "p99", "Stack"];
   const head = table.createTHead().insertRow();
-  for (const name of heads) {
-    head.append(element("th", name === "stack" || name === "in the end" ? "left" : "", name));
+  for (const name of titles) {
+    head.append(element("th", name === "Stack" || name === "Final state" ? "left" : "", name));
   }
   const body = table.createTBody();
   for (const member of run.members) {
     const lane = run.lanes.indexOf(member.name);
-    const delays = Float64Array.from(deliveries.list.filter((one) => one.lane === lane),
-      (one) => one.delay).sort();
+    const delays = Float64Array.from(deliveries.list.filter((item) => item.lane === lane),
+      (item) => item.delay).sort();
     const line = body.insertRow();
-    const of = (metric) => run.watched ? countText(lastOf(metric, member.name)) : "";
-    const delay = (part) => delays.length ? durationText(percentile(delays, part)) : "";
-    const cells = [member.name, member.open ? `in view ${member.view}` : "gone", of("sent"),
-      of("delivered"), run.watched ? bytesText(lastOf("delivered_bytes", member.name)) : "",
-      of("again"), of("asked"), delay(0.5), delay(0.99)];
-    for (const [at, text] of cells.entries()) {
-      line.append(element("td", at === 1 ? "left" : "", text));
+    const total = (metric) => run.collected ? countText(finalValue(metric, member.name)) : "";
+    const delay = (fraction) => delays.length ? durationText(percentile(delays, fraction)) : "";
+    const bytes = run.collected ? bytesText(finalValue("delivered_bytes", member.name)) : "";
+    const cells = [member.name, member.open ? `in view ${member.view}` : "closed", total("sent"),
+      total("delivered"), bytes, total("retransmissions"), total("xmit_requests"),
+      delay(0.5), delay(0.99)];
+    for (const [i, text] of cells.entries()) {
+      line.append(element("td", i === 1 ? "left" : "", text));
     }
     line.append(element("td", "wrap left", `${member.stack}: ${member.layers.join(", ")}`));
   }
@@ -160,15 +162,15 @@ function showMembers() {
 }
 
 function showSummary() {
-  byId("title").textContent = run.title || `A run with seed ${run.seed}`;
-  const net = run.settings.filter((row) => !["0", "0ms", "0 B", "off", ""].includes(row.value))
-    .map((row) => `${row.name} ${row.value}`).join(", ");
+  byId("title").textContent = run.title || `Simulation with seed ${run.seed}`;
+  const net = run.settings.filter(({ value }) => !["0", "0ms", "0 B", "off", ""].includes(value))
+    .map(({ name, value }) => `${name} ${value}`).join(", ");
   byId("subtitle").textContent = [run.lanes.slice(0, 12).join(", "), `seed ${run.seed}`,
     `hash ${run.hash}`].filter(Boolean).join(" \u00b7 ");
-  byId("foot").textContent = `Network in the end: ${net}. The same seed and script give the same `
-    + `hash, ${run.hash}.`;
+  byId("foot").textContent = `Final network settings: ${net}. `
+    + `The same script and seed reproduce this run (hash ${run.hash}).`;
   showTiles();
-  showVerdicts();
-  showMarks();
+  showChecks();
+  showTimeline();
   showMembers();
 }

@@ -366,9 +366,9 @@ local function run_sampled(world, limit, settle, stepping)
   if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
   while true do
     -- After Ctrl-C, stop sampling: the engine halts only at its next event, which may be far off.
-    local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.at)
+    local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.due)
     local outcome = run_engine(world, slice_end, settle, stepping)
-    if world:now() >= collector.at then collector:sample(world:now()) end
+    if world:now() >= collector.due then collector:sample(world:now()) end
     if outcome ~= "time" or slice_end >= limit then return outcome end
   end
 end

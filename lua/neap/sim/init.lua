@@ -619,7 +619,7 @@ for _, name in ipairs(Sim.INPUT_METHODS) do
     local world = world_of(sim, name)
     if world.tracks_input then world:input(Recorder.call(name, ...)) end
     if not world.collector then return f(sim, ...) end
-    return world.collector:did(name, { n = select("#", ...), ... }, f(sim, ...))
+    return world.collector:on_sim_call(name, { n = select("#", ...), ... }, f(sim, ...))
   end
 end
 

@@ -1,20 +1,20 @@
--- The page of a report in a headless Chromium, looked at and pressed as a person would, where there
--- is one; make test does not install it: it takes longer than all specs of the report.
+-- Drives the report page with mouse and keyboard input in headless Chromium. Chromium is an
+-- optional dependency; these specs are pending if it is not installed.
 
 local build = require "support.build"
 local chromium = require "support.chromium"
 local sample = require "fixtures.sample_report"
 
-local group, options, story = sample.group, sample.options, sample.run
+local group, options, run_sample = sample.group, sample.options, sample.run
 local HOSTILE = sample.HOSTILE
 
-describe("the page #real", function()
+describe("the report page #real", function()
   local page
   local missing = chromium.missing()
 
-  local function open(sim, given)
+  local function open(sim, report_options)
     local path = build.write("report.html", "")
-    assert(sim:report(path, given))
+    assert(sim:report(path, report_options))
     page = page or chromium.start { width = 1280, height = 900 }
     page:visit(path)
   end
@@ -23,26 +23,26 @@ describe("the page #real", function()
     if page then page:close() end
   end)
 
-  -- Presses the button on the first arrow of this name, as a person would.
+  -- Clicks the first arrow with the given label and returns the text of the details panel.
   local function click(label)
-    local place = page:value(([[(() => {
+    local point = page:value(([[(() => {
       document.getElementById("diagram").scrollIntoView({ block: "center" });
-      return neapReport.place(neapReport.packets.find((one) => one.label === %q).index);
+      return neapReport.locate(neapReport.packets.find((packet) => packet.label === %q).index);
     })()]]):format(label))
-    page:click(place.x, place.y)
+    page:click(point.x, point.y)
     return page:value 'document.getElementById("details").innerText'
   end
 
-  it("shows the headers of an arrow that is clicked, and what became of its message", function()
+  it("shows the headers and the message history of a clicked arrow", function()
     if missing then pending(missing) end
-    local sim, members = story { report = true }
+    local sim, members = run_sample { report = true }
     members.ann:send(HOSTILE)
     sim:run "10ms"
     open(sim, { title = HOSTILE })
     local text = click "xmit_rsp 4"
-    for _, words in ipairs { "xmit_rsp 4", "again", "from%s+ann", "to cho", "message 3",
-      "nakack xmit_rsp", "seqno%s+4", "asked for%s+3.0%d+ s by cho", "delivered%s+cho, after" } do
-      assert(text:find(words), ("no %q in:\n%s"):format(words, text))
+    for _, pattern in ipairs { "xmit_rsp 4", "retransmission", "from%s+ann", "to cho", "message 3",
+      "nakack xmit_rsp", "seqno%s+4", "requested%s+3.0%d+ s by cho", "delivered%s+cho, after" } do
+      assert(text:find(pattern), ("no %q in:\n%s"):format(pattern, text))
     end
     page:value 'document.querySelector("button[data-theme=dark]").click()'
     assert.equal("dark", page:value "document.documentElement.dataset.theme")
@@ -58,7 +58,7 @@ describe("the page #real", function()
     assert(page:value "document.documentElement.scrollWidth <= innerWidth", "wider than the window")
   end)
 
-  it("is quick with 20 000 packets", function()
+  it("draws 20,000 packets quickly and filters them", function()
     if missing then pending(missing) end
     local sim, members = group(options { report = true, loss = 0.02 },
       { "ann", "bob", "cho", "dee", "eve" })
@@ -70,7 +70,7 @@ describe("the page #real", function()
     assert.equal("20.0 k", page:value('document.getElementById("diagram-note").textContent')
       :match "^%S+ %S+")
     page:value 'document.getElementById("zoom-all").click()'
-    local took = page:value [[(() => {
+    local elapsed = page:value [[(() => {
       const times = Array.from({ length: 9 }, () => {
         const start = performance.now();
         neapReport.draw();
@@ -78,17 +78,19 @@ describe("the page #real", function()
       });
       return times.sort((a, b) => a - b)[4];
     })()]]
-    assert(took < 250, ("%d ms to draw all of it"):format(took)) -- 25 ms where nothing else runs
-    local function seen(selector) -- Arrows in sight, when this is pressed.
+    -- Drawing takes about 25 ms on an idle machine.
+    assert(elapsed < 250, ("drawing the whole run took %d ms"):format(elapsed))
+    -- Clicks a filter button and returns the number of arrows in the viewport.
+    local function toggle(selector)
       page:value(([[document.querySelector(%q).click(), neapReport.draw()]]):format(selector))
-      return page:value "neapReport.seen()"
+      return page:value "neapReport.arrowCount()"
     end
-    local all = page:value "neapReport.seen()"
+    local all = page:value "neapReport.arrowCount()"
     assert(all > 15000, all)
-    assert.equal(0, seen "#lanes button:nth-of-type(1)") -- ann alone
-    local two = seen "#lanes button:nth-of-type(2)"
+    assert.equal(0, toggle "#lanes button:nth-of-type(1)") -- Only ann is selected.
+    local two = toggle "#lanes button:nth-of-type(2)"
     assert(two > 3000 and two < all / 3, two)
-    assert(seen "#kinds button:nth-of-type(1)" < two / 10, "data are left out")
+    assert(toggle "#kinds button:nth-of-type(1)" < two / 10, "data packets were not hidden")
     local file = io.open(build.scratch .. "/report.html")
     local size = file:seek "end"
     file:close()

@@ -1,5 +1,5 @@
--- The report: a page about a simulated run.  What it is told is read back from the page; what it
--- shows is asked in report_page_spec.
+-- The data embedded in the HTML report, run comparison and ShiViz export. page_spec.lua tests how a
+-- browser renders the report.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
@@ -7,88 +7,95 @@ local neap = require "neap"
 local sample = require "fixtures.sample_report"
 local json = require "neap.base.json"
 
-local group, options, story, told = sample.group, sample.options, sample.run, sample.page_data
-local packets_called, marks_of = sample.packets_labelled, sample.marks_of
+local group, options = sample.group, sample.options
+local run_sample, page_data = sample.run, sample.page_data
+local packets_labelled, marks_of = sample.packets_labelled, sample.marks_of
 local kind_of, label_of = sample.kind_of, sample.label_of
 local HOSTILE = sample.HOSTILE
 
-describe("a witness", function()
-  it("leaves the run and its hash as they are", function()
-    local plain = story { loss = 0.1 }
-    local watched = story { loss = 0.1, report = true }
-    assert.equal(plain:hash(), watched:hash())
-    assert.equal(plain:now(), watched:now())
+-- Field positions in an encoded packet and an encoded message (see neap/report/packets.lua).
+local MESSAGES, COPIES = 8, 9
+local BODY, KEY, HEADERS, REQUESTED = 5, 7, 8, 9
+
+describe("the report collector", function()
+  it("changes neither the run nor its hash", function()
+    local plain = run_sample { loss = 0.1 }
+    local collected = run_sample { loss = 0.1, report = true }
+    assert.equal(plain:hash(), collected:hash())
+    assert.equal(plain:now(), collected:now())
   end)
 
-  it("looks only where something happens", function()
+  it("stores no samples while the simulation is idle", function()
     local sim, members = group(options { report = true })
     for _ = 1, 40 do
       members.ann:send(("x"):rep(1000))
       sim:run "35ms"
     end
     sim:run "60s"
-    local run = told(sim)
+    local run = page_data(sim)
     local times = run.samples.times
     assert(#times > 100 and #times <= 600, #times)
-    for at = 2, #times do assert(times[at] > times[at - 1]) end
-    local most, sent = 0, 0
+    for i = 2, #times do assert(times[i] > times[i - 1]) end
+    local peak, sent = 0, 0
     for number, metric in ipairs(run.samples.metrics) do
       local series = run.samples.members[1].series[number]
       assert.equal(#times, #series)
       for _, value in ipairs(series) do
-        if metric.name == "window" and value ~= dkjson.null then most = math.max(most, value) end
+        if metric.name == "window" and value ~= dkjson.null then peak = math.max(peak, value) end
         if metric.name == "sent" then sent = value end
       end
     end
-    assert(most >= 30000, most)
+    assert(peak >= 30000, peak)
     assert.equal(40, sent)
   end)
 
-  it("has at most a thousand samples, in which no peak is forgotten", function()
+  it("keeps fewer than 1024 samples and preserves peaks when downsampling", function()
     local sim, members = group(options { report = true })
-    local witness, window = sim.world.collector, nil
-    for number, metric in ipairs(witness.metrics) do
+    local collector, window = sim.world.collector, nil
+    for number, metric in ipairs(collector.metrics) do
       if metric.name == "window" then window = number end
     end
     members.ann:send(("x"):rep(50000))
     for n = 1, 5000 do
-      witness.turn = -1 -- As if something had happened meanwhile.
+      collector.turn = -1 -- Pretend that a turn has run since the last sample.
       if n == 1234 then sim:run(0) end
-      witness:sample(3e9 + n * 1e6)
-      if n == 1234 then witness.rows[1].channel = nil end -- Seen once, and never again.
-      assert(#witness.times < 1024)
+      collector:sample(3e9 + n * 1e6)
+      if n == 1234 then collector.members[1].channel = nil end -- Later samples have no value.
+      assert(#collector.times < 1024)
     end
-    local most = 0
-    for _, value in ipairs(witness.rows[1].series[window]) do most = math.max(most, value or 0) end
-    assert.equal(50000, most)
+    local peak = 0
+    for _, value in ipairs(collector.members[1].series[window]) do
+      peak = math.max(peak, value or 0)
+    end
+    assert.equal(50000, peak)
   end)
 
-  it("samples the attributes that it was asked for, and says what nobody has", function()
+  it("samples custom attributes and reports unknown ones", function()
     local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
       "udp.homeless", "nakack.bufered", "nope.x" } })
     for _ = 1, 20 do
       members.ann:send "x"
       sim:run "1ms"
     end
-    local samples, found = told(sim).samples, {}
+    local samples, found = page_data(sim).samples, {}
     for number, metric in ipairs(samples.metrics) do
-      if metric.asked then
+      if metric.custom then
         found[metric.name] = metric
         metric.series = samples.members[1].series[number]
       end
     end
     local sent = found["nakack.sent"]
-    assert(sent.counter and sent.asked.problem == "" and sent.asked.doc:find "Multicasts sent")
+    assert(sent.counter and sent.custom.problem == "" and sent.custom.doc:find "Multicasts sent")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
-    assert.equal("", found["udp.homeless"].asked.problem) -- a deprecated name
+    assert.equal("", found["udp.homeless"].custom.problem) -- a deprecated name
     assert.equal(false, found["nakack.buffered"].counter)
     assert.equal("nakack has no attribute 'bufered' (did you mean 'buffered'?)",
-      found["nakack.bufered"].asked.problem)
-    assert.equal("no stack has nope.x", found["nope.x"].asked.problem)
+      found["nakack.bufered"].custom.problem)
+    assert.equal("no stack has the attribute nope.x", found["nope.x"].custom.problem)
   end)
 
-  it("marks views, changes, faults and ends", function()
-    local sim, members = story { report = true }
+  it("marks views, parameter changes, faults and closed channels", function()
+    local sim, members = run_sample { report = true }
     sim:cut { from = "ann", to = "cho" }
     sim:heal()
     sim:pause "cho"
@@ -99,7 +106,7 @@ describe("a witness", function()
     sim:kill "ann"
     sim:set { loss = 0 }
     sim:run "1s"
-    local run = told(sim)
+    local run = page_data(sim)
     local toggle = marks_of(run, "toggle")
     assert.equal(1, #toggle)
     assert.same({ 3.01e9, "toggle", 0, "nakack.retransmission nak -> ack",
@@ -114,142 +121,143 @@ describe("a witness", function()
     end
     assert.equal("{ loss = 0.25 }", marks_of(run, "set")[1][4])
     local ends = marks_of(run, "end")
-    assert(#ends == 1 and ends[1][3] == 2, "cho's close, and no other")
-    for at = 2, #run.marks do assert(run.marks[at][1] >= run.marks[at - 1][1]) end
+    assert(#ends == 1 and ends[1][3] == 2, "expected exactly one 'end' mark, for cho")
+    for i = 2, #run.marks do assert(run.marks[i][1] >= run.marks[i - 1][1]) end
   end)
 end)
 
 describe("the report", function()
   local run, html
-  setup(function() run, html = told((story { report = true })) end)
+  setup(function() run, html = page_data((run_sample { report = true })) end)
 
-  it("knows what is sent for the first time, again, and asked for", function()
-    local first, again = packets_called(run, "msg 4"), packets_called(run, "xmit_rsp 4")
-    local asks = packets_called(run, "xmit_req 4")
+  it("classifies and links a message, its NAK and its retransmission", function()
+    local first = packets_labelled(run, "msg 4")
+    local resent = packets_labelled(run, "xmit_rsp 4")
+    local requests = packets_labelled(run, "xmit_req 4")
     assert.equal("data", kind_of(run, first[1]))
-    assert.equal("again", kind_of(run, again[1]))
-    assert.equal("request", kind_of(run, asks[1]))
-    local key = first[1][8][1][7]
-    assert.equal(key, again[1][8][1][7])
-    assert.equal(key, asks[1][8][1][9][1])
-    assert.equal("message 3", run.strings[first[1][8][1][5] + 1])
+    assert.equal("retransmission", kind_of(run, resent[1]))
+    assert.equal("request", kind_of(run, requests[1]))
+    local key = first[1][MESSAGES][1][KEY]
+    assert.equal(key, resent[1][MESSAGES][1][KEY])
+    assert.equal(key, requests[1][MESSAGES][1][REQUESTED][1])
+    assert.equal("message 3", run.strings[first[1][MESSAGES][1][BODY] + 1])
   end)
 
-  it("says of each copy when it arrived or why it did not", function()
-    local copies = packets_called(run, "msg 4")[1][9]
+  it("records the transit time or the cause of loss for each receiver", function()
+    local copies = packets_labelled(run, "msg 4")[1][COPIES]
     assert.same({ 1, 1e6, 0 }, { copies[1], copies[2], copies[3] })
     assert.equal(2, copies[4])
     assert.equal("dropped by a rule", run.strings[-copies[5]])
   end)
 
-  it("has every header with its fields and what they mean", function()
-    local header = packets_called(run, "msg 4")[1][8][1][8][1]
+  it("includes header fields and their descriptions", function()
+    local header = packets_labelled(run, "msg 4")[1][MESSAGES][1][HEADERS][1]
     local template = run.templates[header[1] + 1]
     assert.equal("nakack", template[1])
     assert.equal("msg", template[2])
-    for at, name in ipairs(template[3]) do
+    for i, name in ipairs(template[3]) do
       if name == "seqno" then
-        assert.equal(4, header[at + 1])
-        assert(#template[4][at] > 0, "the doc of seqno")
+        assert.equal(4, header[i + 1])
+        assert(#template[4][i] > 0, "the seqno field has no description")
       end
     end
   end)
 
-  it("knows how long messages took to the application, with their repair", function()
-    local lost = packets_called(run, "msg 4")[1][8][1][7]
-    local whole = packets_called(run, "msg 5")[1][8][1][7]
+  it("includes retransmission time in the delivery latency", function()
+    local lost = packets_labelled(run, "msg 4")[1][MESSAGES][1][KEY]
+    local intact = packets_labelled(run, "msg 5")[1][MESSAGES][1][KEY]
     local delays = {}
-    for at = 1, #run.deliveries, 4 do
-      delays[run.deliveries[at + 1] .. " " .. run.deliveries[at + 2]] = run.deliveries[at + 3]
+    for i = 1, #run.deliveries, 4 do
+      delays[run.deliveries[i + 1] .. " " .. run.deliveries[i + 2]] = run.deliveries[i + 3]
     end
     assert.equal(1e6, delays["1 " .. lost])
     assert(delays["2 " .. lost] > 3e6, delays["2 " .. lost])
-    assert.equal(1e6, delays["1 " .. whole])
-    assert(delays["2 " .. whole] < delays["2 " .. lost])
+    assert.equal(1e6, delays["1 " .. intact])
+    assert(delays["2 " .. intact] < delays["2 " .. lost])
   end)
 
-  it("needs nothing but itself", function()
+  it("loads no external resources", function()
     local rest = html:gsub("http://www%.w3%.org/2000/svg", "")
-    for _, word in ipairs { "http:", "https:", "src=", "@import", "url%(", "<link" } do
-      assert(not rest:find(word), word)
+    for _, pattern in ipairs { "http:", "https:", "src=", "@import", "url%(", "<link" } do
+      assert(not rest:find(pattern), pattern)
     end
     assert(html:find("default-src 'none'", 1, true))
   end)
 
-  it("decodes headers of layers in Lua by their own rows", function()
-    local third = neap.layer "report_third" {
-      doc = "Numbers messages.", headers = { id = 3101, { "place", "clong", "which it is" } },
+  it("decodes the header of a Lua layer from its declaration", function()
+    local numbering = neap.layer "report_numbering" {
+      doc = "Numbers messages.", headers = { id = 3101, { "position", "clong", "Send order." } },
       open = function(self) self.n = 0 end,
       each_down = function(self, m)
         self.n = self.n + 1
-        self:put(m, { place = self.n })
+        self:put(m, { position = self.n })
         self:pass_down(m)
       end,
     }
     local stack = neap.stack(function(s)
-      return s.extend("lan", { "With numbers.", s.before("rsvp", third {}) })
+      return s.extend("lan", { "With numbers.", s.before("rsvp", numbering {}) })
     end)
     local sim, members = group(options { report = true }, { "ann", "bob" }, stack)
     members.ann:send "x"
     sim:run "10ms"
-    local own = told(sim)
+    local data = page_data(sim)
     local found
-    for number, template in ipairs(own.templates) do
-      if template[1] == "report_third" then found = number - 1 end
+    for number, template in ipairs(data.templates) do
+      if template[1] == "report_numbering" then found = number - 1 end
     end
-    assert(found, "no template of report_third")
-    local place
-    for _, packet in ipairs(own.packets) do
-      for _, message in ipairs(packet[8]) do
-        for _, header in ipairs(message[8]) do
-          if header[1] == found then place = header[2] end
+    assert(found, "no template of report_numbering")
+    local position
+    for _, packet in ipairs(data.packets) do
+      for _, message in ipairs(packet[MESSAGES]) do
+        for _, header in ipairs(message[HEADERS]) do
+          if header[1] == found then position = header[2] end
         end
       end
     end
-    assert.equal(1, place)
+    assert.equal(1, position)
   end)
 
-  it("draws what there is of a run that nobody watched", function()
-    local bare = story { log = 500 }
-    local own = told(bare)
-    assert(not own.watched and #own.packets > 20 and #own.marks == 0)
-    assert.equal(0, #told((story {})).packets)
+  it("uses only the packet log if there is no collector", function()
+    local bare = run_sample { log = 500 }
+    local data = page_data(bare)
+    assert(not data.collected and #data.packets > 20 and #data.marks == 0)
+    assert.equal(0, #page_data((run_sample {})).packets)
   end)
 
-  it("keeps to the last packets of a long log", function()
-    local sim = story { report = true }
-    local few = told(sim, { events = 50 })
+  it("keeps only the latest packets when `events` is exceeded", function()
+    local sim = run_sample { report = true }
+    local few = page_data(sim, { events = 50 })
     assert.equal(50, few.events)
-    assert.equal(run.events - 50, few.left_off)
+    assert.equal(run.events - 50, few.omitted)
     assert.equal(label_of(run, run.packets[#run.packets]), label_of(few, few.packets[#few.packets]))
   end)
 
-  it("has verdicts of the checkers", function()
+  it("lists the checkers and their violations", function()
     local sim = group(options { report = true }, nil, "spec/fixtures/checked.lua")
-    local own = told(sim)
-    assert.equal("check_rsvp", own.verdicts.checkers[1].name)
-    assert(#own.verdicts.checkers >= 5 and #own.verdicts.violations == 0)
+    local data = page_data(sim)
+    assert.equal("check_rsvp", data.checks.checkers[1].name)
+    assert(#data.checks.checkers >= 5 and #data.checks.violations == 0)
   end)
 
-  it("lets no text of the run become markup", function()
+  it("escapes markup in titles, member names and message bodies", function()
     local sim, members = group(options { report = true }, { "<b>\"&'", "bob" })
     members.bob:send(HOSTILE)
     members.bob:send "\255\254 no text \240\159\140\138"
     sim:run "10ms"
-    local own, page = told(sim, { title = HOSTILE })
+    local data, page = page_data(sim, { title = HOSTILE })
     assert.equal(2, select(2, page:gsub("</script", "")))
     assert(not page:find("<img", 1, true))
-    assert.equal(HOSTILE, own.title)
-    assert.equal("<b>\"&'", own.lanes[1])
+    assert.equal(HOSTILE, data.title)
+    assert.equal("<b>\"&'", data.lanes[1])
   end)
 
-  it("says at the caller's line what is wrong", function()
+  it("raises usage errors at the caller's line and returns I/O errors", function()
     local sim = neap.sim {}
     for text, call in pairs {
       ["report_spec.lua:%d+: report: unknown option 'titel' %(did you mean 'title'"] = function()
         sim:report("x.html", { titel = "x" })
       end,
-      ["report_spec.lua:%d+: report takes a file to write"] = function() sim:report() end,
+      ["report_spec.lua:%d+: report: expected a file name"] = function() sim:report() end,
       ["report_spec.lua:%d+: sim: option 'report' must be a boolean.* got x"] = function()
         neap.sim { report = "x" }
       end,
@@ -263,87 +271,90 @@ describe("the report", function()
     local closed = neap.sim {}
     closed:close()
     local ok, problem = pcall(function() closed:report "x.html" end)
-    assert(not ok and problem:find "report_spec.lua:%d+: a report is made before", problem)
-    local code, why
-    ok, code, why = sim:report "no/such/folder/run.html"
-    assert(ok == nil and code == "system" and why:find "no/such/folder", why)
+    assert(not ok and problem:find "report_spec.lua:%d+: report: the simulation is already closed",
+      problem)
+    local code, detail
+    ok, code, detail = sim:report "no/such/dir/run.html"
+    assert(ok == nil and code == "system" and detail:find "no/such/dir", detail)
   end)
 end)
 
-describe("a kept run", function()
-  it("has a page like the run itself", function()
-    local path = build.write("kept.run", "")
-    local sim = story { record = path }
+describe("neap replay --report", function()
+  it("reports the same hash, marks and packets as the recorded run", function()
+    local path = build.write("recorded.run", "")
+    local sim = run_sample { record = path }
     local hash = sim:hash()
     sim:close()
-    local page = build.write("kept.html", "")
+    local page = build.write("recorded.html", "")
     local text, code = build.run(("%s replay %s --report %s"):format(build.neap, path, page))
-    assert(code == 0 and text:find(hash) and text:find("wrote [^\n]*kept%.html"), text)
+    assert(code == 0 and text:find(hash) and text:find("wrote [^\n]*recorded%.html"), text)
     local file = io.open(page)
     local run = assert(dkjson.decode(file:read "*a":match 'id="run">(.-)</script>', 1, dkjson.null))
     file:close()
     assert.equal(hash, run.hash)
-    assert.equal("kept.run", run.title)
+    assert.equal("recorded.run", run.title)
     assert.same({ 3.11e9, "kill", 1, "" }, marks_of(run, "kill")[1])
     assert.equal(1, #marks_of(run, "toggle"))
-    assert.equal(1, #packets_called(run, "xmit_rsp 4"))
+    assert.equal(1, #packets_labelled(run, "xmit_rsp 4"))
   end)
 end)
 
-describe("runs beside each other", function()
-  local beside = require "neap.report.compare"
+describe("report.compare", function()
+  local compare = require "neap.report.compare"
 
-  it("are told in numbers", function()
-    local one, other = story { report = true }, story { report = true, seed = 6, loss = 0.2 }
-    local text = beside { { "quiet", one }, { "lossy", other } }
+  it("prints one column of statistics per run", function()
+    local one = run_sample { report = true }
+    local other = run_sample { report = true, seed = 6, loss = 0.2 }
+    local text = compare { { "quiet", one }, { "lossy", other } }
     assert(text:find "^%s+quiet%s+lossy\n", text)
     assert(text:find "\nseed%s+5%s+6\n", text)
     assert(text:find "\nmessages sent%s+6%s+6\n", text)
-    assert(text:find "\ndelay 50 %%%s+1ms%s+[%d.]+m?s\n", text)
+    assert(text:find "\nlatency p50%s+1ms%s+[%d.]+m?s\n", text)
     assert(tonumber(text:match "\npackets lost%s+%d+%s+(%d+)")
       > tonumber(text:match "\npackets lost%s+(%d+)"), text)
     assert.equal(13, select(2, text:gsub("\n", "")) + 1)
   end)
 
-  it("have to be watched", function()
-    local ok, problem = pcall(beside, { { "bare", neap.sim {} } })
-    assert(not ok and problem:find "report_spec.lua:%d+: beside takes runs", problem)
+  it("rejects a simulation without a collector", function()
+    local ok, problem = pcall(compare, { { "bare", neap.sim {} } })
+    assert(not ok and problem:find "report_spec.lua:%d+: compare: run 1 must be", problem)
   end)
 end)
 
-describe("a log for ShiViz", function()
-  it("has clocks that say what happened before what", function()
-    local sim = story { log = 5000, loss = 0.1 }
+describe("the ShiViz export", function()
+  it("has vector clocks that order each receive after its send", function()
+    local sim = run_sample { log = 5000, loss = 0.1 }
     local text = require "neap.report.shiviz"(sim)
-    local own, sends, gets = {}, 0, 0
-    local sent = {} -- who sent this, and how far its own clock was
+    local ticks, sends, receives = {}, 0, 0
+    local sent = {} -- By packet text: a list of { sender, the sender's clock value }.
     for event, name, clock in text:gmatch "([^\n]*)\n(%S+) ({[^\n]*})\n" do
       local counts = assert(dkjson.decode(clock, 1, dkjson.null))
-      assert.equal((own[name] or 0) + 1, counts[name])
-      own[name] = counts[name]
-      local what = event:match "^%l+ (.*)"
+      assert.equal((ticks[name] or 0) + 1, counts[name])
+      ticks[name] = counts[name]
+      local summary = event:match "^%l+ (.*)"
       if event:find "^sends" then
         sends = sends + 1
-        sent[what] = sent[what] or {}
-        table.insert(sent[what], { name, counts[name] })
+        sent[summary] = sent[summary] or {}
+        table.insert(sent[summary], { name, counts[name] })
       else
         local known = false
-        gets = gets + 1
-        for _, by in ipairs(sent[what] or {}) do
-          known = known or by[1] ~= name and (counts[by[1]] or 0) >= by[2]
+        receives = receives + 1
+        for _, send in ipairs(sent[summary] or {}) do
+          known = known or send[1] ~= name and (counts[send[1]] or 0) >= send[2]
         end
-        assert(known, "no clock of who sent it: " .. event .. " " .. clock)
+        assert(known, "receive is not ordered after a send: " .. event .. " " .. clock)
       end
     end
     local counts = sim:counts()
     assert.equal(counts.sent, sends)
-    assert(gets > sends / 2 and gets < counts.arrived, gets) -- Without what one sends oneself.
-    assert.equal(2 * (sends + gets), select(2, text:gsub("\n", "")))
+    -- Packets that a member receives from itself are not exported.
+    assert(receives > sends / 2 and receives < counts.arrived, receives)
+    assert.equal(2 * (sends + receives), select(2, text:gsub("\n", "")))
   end)
 end)
 
-describe("json for a page", function()
-  it("reads back as what it was, whatever bytes it has", function()
+describe("JSON embedded in HTML", function()
+  it("round-trips ASCII and UTF-8 without emitting HTML metacharacters", function()
     local bytes = {}
     for byte = 0, 127 do bytes[#bytes + 1] = string.char(byte) end
     local text = table.concat(bytes) .. "\195\164\226\130\172\240\159\140\138"
@@ -354,7 +365,7 @@ describe("json for a page", function()
     assert.same({ 1, 2.5, dkjson.null, "x" }, back.list)
   end)
 
-  it("has a mark for what is no UTF-8", function()
+  it("replaces invalid UTF-8 with U+FFFD", function()
     local mark = "\239\191\189"
     for given, expected in pairs { ["a\255b"] = "a" .. mark .. "b", ["\195"] = mark,
       ["\192\128"] = mark .. mark, ["\237\160\128"] = mark .. mark .. mark,
