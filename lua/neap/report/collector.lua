@@ -373,7 +373,8 @@ local function append(collector, time, value)
   for _, member in ipairs(collector.members) do
     for index in ipairs(collector.metrics) do
       local series = member.series[index]
-      series[#series + 1] = value(member, index, series[#series])
+      local sample = value(member, index, series[#series])
+      series[#series + 1] = sample
     end
   end
   collector.times[#collector.times + 1] = time

@@ -53,10 +53,10 @@ function showPacket(packet) {
   const kind = run.kinds[packet.kind];
   details.append(stepButtons(), element("div", "title", packet.label));
   const badges = element("div", "badges");
-  const chip = badge(kind.name);
-  chip.title = kind.doc;
-  chip.prepend(lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name]), " ");
-  badges.append(chip);
+  const kindBadge = badge(kind.name);
+  kindBadge.title = kind.doc;
+  kindBadge.prepend(lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name]), " ");
+  badges.append(kindBadge);
   if (packet.flags & MULTICAST) badges.append(badge("multicast"));
   if (packet.flags & BACKGROUND) badges.append(badge("background"));
   if (packet.flags & MALFORMED) badges.append(badge("cannot be decoded", true));
@@ -130,7 +130,7 @@ const LEGEND = [
   ["view", "View installed"],
   ["toggle", "Retransmission mode changed"],
   ["setting", "Parameter changed"],
-  ["kill", "Member killed"],
+  ["kill", "Member killed (on an arrow: packet lost)"],
   ["end", "Channel closed"],
   ["dropped", "Message dropped by a layer"],
   ["pause", "Member paused"],

@@ -93,7 +93,7 @@ function drawIdlePeriods() {
     if (bottom - top < 16) continue;
     ctx.fillStyle = theme.soft;
     ctx.textAlign = "right";
-    ctx.fillText(`idle for ${durationText(gap.to - gap.from)}`, view.width - 10,
+    ctx.fillText(`idle for ${durationText(gap.to - gap.from)}`, view.width - MARGIN - 10,
       (top + bottom) / 2 + 4);
   }
 }

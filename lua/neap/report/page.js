@@ -6,11 +6,11 @@ function setPressed(buttons, isPressed) {
 
 // ---- Theme --------------------------------------------------------------------------------------
 
-function setTheme(theme) {
-  if (theme === "auto") document.documentElement.removeAttribute("data-theme");
-  else document.documentElement.dataset.theme = theme;
+function setTheme(name) {
+  if (name === "auto") document.documentElement.removeAttribute("data-theme");
+  else document.documentElement.dataset.theme = name;
   setPressed(document.querySelectorAll("[data-theme]:not(html)"),
-    (button) => button.dataset.theme === theme);
+    (button) => button.dataset.theme === name);
   repaint();
 }
 
