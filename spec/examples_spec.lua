@@ -38,20 +38,20 @@ describe("examples", function()
   end)
 
   it("03 finds what was lost and shows how", function()
-    local text = example "03-lost-and-found.lua"
+    local text = example "03-retransmission.lua"
     has(text, "bob: dropped by a rule")
     has(text, "xmit_req")
     has(text, "cho has: message 1, message 2, message 3, message 4")
   end)
 
   it("04 loses with a layer of ten lines, and nakack repairs", function()
-    local text = example "04-your-first-layer.lua"
+    local text = example "04-lua-layer.lua"
     has(text, "bare: +bob got 1 2 4 5 7 8 ")
     has(text, "under nakack: +bob got 1 2 3 4 5 6 7 8 9 ")
   end)
 
   it("05 goes from nak to ack and back and loses nothing", function()
-    has(example "05-toggle.lua", "6000 sent; bob got 6000, cho got 6000, in order, once")
+    has(example "05-reconfigure.lua", "6000 sent; bob got 6000, cho got 6000, in order, once")
   end)
 
   it("06 is a member of a group in C #real", function()
@@ -78,14 +78,14 @@ describe("examples", function()
   end)
 
   it("08 takes a state and shows how far it is", function()
-    local text = example "08-joiner.lua"
+    local text = example "08-state-transfer.lua"
     has(text, "%[#####     %]  50 %%")
     has(text, "done: true, 2160004 bytes")
     has(text, "in the end: ann 1500, cho 1500")
   end)
 
   it("09 breaks things below those who repair, and above", function()
-    local text = example "09-broken-on-purpose.lua"
+    local text = example "09-fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
       "shuffle  1 2 3 4 5 6 7 8   2 3 1 4" } do
@@ -113,14 +113,14 @@ describe("examples", function()
   end
 
   it("14 reports a toggle under load", function()
-    local text, marks, run = page("14-report-of-a-toggle.lua", build.write("toggle.html", ""))
+    local text, marks, run = page("14-report-reconfigure.lua", build.write("toggle.html", ""))
     has(text, "3600 sent; bob got 3600, cho got 3600")
     assert.equal(2, marks.toggle)
     assert(#run.packets > 4000 and #run.verdicts.checkers == 3)
   end)
 
   it("15 reports a crash with takeover", function()
-    local text, marks, run = page("15-report-of-a-crash.lua", build.write("crash.html", ""))
+    local text, marks, run = page("15-report-crash.lua", build.write("crash.html", ""))
     has(text, "before: ann bob cho dee\nafter:  bob cho dee")
     assert.equal(1, marks.kill)
     assert.equal("bob|4: bob cho dee", run.marks[#run.marks][4])
@@ -131,7 +131,7 @@ describe("examples", function()
     for _ in io.lines "examples/12-acked/acked.lua" do lines = lines + 1 end
     assert(lines <= 40, lines)
     local drawn = build.scratch .. "/acked.html"
-    local text = example("12-acked/try.lua", drawn)
+    local text = example("12-acked/main.lua", drawn)
     has(text, "x%-+o +acked ack=1 seq=2") -- An ack is lost,
     has(text, "15020.0 .* acked ack=0 seq=2") -- and what it was for comes again,
     has(text, "4 of 4 came, in a view of 3") -- but once.
@@ -143,15 +143,15 @@ describe("examples", function()
     local broken = text_of("examples/12-acked/acked.lua")
       :gsub("if not p.seen%[head.seq%] then self:pass_up%(m%) end", "self:pass_up(m)")
     build.write("acked/acked.lua", broken)
-    for _, name in ipairs { "once", "try" } do
+    for _, name in ipairs { "check_once", "main" } do
       build.write("acked/" .. name .. ".lua", text_of("examples/12-acked/" .. name .. ".lua"))
     end
-    text = build.run(("%s run %s/acked/try.lua"):format(build.neap, build.scratch))
+    text = build.run(("%s run %s/acked/main.lua"):format(build.neap, build.scratch))
     has(text, "once: ann's #2 came twice")
   end)
 
   it("13 spreads news by word of mouth, and says how far it gets", function()
-    local text = example "13-gossip/try.lua"
+    local text = example "13-gossip/main.lua"
     has(text, "each tells 3: 12 of 12 members hear it")
     has(text, "gossip seq=1 hops=4")
     has(text, "each tells 1: %d of 12 members hear it")

@@ -31,7 +31,7 @@ describe("make install", function()
       .. "LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig make -s CFLAGS='-std=c11 -Wall -Wextra "
       .. "-Wshadow -Wconversion -Werror -O1'"):format(pwd, prefix))
     assert(code == 0, text)
-    text, code = run("/", ("%s/bin/neap run %s/11-plugin/try.lua"):format(prefix, here))
+    text, code = run("/", ("%s/bin/neap run %s/11-plugin/main.lua"):format(prefix, here))
     assert(code == 0, text)
     has(text, "3000.0  o%-+>.*transit sent=3000000000, 6 B")
     has(text, "most +40ms  How long the slowest took so far.")

@@ -1,4 +1,4 @@
-# A layer in C, outside of neap's tree:  make && neap run try.lua
+# A layer in C, outside of neap's tree:  make && neap run main.lua
 #
 # export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig      when neap is installed there
 

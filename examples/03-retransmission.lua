@@ -1,7 +1,7 @@
 -- Two messages are lost on their way; one leaves a gap, the other was the last.  Both are found,
 -- and the ladder shows how.  Simulated: the same picture each time, in no time at all.
 --
---     neap run examples/03-lost-and-found.lua
+--     neap run examples/03-retransmission.lua
 
 local neap = require "neap"
 local ladder = require "neap.debug.ladder"

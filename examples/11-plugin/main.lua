@@ -1,7 +1,7 @@
 -- A layer in C from outside the tree, in a simulated group: its header is decoded, its counters can
 -- be read, rules go by its fields.
 --
---     make && neap run try.lua
+--     make && neap run main.lua
 
 local ladder = require "neap.debug.ladder"
 local neap = require "neap"

@@ -1,7 +1,7 @@
 -- Four layers break things on purpose.  Below the layers that repair, nobody notices; above them
 -- the application does, and the stack file says what no longer holds.
 --
---     neap run examples/09-broken-on-purpose.lua
+--     neap run examples/09-fault-injection.lua
 
 local neap = require "neap"
 

@@ -1,7 +1,7 @@
 -- A protocol of one's own (acked.lua, 40 lines) under a whole group: views, multicasts and unicasts
 -- stand on it, over a wire that loses a fifth.  A checker (once.lua) watches.
 --
---     neap run try.lua [PAGE.html]        the page shows the run: open it in a browser
+--     neap run main.lua [PAGE.html]        the page shows the run: open it in a browser
 
 local ladder = require "neap.debug.ladder"
 local neap = require "neap"

@@ -1,7 +1,7 @@
 -- A broadcast by word of mouth (gossip.lua) among twelve members, over a wire that loses a tenth; a
 -- checker (reach.lua) watches.  Whoever tells one other only does not get far.
 --
---     neap run try.lua [PAGE.html]        the page shows the run: open it in a browser
+--     neap run main.lua [PAGE.html]        the page shows the run: open it in a browser
 
 local ladder = require "neap.debug.ladder"
 local neap = require "neap"

@@ -1,7 +1,7 @@
 -- Repair goes from nak to ack in the middle of a stream, under load and loss: nothing is drained,
 -- nobody stops.  The table shows what changed on the wire.
 --
---     neap run examples/05-toggle.lua
+--     neap run examples/05-reconfigure.lua
 
 local neap = require "neap"
 

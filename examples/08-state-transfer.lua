@@ -1,7 +1,7 @@
 -- A joiner takes two megabytes of state over a slow network and shows how far it is, while the
 -- others count on.  What they counted meanwhile comes after the state, once.
 --
---     neap run examples/08-joiner.lua
+--     neap run examples/08-state-transfer.lua
 
 local neap = require "neap"
 

@@ -1,7 +1,7 @@
 -- A report about a crash: ann, the coordinator, dies in the middle of everybody's messages.  The
 -- others notice, bob takes over, and all have the same view and the same messages.
 --
---     neap run examples/15-report-of-a-crash.lua [crash.html]
+--     neap run examples/15-report-crash.lua [crash.html]
 
 local neap = require "neap"
 

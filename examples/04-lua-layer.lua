@@ -1,7 +1,7 @@
 -- A layer in ten lines: it drops every third message of each sender.  Below a stack that repairs,
 -- nobody notices; alone, the gaps show.
 --
---     neap run examples/04-your-first-layer.lua
+--     neap run examples/04-lua-layer.lua
 
 local neap = require "neap"
 local param, counter = neap.param, neap.counter

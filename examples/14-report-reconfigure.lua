@@ -2,7 +2,7 @@
 -- loses some, and goes from nak to ack and back meanwhile.  The page shows what changes: who says
 -- what on the wire, how full ann's window is, and how long messages take.
 --
---     neap run examples/14-report-of-a-toggle.lua [toggle.html]
+--     neap run examples/14-report-reconfigure.lua [toggle.html]
 
 local neap = require "neap"
 
