@@ -1,21 +1,25 @@
--- Two members of a group find each other on this host, and one greets everybody.
+-- Two members join a group over loopback UDP and exchange a multicast and a unicast.
 --
 --     neap run examples/01-hello.lua
 
 local neap = require "neap"
 
-local function member(name)
-  local function hear(msg) print(("%s hears from %s: %s"):format(name, msg.from, msg.body)) end
-  return assert(neap.join("hello", { stack = "lan", name = name, on = { message = hear } }))
+local function join(name)
+  local function on_message(msg)
+    print(("%s received from %s: %s"):format(name, msg.from, msg.body))
+  end
+  return neap.assert(neap.join("hello", {
+    stack = "lan", name = name, on = { message = on_message },
+  }))
 end
 
 neap.run(function()
-  local ann, bob = member "ann", member "bob"
+  local ann, bob = join "ann", join "bob"
   print("view " .. bob:view().id .. ": " .. table.concat(bob:view().members, " "))
 
-  -- Returns when every member's callback has returned.
-  assert(ann:send("hello", { rsvp = "delivery", timeout = "2s" }))
-  assert(bob:send("nice to meet you", { to = "ann", rsvp = true }))
+  -- With `rsvp`, send waits until the message handler of every destination has returned.
+  neap.assert(ann:send("hello", { rsvp = "delivery", timeout = "2s" }))
+  neap.assert(bob:send("nice to meet you", { to = "ann", rsvp = true }))
 
   bob:leave()
   ann:leave()

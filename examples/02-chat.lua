@@ -1,6 +1,8 @@
--- A chat: what you type goes to everybody in the group.  Start it in several terminals.
+-- A group chat. Start it in several terminals, each with a different name.
 --
---     neap run examples/02-chat.lua ann [GROUP]        "/bob psst" is for bob alone; ^D leaves
+--     neap run examples/02-chat.lua NAME [GROUP]
+--
+-- Each line is multicast to the group. "/bob text" goes only to bob, and Ctrl-D leaves the group.
 
 local neap = require "neap"
 local name, group = arg[1] or "guest", arg[2] or "chat"
@@ -12,19 +14,19 @@ local function on_message(msg)
 end
 
 neap.run(function()
-  local me, code, detail = neap.join(group, {
+  local channel, code, detail = neap.join(group, {
     stack = "lan", name = name,
     on = {
       message = on_message,
-      view = function(view) print("* here now: " .. table.concat(view.members, ", ")) end,
+      view = function(view) print("* members: " .. table.concat(view.members, ", ")) end,
     },
   })
-  if not me then error(("cannot join: %s (%s)"):format(code, tostring(detail)), 0) end
+  if not channel then error(("cannot join: %s (%s)"):format(code, tostring(detail)), 0) end
 
   for line in neap.read_line do
     local to, text = line:match "^/(%S+)%s+(.*)$"
-    local ok, problem = pcall(function() return me:send(text or line, { to = to }) end)
-    if not ok then print("* " .. tostring(problem)) end
+    local ok, reason, explanation = channel:send(text or line, { to = to })
+    if not ok then print("* cannot send: " .. tostring(explanation or reason)) end
   end
-  me:leave()
+  channel:leave()
 end)

@@ -1,5 +1,7 @@
--- Two messages are lost on their way; one leaves a gap, the other was the last.  Both are found,
--- and the ladder shows how.  Simulated: the same picture each time, in no time at all.
+-- Drops two multicasts in the simulator and draws their retransmission as a ladder diagram.
+--
+-- bob detects his loss from the gap in the sequence numbers. cho loses the last message, which
+-- leaves no gap, and only detects that when the sender announces its highest sequence number.
 --
 --     neap run examples/03-retransmission.lua
 
@@ -7,28 +9,28 @@ local neap = require "neap"
 local ladder = require "neap.debug.ladder"
 
 local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
-local got = {}
+local received = {}
 local members = {}
 for _, name in ipairs { "ann", "bob", "cho" } do
-  got[name] = {}
+  received[name] = {}
   members[name] = sim:join("group", {
     stack = "lan", name = name,
-    on = { message = function(msg) table.insert(got[name], msg.body) end },
+    on = { message = function(msg) table.insert(received[name], msg.body) end },
   })
 end
 sim:run "5s"
 
--- The second never gets to bob, the fourth never to cho.
+-- Drop the second message on its way to bob, and the fourth on its way to cho.
 local first = tonumber(members.ann.nakack.current_seqno) + 1
 sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", seqno = first + 1, times = 1 }
 sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", seqno = first + 3, times = 1 }
 for n = 1, 4 do
   members.ann:send("message " .. n)
-  sim:run "1ms" -- One packet each.
+  sim:run "1ms" -- Without this, all four messages would be bundled into one packet.
 end
 sim:run "100ms"
 
 print(ladder.text(sim:log(), { "ann", "bob", "cho" }, { layer = "nakack", last = 14 }))
 for _, name in ipairs { "ann", "bob", "cho" } do
-  print(("%s has: %s"):format(name, table.concat(got[name], ", ")))
+  print(("%s received: %s"):format(name, table.concat(received[name], ", ")))
 end

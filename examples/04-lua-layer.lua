@@ -1,41 +1,41 @@
--- A layer in ten lines: it drops every third message of each sender.  Below a stack that repairs,
--- nobody notices; alone, the gaps show.
+-- A small Lua layer that drops every third message. On its own it causes gaps; placed below nakack,
+-- it causes retransmissions and the application receives everything.
 --
 --     neap run examples/04-lua-layer.lua
 
 local neap = require "neap"
 local param, counter = neap.param, neap.counter
 
-local third = neap.layer "third" {
-  doc = "Drops every third message of each sender.",
+local drop_nth = neap.layer "drop_nth" {
+  doc = "Drops every nth message from each sender.",
   breaks = "mcast_reliable ucast_reliable mcast_fifo ucast_fifo",
   attrs = {
-    param { "n", default = 3, min = 2, live = "now", doc = "Drop one in n." },
-    counter { "dropped", unit = "messages", doc = "Gone." },
+    param { "n", default = 3, min = 2, live = "now", doc = "One in n messages is dropped." },
+    counter { "dropped", unit = "messages", doc = "Incoming messages dropped." },
   },
-  peer = function() return { seen = 0 } end,
-  each_up = function(self, m, p)
-    p.seen = p.seen + 1
-    if p.seen % self.n ~= 0 then return self:pass_up(m) end
-    self.dropped = self.dropped + 1
+  peer = function() return { seen = 0 } end, -- Creates the state for one sender.
+  each_up = function(self, m, peer)
+    peer.seen = peer.seen + 1
+    if peer.seen % self.n ~= 0 then return self:pass_up(m) end
+    self.dropped = self.dropped + 1 -- A message that is not passed on is freed.
   end,
 }
 
-local function story(title, stack)
-  local sim, got = neap.sim { seed = 4, latency = "1ms" }, {}
+local function simulate(title, stack)
+  local sim, received = neap.sim { seed = 4, latency = "1ms" }, {}
   local ann = sim:join("group", { stack = stack, name = "ann" })
   local bob = sim:join("group", { stack = stack, name = "bob",
-    on = { message = function(msg) table.insert(got, msg.body) end } })
+    on = { message = function(msg) table.insert(received, msg.body) end } })
   sim:run "5s"
   for n = 1, 9 do ann:send(tostring(n)) end
   sim:run "5s"
-  print(("%-18s bob got %s   (%d dropped by third)"):format(title, table.concat(got, " "),
-    bob.third.dropped))
+  print(("%-14s bob received %s   (%d dropped)"):format(title, table.concat(received, " "),
+    bob.drop_nth.dropped))
 end
 
-story("bare:", neap.stack(function(s)
-  return s.stack "bare" { "As it comes.", third {}, s.udp {} }
+simulate("bare:", neap.stack(function(s)
+  return s.stack "bare" { "No retransmission.", drop_nth {}, s.udp {} }
 end))
-story("under nakack:", neap.stack(function(s)
-  return s.extend("lan", { "As lan, over a bad wire.", s.before("udp", third {}) })
+simulate("below nakack:", neap.stack(function(s)
+  return s.extend("lan", { "The lan stack with message loss.", s.before("udp", drop_nth {}) })
 end))

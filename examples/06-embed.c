@@ -1,13 +1,19 @@
-/* A C program that is a member of a group: it greets, waits until all have the greeting, leaves.
+/* A group member written in C. It joins a group, sends a synchronous multicast, changes a setting
+ * for the whole group and leaves. Each step starts in the callback that ends the previous one.
  *
  *     make install PREFIX=$HOME/neap; export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig
  *     cc 06-embed.c $(pkg-config --cflags --libs neap) -o embed && ./embed ann */
 
 #include <neap.h>
 
+#include <stdbool.h>
 #include <stdio.h>
+#include <string.h>
 
-static int done;
+static const char GREETING[] = "hello from C";
+
+static int greeting_id; /* Request id of the synchronous send; 0 until it is made. */
+static bool is_closed;
 
 static void on_view(
   struct neap_member *m, const char *id, const char *const *members, unsigned count, void *context)
@@ -16,7 +22,8 @@ static void on_view(
   printf("view %s:", id);
   for (unsigned i = 0; i < count; i++) printf(" %s", members[i]);
   printf("\n");
-  if (count == 1) neap_send(m, NULL, "hello from C", 12, NEAP_SEND_RSVP);
+  if (greeting_id == 0)
+    greeting_id = neap_send(m, NULL, GREETING, strlen(GREETING), NEAP_SEND_RSVP);
 }
 
 static void on_message(struct neap_member *m, const struct neap_message *message, void *context)
@@ -26,40 +33,43 @@ static void on_message(struct neap_member *m, const struct neap_message *message
   printf("%s: %.*s\n", message->from, (int)message->len, (const char *)message->body);
 }
 
-static void on_done(struct neap_member *m, int ticket, int code, const char *missing, void *context)
+/* Called when a synchronous send or a group-wide change has completed. */
+static void on_done(
+  struct neap_member *m, int request_id, int code, const char *missing, void *context)
 {
   (void)context;
   char interval[32];
-  printf("%d: %s%s\n", ticket, code == 0 ? "everybody has it" : "missing ", missing);
-  if (ticket == 1) { /* The send.  Now a setting, for everybody. */
+  printf("request %d: %s%s\n", request_id, code == 0 ? "acknowledged" : "missing ", missing);
+  if (request_id == greeting_id) {
     if (neap_set_all(m, "stable.interval", "5s") < 0) printf("refused: %s\n", neap_last_error());
     return;
   }
   if (neap_get(m, "stable.interval", interval, sizeof interval) == 0)
     printf("stable.interval is %s\n", interval);
+  /* An invalid value is rejected, and neap_last_error() gives the reason. */
   if (neap_set(m, "stable.interval", "5 parsecs") < 0) printf("refused: %s\n", neap_last_error());
   neap_leave(m);
 }
 
-static void on_closed(struct neap_member *m, const char *why, void *context)
+static void on_closed(struct neap_member *m, const char *reason, void *context)
 {
   (void)m;
   (void)context;
-  printf("closed: %s\n", why);
-  done = 1;
+  printf("closed: %s\n", reason);
+  is_closed = true;
 }
 
 int main(int argc, char **argv)
 {
-  struct neap_callbacks on = {
+  struct neap_callbacks callbacks = {
     .view = on_view, .message = on_message, .done = on_done, .closed = on_closed};
   struct neap *neap = neap_new();
-  if (!neap || !neap_join(neap, "embedded", "lan", argc > 1 ? argv[1] : "ann", &on, NULL)) {
+  if (!neap || !neap_join(neap, "embedded", "lan", argc > 1 ? argv[1] : "ann", &callbacks, NULL)) {
     fprintf(stderr, "cannot join: %s\n", neap_last_error());
     neap_free(neap);
     return 1;
   }
-  while (!done && neap_step(neap, 100) >= 0) continue;
+  while (!is_closed && neap_step(neap, 100) >= 0) continue;
   neap_free(neap);
   return 0;
 }

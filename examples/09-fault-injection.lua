@@ -1,39 +1,41 @@
--- Four layers break things on purpose.  Below the layers that repair, nobody notices; above them
--- the application does, and the stack file says what no longer holds.
+-- Inserts the fault injection layers drop, dupl, delay and shuffle into the lan stack and prints
+-- what the receiver delivers. nakack repairs the faults below it. Faults at the top of the stack
+-- reach the application.
 --
 --     neap run examples/09-fault-injection.lua
 
 local neap = require "neap"
 
--- lan with one more layer before `place`.
-local function broken(place, what)
+-- Returns the lan stack with an extra layer directly above the layer named `above`.
+local function faulty_stack(above, make_layer)
   return neap.stack(function(s)
-    return s.extend("lan", { "Something breaks.", s.before(place, what(s)) })
+    return s.extend("lan", { "The lan stack with a fault.", s.before(above, make_layer(s)) })
   end)
 end
 
-local ways = {
+local FAULTS = {
   { "drop", function(s) return s.drop { when = 'body="3" way=up times=1' } end },
   { "dupl", function(s) return s.dupl { up = 1, when = 'body="3"' } end },
   { "delay", function(s) return s.delay { up = "20ms", ordered = false, when = 'body="3"' } end },
   { "shuffle", function(s) return s.shuffle { up = 4 } end },
 }
 
-local function story(place, what)
+local function simulate(above, make_layer)
   local sim = neap.sim { seed = 3, latency = "1ms" }
-  local got, members = {}, {}
+  local received, members = {}, {}
   for _, name in ipairs { "ann", "bob" } do
-    members[name] = sim:join("group", { stack = broken(place, what), name = name })
+    members[name] = sim:join("group", { stack = faulty_stack(above, make_layer), name = name })
   end
-  members.bob:on("message", function(msg) table.insert(got, msg.body) end)
+  members.bob:on("message", function(msg) table.insert(received, msg.body) end)
   members.ann:on("message", function() end)
   sim:run "5s"
   for n = 1, 8 do members.ann:send(tostring(n)) end
   sim:run "5s"
-  return table.concat(got, " ")
+  return table.concat(received, " ")
 end
 
-print "         below nakack      above everything"
-for _, way in ipairs(ways) do
-  print(("%-8s %-17s %s"):format(way[1], story("udp", way[2]), story("rsvp", way[2])))
+print "         below nakack      top of the stack"
+for _, fault in ipairs(FAULTS) do
+  local name, layer = unpack(fault)
+  print(("%-8s %-17s %s"):format(name, simulate("udp", layer), simulate("rsvp", layer)))
 end

@@ -1,5 +1,5 @@
--- A replicated map: three members write prices, a fourth comes later and has them all, and a write
--- that waits returns when everybody has it.
+-- A replicated map. Three members write to it, a fourth joins later and fetches the contents, and
+-- a synchronous write returns once all replicas have applied it.
 --
 --     neap run examples/10-map.lua
 
@@ -16,21 +16,21 @@ local function join(name)
 end
 
 local function show(name)
-  local rows = {}
-  for key, value in maps[name]:each() do rows[#rows + 1] = key .. " " .. value end
-  print(("%s has: %s"):format(name, table.concat(rows, ", ")))
+  local entries = {}
+  for key, value in maps[name]:each() do entries[#entries + 1] = key .. " " .. value end
+  print(("%s has: %s"):format(name, table.concat(entries, ", ")))
 end
 
 for _, name in ipairs { "ann", "bob", "cho" } do join(name) end
 
-maps.bob:watch(function(key, value, before)
-  print(("bob sees: %s %s -> %s"):format(key, before or "nothing", value or "nothing"))
+maps.bob:watch(function(key, value, previous)
+  print(("changed at bob: %s %s -> %s"):format(key, previous or "nil", value or "nil"))
 end)
 
 maps.ann:put("tea", "3")
 maps.cho:put("rum", "9")
 sim:run "1s"
-maps.ann:put("tea", "4") -- Two at once: one of them wins, everywhere the same.
+maps.ann:put("tea", "4") -- Two concurrent writes: all replicas choose the same winner.
 maps.cho:put("tea", "5")
 maps.bob:remove "rum"
 sim:run "1s"
@@ -38,12 +38,12 @@ sim:run "1s"
 join "dee"
 show "ann"
 show "dee"
-print("the same: " .. tostring(maps.ann:get "tea" == maps.dee:get "tea"))
+print("replicas agree: " .. tostring(maps.ann:get "tea" == maps.dee:get "tea"))
 
 sim:spawn(function()
   local start = neap.now()
   maps.dee:put("gin", "12", { rsvp = "delivery" })
-  print(("everybody has dee's gin for %s, after %.0f ms"):format(
+  print(("synchronous put: bob reads gin = %s after %.0f ms"):format(
     maps.bob:get "gin", (neap.now() - start) / 1e6))
 end)
 sim:run "5s"

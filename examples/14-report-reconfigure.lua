@@ -1,13 +1,12 @@
--- A report about a toggle under load: ann sends a message each millisecond over a network that
--- loses some, and goes from nak to ack and back meanwhile.  The page shows what changes: who says
--- what on the wire, how full ann's window is, and how long messages take.
+-- Writes an HTML report of a run in which the sender switches from NAKs to acks and back, under
+-- load and packet loss. The charts show the effect on traffic, window size and latency.
 --
---     neap run examples/14-report-reconfigure.lua [toggle.html]
+--     neap run examples/14-report-reconfigure.lua [REPORT.html]
 
 local neap = require "neap"
 
 local stack = neap.stack(function(s)
-  return s.extend("lan", { "As lan, watched, and with a small window.",
+  return s.extend("lan", { "The lan stack with checkers and a small send window.",
     s.before("rsvp", s.check_rsvp {}),
     s.before("unicast", s.check_fifo {}),
     s.before("unicast", s.check_stable {}),
@@ -16,30 +15,31 @@ local stack = neap.stack(function(s)
 end)
 
 local sim = neap.sim { seed = 14, latency = "1ms", jitter = "400us", loss = 0.02, report = true }
-local members, got = {}, {}
+local members, received = {}, {}
 for _, name in ipairs { "ann", "bob", "cho" } do
-  got[name] = 0
+  received[name] = 0
   members[name] = sim:join("group", { stack = stack, name = name,
-    on = { message = function() got[name] = got[name] + 1 end } })
+    on = { message = function() received[name] = received[name] + 1 end } })
 end
 sim:run "5s"
 
 local sent = 0
-local function load(ms)
-  for _ = 1, ms do
+-- Sends one message per millisecond.
+local function send_messages(count)
+  for _ = 1, count do
     if members.ann:send(("message %d "):format(sent + 1):rep(40)) then sent = sent + 1 end
     sim:run "1ms"
   end
 end
 
-load(1200)
-members.ann.nakack.retransmission = "ack" -- Here, with messages under way.
-load(1200)
+send_messages(1200)
+members.ann.nakack.retransmission = "ack" -- Messages are still in flight.
+send_messages(1200)
 members.ann.nakack.retransmission = "nak"
-load(1200)
+send_messages(1200)
 sim:settle()
 
-local path = arg[1] or "toggle.html"
-assert(sim:report(path, { title = "A toggle under load" }))
-print(("%d sent; bob got %d, cho got %d; %s is there to be looked at"):format(sent, got.bob,
-  got.cho, path))
+local path = arg[1] or "reconfigure.html"
+assert(sim:report(path, { title = "Switching between NAKs and acks under load" }))
+print(("%d sent; bob received %d, cho received %d; wrote %s"):format(sent, received.bob,
+  received.cho, path))

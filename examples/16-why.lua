@@ -1,9 +1,9 @@
--- A program that asks itself, now and then, what holds it up, and says so once.
+-- A watchdog that calls why() once per second and logs when a member stalls and when it recovers.
+-- why() sends no messages, so it does not disturb the group.
 --
---     build/neap run examples/16-why.lua
+--     neap run examples/16-why.lua
 --
--- Asking costs nothing and changes nothing: no message is sent.  Here bob is stopped for three
--- seconds while ann sends synchronously; then cho's callback waits for a printer.
+-- Two synchronous sends stall: the first on a paused member, the second on a slow message handler.
 
 local neap = require "neap"
 local why = require "neap.why"
@@ -17,28 +17,30 @@ end
 sim:run "3s"
 local ann, cho = members.ann, members.cho
 
-local function say(text) print(("%5.1f s  %s"):format(neap.now() / 1e9, text)) end
+local function log(text) print(("%5.1f s  %s"):format(neap.now() / 1e9, text)) end
 
--- What is new about this member's troubles, once a second.
+-- Logs a diagnosis whenever the set of members that `member` is waiting for changes.
 local function watch(member)
-  local held = "nobody"
+  local previous = false
   while member:is_open() do
     local answer = why(member)
-    local names = #answer.who > 0 and table.concat(answer.who, " ") or "nobody"
-    if answer.stuck and names ~= held then say((tostring(answer):gsub("\n", "\n         "))) end
-    if names ~= held and not answer.stuck then say(member.name .. " goes on") end
-    held = answer.stuck and names or "nobody"
+    local waiting_for = answer.stuck and table.concat(answer.who, " ")
+    if waiting_for ~= previous then
+      local text = answer.stuck and tostring(answer) or member.name .. " has recovered"
+      log((text:gsub("\n", "\n         ")))
+    end
+    previous = waiting_for
     neap.sleep "1s"
   end
 end
 
 sim:spawn(watch, ann)
 sim:pause "bob"
-sim:spawn(function() ann:send("are you all there?", { rsvp = true }) end)
+sim:spawn(function() ann:send("first", { rsvp = true }) end)
 sim:run "3s"
 sim:resume "bob"
 sim:run "2s"
 
-cho:on("message", function() neap.sleep "4s" end) -- The printer is slow.
-sim:spawn(function() ann:send("print this", { rsvp = true }) end)
+cho:on("message", function() neap.sleep "4s" end) -- Simulates slow I/O in the handler.
+sim:spawn(function() ann:send("second", { rsvp = true }) end)
 sim:run "8s"

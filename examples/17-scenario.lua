@@ -1,8 +1,9 @@
--- A layer with a bug, and the shortest way to it.
+-- Finds a bug in a layer with a random schedule, and shrinks the schedule to a few steps.
 --
--- `impatient` lets messages rise in the order of a sender's numbers, and gives up on a gap as soon
--- as three messages wait behind it.  Does everybody get everything?  Sixty random steps find
--- that it does not; the scenario is told in a few.
+--     neap run examples/17-scenario.lua
+--
+-- The layer `impatient` restores FIFO order, but skips a missing message as soon as three later
+-- ones are buffered. It therefore loses messages that were only delayed.
 
 local neap = require "neap"
 local scenario = require "neap.scenario"
@@ -10,12 +11,12 @@ local scenario = require "neap.scenario"
 local at = scenario.at
 
 neap.layer "impatient" {
-  doc = "Gives up on a message when three wait behind it.",
+  doc = "Delivers in FIFO order, but skips a gap once three messages are buffered.",
   requires = "multicast",
-  attrs = { neap.counter { "skipped", unit = "messages", doc = "Given up on." } },
-  headers = { id = 2090, { "seq", "clong", "place in the sender's sequence" } },
+  attrs = { neap.counter { "skipped", unit = "messages", doc = "Missing messages skipped." } },
+  headers = { id = 2090, { "seq", "clong", "Sequence number, counted per sender." } },
   open = function(self) self.next = 0 end,
-  peer = function() return { next = 0, waiting = {}, count = 0 } end,
+  peer = function() return { next = 0, buffered = {}, count = 0 } end,
 
   each_down = function(self, m)
     self:put(m, { seq = self.next })
@@ -24,15 +25,15 @@ neap.layer "impatient" {
   end,
 
   each_up = function(self, m, p)
-    local head = self:get(m)
-    if not head or head.seq < p.next then return end
-    p.waiting[head.seq], p.count = self:hold(m), p.count + 1
-    while p.waiting[p.next] or p.count >= 3 do
-      local risen = p.waiting[p.next]
-      p.waiting[p.next], p.next = nil, p.next + 1
-      if risen then
+    local header = self:get(m)
+    if not header or header.seq < p.next then return end
+    p.buffered[header.seq], p.count = self:hold(m), p.count + 1
+    while p.buffered[p.next] or p.count >= 3 do
+      local message = p.buffered[p.next]
+      p.buffered[p.next], p.next = nil, p.next + 1
+      if message then
         p.count = p.count - 1
-        self:pass_up(risen)
+        self:pass_up(message)
       else
         self.skipped = self.skipped + 1
       end
@@ -40,26 +41,26 @@ neap.layer "impatient" {
   end,
 }
 
-local function mine(s)
-  return s.stack "mine" { "In order, or so it says.", s.impatient {}, s.udp {} }
+local function test_stack(s)
+  return s.stack "test" { "The layer under test on plain UDP.", s.impatient {}, s.udp {} }
 end
 
-local failed = scenario.try {
-  "everybody gets everything", stack = mine, members = { "ann", "bob" }, seeds = 5,
+local failure = scenario.try {
+  "delayed messages are not lost", stack = test_stack, members = { "ann", "bob" }, seeds = 5,
   report = false,
-  schedule = function(draw)
+  schedule = function(random)
     local steps = {}
     for n = 1, 50 do
       steps[#steps + 1] = at(n * 5 .. "ms") { "send", "ann", tostring(n) }
-      if draw:chance(0.3) then
-        steps[#steps + 1] = at(n * 5 .. "ms") { "delay", { to = draw:pick { "ann", "bob" },
+      if random:chance(0.3) then
+        steps[#steps + 1] = at(n * 5 .. "ms") { "delay", { to = random:pick { "ann", "bob" },
           layer = "impatient", by = "30ms", times = 1 } }
       end
     end
     return steps
   end,
-  never = { ["bob skips one"] = function(members)
+  never = { ["bob skips a message"] = function(members)
     return members.bob and members.bob.impatient.skipped > 0
   end },
 }
-print(failed and failed.text or "nothing was lost")
+print(failure and failure.text or "nothing was lost")

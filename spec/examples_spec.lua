@@ -1,7 +1,9 @@
--- Each example runs and says what it is there to say.
+-- Runs the programs in examples/ and checks their output. install_spec.lua covers 11-plugin, and
+-- demo_spec.lua covers demo.lua.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
+local fs = require "neap.base.fs"
 
 local function example(name, arguments, input)
   local command = ("timeout 60 %s run examples/%s %s"):format(build.neap, name, arguments or "")
@@ -11,97 +13,94 @@ local function example(name, arguments, input)
   return text
 end
 
-local function text_of(path)
-  local file = assert(io.open(path))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
-
-local function has(text, pattern)
-  assert(text:find(pattern), ("no %q in:\n%s"):format(pattern, text))
+local function assert_matches(text, pattern)
+  assert(text:find(pattern), ("expected %q in the output:\n%s"):format(pattern, text))
 end
 
 describe("examples", function()
-  it("01 finds the other one and says hello #real", function()
+  it("01 exchanges a multicast and a unicast #real", function()
     local text = example "01-hello.lua"
-    has(text, "view ann|1: ann bob")
-    has(text, "bob hears from ann: hello")
-    has(text, "ann hears from bob: nice to meet you")
+    assert_matches(text, "view ann|1: ann bob")
+    assert_matches(text, "bob received from ann: hello")
+    assert_matches(text, "ann received from bob: nice to meet you")
   end)
 
   it("02 sends lines to the group #real", function()
-    local text = example("02-chat.lua", "ann chat-" .. os.time(), "hello\\n/ann psst\\n")
-    has(text, "%* here now: ann")
-    has(text, "ann: hello")
-    has(text, "ann %(to you%): psst")
+    local input = "hello\\n/zoe anyone\\n/ann psst\\n"
+    local text = example("02-chat.lua", "ann chat-" .. os.time(), input)
+    assert_matches(text, "%* members: ann")
+    assert_matches(text, "%* cannot send: [^\n]*zoe")
+    assert_matches(text, "ann: hello")
+    assert_matches(text, "ann %(to you%): psst")
   end)
 
-  it("03 finds what was lost and shows how", function()
+  it("03 draws the retransmission of two lost messages", function()
     local text = example "03-retransmission.lua"
-    has(text, "bob: dropped by a rule")
-    has(text, "xmit_req")
-    has(text, "cho has: message 1, message 2, message 3, message 4")
+    assert_matches(text, "bob: dropped by a rule")
+    assert_matches(text, "xmit_req")
+    assert_matches(text, "cho received: message 1, message 2, message 3, message 4")
   end)
 
-  it("04 loses with a layer of ten lines, and nakack repairs", function()
+  it("04 drops messages in a Lua layer, and nakack recovers them", function()
     local text = example "04-lua-layer.lua"
-    has(text, "bare: +bob got 1 2 4 5 7 8 ")
-    has(text, "under nakack: +bob got 1 2 3 4 5 6 7 8 9 ")
+    assert_matches(text, "bare: +bob received 1 2 4 5 7 8 ")
+    assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
   end)
 
-  it("05 goes from nak to ack and back and loses nothing", function()
-    has(example "05-reconfigure.lua", "6000 sent; bob got 6000, cho got 6000, in order, once")
+  it("05 switches from NAKs to acks and back without losing a message", function()
+    assert_matches(example "05-reconfigure.lua",
+      "6000 sent; bob received 6000, cho received 6000, in order and without duplicates")
   end)
 
-  it("06 is a member of a group in C #real", function()
-    if os.getenv "NEAP_SAN" then pending "a program of its own, without the sanitizers" end
+  it("06 joins, sends and reconfigures through the C API #real", function()
+    if os.getenv "NEAP_SAN" then pending "the example is not linked with the sanitizers" end
     local lib, program = build.lib, build.dir .. "/06-embed"
     local text, code = build.run(("cc -Wall -Werror -Icsrc examples/06-embed.c -L%s -lneap "
       .. "-Wl,-rpath,$(realpath %s) -o %s && timeout 20 %s ann"):format(lib, lib, program, program))
     assert(code == 0, text)
-    has(text, "view ann|0: ann")
-    has(text, "ann: hello from C")
-    has(text, "1: everybody has it\n2: everybody has it\nstable.interval is 5s")
-    has(text, "refused: stable.interval: cannot read \"5 parsecs\" as a time")
-    has(text, "closed: left")
+    assert_matches(text, "view ann|0: ann")
+    assert_matches(text, "ann: hello from C")
+    assert_matches(text, "request 1: acknowledged\nrequest 2: acknowledged\nstable.interval is 5s")
+    assert_matches(text, "refused: stable.interval: cannot read \"5 parsecs\" as a time")
+    assert_matches(text, "closed: left")
   end)
 
-  it("07 shows who is waited for under each policy", function()
+  it("07 prints the ack times for each RSVP policy", function()
     local text = example "07-rsvp.lua"
-    has(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
-    has(text, "\ncompletion +0 ms +2 ms +61 ms +1%d ms +after 61 ms: true\n")
-    has(text, "\ndelivery +0 ms +32 ms +61 ms +1%d ms +after 61 ms: true\n")
-    has(text, "\npayload .* true, payloads sent: 1\n")
-    has(text, "\noff .* timeout, missing cho\n")
-    has(text, "\n5min .* true, left cho\n")
+    assert_matches(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
+    assert_matches(text, "\ncompletion +0 ms +2 ms +61 ms +1%d ms +after 61 ms: true\n")
+    assert_matches(text, "\ndelivery +0 ms +32 ms +61 ms +1%d ms +after 61 ms: true\n")
+    assert_matches(text, "\npayload .* true, payloads sent: 1\n")
+    assert_matches(text, "\noff .* timeout, missing cho\n")
+    assert_matches(text, "\n5min .* true, left cho\n")
   end)
 
-  it("08 takes a state and shows how far it is", function()
+  it("08 transfers the state and reports progress", function()
     local text = example "08-state-transfer.lua"
-    has(text, "%[#####     %]  50 %%")
-    has(text, "done: true, 2160004 bytes")
-    has(text, "in the end: ann 1500, cho 1500")
+    assert_matches(text, "%[#####     %]  50 %%")
+    assert_matches(text, "done: true, 2160004 bytes")
+    assert_matches(text, "final count: ann 1500, cho 1500")
   end)
 
-  it("09 breaks things below those who repair, and above", function()
+  it("09 exposes only the faults that are injected above nakack", function()
     local text = example "09-fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
       "shuffle  1 2 3 4 5 6 7 8   2 3 1 4" } do
-      has(text, row)
+      assert_matches(text, row)
     end
   end)
 
-  it("10 has one map everywhere, also for who comes late", function()
+  it("10 replicates a map, also to a member that joins later", function()
     local text = example "10-map.lua"
-    has(text, "bob sees: rum 9 %-> nothing")
-    has(text, "the same: true")
-    has(text, "everybody has dee's gin for 12")
+    assert_matches(text, "changed at bob: rum 9 %-> nil")
+    assert_matches(text, "replicas agree: true")
+    assert_matches(text, "synchronous put: bob reads gin = 12")
   end)
 
-  -- What the page is told; spec/lua/report/page_spec.lua looks at what it shows.
-  local function page(name, path)
+  -- Runs an example that writes a report. Returns its output, the number of timeline marks of each
+  -- kind, and the data embedded in the report. spec/lua/report/page_spec.lua tests the rendering.
+  local function run_with_report(name, path)
     local text = example(name, path)
     local file = assert(io.open(path))
     local run = assert(dkjson.decode(file:read "*a":match 'id="run">(.-)</script>', 1, dkjson.null))
@@ -112,65 +111,65 @@ describe("examples", function()
     return text, kinds, run
   end
 
-  it("14 reports a toggle under load", function()
-    local text, marks, run = page("14-report-reconfigure.lua", build.write("toggle.html", ""))
-    has(text, "3600 sent; bob got 3600, cho got 3600")
+  it("14 writes a report of two mode changes under load", function()
+    local path = build.write("reconfigure.html", "")
+    local text, marks, run = run_with_report("14-report-reconfigure.lua", path)
+    assert_matches(text, "3600 sent; bob received 3600, cho received 3600")
     assert.equal(2, marks.toggle)
     assert(#run.packets > 4000 and #run.verdicts.checkers == 3)
   end)
 
-  it("15 reports a crash with takeover", function()
-    local text, marks, run = page("15-report-crash.lua", build.write("crash.html", ""))
-    has(text, "before: ann bob cho dee\nafter:  bob cho dee")
+  it("15 writes a report of a coordinator crash", function()
+    local text, marks, run = run_with_report("15-report-crash.lua", build.write("crash.html", ""))
+    assert_matches(text, "before: ann bob cho dee\nafter:  bob cho dee")
     assert.equal(1, marks.kill)
     assert.equal("bob|4: bob cho dee", run.marks[#run.marks][4])
   end)
 
-  it("12 has a group on a protocol of 40 lines, drawn and watched", function()
+  it("12 runs a group on a 40-line unicast protocol and checks it", function()
     local lines = 0
     for _ in io.lines "examples/12-acked/acked.lua" do lines = lines + 1 end
     assert(lines <= 40, lines)
-    local drawn = build.scratch .. "/acked.html"
-    local text = example("12-acked/main.lua", drawn)
-    has(text, "x%-+o +acked ack=1 seq=2") -- An ack is lost,
-    has(text, "15020.0 .* acked ack=0 seq=2") -- and what it was for comes again,
-    has(text, "4 of 4 came, in a view of 3") -- but once.
-    has(text, "the checker has nothing to complain of")
-    local file = assert(io.open(drawn))
-    has(file:read "*a", "acked")
-    file:close()
-    -- The checker sees what such a protocol gets wrong.
-    local broken = text_of("examples/12-acked/acked.lua")
-      :gsub("if not p.seen%[head.seq%] then self:pass_up%(m%) end", "self:pass_up(m)")
+    local report = build.scratch .. "/acked.html"
+    local text = example("12-acked/main.lua", report)
+    assert_matches(text, "x%-+o +acked ack=1 seq=2") -- An ack is lost.
+    assert_matches(text, "15020.0 .* acked ack=0 seq=2") -- The message is retransmitted.
+    assert_matches(text, "4 of 4 delivered, in a view of 3") -- The duplicate is not delivered.
+    assert_matches(text, "no violations")
+    assert_matches(assert(fs.read_file(report)), "acked")
+
+    -- Without duplicate detection in the layer, the checker must report a violation.
+    local broken = assert(fs.read_file "examples/12-acked/acked.lua")
+      :gsub("if not p.seen%[header.seq%] then self:pass_up%(m%) end", "self:pass_up(m)")
     build.write("acked/acked.lua", broken)
-    for _, name in ipairs { "check_once", "main" } do
-      build.write("acked/" .. name .. ".lua", text_of("examples/12-acked/" .. name .. ".lua"))
+    for _, name in ipairs { "check_once.lua", "main.lua" } do
+      build.write("acked/" .. name, assert(fs.read_file("examples/12-acked/" .. name)))
     end
     text = build.run(("%s run %s/acked/main.lua"):format(build.neap, build.scratch))
-    has(text, "once: ann's #2 came twice")
+    assert_matches(text, "check_once: ann#2 was delivered twice")
   end)
 
-  it("13 spreads news by word of mouth, and says how far it gets", function()
+  it("13 reaches all members with fanout 3 but not with fanout 1", function()
     local text = example "13-gossip/main.lua"
-    has(text, "each tells 3: 12 of 12 members hear it")
-    has(text, "gossip seq=1 hops=4")
-    has(text, "each tells 1: %d of 12 members hear it")
-    has(text, "reach: #2 reached %d of 12")
+    assert_matches(text, "fanout 3: reached 12 of 12 members")
+    assert_matches(text, "gossip seq=1 hops=4")
+    assert_matches(text, "fanout 1: reached %d of 12 members")
+    assert_matches(text, "check_reach: multicast #2 reached only %d of 12 members")
   end)
 
-  it("16 asks itself what holds it up, and says so", function()
+  it("16 logs each stall and the recovery", function()
     local text = example "16-why.lua"
-    has(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
-    has(text, 'Try: sim:resume "bob"')
-    has(text, "cho's callback for ann#%d+ .* it is suspended at .*16%-why%.lua:")
-    has(text, "13%.0 s  ann goes on")
+    assert_matches(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
+    assert_matches(text, 'Try: sim:resume "bob"')
+    assert_matches(text, "cho's callback for ann#%d+ .* it is suspended at .*16%-why%.lua:")
+    assert_matches(text, "13%.0 s  ann has recovered")
   end)
 
-  it("17 finds a bug by random steps and tells it in few", function()
+  it("17 finds a bug with a random schedule and shrinks it", function()
     local text = example "17-scenario.lua"
-    has(text, "'never' condition became true: bob skips one")
-    has(text, "shrunk to 5 of 60 steps, in %d+ runs")
-    has(text, '{ "delay", { by = "30ms", layer = "impatient", times = 1, to = "bob" } }')
+    assert_matches(text, "'never' condition became true: bob skips a message")
+    assert_matches(text, "shrunk to 5 of 60 steps, in %d+ runs")
+    assert_matches(text, '{ "delay", { by = "30ms", layer = "impatient", times = 1, to = "bob" } }')
     os.remove(text:match "neap replay (%S+)")
   end)
 end)

@@ -1,8 +1,12 @@
-# A layer in C, outside of neap's tree:  make && neap run main.lua
+# Builds the C layers in this directory as plug-ins for an installed Neap:
 #
-# export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig      when neap is installed there
+#     export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig    # after make install PREFIX=$HOME/neap
+#     make && neap run main.lua
 
-CFLAGS = -std=gnu11 -Wall -Wextra -O2 -g
+CFLAGS ?= -std=gnu11 -Wall -Wextra -O2 -g
 
-transit.so: transit.c
+.PHONY: all
+all: transit.so template.so
+
+%.so: %.c
 	$(CC) $(CFLAGS) -fPIC -shared $$(pkg-config --cflags neap) -o $@ $<

@@ -1,47 +1,49 @@
-/* template: what it promises, in one sentence.
+/* A starting point for a C layer. Copy this file, rename `template`, and delete the handlers that
+ * you do not need. core/layer.h documents all of them. Use this comment to describe the purpose,
+ * algorithm, invariants and source of your protocol.
  *
- * How: what it does going down, what it does coming up, what it does when time passes.  A picture,
- * if there is a state machine or a layout.  The paper it follows, and where it deviates.
+ * As it is, the layer adds a sequence number to each multicast, counts the multicasts it receives,
+ * and runs a periodic timer.
  *
- * Invariant: what is true between turns; `check` says the same in assertions. */
+ * Invariant: the timer is running whenever `period` is not 0. */
 
-#include "schema/protocols.h"
-#include "core/layer.h"
+#define NEAP_LAYER
+#include <neap.h>
 
-/* What goes on the wire.  Ids from 2048 on are yours. */
-#define TEMPLATE_HDR(FIELD, WHEN) FIELD(clong, number, "of this message, per sender")
+/* The wire header. Ids from NEAP_USER_HEADERS (2048) upwards are available to user layers. */
+#define TEMPLATE_HDR(FIELD, WHEN) FIELD(clong, seqno, "Sequence number, counted per sender.")
 NEAP_HEADER(template_hdr, TEMPLATE_HDR)
 
 static const struct neap_header template_headers[] = {
-  NEAP_HEADER_DEF("template", NEAP_USER_HEADERS, NEAP_USER_HEADERS, template_hdr, "a number"),
+  NEAP_HEADER_DEF("template", NEAP_USER_HEADERS, NEAP_USER_HEADERS, template_hdr, "A multicast."),
   {0},
 };
 NEAP_HEADER_ACCESSORS(template_hdr, 0);
 
-/* Per member, zeroed; comes with its first message and goes when it has left. */
+/* State for one member. It is zeroed on first use and freed after the member has left. */
 struct peer {
   uint64_t seen;
 };
 
-struct template
-{
-  struct neap_layer layer;
-  uint64_t period;         /* params */
-  uint64_t passed, rounds; /* counters */
-  uint64_t next_down;
+struct template_layer {
+  struct neap_layer layer;   /* Must be first: handlers cast their `layer` argument. */
+  uint64_t period;           /* Parameter, in nanoseconds. */
+  uint64_t received, rounds; /* Counters. */
+  uint64_t highest_sent;
   struct neap_timer tick;
 };
 
-#define AT(member) offsetof(struct template, member)
+#define AT(member) offsetof(struct template_layer, member)
 static const struct neap_attr template_attrs[] = {
   {NEAP_PARAM, "period", AT(period), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .or_zero = true,
-    .live = NEAP_TIMER, .doc = "Time between two rounds, from now on; 0 holds none."},
-  {NEAP_COUNTER, "passed", AT(passed), "messages", .doc = "Numbered messages that came up."},
-  {NEAP_COUNTER, "rounds", AT(rounds), "rounds", .doc = "How often the timer was due."},
+    .live = NEAP_TIMER,
+    .doc = "Interval between rounds; 0 disables them. A change restarts the timer."},
+  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Multicasts received."},
+  {NEAP_COUNTER, "rounds", AT(rounds), "rounds", .doc = "Times that the periodic timer expired."},
   {NEAP_END},
 };
 
-static void schedule(struct template *t)
+static void schedule(struct template_layer *t)
 {
   if (t->period)
     neap_timer_start(&t->layer, &t->tick, t->period);
@@ -49,9 +51,9 @@ static void schedule(struct template *t)
     neap_timer_stop(&t->tick);
 }
 
-static void hold_round(struct neap_layer *layer, struct neap_timer *timer)
+static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct template *t = NEAP_CONTAINER_OF(timer, struct template, tick);
+  struct template_layer *t = NEAP_CONTAINER_OF(timer, struct template_layer, tick);
   (void)layer;
   t->rounds++;
   schedule(t);
@@ -61,7 +63,7 @@ static int op_run_round(struct neap_layer *layer, const char *argument, struct n
 {
   (void)argument;
   (void)result;
-  neap_timer_reduce(layer, &((struct template *)layer)->tick, 0);
+  neap_timer_reduce(layer, &((struct template_layer *)layer)->tick, 0);
   return 0;
 }
 
@@ -70,63 +72,66 @@ static const struct neap_op template_ops[] = {
   {0},
 };
 
-static int template_open(struct neap_layer *layer, struct neap_error *trail)
+static int template_open(struct neap_layer *layer, struct neap_error *err)
 {
-  struct template *t = (struct template *)layer;
-  (void)trail; /* neap_error(trail, NEAP_SYSTEM, "why") and return it when it cannot open. */
-  neap_timer_init_background(layer, &t->tick, hold_round);
+  struct template_layer *t = (struct template_layer *)layer;
+  (void)err; /* To fail, return neap_error(err, NEAP_SYSTEM, "reason"). */
+  /* A background timer does not keep sim:settle() waiting. */
+  neap_timer_init_background(layer, &t->tick, on_tick);
   schedule(t);
   return 0;
 }
 
 static void template_down(struct neap_layer *layer, struct neap_batch *batch)
 {
-  struct template *t = (struct template *)layer;
+  struct template_layer *t = (struct template_layer *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next)
-    if (!m->to) *template_hdr_put(m, layer) = (struct template_hdr){.number = ++t->next_down};
+    if (!m->to) *template_hdr_put(m, layer) = (struct template_hdr){.seqno = ++t->highest_sent};
   neap_pass_down(layer, batch);
 }
 
-/* Each branch over a message ends in exactly one of pass, keep, free. */
+/* The handler owns the messages in the batch. It must pass on, store or free each exactly once. */
 static void template_up(struct neap_layer *layer, struct neap_batch *batch)
 {
-  struct template *t = (struct template *)layer;
+  struct template_layer *t = (struct template_layer *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
 
   while ((m = neap_batch_pop(batch))) {
-    const struct template_hdr *head = template_hdr_get(m, layer);
-    if (head) {
+    const struct template_hdr *hdr = template_hdr_get(m, layer);
+    if (hdr) {
       struct peer *p = neap_peer_state(layer, m->from);
       p->seen++;
-      t->passed++;
+      t->received++;
     }
     neap_batch_push(&out, m);
   }
   neap_pass_up(layer, &out);
 }
 
+/* Forwards all events. On NEAP_EVENT_VIEW, layer->view is already the new view. */
 static enum neap_verdict template_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   (void)layer;
-  (void)event; /* event->kind == NEAP_EVENT_VIEW: layer->view is the new one already. */
+  (void)event;
   (void)up;
   return NEAP_PASS;
 }
 
+/* Called after a parameter was changed at run time. */
 static void template_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  struct template *t = (struct template *)layer;
+  struct template_layer *t = (struct template_layer *)layer;
   if (attr->at == AT(period)) schedule(t);
 }
 
 static void template_close(struct neap_layer *layer)
 {
-  struct template *t = (struct template *)layer;
+  struct template_layer *t = (struct template_layer *)layer;
   neap_timer_stop(&t->tick);
 }
 
-/* A member left, or the layer closes: free what its state holds. */
+/* Called when a member has left or the layer closes. Free anything that `state` owns here. */
 static void template_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   (void)layer;
@@ -134,22 +139,24 @@ static void template_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
   (void)state;
 }
 
+/* Asserts the invariants. It runs after every turn in a simulation and must not change anything. */
 static void template_check(const struct neap_layer *layer)
 {
-  const struct template *t = (const struct template *)layer;
+  const struct template_layer *t = (const struct template_layer *)layer;
   uint64_t seen = 0;
   const struct peer *p;
   neap_each_peer (layer, p) seen += p->seen;
-  NEAP_ASSERT(seen <= t->passed); /* Those of departed members are no longer counted. */
+  NEAP_ASSERT(seen <= t->received); /* `seen` does not include members that have left. */
   NEAP_ASSERT(!t->period || t->tick.armed);
 }
 
-const struct neap_class neap_template = {
+static const struct neap_class template_class = {
   .name = "template",
-  .doc = "What it promises, in one sentence.",
-  .requires = "multicast", /* words of core/guarantee.h that must hold below */
-  .provides = "",          /* those that hold above because of it */
-  .size = sizeof(struct template),
+  .doc = "Numbers and counts multicasts.",
+  .requires = "multicast", /* Guarantees needed from the layers below; see core/guarantee.h. */
+  .provides = "",          /* Guarantees that this layer adds. */
+  .breaks = "jgroups5",    /* Guarantees that it removes: JGroups cannot parse its header. */
+  .size = sizeof(struct template_layer),
   .peer_size = sizeof(struct peer),
   .peer_gone = template_peer_gone,
   .headers = template_headers,
@@ -163,3 +170,4 @@ const struct neap_class neap_template = {
   .close = template_close,
   .check = template_check,
 };
+NEAP_PLUGIN(template_class);

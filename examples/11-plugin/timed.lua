@@ -1,7 +1,7 @@
--- timed: the shipped stack with the plug-in of this folder, which is called like any other layer.
+-- A stack file uses a plug-in in the same way as a built-in layer.
 
 return extend("lan", {
-  "As lan, and each message tells how long it was under way.",
+  "The lan stack with measurement of one-way latency.",
 
-  before("udp", transit {}), -- transit.so, which lies beside this file
+  before("udp", transit {}), -- Loads transit.so from the directory of this file.
 })

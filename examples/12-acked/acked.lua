@@ -1,40 +1,40 @@
--- acked: a unicast is sent again until the other side says that it has it.
+-- Reliable unicast without ordering: the sender retransmits each message until it is acknowledged.
 local neap = require "neap"
-local function resend(self)
-  local waiting
+
+local function retransmit(self)
   for p in self:peers() do
+    while p.acked < p.sent and not p.unacked[p.acked + 1] do p.acked = p.acked + 1 end
     for seq = p.acked + 1, p.sent do
-      if p.kept[seq] then self:pass_down(self:clone(p.kept[seq])) end
-      waiting = waiting or p.kept[seq] ~= nil
+      if p.unacked[seq] then self:pass_down(self:clone(p.unacked[seq])) end
     end
-    while p.acked < p.sent and not p.kept[p.acked + 1] do p.acked = p.acked + 1 end
+    if p.acked < p.sent then self:after(self.interval, retransmit) end
   end
-  if waiting then self:after(self.pause, resend) end
 end
 
 return neap.layer "acked" {
-  doc = "Unicasts arrive once, however often they are lost.",
+  doc = "Delivers each unicast exactly once, using acks and retransmission.",
   requires = "unicast", provides = "ucast_reliable",
-  headers = { id = 2212, { "ack", "flag", "or the message" }, { "seq", "clong", "its number" } },
-  attrs = { neap.param { "pause", unit = "ns", default = "20ms", live = "now", doc = "Resends." } },
-  peer = function() return { sent = 0, acked = 0, kept = {}, seen = {} } end,
+  headers = { id = 2212, { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." } },
+  attrs = { neap.param { "interval", unit = "ns", default = "20ms", live = "now",
+    doc = "Time between retransmissions." } },
+  peer = function() return { sent = 0, acked = 0, unacked = {}, seen = {} } end,
   each_down = function(self, m, p)
-    if not p then return self:pass_down(m) end
+    if not p then return self:pass_down(m) end -- A multicast has no destination peer.
     p.sent = p.sent + 1
     self:put(m, { seq = p.sent })
-    p.kept[p.sent] = self:hold(self:clone(m))
+    p.unacked[p.sent] = self:hold(self:clone(m))
     self:pass_down(m)
-    self:no_later_than(self.pause, resend)
+    self:no_later_than(self.interval, retransmit)
   end,
   each_up = function(self, m, p)
-    local head = self:get(m)
-    if not head then return self:pass_up(m) end
-    if head.ack then
-      p.kept[head.seq] = p.kept[head.seq] and self:free(p.kept[head.seq])
-    else
-      self:pass_down(self:put(self:new { to = m }, { ack = true, seq = head.seq }))
-      if not p.seen[head.seq] then self:pass_up(m) end
-      p.seen[head.seq] = true
+    local header = self:get(m)
+    if not header then return self:pass_up(m) end
+    if header.ack then
+      p.unacked[header.seq] = p.unacked[header.seq] and self:free(p.unacked[header.seq])
+    else -- Acknowledge duplicates too, because the first ack may have been lost.
+      self:pass_down(self:put(self:new { to = m }, { ack = true, seq = header.seq }))
+      if not p.seen[header.seq] then self:pass_up(m) end
+      p.seen[header.seq] = true -- Grows without bound; a production layer would prune it.
     end
   end,
 }

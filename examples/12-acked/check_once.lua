@@ -1,12 +1,13 @@
--- once: watches from above that each unicast of each member comes once.
+-- A checker for reliable unicast. It sits above the layer under test, numbers the unicasts itself,
+-- and reports duplicates as they arrive and missing messages on request.
 
 local neap = require "neap"
 
-return neap.layer "once" {
-  doc = "Watches that unicasts come once.",
+return neap.layer "check_once" {
+  doc = "Checks that each unicast is delivered exactly once.",
   requires = "ucast_reliable",
-  headers = { id = 2213, { "n", "clong", "how many its sender has sent" } },
-  peer = function() return { sent = 0, got = {} } end,
+  headers = { id = 2213, { "n", "clong", "Sequence number, counted per destination." } },
+  peer = function() return { sent = 0, received = {} } end,
   each_down = function(self, m, p)
     if p then
       p.sent = p.sent + 1
@@ -15,16 +16,20 @@ return neap.layer "once" {
     self:pass_down(m)
   end,
   each_up = function(self, m, p)
-    local head = self:get(m)
-    if head and p.got[head.n] then self:violation("%s's #%d came twice", m.from, head.n) end
-    if head then p.got[head.n] = true end
+    local header = self:get(m)
+    if header then
+      if p.received[header.n] then self:violation("%s#%d was delivered twice", m.from, header.n) end
+      p.received[header.n] = true
+    end
     self:pass_up(m)
   end,
-  ops = { all = { doc = "Has everything come?", run = function(self)
-    for other, name in self:others() do
-      local there, here = other:state_of(self:address()), self:state_of(name)
-      for n = 1, there and there.sent or 0 do
-        if not (here and here.got[n]) then self:violation("%s's #%d is missing", name, n) end
+  ops = { check_complete = { doc = "Reports the unicasts that are missing.", run = function(self)
+    for other, name in self:others() do -- This layer at each of the other simulated members.
+      local sender, receiver = other:state_of(self:address()), self:state_of(name)
+      for n = 1, sender and sender.sent or 0 do
+        if not (receiver and receiver.received[n]) then
+          self:violation("%s#%d was not delivered", name, n)
+        end
       end
     end
   end } },

@@ -1,33 +1,33 @@
--- A protocol of one's own (acked.lua, 40 lines) under a whole group: views, multicasts and unicasts
--- stand on it, over a wire that loses a fifth.  A checker (once.lua) watches.
+-- Replaces the built-in unicast layer with acked.lua and runs a group with 20 % packet loss. The
+-- membership protocol depends on the new layer too. check_once.lua verifies the deliveries.
 --
---     neap run main.lua [PAGE.html]        the page shows the run: open it in a browser
+--     neap run examples/12-acked/main.lua [REPORT.html]
 
 local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
--- Layers are found beside this file.
+-- s.acked and s.check_once are loaded from the directory of this file.
 local stack = neap.stack(function(s)
   return s.stack "acked" {
-    "A group whose unicasts are acknowledged by a layer written for it.",
-    s.gms {}, s.stable {}, s.once {}, s.acked {}, s.nakack {},
+    "A group stack with reliable unicast written in Lua.",
+    s.gms {}, s.stable {}, s.check_once {}, s.acked {}, s.nakack {},
     s.verify_suspect {}, s.fd_all {}, s.ping {}, s.udp {},
   }
 end)
 
 local sim = neap.sim { seed = 5, latency = "1ms", loss = 0.2, log = 1000, report = true }
-local members, got = {}, 0
+local members, received = {}, 0
 for _, name in ipairs { "ann", "bob", "cho" } do
   members[name] = sim:join("group", { stack = stack, name = name,
-    on = { message = function() got = got + 1 end } })
+    on = { message = function() received = received + 1 end } })
   sim:run "5s"
 end
 for n = 1, 4 do members.ann:send("to bob " .. n, { to = "bob" }) end
 sim:run "1s"
 
 print(ladder.text(sim:log(), { "ann", "bob" }, { layer = "acked", member = "bob", last = 14 }))
-print(("%d of 4 came, in a view of %d"):format(got, #members.ann:view().members))
-for _, name in ipairs { "ann", "bob", "cho" } do members[name].once:all() end
-print(#sim:violations() == 0 and "the checker has nothing to complain of"
+print(("%d of 4 delivered, in a view of %d"):format(received, #members.ann:view().members))
+for _, name in ipairs { "ann", "bob", "cho" } do members[name].check_once:check_complete() end
+print(#sim:violations() == 0 and "no violations"
   or table.concat(sim:violations(), "\n"))
 if arg[1] then sim:report(arg[1]) end

@@ -1,16 +1,16 @@
--- reach: watches a broadcast from above: nobody hears anything twice, and when it is over enough
--- members have heard each message.
+-- A checker for probabilistic broadcast. It sits above the layer under test and reports duplicates
+-- as they arrive. On request, it reports the multicasts that reached too few members.
 
 local neap = require "neap"
 
-return neap.layer "reach" {
-  doc = "Watches how many hear of a multicast, each once.",
+return neap.layer "check_reach" {
+  doc = "Checks that multicasts reach enough members, without duplicates.",
   requires = "view",
-  headers = { id = 2215, { "n", "clong", "how many its sender has sent" } },
-  attrs = { neap.param { "share", default = 0.9, real = true, max = 1, live = "now",
-    doc = "Of the members, so many at least." } },
+  headers = { id = 2215, { "n", "clong", "Sequence number, counted per sender." } },
+  attrs = { neap.param { "min_fraction", default = 0.9, real = true, max = 1, live = "now",
+    doc = "Fraction of the members that each multicast must reach." } },
   open = function(self) self.sent = 0 end,
-  peer = function() return { got = {} } end,
+  peer = function() return { received = {} } end,
   each_down = function(self, m, p)
     if not p then
       self.sent = self.sent + 1
@@ -19,20 +19,22 @@ return neap.layer "reach" {
     self:pass_down(m)
   end,
   each_up = function(self, m, p)
-    local head = self:get(m)
-    if head and p.got[head.n] then self:violation("%s's #%d came twice", m.from, head.n) end
-    if head then p.got[head.n] = true end
+    local header = self:get(m)
+    if header then
+      if p.received[header.n] then self:violation("%s#%d was delivered twice", m.from, header.n) end
+      p.received[header.n] = true
+    end
     self:pass_up(m)
   end,
-  ops = { all = { doc = "Have enough members what this one sent?", run = function(self)
+  ops = { check_complete = { doc = "Checks this member's multicasts.", run = function(self)
     for n = 1, self.sent do
-      local heard, members = 1, 1
+      local reached, members = 1, 1 -- The sender counts as reached.
       for other in self:others() do
         local p = other:state_of(self:address())
-        heard, members = heard + (p and p.got[n] and 1 or 0), members + 1
+        reached, members = reached + (p and p.received[n] and 1 or 0), members + 1
       end
-      if heard < members * self.share then
-        self:violation("#%d reached %d of %d", n, heard, members)
+      if reached < members * self.min_fraction then
+        self:violation("multicast #%d reached only %d of %d members", n, reached, members)
       end
     end
   end } },

@@ -1,9 +1,11 @@
--- gossip: a multicast goes to a few members, each of which tells a few more.  Nobody repairs
--- anything, nobody has to reach everybody; that all hear it is chance, and `fanout` sets the odds.
+-- Epidemic broadcast. The sender unicasts a message to `fanout` random members, and each member
+-- forwards it in the same way when it first receives it. Nothing is retransmitted, so delivery is
+-- only probable. For brevity, the set of known messages is never pruned.
+
 local neap = require "neap"
 local param, counter = neap.param, neap.counter
 
--- To so many members of the view, drawn by the world's seed.
+-- Sends copies of m to `fanout` other members. self:random makes the choice reproducible by seed.
 local function spread(self, m, hops)
   local others = {}
   for _, address in ipairs(self:view().addresses) do
@@ -11,41 +13,48 @@ local function spread(self, m, hops)
   end
   for _ = 1, math.min(self.fanout, #others) do
     local to = table.remove(others, 1 + self:random(#others))
-    local head = self:get(m)
+    local header = self:get(m)
     local copy = self:clone(m, { to = to, reliable = false })
-    self:pass_down(self:put(copy, { origin = head.origin, seq = head.seq, hops = hops }))
-    self.told = self.told + 1
+    self:pass_down(self:put(copy, { origin = header.origin, seq = header.seq, hops = hops }))
+    self.copies_sent = self.copies_sent + 1
   end
 end
 
 return neap.layer "gossip" {
-  doc = "Multicasts reach nearly everybody by word of mouth.",
+  doc = "Spreads multicasts by forwarding them to random members.",
   requires = "unicast view",
-  headers = { id = 2214, { "origin", "addr" }, { "seq", "clong" }, { "hops", "u8", "so far" } },
+  headers = { id = 2214,
+    { "origin", "addr", "Address of the original sender." },
+    { "seq", "clong", "Sequence number, counted per original sender." },
+    { "hops", "u8", "Number of links that this copy has crossed." },
+  },
   attrs = {
-    param { "fanout", default = 3, min = 1, max = 100, live = "now", doc = "Each tells so many." },
-    param { "hops", default = 6, min = 1, max = 100, live = "now", doc = "Then it is old news." },
-    counter { "told", unit = "messages", doc = "Sent on, or begun." },
-    counter { "old", unit = "messages", doc = "Heard before." },
+    param { "fanout", default = 3, min = 1, max = 100, live = "now",
+      doc = "Number of members that each message is forwarded to." },
+    param { "max_hops", default = 6, min = 1, max = 100, live = "now",
+      doc = "Number of hops after which a message is no longer forwarded." },
+    counter { "copies_sent", unit = "messages", doc = "Copies sent or forwarded." },
+    counter { "duplicates", unit = "messages", doc = "Copies of known messages received." },
   },
   open = function(self) self.sent, self.known = 0, {} end,
   each_down = function(self, m, p)
-    if p then return self:pass_down(m) end
+    if p then return self:pass_down(m) end -- Unicasts pass through unchanged.
     self.sent = self.sent + 1
     self:put(m, { origin = self:address(), seq = self.sent })
     spread(self, m, 1)
     if m.loopback then self:pass_up(self:clone(m, { to = false })) end
   end,
   each_up = function(self, m)
-    local head = self:get(m)
-    if not head then return self:pass_up(m) end
-    local key = head.origin .. head.seq
-    if self.known[key] or head.origin == self:address() then
-      self.old = self.old + 1
+    local header = self:get(m)
+    if not header then return self:pass_up(m) end
+    local key = header.origin .. header.seq
+    if self.known[key] or header.origin == self:address() then
+      self.duplicates = self.duplicates + 1
       return
     end
     self.known[key] = true
-    if head.hops < self.hops then spread(self, m, head.hops + 1) end
-    self:pass_up(self:clone(m, { to = false, from = head.origin }))
+    if header.hops < self.max_hops then spread(self, m, header.hops + 1) end
+    -- Deliver the copy as a multicast from the original sender.
+    self:pass_up(self:clone(m, { to = false, from = header.origin }))
   end,
 }
