@@ -1,0 +1,72 @@
+-- Runs the code and transcripts of the user guides (see support/guide.lua), and checks that their
+-- links and lists are up to date.
+
+local build = require "support.build"
+local fs = require "neap.base.fs"
+local guide = require "support.guide"
+local lfs = require "lfs"
+
+-- The minimum numbers of blocks guard against a change of markup that would skip them silently.
+local GUIDES = {
+  { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
+  { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
+  { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },
+  { path = "lua/neap/repl/README.md", lua_blocks = 3, sessions = 7, real = true },
+}
+
+local function read(path) return (assert(fs.read_file(path))) end
+
+local function has_anchor(path, anchor)
+  for heading in ("\n" .. read(path)):gmatch "\n#+ ([^\n]+)" do
+    if heading:lower():gsub("[^%w_ -]", ""):gsub(" ", "-") == anchor then return true end
+  end
+  return false
+end
+
+local function check_links(path)
+  for file, anchor in read(path):gmatch "%]%(([^)#]*)#?([^)]*)%)" do
+    local target = file == "" and path or path:match "^.*/" .. file
+    assert(fs.type(target), ("%s links to the missing file %s"):format(path, target))
+    assert(anchor == "" or has_anchor(target, anchor),
+      ("%s links to the missing section %s#%s"):format(path, target, anchor))
+  end
+end
+
+describe("the guides #once", function()
+  for _, page in ipairs(GUIDES) do
+    it("run as shown in " .. page.path .. (page.real and " #real" or ""), function()
+      guide.run(page.path, function(run)
+        assert(run.lua_blocks >= page.lua_blocks, "only " .. run.lua_blocks .. " Lua blocks ran")
+        assert(run.sessions >= page.sessions, "only " .. run.sessions .. " REPL sessions ran")
+      end)
+    end)
+  end
+
+  it("link only to files and sections that exist", function()
+    check_links "examples/README.md"
+    for _, page in ipairs(GUIDES) do check_links(page.path) end
+  end)
+
+  it("list every shipped stack, and all of these are valid", function()
+    local page = read "stacks/README.md"
+    for _, path in ipairs(fs.find("stacks", "%.lua$")) do
+      assert(page:find("](" .. path:match "[^/]*$" .. ")", 1, true), path .. " is not listed")
+      local output, status = build.run(build.neap .. " check " .. path)
+      assert(status == 0, output)
+    end
+  end)
+
+  it("list every entry of lua/neap", function()
+    local page = read "lua/README.md"
+    for name in lfs.dir "lua/neap" do
+      assert(name:find "^%." or page:find("\n| `" .. name .. "/?`"), name .. " is not listed")
+    end
+  end)
+
+  it("fail if output differs from the transcript outside of '...'", function()
+    assert.is_true(guide.matches("a 1\nb\nc\nd\n", "a ...\n...\nd\n"))
+    assert.is_false(guide.matches("a\nb\n", "a\n"))
+    assert.is_false(guide.matches("ab\n", "a.\n"))
+    assert.is_false(guide.matches("a\n", ""))
+  end)
+end)

@@ -1,0 +1,123 @@
+-- Executes the code blocks of a Markdown guide, in order, in a temporary directory.
+--
+--     ```lua       If the first line is `-- NAME.lua`, the block is saved under that name for later
+--                  blocks. Otherwise it is run with `neap run` and must succeed.
+--     ```console   `$ ` starts a shell command, and `neap> ` a line of input for that command. The
+--                  other lines must equal its output, where `...` matches any text. The exit status
+--                  must be 0, or 1 if the command ends in `# fails`. A command that ends in `&`
+--                  runs until the end of the guide.
+--
+-- Blocks in other languages are not run.
+
+local build = require "support.build"
+local fs = require "neap.base.fs"
+
+local guide = {}
+
+local TIMEOUT = 120 -- Seconds per command.
+
+local function quote(text) return "'" .. text:gsub("'", [['\'']]) .. "'" end
+
+-- Removes trailing spaces and empty lines.
+local function normalize(text) return (("\n" .. text .. "\n"):gsub("%s*\n", "\n")) end
+
+--- Compares output with a transcript in which `...` matches any text.
+---@param output string
+---@param expected string
+---@return boolean
+function guide.matches(output, expected)
+  local pattern = normalize(expected):gsub("%p", "%%%0"):gsub("%%%.%%%.%%%.", ".-")
+  return normalize(output):find("^" .. pattern .. "$") ~= nil
+end
+
+-- Splits a console block into a list of { line, input, expected }.
+local function parse_console(body)
+  local commands = {}
+  for line in body:gmatch "[^\n]+" do
+    local command, input = commands[#commands], line:match "^neap> (.*)"
+    if line:find "^%$ " then
+      table.insert(commands, { line = line:sub(3), input = "", expected = "" })
+    elseif input then
+      command.input = command.input .. input .. "\n"
+    else
+      command.expected = command.expected .. line .. "\n"
+    end
+  end
+  return commands
+end
+
+-- Runs a shell command in the guide's directory, with the `neap` under test in PATH.
+local function shell(run, line)
+  return build.run(("export PATH=$(realpath %s):$PATH XDG_RUNTIME_DIR=%s; unset NEAP_LIB NEAP_SEED;"
+    .. "cd %s; %s"):format(build.dir, run.dir, run.dir, line))
+end
+
+-- Starts a background command and returns its output once it is as expected, or after the timeout.
+local function start_background(run, command)
+  local line = command.line:gsub("&$", "")
+  local pid = shell(run, ("timeout %d %s >output 2>&1 & echo $!"):format(TIMEOUT, line))
+  table.insert(run.pids, (assert(pid:match "^%d+", pid)))
+  local deadline, output = os.time() + TIMEOUT
+  repeat
+    output = shell(run, "sleep 0.1; cat output")
+  until guide.matches(output, command.expected) or os.time() > deadline
+  return output
+end
+
+local function run_command(run, command)
+  local output, status
+  if command.line:find "&$" then
+    output, status = start_background(run, command), 0
+  else
+    assert(fs.write_file(run.dir .. "/input", command.input))
+    output, status = shell(run, ("timeout %d sh -c %s <input"):format(TIMEOUT, quote(command.line)))
+  end
+  local expected_status = command.line:find "# fails$" and 1 or 0
+  assert(status == expected_status and guide.matches(output, command.expected),
+    ("$ %s\n%sexpected status %d and:\n%sgot status %d and:\n%s")
+      :format(command.line, command.input, expected_status, command.expected, status, output))
+  run.commands = run.commands + 1
+  if command.input ~= "" then run.sessions = run.sessions + 1 end
+end
+
+-- `rest` is the text of the guide after the block.
+local function run_lua(run, body, rest)
+  local name = body:match "^%-%- ([%w_]+)%.lua\n"
+  assert(fs.write_file(("%s/%s.lua"):format(run.dir, name or "block"), body .. "\n"))
+  if name then
+    local is_argument = rest:find("\n%$ [^\n]* " .. name .. "%.lua")
+    local is_layer = rest:find(name .. " {", 1, true)
+    assert(is_argument or is_layer, name .. ".lua is not used by a later command or stack")
+  else
+    local output, status = shell(run, ("timeout %d neap run block.lua"):format(TIMEOUT))
+    assert(status == 0, body .. "\nfailed with:\n" .. output)
+  end
+  run.lua_blocks = run.lua_blocks + 1
+end
+
+--- Executes a guide. Raises an error for the first block that fails.
+---@param path string the Markdown file
+---@param check function Called at the end with a table that has the counts `lua_blocks`, `commands`
+---  and `sessions`, and `dir`, the directory, which is removed afterwards.
+function guide.run(path, check)
+  local text = assert(fs.read_file(path))
+  local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {},
+    lua_blocks = 0, commands = 0, sessions = 0 }
+  local ok, err = pcall(function()
+    for language, body, after in text:gmatch "\n```(%l*)\n(.-)\n```()" do
+      if language == "lua" then
+        run_lua(run, body, text:sub(after))
+      elseif language == "console" then
+        for _, command in ipairs(parse_console(body)) do run_command(run, command) end
+      else
+        assert(not body:find "neap> ", "a REPL session must be in a console block:\n" .. body)
+      end
+    end
+    check(run)
+  end)
+  for _, pid in ipairs(run.pids) do build.run("kill " .. pid) end
+  build.run("rm -r " .. run.dir)
+  if not ok then error(err, 0) end
+end
+
+return guide
