@@ -172,6 +172,7 @@ struct nakack_sender {
   uint64_t max_bytes;                 /* window_bytes with `auto` resolved. */
   struct neap_gate_position released; /* Total gate charges of messages no longer retained. */
   uint64_t min_acked;                 /* Lowest ack of the other members; UINT64_MAX if alone. */
+  bool overflowed;                    /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners;           /* Neap members that have not acked since they joined. */
 };
 

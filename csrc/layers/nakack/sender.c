@@ -3,7 +3,7 @@
  * Each multicast gets the next seqno and stays in the send window until all members have applied
  * it. The window and the transport share the message; a clone is delivered locally.
  *
- * The layer never refuses a message. Instead it sets a limit on the send gate (core/gate.h), which
+ * To keep the window from filling up, the layer sets a limit on the send gate (core/gate.h), which
  * keeps a running total of the bytes and messages that it has admitted, called charges:
  *
  *                  win.low           win.high
@@ -343,6 +343,22 @@ void nakack_update_announce_timer(struct nakack *n)
 
 /* ---- Sending ---- */
 
+/* Returns true if the window can take `count` more messages. Otherwise the caller must drop them.
+ *
+ * Internal multicasts bypass the gate, so a member that stays in the view but never acks can fill
+ * the window. Dropping a message breaks the stream, so this member sends nothing further on it and
+ * rejoins under a new address. */
+static bool reserve_window(struct nakack *n, uint64_t count)
+{
+  if (n->sender.overflowed) return false;
+  if (n->sender.retained + count < NAKACK_MAX_WINDOW_SPAN) return true;
+  n->sender.overflowed = true;
+  neap_warn(&n->layer, NULL, "send window overflowed with %llu unacked multicasts; rejoining",
+    (unsigned long long)n->sender.retained);
+  neap_event_up(&n->layer, &NEAP_EVENT(rejoin, .reason = "the multicast send window overflowed"));
+  return false;
+}
+
 /* Appends a clone of `m` to `loopback` for local delivery. If `loopback` is NULL or the message is
  * not delivered locally, it counts as applied immediately. */
 static inline __attribute__((always_inline)) void loop_back(
@@ -358,7 +374,8 @@ static inline __attribute__((always_inline)) void loop_back(
   neap_batch_push(loopback, copy);
 }
 
-/* Assigns the next seqno to `m` and stores a reference in the send window. */
+/* Assigns the next seqno to `m` and stores a reference in the send window. The caller must have
+ * called reserve_window(). */
 static inline __attribute__((always_inline)) void sequence_message(
   struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
 {
@@ -368,7 +385,6 @@ static inline __attribute__((always_inline)) void sequence_message(
   hdr->type = NEAP_NAK_MSG;
   hdr->seqno = seqno;
 
-  /* The window cannot overflow: the gate limits application messages, and internal ones are few. */
   neap_window_append(w, m);
   m->refs++;
   n->sender.retained_bytes += m->charge;
@@ -383,6 +399,10 @@ static inline __attribute__((always_inline)) void sequence_message(
 
 void nakack_send_internal(struct nakack *n, struct neap_msg *m)
 {
+  if (!reserve_window(n, 1)) {
+    neap_msg_free(m);
+    return;
+  }
   sequence_message(n, m, NULL);
   n->stats.current_seqno = n->own->win.high;
   neap_pass_down_msg(&n->layer, m);
@@ -423,6 +443,10 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
   uint64_t bytes = 0;
   bool any_unreliable = false, any_reliable = false;
 
+  if (!reserve_window(n, batch->count)) {
+    neap_batch_free(batch);
+    return;
+  }
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->flags & NEAP_NO_RELIABILITY) {
       release_unreliable(n, m, &loopback);

@@ -1,0 +1,35 @@
+-- nakack under loads from other layers that the send gate does not limit.
+
+local group = require "support.group"
+local neap = require "neap"
+
+-- Starts ann and bob with a layer above nakack whose operation `run` calls `run(self, argument)`.
+local function start(name, run)
+  local layer = neap.layer(name) { doc = "Drives nakack.",
+    ops = { run = { doc = "Runs the test's function.", run = run } } }
+  return group.new { names = { "ann", "bob" }, stack = neap.stack(function(s)
+    return s.extend("lan", { "Test.", s.before("nakack", layer {}) })
+  end) }
+end
+
+describe("nakack", function()
+  it("rejoins when unacknowledged internal multicasts fill the send window #once", function()
+    local BURST, SPAN = 2 ^ 13, 2 ^ 20
+    local g = start("flood", function(self)
+      for _ = 1, BURST do self:pass_down(self:new { loopback = false }) end
+    end)
+    local address, warnings = g.ann.address, {}
+    g.ann:on("warning", function(warning) warnings[#warnings + 1] = warning.text end)
+    g.sim:kill "bob"
+    for _ = 1, SPAN / BURST + 1 do
+      g.ann.flood:run()
+      g.sim:run "10us"
+      if g.ann.address ~= address then break end
+    end
+    g.sim:run "10s"
+    assert.not_equal(address, g.ann.address)
+    assert.matches("send window overflowed", table.concat(warnings))
+    assert.same({ "ann" }, g.ann:view().members)
+    g.sim:close()
+  end)
+end)
