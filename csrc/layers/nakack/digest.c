@@ -19,6 +19,7 @@
 
 #include <stdlib.h>
 
+#include "base/array.h"
 #include "layers/nakack/nakack.h"
 
 /* ---- Replay ----
@@ -313,7 +314,7 @@ void nakack_end_state_transfer(struct nakack *n, bool aborted)
 uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
 {
   uint64_t limit = UINT64_MAX;
-  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+  for (unsigned i = 0; i < n->hold_capacity; i++) {
     if (!n->holds[i].digest) continue;
     const struct neap_digest_entry *entry = neap_digest_find(n->holds[i].digest, peer);
     if (entry && entry->delivered < limit) limit = entry->delivered;
@@ -326,7 +327,7 @@ static void update_hold_limits(struct nakack *n)
 {
   struct stream *s;
   n->stats.holds = 0;
-  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) n->stats.holds += n->holds[i].digest != NULL;
+  for (unsigned i = 0; i < n->hold_capacity; i++) n->stats.holds += n->holds[i].digest != NULL;
   neap_each_peer (&n->layer, s) {
     if (!s->is_open) continue;
     s->hold_limit = nakack_hold_limit(n, s->peer);
@@ -337,7 +338,7 @@ static void update_hold_limits(struct nakack *n)
 void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest)
 {
   struct hold *slot = NULL;
-  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+  for (unsigned i = 0; i < n->hold_capacity; i++) {
     struct hold *h = &n->holds[i];
     if (h->digest && h->id == id) {
       neap_digest_unref(h->digest);
@@ -345,19 +346,18 @@ void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest)
     }
     if (!h->digest && !slot) slot = h;
   }
-  if (slot) {
-    *slot = (struct hold){id, digest};
-  } else {
-    /* The table is full. The last slot keeps its older, lower digest and now ends with this id. */
-    n->holds[NAKACK_MAX_HOLDS - 1].id = id;
-    neap_digest_unref(digest);
+  if (!slot) {
+    uint32_t used = n->hold_capacity;
+    NEAP_ARRAY_RESERVE(n->holds, n->hold_capacity, used + 1);
+    slot = &n->holds[used];
   }
+  *slot = (struct hold){id, digest};
   update_hold_limits(n);
 }
 
 void nakack_release(struct nakack *n, uint64_t id)
 {
-  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++) {
+  for (unsigned i = 0; i < n->hold_capacity; i++) {
     struct hold *h = &n->holds[i];
     if (!h->digest || h->id != id) continue;
     neap_digest_unref(h->digest);

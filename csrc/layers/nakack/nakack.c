@@ -36,6 +36,7 @@
  * - A receiver whose application is far behind drops messages and requests them again later. */
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "layers/nakack/nakack.h"
@@ -668,8 +669,11 @@ static void nakack_close(struct neap_layer *layer)
   neap_timer_stop(&n->receiver.backpressure_timer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);
-  for (unsigned i = 0; i < NAKACK_MAX_HOLDS; i++)
+  for (unsigned i = 0; i < n->hold_capacity; i++)
     if (n->holds[i].digest) neap_digest_unref(n->holds[i].digest);
+  free(n->holds);
+  n->holds = NULL;
+  n->hold_capacity = 0;
 }
 
 static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

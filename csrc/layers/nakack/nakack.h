@@ -40,7 +40,6 @@ enum {
 
 /* Table sizes and limits, all of them guesses. */
 enum {
-  NAKACK_MAX_HOLDS = 32,         /* Holds that are tracked separately. */
   NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
   NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
   NAKACK_MAX_OUTSTANDING = 2048, /* Seqnos per stream that are requested but not received. */
@@ -252,7 +251,8 @@ struct nakack {
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
-  struct hold holds[NAKACK_MAX_HOLDS];
+  struct hold *holds; /* Owned array. The layers that place holds limit their number. */
+  uint32_t hold_capacity;
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 

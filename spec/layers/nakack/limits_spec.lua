@@ -32,4 +32,23 @@ describe("nakack", function()
     assert.same({ "ann" }, g.ann:view().members)
     g.sim:close()
   end)
+
+  it("keeps each of many holds until it is released", function()
+    local g = start("holder", function(self, action)
+      if action == "release" then return self:event_down("release", { hold_id = 1050 }) end
+      for id = 1001, 1100 do self:event_down("hold", { hold_id = id }) end
+      for id = 1001, 1100 do
+        if id ~= 1050 then self:event_down("release", { hold_id = id }) end
+      end
+    end)
+    g.ann.holder:run "hold"
+    g.sim:run "1ms"
+    g.ann:send "x"
+    g.sim:run "5min"
+    assert.equal(1, g.ann.nakack.holds)
+    assert.equal(1, g.ann.nakack.retained)
+    g.ann.holder:run "release"
+    g.sim:run "5min"
+    assert.equal(0, g.ann.nakack.retained)
+  end)
 end)
