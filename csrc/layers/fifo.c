@@ -62,15 +62,21 @@ static const struct neap_attr fifo_attrs[] = {
   {NEAP_END},
 };
 
+/* Moves the sender's next message to `out`. Returns false if it is missing. */
+static bool deliver_next(struct fifo *f, struct peer *p, struct neap_batch *out)
+{
+  struct neap_msg *m = p->slots[p->next_seqno % MAX_WINDOW];
+  if (!m) return false;
+  p->slots[p->next_seqno++ % MAX_WINDOW] = NULL;
+  f->buffered--;
+  neap_batch_push(out, m);
+  return true;
+}
+
 /* Moves the sender's buffered messages to `out`, in order, up to the next gap. */
 static void deliver_in_order(struct fifo *f, struct peer *p, struct neap_batch *out)
 {
-  struct neap_msg *m;
-  while ((m = p->slots[p->next_seqno % MAX_WINDOW])) {
-    p->slots[p->next_seqno++ % MAX_WINDOW] = NULL;
-    f->buffered--;
-    neap_batch_push(out, m);
-  }
+  while (deliver_next(f, p, out)) continue;
 }
 
 /* Buffers a message, or drops it if it is a duplicate. Takes ownership of `m`. */
@@ -90,8 +96,7 @@ static void buffer_message(struct fifo *f, struct peer *p, struct neap_msg *m, u
 static void skip_to(struct fifo *f, struct peer *p, uint64_t seqno, struct neap_batch *out)
 {
   for (unsigned i = 0; i < MAX_WINDOW && p->next_seqno != seqno; i++) {
-    deliver_in_order(f, p, out);
-    if (p->next_seqno == seqno) return;
+    if (deliver_next(f, p, out)) continue;
     p->next_seqno++;
     f->skipped++;
   }

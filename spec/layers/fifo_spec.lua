@@ -88,6 +88,18 @@ for _, layer in ipairs { "fifo", "fifo_lua" } do
       assert.equal(1, bob.stack[layer].skipped)
     end)
 
+    it("drops a duplicate of a message that was delivered while skipping a gap", function()
+      local sim, ann, bob, received = new_pair(layer, 1, {})
+      bob.stack[layer].window = 4
+      sim:drop { to = "bob", body = "0" }
+      sim:drop { to = "bob", body = "4" }
+      sim:duplicate { to = "bob", body = "2", by = "3ms" }
+      for i = 0, 5 do ann:send(tostring(i)) end
+      sim:settle()
+      assert.same({ 1, 2, 3, 5 }, received)
+      assert.equal(2, bob.stack[layer].skipped)
+    end)
+
     it("delivers to a member that joins late", function()
       local sim, ann = new_pair(layer, 1, {})
       for i = 1, 1000 do ann:send(tostring(i)) end

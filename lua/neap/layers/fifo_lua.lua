@@ -16,14 +16,19 @@ local param, gauge, counter = neap.param, neap.gauge, neap.counter
 -- Upper limit of the `window` parameter.
 local MAX_WINDOW = 256
 
+-- Passes up the sender's next message. Returns false if it is missing.
+local function deliver_next(self, p)
+  if not p.slots[p.next_seqno] then return false end
+  self:pass_up(p.slots[p.next_seqno])
+  p.slots[p.next_seqno] = nil
+  p.next_seqno = p.next_seqno + 1
+  p.buffered, self.buffered = p.buffered - 1, self.buffered - 1
+  return true
+end
+
 -- Passes up the sender's buffered messages, in order, up to the next gap.
 local function deliver_in_order(self, p)
-  while p.slots[p.next_seqno] do
-    self:pass_up(p.slots[p.next_seqno])
-    p.slots[p.next_seqno] = nil
-    p.next_seqno = p.next_seqno + 1
-    p.buffered, self.buffered = p.buffered - 1, self.buffered - 1
-  end
+  repeat until not deliver_next(self, p)
 end
 
 -- Buffers a message, or drops it if it is a duplicate. Unlike in C, a message that a handler
@@ -41,10 +46,10 @@ end
 local function skip_to(self, p, seqno)
   for _ = 1, MAX_WINDOW do
     if p.next_seqno == seqno then return end
-    deliver_in_order(self, p)
-    if p.next_seqno == seqno then return end
-    p.next_seqno = p.next_seqno + 1
-    self.skipped = self.skipped + 1
+    if not deliver_next(self, p) then
+      p.next_seqno = p.next_seqno + 1
+      self.skipped = self.skipped + 1
+    end
   end
   -- After MAX_WINDOW steps the buffer is empty, so skip the remainder in one step.
   self.skipped = self.skipped + seqno - p.next_seqno
