@@ -79,6 +79,12 @@ void neap_result_peer(struct neap_result *result, const char *name, const struct
   neap_result_string(result, name, neap_peer_text(peer, text));
 }
 
+void neap_result_address(struct neap_result *result, const char *name, const struct neap_peer *peer)
+{
+  char text[NEAP_ADDR_TEXT];
+  neap_result_string(result, name, neap_addr_text(&peer->addr, text));
+}
+
 void neap_result_clear(struct neap_result *result)
 {
   for (struct neap_result_item *item = result->first, *next; item; item = next) {

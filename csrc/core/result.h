@@ -87,6 +87,10 @@ void neap_result_string(struct neap_result *result, const char *name, const char
 /* Appends the name of a peer, or its address if the name is unknown. */
 void neap_result_peer(struct neap_result *result, const char *name, const struct neap_peer *peer);
 
+/* Appends the logical address of a peer. Unlike its name, the address is unique. */
+void neap_result_address(
+  struct neap_result *result, const char *name, const struct neap_peer *peer);
+
 /* Frees all items and leaves the result empty. */
 void neap_result_clear(struct neap_result *result);
 

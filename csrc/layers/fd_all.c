@@ -224,6 +224,7 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
     if (!neap_in_view(layer->view, p->peer)) continue;
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", p->peer);
+    neap_result_address(result, "member_address", p->peer);
     neap_result_duration(result, "age", neap_now(layer) - p->last_heard);
     neap_result_bool(result, "suspected", p->suspected);
     neap_result_end(result);

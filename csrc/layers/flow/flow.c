@@ -495,6 +495,7 @@ static int op_credits(struct neap_layer *layer, const char *argument, struct nea
   neap_each_peer (layer, c) {
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", c->peer);
+    neap_result_address(result, "member_address", c->peer);
     if (c->is_member) neap_result_int(result, "remaining", credits_left(stream_of(f, c), c->limit));
     if (c->applied) {
       neap_result_uint(result, "unapplied", c->arrived - c->applied->bytes);

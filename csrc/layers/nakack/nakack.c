@@ -441,6 +441,7 @@ static void describe_stream(
   bool own = s == n->own;
   neap_result_record(result, NULL);
   neap_result_peer(result, "member", s->peer);
+  neap_result_address(result, "member_address", s->peer);
   neap_result_uint(result, "low", s->win.low);
   neap_result_uint(result, "applied", nakack_highest_applied(s));
   neap_result_uint(result, "received", s->win.high);

@@ -393,6 +393,10 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   for (uint32_t i = 0; i < req->count; i++)
     if (req->targets[i].state == WAITING) neap_result_peer(result, NULL, req->targets[i].peer);
   neap_result_end(result);
+  neap_result_list(result, "missing_addresses");
+  for (uint32_t i = 0; i < req->count; i++)
+    if (req->targets[i].state == WAITING) neap_result_address(result, NULL, req->targets[i].peer);
+  neap_result_end(result);
   neap_result_end(result);
 }
 

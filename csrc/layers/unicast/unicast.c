@@ -433,6 +433,7 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
     if (!p->peer) continue;
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", p->peer);
+    neap_result_address(result, "member_address", p->peer);
     if (p->out.open) describe_sender(result, &p->out);
     if (in->open) describe_receiver(result, in);
     if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);

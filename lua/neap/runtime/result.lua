@@ -17,9 +17,10 @@ local quantity = require "neap.base.quantity"
 local result = {}
 
 --- A record, or a list of records, returned by a layer operation such as `ann.nakack:windows()`.
---- `tostring` formats it with one record per line.
+--- `tostring` formats it with one record per line. The per-member records of nakack, unicast,
+--- fd_all and flow control also have `member_address`, which is printed only if a name repeats.
 ---@class neap.Result
----@field get function `list:get(name)` returns the first record whose `member` is `name`, or nil
+---@field get function `list:get(member)` returns the first record with that name or address, or nil
 ---@field truncated? boolean true if elements were omitted because the result was too large
 
 -- Limits on the formatted text. The table that a Lua layer returns may be huge or cyclic.
@@ -48,8 +49,18 @@ local function ordered_keys(value, order)
   return list
 end
 
+local function has_repeated_member(list)
+  local seen = {}
+  for _, record in ipairs(list) do
+    local name = type(record) == "table" and rawget(record, "member")
+    if seen[name] then return true end
+    if type(name) == "string" then seen[name] = true end
+  end
+  return false
+end
+
 local function format(root, order)
-  local budget = MAX_VALUES
+  local budget, show_addresses = MAX_VALUES, has_repeated_member(root)
   local function visit(value, depth)
     if type(value) ~= "table" then return format_scalar(value) end
     local parts = {}
@@ -62,7 +73,7 @@ local function format(root, order)
         parts[#parts + 1] = visit(value[key], depth + 1)
       elseif value[key] == true then
         parts[#parts + 1] = tostring(key)
-      elseif value[key] then
+      elseif value[key] and (show_addresses or key ~= "member_address") then
         parts[#parts + 1] = tostring(key) .. "=" .. visit(value[key], depth + 1)
       end
     end
@@ -75,7 +86,7 @@ end
 
 local function get(list, member)
   for _, record in ipairs(list) do
-    if record.member == member then return record end
+    if record.member == member or member and record.member_address == member then return record end
   end
   return nil
 end

@@ -28,7 +28,7 @@ local function add(findings, try, format, ...)
   findings[#findings + 1] = { text = format:format(...), try = try, is_fault = try ~= nil }
 end
 
---- Describes when the observer's failure detector last heard from the named member.
+--- Describes when the observer's failure detector last heard from a member (name or address).
 ---@return string|nil text nil if the observer does not monitor that member
 function member.last_heard(snapshot, observer, name)
   local heard = snapshot:last_heard(observer, name)
@@ -59,6 +59,11 @@ local function exclusion_time(snapshot, observer)
   return quantity.time(math.ceil(total * EXCLUSION_MARGIN / 1e9) * 1e9)
 end
 
+local function suggest_exclusion(snapshot, observer)
+  local wait = snapshot.sim and exclusion_time(snapshot, observer)
+  return wait and ('sim:run "%s" -- long enough to exclude it'):format(wait)
+end
+
 local function check_process(findings, snapshot, observer, name)
   local state = snapshot:stopped(name)
   if state == "paused" then
@@ -67,8 +72,7 @@ local function check_process(findings, snapshot, observer, name)
   elseif state == "killed" and not member.in_view(observer, name) then
     add(findings, ("join %q"):format(name), "%s was killed", name)
   elseif state == "killed" then
-    local wait = exclusion_time(snapshot, observer)
-    add(findings, wait and ('sim:run "%s" -- long enough to exclude it'):format(wait),
+    add(findings, suggest_exclusion(snapshot, observer),
       "%s was killed but is still in the view of %s", name, observer.name)
   end
 end
@@ -163,8 +167,8 @@ local function check_layers(findings, snapshot, channel)
   end
 end
 
-local function check_window(findings, snapshot, channel, sender, expected_seqno)
-  local window = snapshot:window(channel, sender)
+local function check_window(findings, snapshot, channel, observer, expected_seqno)
+  local sender, window = observer.name, snapshot:window(channel, observer.address)
   if not window then
     add(findings, nil, "%s has no receive window for %s", channel.name, sender)
   elseif window.unrecoverable then
@@ -191,8 +195,8 @@ local function check_view(findings, observer, channel)
   end
 end
 
-local function check_remote(findings, snapshot, observer, name)
-  local heard = member.last_heard(snapshot, observer, name)
+local function check_remote(findings, snapshot, observer, name, address)
+  local heard = member.last_heard(snapshot, observer, address or name)
   if heard then add(findings, nil, "%s: %s", name, heard) end
   for _, decision in ipairs(snapshot:decisions(observer, name)) do
     add(findings, nil, "%s", text.decision(observer.name, decision))
@@ -223,9 +227,17 @@ end
 ---@param observer table the channel that is waiting for the member
 ---@param name string the member; may be the observer itself
 ---@param expected_seqno? integer the observer's multicast that the member should have applied
+---@param address? string selects one incarnation if the member has restarted under the same name
 ---@return Finding[] findings
-function member.findings(snapshot, observer, name, expected_seqno)
+function member.findings(snapshot, observer, name, expected_seqno, address)
   local findings = {}
+  local channel = not address and name == observer.name and observer:is_open() and observer
+    or snapshot:member(name, observer.cluster, address)
+  if not channel and snapshot:member(name, observer.cluster) then
+    add(findings, suggest_exclusion(snapshot, observer),
+      "%s (%s) is not the running member of that name; it has probably restarted", name, address)
+    return findings
+  end
   check_process(findings, snapshot, observer, name)
   if name ~= observer.name then
     for _, cut in ipairs(member.cuts(snapshot, observer.name, name)) do
@@ -236,18 +248,16 @@ function member.findings(snapshot, observer, name, expected_seqno)
   end
   if snapshot:stopped(name) == "killed" then return findings end
 
-  local channel = name == observer.name and observer:is_open() and observer
-    or snapshot:member(name, observer.cluster)
   if channel then
     member.local_findings(snapshot, channel, findings)
     if expected_seqno then
-      check_window(findings, snapshot, channel, observer.name, expected_seqno)
+      check_window(findings, snapshot, channel, observer, expected_seqno)
     end
     if channel ~= observer then check_view(findings, observer, channel) end
   elseif snapshot.sim then
     add(findings, nil, "%s has closed its channel or never opened one", name)
   else
-    check_remote(findings, snapshot, observer, name)
+    check_remote(findings, snapshot, observer, name, address)
   end
   return findings
 end

@@ -11,11 +11,11 @@ local message = {}
 local MAX_PACKETS = 12 -- Half of the evidence that an answer prints.
 
 -- Adds evidence about the named receiver unless it has applied the message.
-local function check_receiver(answer, snapshot, sender, name, seqno)
-  local receiver = snapshot:member(name, sender.cluster)
-  local window = receiver and snapshot:window(receiver, sender.name)
+local function check_receiver(answer, snapshot, sender, name, address, seqno)
+  local receiver = snapshot:member(name, sender.cluster, address)
+  local window = receiver and snapshot:window(receiver, sender.address)
   if not window then
-    local acks = snapshot:window(sender, name)
+    local acks = snapshot:window(sender, address)
     if not snapshot.sim and acks and acks.acked >= seqno then return end
     answer:add("%s has not acknowledged it", name)
   elseif window.applied >= seqno then
@@ -26,7 +26,7 @@ local function check_receiver(answer, snapshot, sender, name, seqno)
     answer:add("%s is missing it or an earlier message (highest received: #%d, missing: %d)", name,
       window.received, math.max(window.missing, seqno - window.received))
   end
-  answer:blame(name):add_findings(member.findings(snapshot, sender, name))
+  answer:blame(name):add_findings(member.findings(snapshot, sender, name, nil, address))
 end
 
 -- Returns "sent" or "retransmitted" if a logged packet carries the sender's multicast, else nil.
@@ -61,7 +61,7 @@ function message.explain(snapshot, channel, seqno)
   if not snapshot:layer_name(channel, "nakack") then
     return Answer.ok("multicasts of %s have no seqnos: its stack has no nakack layer", sender)
   end
-  local own, view = snapshot:window(channel, sender), channel:view()
+  local own, view = snapshot:window(channel, channel.address), channel:view()
   if not (own and view) then return Answer.ok("%s has sent nothing: it has no view", sender) end
   if seqno > own.received then
     return Answer.ok("%s has not sent #%d yet; its highest seqno is %d", sender, seqno,
@@ -69,7 +69,9 @@ function message.explain(snapshot, channel, seqno)
   end
 
   local answer = Answer.problem()
-  for _, name in ipairs(view.members) do check_receiver(answer, snapshot, channel, name, seqno) end
+  for index, name in ipairs(view.members) do
+    check_receiver(answer, snapshot, channel, name, view.addresses[index], seqno)
+  end
   answer.stuck = #answer.who > 0
   answer.sentence = ("%s#%d has %s"):format(sender, seqno, answer.stuck
     and "not been applied by " .. text.names(answer.who) or "been applied by all members")

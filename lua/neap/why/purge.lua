@@ -49,11 +49,12 @@ end
 -- In nak mode a missing ack is normal between rounds, so the receiver is blamed only if it has not
 -- applied the messages, has another problem, or cannot be inspected.
 local function explain_receiver(answer, snapshot, channel, own, window)
-  local receiver = snapshot:member(window.member, channel.cluster)
-  local actual = receiver and snapshot:window(receiver, channel.name)
+  local receiver = snapshot:member(window.member, channel.cluster, window.member_address)
+  local actual = receiver and snapshot:window(receiver, channel.address)
   local is_remote = not receiver and not snapshot.sim
   local is_behind = actual and actual.applied < own.received
-  local findings = member.findings(snapshot, channel, window.member, own.received)
+  local findings = member.findings(snapshot, channel, window.member, own.received,
+    window.member_address)
   if own.mode == "ack" or is_remote or is_behind or #findings > 0 then
     answer:blame(window.member)
   end
@@ -63,7 +64,7 @@ local function explain_receiver(answer, snapshot, channel, own, window)
 end
 
 local function explain_multicasts(snapshot, channel)
-  local own = snapshot:window(channel, channel.name)
+  local own = snapshot:window(channel, channel.address)
   if not own or own.low == own.received then return nil end
 
   -- Only the receivers with the lowest ack determine how far the window can be purged.
@@ -103,7 +104,8 @@ function purge.explain(snapshot, channel)
       answer = answer or Answer.problem("%s retains unicasts to %s", channel.name, name)
       answer:add("unicasts #%d..#%d to %s (%s) are unacknowledged", window.low + 1, window.high,
         name, quantity.size(window.bytes))
-      answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+      answer:blame(name):add_findings(
+        member.findings(snapshot, channel, name, nil, connection.member_address))
     end
   end
   return answer or Answer.ok("%s retains no messages", channel.name)

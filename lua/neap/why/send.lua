@@ -6,7 +6,6 @@
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
 local member = require "neap.why.member"
-local peer_address = require("neap.runtime.message").address
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
 
@@ -24,14 +23,16 @@ function send.explain(snapshot, channel, request)
       or "a message from " .. channel.name,
     request.to and " to " .. request.to or "", text.elapsed(request.age))
   local has_fault = false
-  for _, name in ipairs(request.missing) do
-    local heard = member.last_heard(snapshot, channel, name)
+  for index, name in ipairs(request.missing) do
+    local address = request.missing_addresses and request.missing_addresses[index]
+    local heard = member.last_heard(snapshot, channel, address or name)
     if heard and #request.missing == 1 then
       answer.sentence = answer.sentence .. "; " .. heard
     elseif heard then
       answer:add("%s: %s", name, heard)
     end
-    local findings = member.findings(snapshot, channel, name, not request.to and request.seqno)
+    local findings = member.findings(snapshot, channel, name, not request.to and request.seqno,
+      address)
     has_fault = has_fault or member.has_fault(findings)
     answer:blame(name):add_findings(findings)
   end
@@ -74,7 +75,7 @@ end
 local function explain_credits(answer, snapshot, channel, to, class)
   local lowest
   for _, credit in ipairs(snapshot:inspect(channel, class, "credits")) do
-    local is_candidate = credit.remaining and (not to or credit.member == to)
+    local is_candidate = credit.remaining and (not to or credit.member_address == to)
     if is_candidate and (not lowest or credit.remaining < lowest.remaining) then lowest = credit end
   end
   if not lowest then return end
@@ -84,7 +85,7 @@ local function explain_credits(answer, snapshot, channel, to, class)
   answer:add("%s: %dB of %s in credits left for %s", class, lowest.remaining, max_credits, name)
   -- A receiver replenishes after a fraction of its own max_credits, which a sender with a smaller
   -- value may never reach.
-  local receiver = snapshot:member(name, channel.cluster)
+  local receiver = snapshot:member(name, channel.cluster, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
   if not receiver then
     answer:suggest("diff(%s, %q) -- check that max_credits is the same", channel.name, name)
@@ -94,17 +95,18 @@ local function explain_credits(answer, snapshot, channel, to, class)
     answer:suggest('%s.%s.max_credits = "%s"', name, class, max_credits)
   end
   answer:add_findings(member.findings(snapshot, channel, name,
-    not to and snapshot:number(channel, "nakack", "current_seqno")))
+    not to and snapshot:number(channel, "nakack", "current_seqno"), lowest.member_address))
 end
 
 local function explain_multicast_window(answer, snapshot, channel)
-  local own = snapshot:window(channel, channel.name)
+  local own = snapshot:window(channel, channel.address)
   answer:add("nakack retains %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
     quantity.size(own.bytes))
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     if window.unacked then
       answer:blame(window.member):add("%s", text.ack_progress(window))
-      answer:add_findings(member.findings(snapshot, channel, window.member, own.received))
+      answer:add_findings(member.findings(snapshot, channel, window.member, own.received,
+        window.member_address))
     end
   end
 end
@@ -113,9 +115,10 @@ local function explain_unicast_window(answer, snapshot, channel, to)
   local connection = snapshot:inspect(channel, "unicast", "windows"):get(to)
   local window = connection and connection.send
   if not window then return end
-  answer:add("unicast retains #%d..#%d to %s (%s)", window.low + 1, window.high, to,
+  local name = connection.member
+  answer:add("unicast retains #%d..#%d to %s (%s)", window.low + 1, window.high, name,
     quantity.size(window.bytes))
-  answer:blame(to):add_findings(member.findings(snapshot, channel, to))
+  answer:blame(name):add_findings(member.findings(snapshot, channel, name, nil, to))
 end
 
 -- The built-in layers that limit the send gate, by class name.
@@ -135,17 +138,17 @@ end
 
 local function queued_sends(channel, to)
   local sender = channel[PRIVATE].sender
-  local queue = sender.queues[to and peer_address(sender:peer(to)) or "all"]
+  local queue = sender.queues[to or "all"]
   return queue and queue.last - queue.first + 1 or 0
 end
 
--- Explains why sends to the member `to` (nil for multicasts) block. Returns nil if they do not.
-local function explain_gate(snapshot, channel, to)
+-- Explains why sends to the address `to` (nil for multicasts) block. Returns nil if they do not.
+local function explain_gate(snapshot, channel, to, name)
   local gate = snapshot:gate(channel, to) or {}
   local layers = blocking_layers(gate)
   if #layers == 0 then return nil end
   local answer = Answer.problem("%s cannot %s: blocked by %s%s", channel.name,
-    to and "send to " .. to or "multicast", text.names(layers),
+    to and "send to " .. name or "multicast", text.names(layers),
     gate.wanted and "; a send is waiting" or "")
   for _, layer in ipairs(layers) do
     for class, explain in pairs(EXPLAINERS) do -- any order: at most one class matches
@@ -163,8 +166,8 @@ end
 ---@return neap.Answer[] answers empty if no send would block
 function send.blockages(snapshot, channel)
   local answers = { explain_gate(snapshot, channel) }
-  for _, name in ipairs(member.view_members(channel)) do
-    answers[#answers + 1] = explain_gate(snapshot, channel, name)
+  for index, name in ipairs(member.view_members(channel)) do
+    answers[#answers + 1] = explain_gate(snapshot, channel, channel:view().addresses[index], name)
   end
   local pending = snapshot:number(channel, "rsvp", "pending")
   local max_pending = snapshot:number(channel, "rsvp", "max_pending")

@@ -10,12 +10,13 @@ local settings = {}
 
 local function explain_multicast_mode(snapshot, channel)
   if snapshot:number(channel, "nakack", "mode_pending") == 0 then return nil end
-  local answer, own = Answer.problem(), snapshot:window(channel, channel.name)
+  local answer, own = Answer.problem(), snapshot:window(channel, channel.address)
   local seqno = own.mode_change_seqno or 0
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     if window.member ~= channel.name and window.acked < seqno then
       answer:blame(window.member):add("%s", text.ack_progress(window))
-      answer:add_findings(member.findings(snapshot, channel, window.member, seqno))
+      answer:add_findings(member.findings(snapshot, channel, window.member, seqno,
+        window.member_address))
     end
   end
   answer.sentence = ("%s.nakack switched to %s mode at #%d and is waiting for %s"):format(
@@ -29,7 +30,8 @@ local function explain_unicast_mode(snapshot, channel)
   for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
     if connection.send and connection.send.changing_mode then
       answer:blame(connection.member)
-      answer:add_findings(member.findings(snapshot, channel, connection.member))
+      answer:add_findings(member.findings(snapshot, channel, connection.member, nil,
+        connection.member_address))
     end
   end
   answer.sentence = ("a change of %s.unicast.retransmission is waiting for %s"):format(

@@ -28,20 +28,23 @@ end
 ---@return table snapshot has `world`, `channels` (in order of creation) and, if simulated, `sim`
 function Snapshot.of(world)
   local self = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
-    channels = {}, by_name = {}, cache = {} }, Snapshot)
+    channels = {}, by_name = {}, by_address = {}, cache = {} }, Snapshot)
   for id = 1, world.last_id or 0 do
     local channel = world.channels[id]
     if channel and Snapshot.is_running(channel) then
       table.insert(self.channels, channel)
       local key = channel.cluster .. "\0" .. channel.name
       self.by_name[key] = self.by_name[key] or channel
+      self.by_address[channel.address] = channel
     end
   end
   return self
 end
 
 --- Returns the channel of the named member of a cluster, or nil if it is not in this process.
-function Snapshot:member(name, cluster)
+---@param address? string selects one incarnation; a restarted member keeps only its name
+function Snapshot:member(name, cluster, address)
+  if address then return self.by_address[address] end
   return self.by_name[cluster .. "\0" .. name]
 end
 
@@ -107,7 +110,7 @@ function Snapshot:inspect(channel, class, operation)
   return self.cache[key]
 end
 
---- Returns the channel's nakack window for the named sender, or nil if it has none.
+--- Returns the channel's nakack window for a sender (name or address), or nil if it has none.
 function Snapshot:window(channel, sender)
   return self:inspect(channel, "nakack", "windows"):get(sender)
 end
@@ -117,9 +120,15 @@ function Snapshot:pending_sends(channel)
   return self:inspect(channel, "rsvp", "list_pending")
 end
 
---- Returns `{ age, suspected }` for the named member, or nil if the channel does not monitor it.
-function Snapshot:last_heard(channel, name)
-  return self:inspect(channel, "fd_all", "last_heard"):get(name)
+--- Returns `{ age, suspected }` for a member, or nil if the channel does not monitor it.
+---@param member string an address, or a name to select the incarnation that is silent the longest
+function Snapshot:last_heard(channel, member)
+  local oldest
+  for _, record in ipairs(self:inspect(channel, "fd_all", "last_heard")) do
+    local matches = record.member == member or record.member_address == member
+    if matches and (not oldest or record.age > oldest.age) then oldest = record end
+  end
+  return oldest
 end
 
 --- Returns the channel's recent membership decisions about the named member, oldest first.
@@ -132,14 +141,10 @@ function Snapshot:decisions(channel, name)
 end
 
 --- Returns the limit that each layer imposes on the send gate, as core.gate does.
----@param to? string the destination; nil for multicasts
----@return table|nil gate nil if the destination is not in the view
+---@param to? string the address of the destination; nil for multicasts
+---@return table|nil gate nil if the destination is unknown
 function Snapshot:gate(channel, to)
-  local id, view = channel[PRIVATE].id, channel[PRIVATE].view
-  if not to then return core.gate(self.world.handle, id) end
-  for index, name in ipairs(view and view.members or {}) do
-    if name == to then return core.gate(self.world.handle, id, view.addresses[index]) end
-  end
+  return core.gate(self.world.handle, channel[PRIVATE].id, to)
 end
 
 --- Returns the channel's per-sender delivery queues, each with `count` and `bytes`.

@@ -107,9 +107,9 @@ describe("rsvp", function()
     local second = require("neap.base.quantity").time(1e9)
     assert.same({
       { request_id = 1, seqno = seqno, age = second, expires_in = second * 4,
-        ack_on = "completion", missing = { "bob" } },
+        ack_on = "completion", missing = { "bob" }, missing_addresses = { g.bob.address } },
       { request_id = 2, to = "bob", seqno = assert(pending[2].seqno), age = second,
-        ack_on = "delivery", missing = { "bob" } },
+        ack_on = "delivery", missing = { "bob" }, missing_addresses = { g.bob.address } },
     }, pending)
   end)
 end)

@@ -408,3 +408,36 @@ describe("why.message", function()
     assert.has_error(function() why.message(g.ann) end)
   end)
 end)
+
+describe("why, when a restarted member is in the view twice,", function()
+  local function restart_bob()
+    local g = group.new {}
+    g.sim:kill "bob"
+    g.sim:run "3s"
+    local new = g.sim:join("chat", { stack = "lan", name = "bob" })
+    new:on("message", function() end)
+    g.sim:run "3s"
+    assert.same({ "ann", "bob", "cho", "bob" }, g.ann:view().members)
+    return g, new
+  end
+
+  it("blames the old incarnation for a multicast that only the new one has acked", function()
+    local g = restart_bob()
+    local answer = why(start_sync_send(g))
+    local expected = ("bob (%s) is not the running member of that name"):format(g.bob.address)
+    has(answer, expected)
+    has(why.not_purged(g.ann), expected)
+    try(g, answer)
+    assert.same({ "ann", "cho", "bob" }, g.ann:view().members)
+  end)
+
+  it("describes the new incarnation if a send waits for that one", function()
+    local g, new = restart_bob()
+    new:on("message", function() neap.sleep "30s" end)
+    local handle = g.ann:send("x", { to = new.address, rsvp = true, wait = false })
+    g.sim:run "500ms"
+    assert.matches("last heard [%d.]+ ms ago", why(handle).sentence)
+    has(why(handle), "bob's callback")
+    has(g.ann.fd_all:last_heard(), g.bob.address, new.address)
+  end)
+end)
