@@ -56,4 +56,6 @@ describe("an operation result", function()
     assert.equal("a={a={a={a={a={...}}}}}", tostring(result.wrap(cyclic)))
     assert.is_true(#tostring(result.wrap(long)) < #long)
   end)
+
+  it("is truncated at its size limit", function() require "support.unit" "result" end)
 end)
