@@ -107,7 +107,7 @@ local function add_names(names, items)
   return names
 end
 
-local function describe_topic(topic, width, names_only)
+local function describe_topic(topic, width, names_only, other_topics)
   local prefix, name = topic:match "^([%w_]+)[.:]([%w_]+)$"
   local owner = prefix and reference.layer(prefix)
   if owner then
@@ -131,6 +131,7 @@ local function describe_topic(topic, width, names_only)
   if #texts > 0 then return table.concat(texts, "\n\n") end
   local known = add_names(add_names({}, layers), guarantees)
   for _, function_name in ipairs(api.names()) do known[#known + 1] = function_name end
+  for _, other in ipairs(other_topics or {}) do known[#known + 1] = other end
   return nil, ("no help for '%s'%s"):format(topic, suggest.nearest(name, known))
 end
 
@@ -138,11 +139,12 @@ end
 ---@param topic? string nil for an overview
 ---@param width integer maximum line length
 ---@param names_only? boolean do not fall back to searching the text of the API documentation
+---@param other_topics? string[] further names to suggest for a misspelled topic
 ---@return string? text
 ---@return string? error if the topic is unknown
-function help.text(topic, width, names_only)
+function help.text(topic, width, names_only, other_topics)
   if not topic then return overview(width) end
-  local text, err = describe_topic(topic, width, names_only)
+  local text, err = describe_topic(topic, width, names_only, other_topics)
   return text and format.wrap(text, width, "  "), err
 end
 

@@ -71,8 +71,9 @@ end
 ---@param topic string
 ---@return string|nil text
 ---@return string? error if the topic is unknown
-function guide.text(topic)
-  local text, err = help.text(topic, WIDTH)
+---@param other_topics? string[] further names to suggest for a misspelled topic
+function guide.text(topic, other_topics)
+  local text, err = help.text(topic, WIDTH, false, other_topics)
   if not text then return nil, err end
   local example = example_for(topic)
   if example then text = text .. "\nExample: " .. example end

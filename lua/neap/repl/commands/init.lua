@@ -126,11 +126,10 @@ local function help_for(session, topic)
   local entries = find_usage(all_usage(session), topic)
   -- A subcommand such as stop.when must not be looked up as layer.attribute.
   if entries[1] and entries[1][1] ~= topic then return format_usage(entries) end
-  local text, err = guide.text(topic)
+  local text, err = guide.text(topic, commands.names(session))
   if #entries > 0 then return format_usage(entries) .. (text and "\n\n" .. text or "") end
   if text then return text end
-  errors.raise("%s%s", err,
-    err:find "did you mean" and "" or suggest.nearest(topic, commands.names(session)))
+  errors.raise("%s", err)
 end
 
 local function examples_for(session, topic)
