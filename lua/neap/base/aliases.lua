@@ -312,6 +312,12 @@ aliases.channel_fields = {
   got = "received",
 }
 
+-- Fields of results, by the simulator method that returns them.
+aliases.result_fields = {
+  held = { own = "internal" },
+  stopped = { place = "index" },
+}
+
 -- Keys of option tables, by the function that takes the table.
 aliases.options = {
   run = { prompt = "repl" },

@@ -207,7 +207,8 @@ end
 ---@field stop integer id of the breakpoint
 ---@field index? integer position of the matching message in sim:held()
 local StopLocation = {}
-StopLocation.__index = StopLocation
+
+function StopLocation:__index(key) return rawget(self, aliases.result_fields.stopped[key]) end
 
 local function milliseconds(ns) return ("%.6f"):format(ns / 1e6):gsub("%.?0+$", "") .. "ms" end
 
@@ -458,7 +459,9 @@ end
 function Sim:held()
   local list = core.held(self.handle)
   if not list then return nil end
-  for _, message in ipairs(list) do decode_headers(message) end
+  for _, message in ipairs(list) do
+    aliases.install(aliases.result_fields.held, decode_headers(message))
+  end
   return setmetatable(list, HeldMessages)
 end
 

@@ -176,8 +176,17 @@ end
 
 local Stack = { __newindex = reject_write }
 local stack_methods = {}
-for _, path in ipairs { "layers", "metrics", "applied", "journal" } do
+for _, path in ipairs { "layers", "applied", "journal" } do
   stack_methods[path] = function(self) return self[QUERY](path) end
+end
+
+-- The reply has no class names, so deprecated metric names do not work for a renamed layer.
+function stack_methods:metrics()
+  local all = self[QUERY] "metrics"
+  for name, values in pairs(all) do -- any order: the layers are independent
+    aliases.install(aliases.attributes[name] or {}, values)
+  end
+  return all
 end
 
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end

@@ -66,4 +66,13 @@ describe("a deprecated name", function()
     assert.equal("true\n", output "%s run --prompt %s")
     assert.equal("true\n", output "NEAP_PROMPT=1 %s run %s")
   end)
+
+  it("reads a field of a stop location or held message", function()
+    local g = require("support.group").new()
+    g.sim:stop_when { member = "bob", body = "x" }
+    g.ann:send "x"
+    g.sim:run "1s"
+    assert.equal(1, g.sim:stopped().place)
+    assert.is_false(g.sim:held()[1].own)
+  end)
 end)

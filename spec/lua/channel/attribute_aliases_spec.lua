@@ -66,4 +66,17 @@ describe("a deprecated attribute name #once", function()
       assert.matches("^udp%.dropped_no_address", (build.run(build.dir .. "/neap help " .. topic)))
     end
   end)
+
+  it("can be read from a remote member", function()
+    local ann, bob = join "ann", join "bob"
+    local values
+    bob.unicast.max_buffered_early = 9
+    sim:spawn(function()
+      local remote = require("neap.debug.remote").member(ann, "bob")
+      values = { remote.unicast.early_max, remote.stack.udp.homeless,
+        remote.stack:metrics().udp.homeless }
+    end)
+    sim:run "1s"
+    assert.same({ 9, 0, 0 }, values)
+  end)
 end)
