@@ -109,6 +109,7 @@ static int unix_watch(lua_State *L)
 /* core.unix_unwatch(watch): stops and frees a watch. */
 static int unix_unwatch(lua_State *L)
 {
+  luaL_checktype(L, 1, LUA_TLIGHTUSERDATA);
   neap_real_unwatch(lua_touserdata(L, 1));
   return 0;
 }
