@@ -72,7 +72,7 @@ static bool event_matches(const struct neap_filter *filter, const struct neap_tr
   if (filter->event && strcmp(filter->event, point->name) != 0) return false;
   if (!filter->views) return true;
   if (point->event->kind != NEAP_EVENT_VIEW) return false;
-  return !filter->view || point->event->view.view->number == filter->view;
+  return filter->view == UINT64_MAX || point->event->view.view->number == filter->view;
 }
 
 bool neap_filter_matches(
@@ -169,11 +169,11 @@ static int apply_term(
     return 1;
   }
   if (!strcmp(term->name, "view")) {
-    if (term->text || term->number < 0)
+    if (term->text ? strcmp(term->text, "any") != 0 : term->number < 0)
       return fail(error, size, "filter option 'view' must be a view number, or true for any view");
     builder->kinds |= EVENTS;
     filter->views = true;
-    filter->view = term->number > 1 ? (uint64_t)term->number : 0; /* `true` is passed as 1. */
+    filter->view = term->text ? UINT64_MAX : (uint64_t)term->number;
     return 1;
   }
   if (strcmp(term->name, "direction") != 0) return 0;

@@ -6,7 +6,7 @@
  *     layer=nakack   items that enter this layer; "app" is the application
  *     direction=up   items that travel up, or down
  *     event[=NAME]   events, optionally of one kind
- *     view[=5]       view events, optionally with this view number
+ *     view=5         the view event with this number; view=any matches all view events
  *     timer          timers
  *     packet[=lost]  packets, optionally only those "sent", "arrived" or "lost"
  *     dropped        messages that a layer discards with neap_drop_msg()
@@ -40,7 +40,7 @@ struct neap_filter {
   char *member, *layer, *event; /* Owned. NULL matches anything. */
   bool views;                   /* Among events, only view events match. */
   bool has_rule;                /* `rule` has at least one term. */
-  uint64_t view;                /* Required view number, or 0 for any. */
+  uint64_t view;                /* Required view number, or UINT64_MAX for any. */
   struct neap_rule rule;
 };
 

@@ -92,6 +92,7 @@ local worlds = setmetatable({}, { __mode = "k" })
 -- ---- Filters ------------------------------------------------------------------------------------
 
 local function term_value(name, value)
+  if name == "view" and value == true then return "any" end
   if name == "event" then value = aliases.resolve(aliases.layer_events, value) end
   if type(value) == "boolean" then return value and 1 or 0 end
   if type(value) == "table" and value.name then return value.name end -- a channel

@@ -53,6 +53,14 @@ describe("a breakpoint", function()
     assert.matches("^92233720368547758%d%d$", where.seqno)
   end)
 
+  it("matches only the given view number, including 0 and 1", function()
+    local g = group.new()
+    for number = 0, 3 do g.sim:stop_when { view = number } end
+    g.sim:kill "cho"
+    g.sim:run "2min"
+    for index, stop in ipairs(g.sim:stops()) do assert.equal(index == 4, stop.hits > 0) end
+  end)
+
   it("matches events, views and timers", function()
     local g = group.new()
     g.sim:stop_when { view = true, member = "ann", layer = "app" }
