@@ -11,9 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* core.sim_view ignores any further members. */
-enum { MAX_INJECTED_MEMBERS = 32 };
-
 /* core.sim_set(world, name, value, from?, to?) -> true | nil, error
  * Changes a network setting, such as "loss", for one link or for all. */
 static int sim_set(lua_State *L)
@@ -213,15 +210,17 @@ static int sim_is_cut(lua_State *L)
 static int sim_view(lua_State *L)
 {
   char error[NEAP_BIND_ERROR_SIZE] = "";
-  const char *name = luaL_checkstring(L, 2), *members[MAX_INJECTED_MEMBERS];
-  struct neap_bind *bind = neap_bind_enter(L);
-  uint32_t count = (uint32_t)lua_objlen(L, 4);
-  if (count > MAX_INJECTED_MEMBERS) count = MAX_INJECTED_MEMBERS;
+  const char *name = luaL_checkstring(L, 2);
+  uint32_t count = (uint32_t)lua_objlen(L, 3);
+  const char **members = lua_newuserdata(L, count * sizeof *members);
   for (uint32_t i = 0; i < count; i++) {
-    lua_rawgeti(L, 4, (int)(i + 1));
+    lua_rawgeti(L, 3, (int)(i + 1));
+    if (lua_type(L, -1) != LUA_TSTRING)
+      return luaL_error(L, "inject_view: a name must be a string, got %s", luaL_typename(L, -1));
     members[i] = lua_tostring(L, -1);
     lua_pop(L, 1);
   }
+  struct neap_bind *bind = neap_bind_enter(L);
   int code = neap_sim_inject_view(bind->world, name, members, count, error, sizeof error);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);

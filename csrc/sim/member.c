@@ -165,6 +165,10 @@ int neap_sim_inject_view(struct neap_world *world, const char *name, const char 
     }
     neap_text_add(&text, "%s%s", m ? " " : "", neap_addr_text(&member->self->addr, address));
   }
+  if (text.truncated) {
+    snprintf(reason, size, "inject_view: too many members (%u)", count);
+    return NEAP_REFUSED;
+  }
   neap_sim_hash_event(
     neap_sim_of(world), SIM_INJECTED, stack->host, neap_sim_checksum(list, text.len));
   int code = op_named(layer->class, "inject_view")->run(layer, list, &result);

@@ -330,3 +330,21 @@ describe("simulated members", function()
     assert.is_true(m.bob:is_open())
   end)
 end)
+
+describe("sim:inject_view", function()
+  it("uses the whole member list or fails #once", function()
+    local sim, names = neap.sim {}, { "ann" }
+    local ann = sim:join("group", { stack = "lan", name = "ann" })
+    sim:run "5s"
+    for index = 2, 120 do
+      names[index] = "m" .. index
+      sim:join("other", { stack = "bare", name = names[index] })
+    end
+    assert.matches("too many members", (select(3, sim:inject_view("ann", names))))
+    fails("must be a string", sim.inject_view, sim, "ann", { "ann", {} })
+    assert.is_true(sim:inject_view("ann", { unpack(names, 1, 40) }))
+    sim:run "3s"
+    assert.equal(40, #ann:view().members)
+    sim:close()
+  end)
+end)
