@@ -96,8 +96,8 @@ struct neap_callbacks {
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
-  /** Reports that the member is closed. `reason` is the error message if the join failed, and
-   * otherwise "left". This is the last callback; `member` is freed when it returns. */
+  /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
+   * failed, and otherwise "left". This is the last callback; `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 };
 

@@ -60,12 +60,14 @@ function embed.join(id, group, stack, name)
   -- Report "closed" when the channel closes, whatever the cause.
   world:spawn(function()
     local private = channel[PRIVATE]
-    if not private.closed then -- It may have closed before this coroutine first runs.
+    -- It may have closed or failed before this coroutine first runs.
+    if not private.closed and not private.layer_error then
       local waiter = world:waiter()
       table.insert(private.leavers, waiter)
       world:wait(waiter)
     end
-    notify(id, "closed", private.failure and private.failure[2] or "left")
+    if private.layer_error then channel:close() end -- A failed stack does not close itself.
+    notify(id, "closed", private.layer_error or private.failure and private.failure[2] or "left")
     members[id] = nil
   end)
   return true

@@ -12,4 +12,19 @@ describe("libneap", function()
     assert.is_false(embed.step(0))
     assert.same({ { 1, "closed", "left" } }, calls)
   end)
+
+  it("closes a member whose Lua layer fails and reports the error #real", function()
+    local neap, reason = require "neap", nil
+    local layer = neap.layer "failing" { doc = "Fails.", each_down = function() error "boom" end }
+    embed.start(function(_, callback, text) if callback == "closed" then reason = text end end)
+    finally(embed.finish)
+    assert(embed.join(1, "failing", neap.stack(function(s)
+      return s.extend("bare", { "Test.", s.before("udp", layer {}) })
+    end), "ann"))
+    embed.step(0)
+    embed.send(1, nil, "x", 0)
+    for _ = 1, 5 do pcall(embed.step, 10) end -- One step also raises the layer's error.
+    assert.matches("boom", reason)
+    assert.is_false(embed.step(0))
+  end)
 end)
