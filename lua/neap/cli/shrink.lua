@@ -18,18 +18,17 @@ local function write(path, text)
   if not ok then errors.raise("shrink: cannot write %s", err) end
 end
 
--- The script for a child process. It writes the summary of a failure to a result file.
+-- The script for a child process. Its result file holds the summary of a failure, or is empty.
 local CHILD_SCRIPT = [[
 local spec = assert(loadstring(%q, "=scenario"))()
 spec.report = false
 local failure = require("neap.scenario").try(spec)
-if failure then
-  os.remove(failure.recording)
-  assert(require("neap.base.fs").write_file(%q, failure.summary))
-end
+if failure then os.remove(failure.recording) end
+assert(require("neap.base.fs").write_file(%q, failure and failure.summary or ""))
 ]]
 
 -- Runs a case in a child process. Returns the failure message, or nil if it passes.
+-- If the child ends without a verdict, returns nil and its output.
 local function run_in_child(case, title)
   -- Use an empty directory, because `neap run` adds the script's directory to the module path.
   local directory = os.tmpname()
@@ -46,7 +45,9 @@ local function run_in_child(case, title)
   os.remove(path)
   os.remove(directory)
   -- A failed assertion aborts the child, so its message is only available on standard error.
-  return output:match "(csrc/[^\n]*assertion failed[^\n]*)" or summary
+  local verdict = output:match "(csrc/[^\n]*assertion failed[^\n]*)" or summary
+  if not verdict then return nil, output end
+  return verdict ~= "" and verdict or nil
 end
 
 -- Two failures count as the same if their messages differ only in numbers.
@@ -54,7 +55,10 @@ local function mask_numbers(text) return (text:gsub("%d+", "0")) end
 
 -- Returns the minimized case and its failure message, or nil if the original case passes.
 local function shrink_in_children(case, title, tries)
-  local first = run_in_child(case, title)
+  local first, output = run_in_child(case, title)
+  if output then
+    errors.raise("shrink: the scenario did not finish in a child process:\n%s", output)
+  end
   if not first then return nil end
   local small = shrink.case(case, function(other)
     local failure = run_in_child(other, title)

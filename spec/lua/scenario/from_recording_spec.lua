@@ -200,3 +200,15 @@ describe("an error introduced by reloading a layer", function()
     assert.matches("the recorded error came from a layer", output)
   end)
 end)
+
+describe("neap shrink", function()
+  it("reports the error if its child process cannot load a layer", function()
+    local layer = neap.layer "parent_only" { doc = "Is defined only in this process." }
+    local function stack(s) return s.extend("lan", { "Test.", s.before("rsvp", layer {}) }) end
+    local path = write_recording(record(stack, function(sim) sim:run "1s" end))
+    local fs = require "neap.base.fs"
+    assert(fs.write_file(path, (fs.read_file(path):gsub("[^\n]*\n$", "")))) -- As after a crash.
+    assert.error_matches(function() shrink_command(path) end,
+      "the scenario did not finish in a child process:.*parent_only")
+  end)
+end)
