@@ -10,7 +10,7 @@ local function netns_name(name) return ("neapc%d-%s"):format(pid, name) end
 -- Creates cluster number `n`, with short timeouts because all members run on this machine.
 local function new_cluster(n, overrides)
   local args = {
-    cluster = "crowd", ["udp.group"] = ("239.7.7.%d:%d"):format(20 + n, PORT),
+    cluster = "multiprocess", ["udp.group"] = ("239.7.7.%d:%d"):format(20 + n, PORT),
     ["fd_all.timeout"] = "1s", ["fd_all.interval"] = "250ms", ["verify_suspect.timeout"] = "300ms",
     ["gms.join_timeout"] = "500ms", ["gms.max_rediscovery_interval"] = "500ms",
   }
