@@ -107,7 +107,7 @@ describe("examples", function()
     file:close()
     local kinds = {}
     for _, mark in ipairs(run.marks) do kinds[mark[2]] = (kinds[mark[2]] or 0) + 1 end
-    assert.same({}, run.verdicts.violations)
+    assert.same({}, run.checks.violations)
     return text, kinds, run
   end
 
@@ -116,7 +116,7 @@ describe("examples", function()
     local text, marks, run = run_with_report("14-report-reconfigure.lua", path)
     assert_matches(text, "3600 sent; bob received 3600, cho received 3600")
     assert.equal(2, marks.toggle)
-    assert(#run.packets > 4000 and #run.verdicts.checkers == 3)
+    assert(#run.packets > 4000 and #run.checks.checkers == 3)
   end)
 
   it("15 writes a report of a coordinator crash", function()
