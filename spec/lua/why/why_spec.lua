@@ -98,6 +98,7 @@ describe("why(send)", function()
     start_sync_send(g)
     local snapshot = Snapshot.of(g.sim.world)
     snapshot.sim, snapshot.channels, snapshot.by_name = nil, { g.ann }, {}
+    snapshot.by_address[g.bob.address] = nil
     local answer = send.explain(snapshot, g.ann, snapshot:pending_sends(g.ann)[1])
     has(answer, "waiting for bob", "(fd_all.timeout is 40s)", "bob runs in another process")
     assert.is_nil(tostring(answer):find "paused")
@@ -151,6 +152,7 @@ describe("why.blocked", function()
     assert.equal("bob.mfc.max_credits = \"100KB\"", answer.try[1])
     local snapshot = Snapshot.of(g.sim.world)
     snapshot.sim, snapshot.channels, snapshot.by_name = nil, { g.ann }, {}
+    snapshot.by_address[g.bob.address] = nil
     has(send.blocked(snapshot, g.ann), "credits left for bob", "diff(ann, \"bob\")")
   end)
 
