@@ -245,10 +245,22 @@ static int sim_pending(lua_State *L)
   return 1;
 }
 
-/* core.sim_violations(world) -> string: returns the checkers' violations, one per line. */
+/* core.sim_violations(world) -> { { member, layer, text }, ... }: lists the violations. */
 static int sim_violations(lua_State *L)
 {
-  lua_pushstring(L, neap_oracle_text(neap_bind_check_world(L)));
+  const struct neap_world *world = neap_bind_check_world(L);
+  const struct neap_violation *violation;
+  lua_newtable(L);
+  for (unsigned i = 0; (violation = neap_oracle_violation(world, i)); i++) {
+    lua_newtable(L);
+    lua_pushstring(L, violation->member);
+    lua_setfield(L, -2, "member");
+    lua_pushstring(L, violation->layer);
+    lua_setfield(L, -2, "layer");
+    lua_pushstring(L, violation->text);
+    lua_setfield(L, -2, "text");
+    lua_rawseti(L, -2, (int)i + 1);
+  }
   return 1;
 }
 

@@ -190,13 +190,11 @@ static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, c
 static bool violation_hits(struct neap_world *world, char *reason)
 {
   struct neap_breakpoints *state = world->stops;
-  const char *text = neap_oracle_text(world), *last = text;
   if (neap_oracle_violations(world) == state->violations_seen) return false;
   state->violations_seen = neap_oracle_violations(world);
-  for (const char *at = text; *at; at++)
-    if (*at == '\n' && at[1]) last = at + 1;
-  snprintf(
-    reason, NEAP_HALT_REASON_SIZE, "guarantee violated: %.*s", (int)strcspn(last, "\n"), last);
+  const struct neap_violation *latest = neap_oracle_violation(world, state->violations_seen - 1);
+  struct neap_text text = neap_text_of(reason, NEAP_HALT_REASON_SIZE);
+  neap_text_add(&text, "guarantee violated: %s", latest ? latest->text : "(too many to record)");
   return true;
 }
 

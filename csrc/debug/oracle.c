@@ -2,13 +2,14 @@
 
 #include "debug/oracle.h"
 
-#include "base/text.h"
+#include "base/array.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { TEXT_MAX = 65536 };
+/* Later violations are only counted; they usually follow from the first ones. */
+enum { MAX_STORED = 1024 };
 
 /* A view id and a hash of its members, in order. */
 struct view_seen {
@@ -21,8 +22,8 @@ struct neap_oracle {
   struct neap_link checkers;
   struct view_seen *views;
   uint64_t violations;
-  struct neap_text text;
-  char buffer[TEXT_MAX];
+  struct neap_violation *stored; /* Owned array. */
+  uint32_t capacity;
 };
 
 static struct neap_oracle *oracle_of(struct neap_world *world)
@@ -31,7 +32,6 @@ static struct neap_oracle *oracle_of(struct neap_world *world)
     world->oracle = calloc(1, sizeof *world->oracle);
     NEAP_ASSERT(world->oracle);
     neap_link_init(&world->oracle->checkers);
-    world->oracle->text = neap_text_of(world->oracle->buffer, TEXT_MAX);
   }
   return world->oracle;
 }
@@ -46,6 +46,7 @@ void neap_oracle_free(struct neap_world *world)
     free(oracle->views);
     oracle->views = next;
   }
+  free(oracle->stored);
   free(oracle);
   world->oracle = NULL;
 }
@@ -93,14 +94,20 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
   va_start(list, format);
   vsnprintf(message, sizeof message, format, list);
   va_end(list);
-  oracle->violations++;
-  neap_text_add(&oracle->text, "%s %s: %s, at %.6f s\n", neap_peer_text(neap_self(layer), member),
-    layer->name, message, (double)neap_now(layer) / 1e9);
+  if (++oracle->violations > MAX_STORED) return;
+  NEAP_ARRAY_RESERVE(oracle->stored, oracle->capacity, (uint32_t)oracle->violations);
+  struct neap_violation *v = &oracle->stored[oracle->violations - 1];
+  const char *name = neap_peer_text(neap_self(layer), member);
+  snprintf(v->member, sizeof v->member, "%s", name);
+  snprintf(v->layer, sizeof v->layer, "%s", layer->name);
+  snprintf(v->text, sizeof v->text, "%s %s: %s, at %.6f s", name, layer->name, message,
+    (double)neap_now(layer) / 1e9);
 }
 
-const char *neap_oracle_text(const struct neap_world *world)
+const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index)
 {
-  return world->oracle ? world->oracle->text.at : "";
+  if (index >= neap_oracle_violations(world) || index >= MAX_STORED) return NULL;
+  return &world->oracle->stored[index];
 }
 
 uint64_t neap_oracle_violations(const struct neap_world *world)

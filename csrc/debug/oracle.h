@@ -2,7 +2,7 @@
  *
  * A checker (layers/check) is placed above the layer that provides a guarantee and records the
  * messages that pass. It registers with the oracle of its world, through which it can reach the
- * checkers of the same class at the other members. Tests read the violations as text.
+ * checkers of the same class at the other members.
  *
  *     ann  [check_fifo]----+
  *     bob  [check_fifo]----+--- oracle ---> one line per violation
@@ -43,9 +43,16 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
  * member, with a different member list. */
 bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
-/* Returns the violations, one per line and truncated to 64 kB, or "". The oracle owns the text. */
-const char *neap_oracle_text(const struct neap_world *world);
-/* Returns the number of violations, including those that no longer fit in the text. */
+/* A violated guarantee. Strings are truncated to fit. */
+struct neap_violation {
+  char member[64], layer[64];
+  char text[448]; /* The member, layer, message and time, for display. */
+};
+
+/* Returns the violation with this index, oldest first, or NULL if there is none or it was not
+ * stored. The result is valid until the next violation. */
+const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index);
+/* Returns the number of violations, including those that were not stored. */
 uint64_t neap_oracle_violations(const struct neap_world *world);
 
 /* Frees the oracle of a world, if it has one. All checkers must be closed. */

@@ -110,7 +110,7 @@ local function check_results(sim, members)
       end
     end
   end
-  return { checkers = checkers, violations = sim:violations(),
+  return { checkers = checkers, violations = sim:violation_records(),
     checked = sim.world.pointer.checking and true or false }
 end
 

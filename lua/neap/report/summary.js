@@ -81,12 +81,12 @@ function showChecks() {
   const { violations, checkers, checked } = run.checks;
   const unmatched = new Set(violations);
   for (const checker of checkers) {
-    const matching = violations.filter((line) => line.includes(checker.name));
-    for (const line of matching) unmatched.delete(line);
+    const matching = violations.filter((item) => item.layer === checker.name);
+    for (const item of matching) unmatched.delete(item);
     if (!matching.length) addResult("good", "\u2713", checker.name, checker.doc);
-    for (const line of matching.slice(0, 20)) addResult("bad", "\u2717", checker.name, line);
+    for (const item of matching.slice(0, 20)) addResult("bad", "\u2717", checker.name, item.text);
   }
-  for (const line of [...unmatched].slice(0, 20)) addResult("bad", "\u2717", "violation", line);
+  for (const item of [...unmatched].slice(0, 20)) addResult("bad", "\u2717", "violation", item.text);
   if (checked) {
     addResult("good", "\u2713", "invariants", "All layer invariants held after every turn.");
   }

@@ -248,8 +248,8 @@ local function await_eventually(run, now)
 end
 
 local function first_violation(run)
-  local lines = run.sim:violations()
-  if lines[1] then return new_failure("checker", lines[1]:match "^[^:]*", lines[1]) end
+  local first = run.sim:violation_records()[1]
+  return first and new_failure("checker", first.member .. " " .. first.layer, first.text)
 end
 
 -- Runs a case. Returns the failure or nil, and the run. The caller closes run.sim.

@@ -514,9 +514,14 @@ function Sim:hash() return core.sim_hash(self.handle) end
 ---@return string[] descriptions
 function Sim:violations()
   local lines = {}
-  for line in core.sim_violations(self.handle):gmatch "[^\n]+" do lines[#lines + 1] = line end
+  for index, violation in ipairs(self:violation_records()) do lines[index] = violation.text end
   return lines
 end
+
+--- Like sim:violations, but returns records.
+---@package
+---@return { member: string, layer: string, text: string }[] violations
+function Sim:violation_records() return core.sim_violations(self.handle) end
 
 --- Returns the packet counters of the network.
 ---@api sim:counts

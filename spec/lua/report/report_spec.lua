@@ -374,3 +374,20 @@ describe("JSON embedded in HTML", function()
     end
   end)
 end)
+
+describe("a violation", function()
+  it("is attributed to its member and layer whatever the text contains", function()
+    local layer = neap.layer "strict" { doc = "Reports every message.",
+      each_down = function(self) self:violation "unlike check_fifo:\nsecond line" end }
+    local sim = neap.sim {}
+    local stack = neap.stack(function(s)
+      return s.extend("bare", { "Test.", s.before("udp", layer {}) })
+    end)
+    sim:join("group", { stack = stack, name = "ann" }):send "x"
+    sim:run "1ms"
+    local text = "ann strict: unlike check_fifo:\nsecond line, at 0.000000 s"
+    assert.same({ text }, sim:violations())
+    assert.same({ { member = "ann", layer = "strict", text = text } }, sim:violation_records())
+    sim:close()
+  end)
+end)
