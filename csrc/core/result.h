@@ -43,7 +43,7 @@ enum neap_result_type {
 
 struct neap_result_item {
   struct neap_result_item *next; /* Owned. */
-  const char *name;       /* Borrowed. */
+  const char *name;              /* Borrowed. */
   enum neap_result_type type;
   uint64_t number; /* The value, or the length of `string`. */
   char string[];   /* Not NUL-terminated. */
@@ -52,7 +52,7 @@ struct neap_result_item {
 /* A zero-initialized result is empty. Release it with neap_result_clear. */
 struct neap_result {
   struct neap_result_item *first, *last; /* Owned list. */
-  size_t bytes;                   /* Memory used by the items. */
+  size_t bytes;                          /* Memory used by the items. */
   bool truncated;
   char error[NEAP_RESULT_ERROR_SIZE]; /* An operation that fails writes its message here. */
 };
