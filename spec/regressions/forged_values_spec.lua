@@ -13,13 +13,11 @@ local OUTSIDER = "6e656170-0100-0000-0000-000000000001"
 describe("a member that receives forged packets", function()
   local sim, ann, bob, cho
 
-  local function join(name) return sim:join("g", { stack = "state", name = name }) end
-
-  local function start(checking)
+  local function start(checking, with, stack)
     sim = neap.sim { latency = "5ms", log = 50, checking = checking }
     local members = {}
     for index, name in ipairs { "ann", "bob", "cho" } do
-      members[index] = join(name)
+      members[index] = sim:join("g", { stack = stack or "state", name = name, with = with })
       members[index]:on("message", function() end)
       sim:run "3s"
     end
@@ -102,8 +100,8 @@ describe("a member that receives forged packets", function()
     assert.equal(1, bob.gms.malformed)
   end)
 
-  local function forge_state_digest(seqno)
-    start()
+  local function forge_state_digest(seqno, with)
+    start(nil, with)
     ann:on("state_request", function() return "state" end)
     bob:on("state", function() end)
     forge(function() bob:get_state() end, 1029, 2, function(message)
@@ -121,6 +119,11 @@ describe("a member that receives forged packets", function()
   it("replays nothing for a state digest that is more than 2^63 ahead", function()
     forge_state_digest(HALF_RANGE + 100)
     assert.equal(0, bob.nakack.xmit_rsps_received)
+  end)
+
+  it("limits the replay for a state digest that is more than 2^20 behind", function()
+    forge_state_digest(1, { nakack = { first_seqno = 2 ^ 21 } })
+    assert.equal(2, bob.nakack.malformed) -- Once for each of the other senders.
   end)
 
   -- ---- packets built from scratch ----
@@ -179,6 +182,35 @@ describe("a member that receives forged packets", function()
     end
     sim:run "10ms"
     assert.equal(1, ann.unicast.window_skips)
+  end)
+
+  it("keeps the headers of a reassembled message without a body valid", function()
+    local PROTOCOL, held, tags = 2900, {}, {}
+    local keeper = neap.layer "keeper" { doc = "Holds messages and reads their headers again.",
+      headers = { id = PROTOCOL, { "tag", "bytes", "points into the reassembly buffer" } },
+      each_up = function(self, m)
+        if not self:get(m) then return self:pass_up(m) end
+        held[#held + 1] = self:hold(m)
+        for index, kept in ipairs(held) do tags[index] = self:get(kept).tag end
+      end }
+    start(false, nil, neap.stack(function(s)
+      return s.extend("lan", { "Test.", s.before("frag", keeper {}) })
+    end))
+    local sent = { "one", "two", "six" }
+    for id, tag in ipairs(sent) do
+      -- The encoder does not know this header, so replace the header count of 0 by hand.
+      local body = encode(bob.address, {}):sub(#encode(bob.address) + 1, -3)
+      local fields = field.write("bytes", tag)
+      for _, n in ipairs { 1, PROTOCOL, PROTOCOL, #fields } do
+        body = body .. field.write("i16", n)
+      end
+      local fragment = { type = "bytes", flags = 0, body = body .. fields,
+        headers = { header(4, 52, { id = id, index = 0, count = 1, encoded = true }) } }
+      inject((dissect.encode { version = 0x2946, list = true, cluster = "g", dest = ann.address,
+        src = bob.address, messages = { fragment } }))
+      sim:run "10ms"
+    end
+    assert.same(sent, tags)
   end)
 
   -- An incomplete fragmented message is never applied. gms discards messages of an unknown type.
