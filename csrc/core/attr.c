@@ -225,7 +225,7 @@ int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_
   case NEAP_REAL:
     return parse_real(attr, text, &value->real, reason, size);
   }
-  NEAP_ASSERT(!"unknown attribute type");
+  NEAP_ASSERT(false && "unknown attribute type");
   return NEAP_CONFIG;
 }
 

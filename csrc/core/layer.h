@@ -260,28 +260,31 @@ static inline bool neap_batch_has(
  *   hdr_variant(m, layer)         Returns the variant of a header that is present.
  *   hdr_drop(m, layer)            Removes the header. */
 #define NEAP_HEADER_ACCESSORS(hdr, n)                                                              \
-  static inline struct hdr *hdr##_put_variant(                                                     \
+  __attribute__((unused)) static inline struct hdr *hdr##_put_variant(                             \
     struct neap_msg *m, const struct neap_layer *layer, uint8_t variant)                           \
   {                                                                                                \
     m->present |= (uint64_t)1 << layer->slots[n];                                                  \
     *((uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX) = variant;                                   \
     return (struct hdr *)(void *)((uint8_t *)m + layer->at[n]);                                    \
   }                                                                                                \
-  static inline struct hdr *hdr##_put(struct neap_msg *m, const struct neap_layer *layer)          \
+  __attribute__((unused)) static inline struct hdr *hdr##_put(                                     \
+    struct neap_msg *m, const struct neap_layer *layer)                                            \
   {                                                                                                \
     return hdr##_put_variant(m, layer, 0);                                                         \
   }                                                                                                \
-  static inline const struct hdr *hdr##_get(                                                       \
+  __attribute__((unused)) static inline const struct hdr *hdr##_get(                               \
     const struct neap_msg *m, const struct neap_layer *layer)                                      \
   {                                                                                                \
     if (!(m->present >> layer->slots[n] & 1)) return NULL;                                         \
     return (const struct hdr *)(const void *)((const uint8_t *)m + layer->at[n]);                  \
   }                                                                                                \
-  static inline uint8_t hdr##_variant(const struct neap_msg *m, const struct neap_layer *layer)    \
+  __attribute__((unused)) static inline uint8_t hdr##_variant(                                     \
+    const struct neap_msg *m, const struct neap_layer *layer)                                      \
   {                                                                                                \
     return *((const uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX);                                \
   }                                                                                                \
-  static inline void hdr##_drop(struct neap_msg *m, const struct neap_layer *layer)                \
+  __attribute__((unused)) static inline void hdr##_drop(                                           \
+    struct neap_msg *m, const struct neap_layer *layer)                                            \
   {                                                                                                \
     m->present &= ~((uint64_t)1 << layer->slots[n]);                                               \
   }                                                                                                \

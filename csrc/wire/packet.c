@@ -40,8 +40,11 @@ bool neap_packet_open(struct neap_packet *p, const struct neap_registry *registr
 void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, enum neap_msg_type type)
 {
-  *p = (struct neap_packet){
-    .r = neap_reader_of(bytes, len), .registry = registry, .bare = true, .type = type, .left = 1};
+  *p = (struct neap_packet){.r = neap_reader_of(bytes, len),
+    .registry = registry,
+    .bare = true,
+    .type = (uint8_t)type,
+    .left = 1};
   p->dest.kind = p->src.kind = NEAP_ADDR_NONE;
 }
 

@@ -78,7 +78,8 @@ local function pointer(instance) return ffi.cast("struct neap_layer *", instance
 -- ---- Message ownership ----
 
 local function raise_missing_message()
-  errors.raise "missing message argument; expected a call such as self:pass_up(m)"
+  errors.raise("missing message argument; declare the handler as function(self, m) and pass the "
+    .. "message explicitly, as in self:pass_up(m)")
 end
 
 -- Returns the struct neap_msg in a box. Raises a usage error if there is none.

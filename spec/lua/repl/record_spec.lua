@@ -42,8 +42,8 @@ local function content(path)
 end
 
 local function busted(path)
-  return (build.run(("luajit \"$(command -v busted)\" --ignore-lua -o spec/support/tap_summary.lua %s")
-    :format(path)))
+  local command = 'luajit "$(command -v busted)" --ignore-lua -o spec/support/tap_summary.lua '
+  return (build.run(command .. path))
 end
 
 -- Calls f and returns its printed output and its result.
