@@ -14,7 +14,7 @@ local function faulty_stack(above, make_layer)
 end
 
 local FAULTS = {
-  { "drop", function(s) return s.drop { when = 'body="3" way=up times=1' } end },
+  { "drop", function(s) return s.drop { when = 'body="3" direction=up times=1' } end },
   { "dupl", function(s) return s.dupl { up = 1, when = 'body="3"' } end },
   { "delay", function(s) return s.delay { up = "20ms", ordered = false, when = 'body="3"' } end },
   { "shuffle", function(s) return s.shuffle { up = 4 } end },

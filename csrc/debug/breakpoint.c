@@ -11,7 +11,6 @@
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <strings.h>
 
 /* ---- Adding and removing breakpoints ---- */
 
@@ -484,10 +483,8 @@ static void put_number(const struct neap_field *field, void *at, int64_t number)
 /* Looks up a message type by name. Returns false if the header has no such type. */
 static bool find_type(const struct neap_header *header, const char *name, int64_t *number)
 {
-  for (*number = 0; *number < 32; ++*number) {
-    const char *known = neap_header_type_name(header, *number);
-    if (known && !strcasecmp(known, name)) return true;
-  }
+  for (*number = 0; *number < 32; ++*number)
+    if (neap_header_type_matches(header, *number, name)) return true;
   return false;
 }
 

@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 enum { TYPES_MAX = 31 }; /* Highest message type number that can have a name. */
 
@@ -48,8 +47,7 @@ static bool field_matches(const struct neap_rule_context *ctx, const struct neap
     int64_t number = neap_field_number(field, hdr);
     if (term->range) return number >= (int64_t)term->number && number <= (int64_t)term->last;
     if (!term->text) return number == (int64_t)term->number;
-    const char *type_name = neap_header_type_name(header, number);
-    return type_name && !strcasecmp(type_name, term->text);
+    return neap_header_type_matches(header, number, term->text);
   }
   if (!term->text) return false;
   if (is_address(field->type)) return address_matches(ctx, at, term);
@@ -189,7 +187,7 @@ static int validate_type(const struct neap_registry *registry, const char *layer
       for (int type = 0; type <= TYPES_MAX; type++) {
         const char *type_name = neap_header_type_name(slot->variants[f], type);
         if (!type_name) continue;
-        if (!strcasecmp(type_name, term->text)) return 0;
+        if (neap_header_type_matches(slot->variants[f], type, term->text)) return 0;
         neap_suggestion_consider(&suggestion, type_name);
       }
     }

@@ -5,6 +5,8 @@
 
 #include "schema/protocols.h"
 
+#include <strings.h>
+
 const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "transport header with the cluster name"),
   NEAP_HEADER_DEF("ping", NEAP_P_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
@@ -103,11 +105,11 @@ static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {
-  "ask", "digest", "part", "end", "no", "stored", "taken", "over", NULL};
+  "request", "digest", "chunk", "end", "refuse", "stored", "chunk_ack", "cancel", NULL};
 static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
 static const char *const settings[] = {
-  "here", "ask", "check", "vote", "commit", "done", "abort", "table", "result", NULL};
+  "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
 const struct neap_type_name_table neap_type_name_tables[] = {
@@ -154,4 +156,30 @@ const char *neap_header_type_name(const struct neap_header *header, int64_t type
         return *entry->names[at - entry->first] ? entry->names[at - entry->first] : NULL;
   }
   return NULL;
+}
+
+/* Type names from release 0.1, which rules accept for one more release. */
+static const struct deprecated_type {
+  uint16_t protocol;
+  uint8_t type;
+  const char *name;
+} deprecated_types[] = {
+  {NEAP_EXT_STATE, NEAP_STATE_REQUEST, "ask"},
+  {NEAP_EXT_STATE, NEAP_STATE_CHUNK, "part"},
+  {NEAP_EXT_STATE, NEAP_STATE_REFUSE, "no"},
+  {NEAP_EXT_STATE, NEAP_STATE_CHUNK_ACK, "taken"},
+  {NEAP_EXT_STATE, NEAP_STATE_CANCEL, "over"},
+  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_STATUS, "here"},
+  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_REQUEST, "ask"},
+  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_PREPARE, "check"},
+  {0},
+};
+
+bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name)
+{
+  const char *current = neap_header_type_name(header, type);
+  if (current && !strcasecmp(current, name)) return true;
+  for (const struct deprecated_type *old = deprecated_types; old->name; old++)
+    if (old->protocol == header->protocol && old->type == type) return !strcasecmp(old->name, name);
+  return false;
 }

@@ -176,14 +176,14 @@ NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 NEAP_HEADER(neap_state_ext_hdr, NEAP_STATE_EXT_HDR)
 
 enum neap_state_type {
-  NEAP_STATE_ASK = 1,    /* The requester asks for the state. */
-  NEAP_STATE_DIGEST = 2, /* The provider sends the digest at the start of the transfer. */
-  NEAP_STATE_PART = 3,   /* The provider sends one chunk of the state. */
-  NEAP_STATE_END = 4,    /* The provider has sent all chunks; carries the final digest. */
-  NEAP_STATE_NO = 5,     /* The provider refuses or aborts the transfer. */
-  NEAP_STATE_STORED = 6, /* The requester has all messages that it must replay. */
-  NEAP_STATE_TAKEN = 7,  /* The requester acks chunks, for flow control. */
-  NEAP_STATE_OVER = 8,   /* The requester cancels the transfer. */
+  NEAP_STATE_REQUEST = 1,   /* The requester asks for the state. */
+  NEAP_STATE_DIGEST = 2,    /* The provider sends the digest at the start of the transfer. */
+  NEAP_STATE_CHUNK = 3,     /* The provider sends one chunk of the state. */
+  NEAP_STATE_END = 4,       /* The provider has sent all chunks; carries the final digest. */
+  NEAP_STATE_REFUSE = 5,    /* The provider refuses or aborts the transfer. */
+  NEAP_STATE_STORED = 6,    /* The requester has all messages that it must replay. */
+  NEAP_STATE_CHUNK_ACK = 7, /* The requester acks chunks, for flow control. */
+  NEAP_STATE_CANCEL = 8,    /* The requester cancels the transfer. */
 };
 
 /* JGroups STATE and STATE_SOCK, which stream the state. */
@@ -237,7 +237,7 @@ NEAP_HEADER(neap_uni_hdr, NEAP_UNI_HDR)
 enum neap_uni_type {
   NEAP_UNI_DATA = 0,
   NEAP_UNI_ACK = 1,
-  NEAP_UNI_FIRST = 2,
+  NEAP_UNI_SEND_FIRST_SEQNO = 2,
   NEAP_UNI_XMIT_REQ = 3,
   NEAP_UNI_CLOSE = 4,
 };
@@ -328,7 +328,7 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 /* Two-phase commit of group-wide settings. The body holds the settings table, the requested change
  * or the reason for a refusal, as text. */
 #define NEAP_SETTINGS_EXT_HDR(FIELD, WHEN)                                                         \
-  FIELD(u8, type, "1 HERE, 2 ASK, 3 CHECK, 4 VOTE, 5 COMMIT, 6 DONE, 7 ABORT, 8 TABLE, 9 RESULT")  \
+  FIELD(u8, type, "message type (enum neap_settings_type)")                                        \
   FIELD(u8, bits, "1 undo, 2 sender awaits the result of a change, 4 all statuses received")       \
   FIELD(clong, view, "number of the sender's view")                                                \
   FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
@@ -343,15 +343,15 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 
 enum neap_settings_type {
-  NEAP_SETTINGS_HERE = 1,
-  NEAP_SETTINGS_ASK = 2,
-  NEAP_SETTINGS_CHECK = 3,
-  NEAP_SETTINGS_VOTE = 4,
-  NEAP_SETTINGS_COMMIT = 5,
-  NEAP_SETTINGS_DONE = 6,
-  NEAP_SETTINGS_ABORT = 7,
-  NEAP_SETTINGS_TABLE = 8,
-  NEAP_SETTINGS_RESULT = 9,
+  NEAP_SETTINGS_STATUS = 1,  /* A member reports its table after a view change. */
+  NEAP_SETTINGS_REQUEST = 2, /* A member requests a change from the coordinator. */
+  NEAP_SETTINGS_PREPARE = 3, /* The coordinator proposes a new table. */
+  NEAP_SETTINGS_VOTE = 4,    /* A member accepts or refuses the proposal. */
+  NEAP_SETTINGS_COMMIT = 5,  /* The coordinator commits the proposed table. */
+  NEAP_SETTINGS_DONE = 6,    /* A member has applied the committed table. */
+  NEAP_SETTINGS_ABORT = 7,   /* The coordinator or the requester cancels a change. */
+  NEAP_SETTINGS_TABLE = 8,   /* The coordinator sends its table outside a round. */
+  NEAP_SETTINGS_RESULT = 9,  /* The coordinator reports the outcome to the requester. */
 };
 enum { NEAP_SETTINGS_UNDO = 1, NEAP_SETTINGS_HAS_ORPHANS = 2, NEAP_SETTINGS_ALL_STATUSES = 4 };
 
@@ -416,5 +416,8 @@ extern const struct neap_type_name_table neap_type_name_tables[];
 
 /* Returns the static name for the value `type` of a header's type field, or NULL if it has none. */
 const char *neap_header_type_name(const struct neap_header *header, int64_t type);
+
+/* Returns true if `name` is the current or deprecated name of `type`, ignoring case. */
+bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name);
 
 #endif

@@ -6,7 +6,7 @@ describe("fault injection layers on real sockets #real", function()
   it("do not affect reliable FIFO delivery", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { "Injects faults below nakack.",
-        s.before("udp", s.drop { when = "layer=nakack way=up probability=0.1" }),
+        s.before("udp", s.drop { when = "layer=nakack direction=up probability=0.1" }),
         s.before("udp", s.dupl { up = 0.2, down = 0.1 }),
         s.before("udp", s.delay { up = "3ms", randomize = true, ordered = false }),
         s.before("udp", s.shuffle { down = 3, max_time = "1ms" }) })

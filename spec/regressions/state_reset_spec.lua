@@ -39,7 +39,7 @@ describe("a state transfer whose connection is reset", function()
 
   it("frees the provider if the requester's cancellation was lost", group.seeds(function()
     local g = state_group.new {}
-    local rule = g.sim:drop { layer = "state_transfer", type = "over" }
+    local rule = g.sim:drop { layer = "state_transfer", type = "cancel" }
     state_group.get(g, "bob", { timeout = "5ms" })
     g.sim:run "1s"
     g.bob.unicast:drop_sender "ann"

@@ -7,7 +7,7 @@
 local counters = require "support.counters"
 local seeds = require "support.seeds"
 
-local MESSAGE_TYPES = { "ask", "digest", "part", "end", "stored", "taken" }
+local MESSAGE_TYPES = { "request", "digest", "chunk", "end", "stored", "chunk_ack" }
 local ALL = { "ann", "bob", "cho", "dee" }
 
 -- cho requests the state from ann while all members send. The sender of `msg_type` crashes.
@@ -28,7 +28,7 @@ local function run_scenario(seed, msg_type, lost, mode)
     c.sim:run "100us"
   end
   assert(c.sim:hits(id) == 1, msg_type .. " was never sent")
-  local from_requester = msg_type == "ask" or msg_type == "stored" or msg_type == "taken"
+  local from_requester = msg_type == "request" or msg_type == "stored" or msg_type == "chunk_ack"
   local dead = from_requester and "cho" or "ann"
   c.sim:kill(dead)
   c:quiesce "5s"

@@ -262,7 +262,8 @@ function credits.cases(layer)
       local stack = neap.stack(function(s)
         return s.extend("lan",
           { "Drops credit messages.", s.before("gms", s.drop {
-          declare_breaks = false, when = "layer=" .. layer .. " way=up probability=0.4" }) })
+          declare_breaks = false,
+          when = "layer=" .. layer .. " direction=up probability=0.4" }) })
       end)
       group.each_seed(20, function(seed)
         local g = members(layer, { seed = seed, stack = stack, with = modes(

@@ -4,7 +4,7 @@
  * destination or direction, optionally a limited number of times. The stack file can set one rule,
  * and more can be added at run time. Only the first matching rule counts a hit.
  *
- *     drop { when = "layer=nakack type=msg seqno=5 way=up times=1" }
+ *     drop { when = "layer=nakack type=msg seqno=5 direction=up times=1" }
  *     ann.drop:rule { layer = "unicast", type = "ack", to = "bob" }    -- returns the id, 2
  *     ann.drop:list()
  *     ann.drop:clear(2)

@@ -49,20 +49,20 @@ bool neap_selector_match(
 
 /* ---- Parsing ---- */
 
-/* Applies and removes the `way` key, which the generic matcher does not know. Returns the number of
- * remaining terms, or a negative code. */
+/* Applies and removes the `direction` key (deprecated name: `way`), which the generic matcher does
+ * not know. Returns the number of remaining terms, or a negative code. */
 static int extract_direction(struct neap_selector *selector, struct neap_rule_term *terms,
   int count, char *reason, size_t size)
 {
   int kept = 0;
   for (int r = 0; r < count; r++) {
-    if (strcmp(terms[r].name, "way") != 0) {
+    if (strcmp(terms[r].name, "direction") != 0 && strcmp(terms[r].name, "way") != 0) {
       terms[kept++] = terms[r];
       continue;
     }
     bool up = terms[r].text && !strcmp(terms[r].text, "up");
     if (!up && (!terms[r].text || strcmp(terms[r].text, "down") != 0)) {
-      snprintf(reason, size, "rule key 'way' must be 'up' or 'down'");
+      snprintf(reason, size, "rule key 'direction' must be 'up' or 'down'");
       return NEAP_CONFIG;
     }
     selector->up = up;

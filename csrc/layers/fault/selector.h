@@ -1,7 +1,7 @@
 /* Helpers for the fault injection layers drop, dupl, delay and shuffle.
  *
  * A selector decides which messages a layer affects. It is a match rule (debug/match.h) with the
- * syntax of sim:drop and one more key, `way`, which is up or down. An outgoing message has only the
+ * syntax of sim:drop and one more key, `direction`, which is up or down. An outgoing message has only the
  * headers of the layers above; an incoming one has all its headers. Unlike in sim:drop, `from` and
  * `to` also accept addresses, and `to` never matches an outgoing multicast.
  *

@@ -18,7 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* In NAK mode, the loss of a sender's last multicast can go unnoticed for a long time. CHECK and
+/* In NAK mode, the loss of a sender's last multicast can go unnoticed for a long time. PREPARE and
  * COMMIT are therefore resent once, by unicast, after this delay. The value is a guess that exceeds
  * the normal retransmission time on most networks. */
 #define RESEND_DELAY NEAP_MS(200)
@@ -157,11 +157,11 @@ static void finish_round(struct settings *s, const char *missing)
   free_request(s, r);
 }
 
-/* Returns the header for the current phase: CHECK or COMMIT. */
+/* Returns the header for the current phase: PREPARE or COMMIT. */
 static struct neap_settings_ext_hdr phase_hdr(const struct settings *s)
 {
   struct neap_settings_ext_hdr hdr = settings_table_hdr(
-    s->round.committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_CHECK, &s->round.table);
+    s->round.committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_PREPARE, &s->round.table);
   hdr.round = s->round.number;
   hdr.time = first_request(s)->timeout;
   return hdr;

@@ -61,7 +61,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   struct neap_peer *coordinator = s->layer.view->members[0];
   uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
-  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ASK,
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
     .request_id = event->request_id,
     .bits = event->is_undo ? NEAP_SETTINGS_UNDO : 0,
     .time = timeout};
@@ -169,7 +169,7 @@ int settings_prepare(struct settings *s, const struct table *table, struct neap_
   return code;
 }
 
-void settings_on_check(struct settings *s, struct neap_peer *from,
+void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
   char text[SETTINGS_REASON_SIZE];
@@ -186,7 +186,7 @@ void settings_on_check(struct settings *s, struct neap_peer *from,
 void settings_send_status(struct settings *s)
 {
   struct neap_peer *coordinator = s->layer.view->members[0];
-  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_HERE, &s->current);
+  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_STATUS, &s->current);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
     if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_HAS_ORPHANS;
   if (coordinator->self)

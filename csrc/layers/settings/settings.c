@@ -6,14 +6,14 @@
  * the coordinator multicasts the whole table again, and each member applies it on receipt.
  *
  *   requester      coordinator                 member
- *      |--- ASK ------>|                          |
- *      |<-- CHECK -----|------- CHECK ----------->|    prepare phase
+ *      |-- REQUEST --->|                          |
+ *      |<-- PREPARE ---|------- PREPARE --------->|    prepare phase
  *      |--- VOTE ----->|<------ VOTE -------------|
  *      |<-- COMMIT ----|------- COMMIT ---------->|    commit phase
  *      |--- DONE ----->|<------ DONE -------------|
  *      |<-- RESULT ----|                          |
  *
- * After every view change, each member sends the coordinator its status: a HERE message with its
+ * After every view change, each member sends the coordinator a STATUS message with its
  * current table. The table with the highest (epoch, creator) wins, and the coordinator unicasts it
  * in a TABLE message to the members that lack it. This updates joiners, and completes a commit that
  * reached only some members before its coordinator crashed. Without packet loss, all members have
@@ -169,7 +169,7 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s)
 
 static bool has_table(unsigned type)
 {
-  return type == NEAP_SETTINGS_HERE || type == NEAP_SETTINGS_CHECK ||
+  return type == NEAP_SETTINGS_STATUS || type == NEAP_SETTINGS_PREPARE ||
          type == NEAP_SETTINGS_COMMIT || type == NEAP_SETTINGS_TABLE;
 }
 
@@ -196,7 +196,7 @@ static bool read_table(
          is_uuid(&table->requester) == has_origin;
 }
 
-/* Handles CHECK, COMMIT, ABORT or TABLE from the coordinator. `table` is unset for ABORT. */
+/* Handles PREPARE, COMMIT, ABORT or TABLE from the coordinator. `table` is unset for ABORT. */
 static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
@@ -207,9 +207,9 @@ static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
     s->finished_round = neap_max(s->finished_round, hdr->round);
   if (hdr->type == NEAP_SETTINGS_ABORT) {
     settings_clear_prepared(s);
-  } else if (hdr->type == NEAP_SETTINGS_CHECK && newer && same_view &&
+  } else if (hdr->type == NEAP_SETTINGS_PREPARE && newer && same_view &&
              hdr->round > s->finished_round) {
-    settings_on_check(s, m->from, hdr, table);
+    settings_on_prepare(s, m->from, hdr, table);
   } else if (hdr->type == NEAP_SETTINGS_COMMIT && newer) {
     settings_adopt(s, table);
     settings_send(s, m->from, &done, (struct neap_slice){0});
@@ -233,7 +233,7 @@ static void dispatch(struct settings *s, struct neap_msg *m)
     s->malformed++;
   else if (rank < 0 || m->from->self)
     s->stale++;
-  else if (hdr->type == NEAP_SETTINGS_ASK) /* A non-coordinator replies with an error. */
+  else if (hdr->type == NEAP_SETTINGS_REQUEST) /* A non-coordinator replies with an error. */
     settings_on_request(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_ABORT && s->is_coordinator)
     settings_on_withdrawal(s, m->from, hdr->request_id);
@@ -244,9 +244,9 @@ static void dispatch(struct settings *s, struct neap_msg *m)
     settings_on_vote(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_DONE)
     settings_on_done(s, m->from, hdr);
-  else if (hdr->type == NEAP_SETTINGS_HERE && s->is_coordinator && hdr->view == view->number)
+  else if (hdr->type == NEAP_SETTINGS_STATUS && s->is_coordinator && hdr->view == view->number)
     settings_on_status(s, m->from, hdr, &table);
-  else if (hdr->type != NEAP_SETTINGS_HERE && rank == 0)
+  else if (hdr->type != NEAP_SETTINGS_STATUS && rank == 0)
     on_coordinator_message(s, m, hdr, &table);
   else
     s->stale++;
@@ -324,7 +324,7 @@ static void pass_view(struct neap_layer *layer, const struct neap_event *event)
   neap_event_up(layer, &copy);
 }
 
-/* Resends a HERE or TABLE message that may have been lost. Unlike rounds, they have no timeout. */
+/* Resends a STATUS or TABLE message that may have been lost. Unlike rounds, they have no timeout. */
 static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);

@@ -203,8 +203,8 @@ int settings_prepare(struct settings *s, const struct table *table, struct neap_
 /* Discards the prepared change, if any, so that it no longer restricts local changes. */
 void settings_clear_prepared(struct settings *s);
 
-/* Handles CHECK from the coordinator: prepares `table` and replies with VOTE. */
-void settings_on_check(struct settings *s, struct neap_peer *from,
+/* Handles PREPARE from the coordinator: prepares `table` and replies with VOTE. */
+void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 
 /* Sends this member's current table to the coordinator, which ignores repeats within a view. */
@@ -215,7 +215,7 @@ void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */
 
-/* Handles ASK: queues a copy of the request, or fails it if this member is not the coordinator, the
+/* Handles REQUEST: queues a copy of the request, or fails it if this member is not the coordinator, the
  * queue is full or the text is malformed. */
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
@@ -240,7 +240,7 @@ void settings_on_done(
 /* Resends the current table, which may have been lost when the connection to `to` was reset. */
 void settings_resend_table(struct settings *s, struct neap_peer *to);
 
-/* Unicasts the active round's CHECK or COMMIT to the members that have not responded. */
+/* Unicasts the active round's PREPARE or COMMIT to the members that have not responded. */
 void settings_resend_phase(struct settings *s);
 
 /* Starts or rejects queued requests until a round is active, the queue is empty or a member's

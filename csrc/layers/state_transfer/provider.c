@@ -48,12 +48,13 @@ static void reopen_barrier(struct state_transfer *s)
   if (s->current.mode == STATE_BARRIER) neap_event_down(&s->layer, &event);
 }
 
-/* Sends NO for a transfer. The requester retries if `code` is NEAP_RESET. */
+/* Sends REFUSE for a transfer. The requester retries if `code` is NEAP_RESET. */
 static void send_refusal(
   struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
   struct neap_msg *m = state_msg_new(s, peer,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_NO, .number = number, .code = (uint8_t)-code});
+    (struct neap_state_ext_hdr){
+      .type = NEAP_STATE_REFUSE, .number = number, .code = (uint8_t)-code});
   neap_msg_set_body(m, reason, (uint32_t)strlen(reason));
   s->refused++;
   neap_pass_down_msg(&s->layer, m);
@@ -229,7 +230,7 @@ void state_provide_on_view(struct state_transfer *s)
   serve_next(s);
 }
 
-/* NO is sent even for a finished transfer, because the reset may have lost its last messages. */
+/* REFUSE is sent even for a finished transfer, because the reset may have lost its last messages. */
 void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
@@ -303,7 +304,7 @@ static void send_chunk(struct state_transfer *s, struct neap_state_write_event *
   m->flags = NEAP_NO_FC | NEAP_SKIP_BARRIER;
   m->marks |= NEAP_INTERNAL;
   *neap_state_ext_hdr_put(m, &s->layer) = (struct neap_state_ext_hdr){
-    .type = NEAP_STATE_PART, .number = s->current.number, .total = event->total_bytes};
+    .type = NEAP_STATE_CHUNK, .number = s->current.number, .total = event->total_bytes};
   s->send_offset += m->len;
   s->bytes_sent += m->len;
   neap_pass_down_msg(&s->layer, m);
@@ -343,18 +344,18 @@ void state_provide_on_msg(
 {
   bool is_current =
     s->provide_step && m->from == s->current.peer && hdr->number == s->current.number;
-  if (!is_current && hdr->type == NEAP_STATE_OVER) {
+  if (!is_current && hdr->type == NEAP_STATE_CANCEL) {
     for (uint64_t i = 0; i < s->queued; i++)
       if (s->queue[i].peer == m->from && s->queue[i].number == hdr->number)
         remove_requests(s, m->from);
   } else if (!is_current) {
     s->stale++;
-  } else if (hdr->type == NEAP_STATE_OVER) {
+  } else if (hdr->type == NEAP_STATE_CANCEL) {
     abort_transfer(s);
   } else if (hdr->type == NEAP_STATE_STORED && s->provide_step >= PROVIDE_READING) {
     release_hold(s);
     if (s->provide_step == PROVIDE_ENDED) finish_request(s);
-  } else if (hdr->type == NEAP_STATE_TAKEN && s->provide_step == PROVIDE_READING) {
+  } else if (hdr->type == NEAP_STATE_CHUNK_ACK && s->provide_step == PROVIDE_READING) {
     if (hdr->bytes > s->send_offset || hdr->bytes + s->send_window <= s->send_limit) return;
     s->send_limit = hdr->bytes + s->send_window;
     neap_timer_stop(&s->stall_timer);

@@ -211,7 +211,7 @@ static void reset_fetch(struct state_transfer *s)
 
 static void send_cancel(struct state_transfer *s, struct neap_peer *to, uint32_t number)
 {
-  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_OVER, .number = number};
+  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_CANCEL, .number = number};
   neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
@@ -298,7 +298,7 @@ static void send_request(struct state_transfer *s)
   s->requests_sent++;
   neap_timer_start(&s->layer, &s->response_timer, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
-                                  (struct neap_state_ext_hdr){.type = NEAP_STATE_ASK,
+                                  (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
                                     .number = s->number,
                                     .mode = (uint8_t)s->mode,
                                     .view = s->layer.view->number}));
@@ -482,7 +482,7 @@ void state_fetch_on_consumed(
   neap_pass_down_msg(
     &s->layer, state_msg_new(s, s->provider,
                  (struct neap_state_ext_hdr){
-                   .type = NEAP_STATE_TAKEN, .number = s->number, .bytes = s->bytes_consumed}));
+                   .type = NEAP_STATE_CHUNK_ACK, .number = s->number, .bytes = s->bytes_consumed}));
 }
 
 void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
@@ -498,7 +498,7 @@ void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
 
 /* ---- Messages and views ---- */
 
-/* Handles a NO message. NEAP_RESET marks a temporary refusal, which is always retried. */
+/* Handles a REFUSE message. NEAP_RESET marks a temporary refusal, which is always retried. */
 static void on_refusal(
   struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
@@ -519,7 +519,7 @@ void state_fetch_on_msg(
   bool is_current = state_is_fetching(s) && m->from == s->provider && hdr->number == s->number;
   bool reading = is_current && s->fetch_step > FETCH_REQUESTED &&
                  s->fetch_step < FETCH_INSTALLING && !s->end_received;
-  if (reading && hdr->type == NEAP_STATE_PART) {
+  if (reading && hdr->type == NEAP_STATE_CHUNK) {
     if (s->fetch_step == FETCH_READING)
       deliver_chunk(s, m);
     else
@@ -532,7 +532,7 @@ void state_fetch_on_msg(
     s->end_digest = state_read_digest(s, m);
     s->end_received = s->end_digest != NULL;
     install_if_complete(s);
-  } else if (is_current && s->fetch_step < FETCH_INSTALLING && hdr->type == NEAP_STATE_NO) {
+  } else if (is_current && s->fetch_step < FETCH_INSTALLING && hdr->type == NEAP_STATE_REFUSE) {
     on_refusal(s, m, hdr);
   } else {
     s->stale++; /* The message belongs to an earlier transfer. */
@@ -573,7 +573,8 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)
   if (peer == s->provider && s->fetch_step < FETCH_INSTALLING)
     on_connection_lost(s);
   else if (p && p->last_request_sent)
-    send_cancel(s, peer, p->last_request_sent); /* An earlier STORED or OVER may have been lost. */
+    send_cancel(
+      s, peer, p->last_request_sent); /* An earlier STORED or CANCEL may have been lost. */
 }
 
 /* Chunks are not numbered, so a change of connection could lose or repeat one unnoticed. */

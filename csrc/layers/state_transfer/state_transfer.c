@@ -6,16 +6,16 @@
  * state. The end digest E lists those that had reached a callback when it finished.
  *
  *   requester                 provider
- *     |------- ASK ------------->|  stops advancing its acks and stability votes (a hold)
+ *     |------- REQUEST --------->|  stops advancing its acks and stability votes (a hold)
  *     |<------ DIGEST (D) -------|  the application starts to read its state
  *     | buffers multicasts and   |
  *     | refetches those after D  |
  *     |------- STORED ---------->|  the refetch is complete, so the provider releases the hold
- *     |<------ PART ... ---------|  chunks of state, at most window_bytes unacknowledged
- *     |------- TAKEN ----------->|  acks the chunks that the application has consumed
+ *     |<------ CHUNK ... --------|  chunks of state, at most window_bytes unacknowledged
+ *     |------- CHUNK_ACK ------->|  acks the chunks that the application has consumed
  *     |<------ END (E) ----------|
- *     | installs the state and   |  At any time, the provider can abort with NO and the requester
- *     | delivers its buffer      |  can cancel with OVER.
+ *     | installs the state and   |  At any time, the provider can abort with REFUSE and the
+ *     | delivers its buffer      |  requester can cancel with CANCEL.
  *
  * After installing the state, the requester discards the multicasts up to D, delivers those in
  * (D, E] with the replayed flag, and delivers later ones normally. E equals D if the application
@@ -191,17 +191,17 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
   }
   switch ((enum neap_state_type)hdr.type) {
   case NEAP_STATE_DIGEST:
-  case NEAP_STATE_PART:
+  case NEAP_STATE_CHUNK:
   case NEAP_STATE_END:
-  case NEAP_STATE_NO:
+  case NEAP_STATE_REFUSE:
     state_fetch_on_msg(s, m, &hdr);
     return;
-  case NEAP_STATE_ASK:
+  case NEAP_STATE_REQUEST:
     state_provide_on_request(s, m, &hdr);
     break;
   case NEAP_STATE_STORED:
-  case NEAP_STATE_TAKEN:
-  case NEAP_STATE_OVER:
+  case NEAP_STATE_CHUNK_ACK:
+  case NEAP_STATE_CANCEL:
     state_provide_on_msg(s, m, &hdr);
     break;
   default:

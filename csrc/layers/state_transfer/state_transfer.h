@@ -158,7 +158,7 @@ void state_fetch_on_consumed(
 /* Handles state_installed: completes the transfer and resumes delivery. */
 void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id);
 
-/* Handles a DIGEST, PART, END or NO message. Takes ownership of m. */
+/* Handles a DIGEST, CHUNK, END or REFUSE message. Takes ownership of m. */
 void state_fetch_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
@@ -197,11 +197,11 @@ void state_advance_digest(
 
 /* ---- provider.c ---- */
 
-/* Handles an ASK message: queues or refuses the request. */
+/* Handles a REQUEST message: queues or refuses the request. */
 void state_provide_on_request(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
-/* Handles a STORED, TAKEN or OVER message. */
+/* Handles a STORED, CHUNK_ACK or CANCEL message. */
 void state_provide_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 

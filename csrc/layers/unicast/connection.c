@@ -510,7 +510,7 @@ static void request_sync(struct unicast *u, struct peer *p)
   if (u->sync == NEAP_UNI_HANDSHAKE && p->peer->generation) {
     send_sync(u, p);
   } else {
-    struct neap_uni_hdr hdr = {.type = NEAP_UNI_FIRST, .stamp = in->stamp};
+    struct neap_uni_hdr hdr = {.type = NEAP_UNI_SEND_FIRST_SEQNO, .stamp = in->stamp};
     u->first_seqno_reqs_sent++;
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC));
   }

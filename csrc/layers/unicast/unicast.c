@@ -681,7 +681,7 @@ static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, stru
   case NEAP_UNI_ACK:
     neap_unicast_on_ack(u, p, (uint16_t)hdr->conn, hdr->stamp, hdr->seqno);
     break;
-  case NEAP_UNI_FIRST:
+  case NEAP_UNI_SEND_FIRST_SEQNO:
     neap_unicast_on_send_first(u, p, hdr->stamp);
     break;
   case NEAP_UNI_XMIT_REQ:

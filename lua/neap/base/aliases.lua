@@ -1,8 +1,11 @@
 -- Deprecated names and their replacements.
 --
--- Every public name that was renamed after release 0.1 is listed here as `old = "new"`, and nowhere
--- else. The old names keep working for one release. They do not appear in help, completion or
--- listings. This module depends on no other, so any module may use it.
+-- Every public name that was renamed after release 0.1 is listed here as `old = "new"`. The old names
+-- keep working for one release. They do not appear in help, completion or listings. This module
+-- depends on no other, so any module may use it.
+--
+-- The exception is match rules, which are parsed in C. Their deprecated names are in
+-- csrc/schema/protocols.c and csrc/layers/fault/selector.c.
 
 local aliases = {}
 

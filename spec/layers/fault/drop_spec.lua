@@ -33,7 +33,7 @@ describe("drop", function()
           with = { nakack = { retransmission = mode } } }
         local n = 1 + seed % 5
         assert.equal(1, g.bob.stack.drop:rule {
-          layer = "nakack", from = "ann", body = tostring(n), way = "up", times = 1 })
+          layer = "nakack", from = "ann", body = tostring(n), direction = "up", times = 1 })
         g:call(function()
           for i = 1, 5 do
             g.ann:send(tostring(i))
@@ -74,17 +74,28 @@ describe("drop", function()
   end)
 
   it("restricts a rule to one direction", function()
-    for _, way in ipairs { "up", "down" } do
+    for _, direction in ipairs { "up", "down" } do
       local g = group.new { stack = stack "udp" }
-      g.bob.stack.drop:rule { body = "x", way = way }
+      g.bob.stack.drop:rule { body = "x", direction = direction }
       g:call(function()
         g.ann:send("x", { reliable = false })
         g.bob:send("x", { reliable = false, loopback = false })
       end)
       g.sim:run "1s"
-      assert.equal(way == "up" and "" or "x", g:got "bob")
-      assert.equal(way == "up" and "x x" or "x", g:got "ann")
+      assert.equal(direction == "up" and "" or "x", g:got "bob")
+      assert.equal(direction == "up" and "x x" or "x", g:got "ann")
     end
+  end)
+
+  it("accepts the deprecated key 'way' and deprecated type names", function()
+    local g = group.new { stack = stack "udp" }
+    g.bob.stack.drop:rule { layer = "settings", type = "check", way = "up", times = 1 }
+    local prepares = g.sim:duplicate { layer = "settings", type = "prepare", times = 1 }
+    g:call(function()
+      assert(g.ann.stack:set({ stable = { interval = "7s" } }, { all = true }))
+    end)
+    assert.equal(1, g.sim:hits(prepares))
+    assert.equal(1, g.bob.drop.dropped)
   end)
 
   it("clears one rule or all rules", function()
@@ -102,7 +113,7 @@ describe("drop", function()
   end)
 
   it("takes a rule from the `when` parameter, which can be changed at run time", function()
-    local rule = "layer=nakack body=lost way=down" -- No type, so retransmissions match too.
+    local rule = "layer=nakack body=lost direction=down" -- No type, so retransmissions match too.
     local g = group.new { stack = stack("udp", { when = rule }) }
     g.ann:send "lost"
     g.ann:send "found"
@@ -118,7 +129,7 @@ describe("drop", function()
     local text = error_of(group.new, { stack = stack "stable" })
     assert.truthy(text:find("gms requires 'mcast_reliable'", 1, true), text)
     assert.truthy(text:find("drop breaks it", 1, true), text)
-    local g = group.new { stack = stack("rsvp", { when = "body=two way=up" }) }
+    local g = group.new { stack = stack("rsvp", { when = "body=two direction=up" }) }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()
     assert.equal("one three", g:got "bob")
@@ -126,7 +137,7 @@ describe("drop", function()
 
   it("is accepted between dependent layers if declare_breaks is false", function()
     local g = group.new { stack = stack("stable", { declare_breaks = false }) }
-    g.bob.stack.drop:rule { body = "two", way = "up" }
+    g.bob.stack.drop:rule { body = "two", direction = "up" }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()
     assert.equal("one three", g:got "bob")
@@ -149,7 +160,7 @@ describe("drop", function()
       refused { layer = "nakak" })
     contains("no header of nakack has a field 'seqn' (did you mean 'seqno'?)",
       refused { layer = "nakack", seqn = 1 })
-    contains("rule key 'way' must be 'up' or 'down'", refused { way = "left" })
+    contains("rule key 'direction' must be 'up' or 'down'", refused { direction = "left" })
     contains("invalid rule term, expected name=value", refused "seqno")
     contains("unterminated quoted string", refused 'body="x')
     contains("invalid escape sequence", refused 'body="\\y"')

@@ -91,7 +91,7 @@ describe("an attached REPL #real", function()
     has(text, "3s\n")
     has(text, "bob, undo: stable.interval 3s -> 20s")
     member:expect "bob got\tone"
-    text = attach("bob --write", "drop { way = 'up', body = 'lost' }\nbob:send 'lost'\n"
+    text = attach("bob --write", "drop { direction = 'up', body = 'lost' }\nbob:send 'lost'\n"
       .. "neap.sleep '50ms'\nhits(1)\nrules()\nclear(1)\nrules()\nbob:send 'kept'\n")
     has(text, "1\n")
     has(text, "drop")

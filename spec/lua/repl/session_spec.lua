@@ -385,7 +385,7 @@ describe("a ladder", function()
   it("shows all header types by name", function()
     local t = repl_session.new()
     local text = t:ask "ladder { background = true, last = 100 }"
-    has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings here ")
+    has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings status ")
     assert.is_nil(text:find("type=", 1, true), text)
     t:close()
   end)
