@@ -48,10 +48,10 @@ void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *ent
   neap_bind_put_number(L, "turn", entry->turn);
   neap_bind_put_text(L, "member", entry->member);
   neap_bind_put_text(L, "layer", entry->layer);
-  neap_bind_put_text(L, "move", neap_trace_kind_name(entry->kind));
+  neap_bind_put_text(L, "kind", neap_trace_kind_name(entry->kind));
   neap_bind_put_text(L, "from", entry->from);
   neap_bind_put_text(L, "to", entry->to);
-  neap_bind_put_text(L, "what", neap_trace_label(entry, text, sizeof text));
+  neap_bind_put_text(L, "label", neap_trace_label(entry, text, sizeof text));
   if (entry->header) neap_bind_put_text(L, "header", entry->header->name);
   if (type_name) neap_bind_put_text(L, "type", type_name);
   neap_bind_put_number(L, "seqno", entry->first);

@@ -6,7 +6,7 @@
 #include "bind/bind.h"
 #include "debug/trace.h"
 
-/* Pushes a trace entry as a table with the fields time, turn, member, layer, move, from, to, what,
+/* Pushes a trace entry as a table with the fields time, turn, member, layer, kind, from, to, label,
  * header, type, seqno, last, count, bytes, coordinator, view and text, as far as they apply. */
 void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *entry);
 

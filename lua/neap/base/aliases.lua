@@ -318,7 +318,8 @@ aliases.channel_fields = {
 -- Fields of results, by the simulator method that returns them.
 aliases.result_fields = {
   held = { own = "internal" },
-  stopped = { place = "index" },
+  stopped = { move = "kind", place = "index", what = "label" },
+  trace = { move = "kind", what = "label" },
 }
 
 -- Keys of option tables, by the function that takes the table.

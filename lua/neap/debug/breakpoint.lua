@@ -160,7 +160,9 @@ function Sim:stop_when(options)
   local warning = stop.kind == C.NEAP_BREAK_ON_TRACE
     and trace.check_target(self.world, options) or nil
   local id, problem = core.stop_add(self.handle, terms, stop,
-    options.where and forbid_inputs(self.world, options.where))
+    options.where and forbid_inputs(self.world, function(event)
+      return options.where(aliases.install(aliases.result_fields.trace, event))
+    end))
   if not id then errors.raise("stop_when: %s", problem) end
   self.breakpoints = self.breakpoints or {}
   table.insert(self.breakpoints, { id = id, when = format_condition(options) })
@@ -221,10 +223,10 @@ function StopLocation:__tostring()
   if self.why and not self.inside then
     text = text .. ": " .. self.why
   elseif self.member then
-    local phrase = self.move:match "up$" and "up into" or self.move:match "down$" and "down into"
-      or EVENT_PHRASES[self.move] or self.move
+    local phrase = self.kind:match "up$" and "up into" or self.kind:match "down$" and "down into"
+      or EVENT_PHRASES[self.kind] or self.kind
     text = ("%s: %s, %s %s: %s"):format(text, self.member, phrase, self.layer or "",
-      self.what or "")
+      self.label or "")
     if self.seqno then text = text .. " #" .. tostring(self.seqno) end
     if self.last and self.last ~= self.seqno then text = text .. ".." .. tostring(self.last) end
     if self.from then text = text .. " from " .. self.from end

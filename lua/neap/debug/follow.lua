@@ -258,7 +258,7 @@ local function add_trace_events(self)
     if stage == "arrived" and (event.layer ~= self.stream.header or not is_data) then
       stage = nil
     end
-    if event.move == "dropped" then
+    if event.kind == "dropped" then
       if is_data and (not to or event.to == to) then
         local text = fragment_label(self, event.seqno) .. "dropped by layer " .. event.layer
         add(self, event.time, event.member, text, ORDER.received)

@@ -42,9 +42,9 @@
 ---@field turn number number of the engine turn
 ---@field member string
 ---@field layer string
----@field move string the kind of occurrence: "up", "down", "event up", "event down", "timer",
+---@field kind string the kind of occurrence: "up", "down", "event up", "event down", "timer",
 ---  "sent", "arrived", "lost" or "dropped"
----@field what string short description, such as "nakack msg" or the kind of a layer event
+---@field label string short description, such as "nakack msg" or the kind of a layer event
 ---@field header? string name of the header that `type` and `seqno` come from
 ---@field type? string
 ---@field from? string
@@ -228,6 +228,7 @@ end
 local function print_pending(self)
   local events, ended, more = core.tap_take(worlds[self].handle, self.tap)
   if not events then return end
+  for _, event in ipairs(events) do aliases.install(aliases.result_fields.trace, event) end
   print_events(self, events)
   self.more = more + self.suppressed
   if self.shown == self.count and not self.full then

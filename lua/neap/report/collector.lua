@@ -329,7 +329,7 @@ local function read_drops(collector)
   for _, drop in ipairs(drops) do
     table.insert(collector.drops, { time = drop.time, kind = "dropped", member = drop.member,
       label = "by " .. drop.layer,
-      text = ("by %s: %s%s from %s"):format(drop.layer, drop.what,
+      text = ("by %s: %s%s from %s"):format(drop.layer, drop.label,
         drop.seqno and " " .. drop.seqno or "", drop.from or "an unknown sender") })
   end
   collector.dropped = #collector.drops + omitted

@@ -24,7 +24,7 @@ end
 describe("a breakpoint", function()
   it("stops before a message enters a layer and reports the location", function()
     local g, where, id = stop_at { member = "bob", layer = "nakack", header = "nakack", seqno = 4 }
-    assert.equal("bob nakack up ann", table.concat({ where.member, where.layer, where.move,
+    assert.equal("bob nakack up ann", table.concat({ where.member, where.layer, where.kind,
       where.from }, " "))
     assert.equal(id, where.stop)
     assert.truthy(tostring(where):match("^stopped at 6001ms, turn %d+: bob, up into nakack: "
@@ -38,7 +38,7 @@ describe("a breakpoint", function()
 
   it("matches on direction, body, type and range, and can be hit repeatedly", function()
     local _, where = stop_at { direction = "down", body = "3" }
-    assert.equal("ann rsvp down", table.concat({ where.member, where.layer, where.move }, " "))
+    assert.equal("ann rsvp down", table.concat({ where.member, where.layer, where.kind }, " "))
     _, where = stop_at { member = "cho", layer = "app", header = "nakack", seqno = { 4, 9 } }
     assert.equal("app", where.layer)
     local g = stop_at { member = "cho", header = "nakack", type = "msg" }
@@ -66,7 +66,7 @@ describe("a breakpoint", function()
     g.sim:stop_when { view = true, member = "ann", layer = "app" }
     g.sim:kill "cho"
     local _, _, where = g.sim:run "2min"
-    assert.equal("app event up view", table.concat({ where.layer, where.move, where.what }, " "))
+    assert.equal("app event up view", table.concat({ where.layer, where.kind, where.label }, " "))
     assert.equal(3, #g.ann:view().members)
     g.sim:stop_clear()
     g.sim:stop_when { timer = true, layer = "stable", member = "bob" }
@@ -93,7 +93,7 @@ describe("a breakpoint", function()
     g.sim:stop_when { packet = "arrived", header = "nakack", type = "highest", seqno = 3,
       from = "ann", to = "cho" }
     where = select(3, g.sim:run "2s")
-    assert.equal("arrived cho", where.move .. " " .. where.member)
+    assert.equal("arrived cho", where.kind .. " " .. where.member)
     g.sim:stop_clear()
     g.sim:stop_when { counter = "cho.nakack.xmit_reqs_sent" }
     g.sim:stop_when { member = g.cho, layer = "nakack", counter = "received", above = 1 }
@@ -110,8 +110,8 @@ describe("a breakpoint", function()
 
   it("evaluates a predicate and reports an error in it", function()
     local bodies = {}
-    local g, where = stop_at { member = "bob", layer = "frag", where = function(move)
-      for _, m in ipairs(move.messages or {}) do
+    local g, where = stop_at { member = "bob", layer = "frag", where = function(event)
+      for _, m in ipairs(event.messages or {}) do
         bodies[#bodies + 1] = m.body
         if m.body == "2" then return true end
       end
@@ -174,7 +174,7 @@ describe("a breakpoint", function()
     sim:stop_when { member = "bob", layer = "lua_stops", header = "lua_stops", n = 7, times = 1 }
     sim:stop_when { counter = "bob.lua_stops.seen" }
     local where = select(3, sim:run "1s")
-    assert.equal("lua_stops up", where.layer .. " " .. where.move)
+    assert.equal("lua_stops up", where.layer .. " " .. where.kind)
     assert.equal(7, sim:held()[1].lua_stops.n)
     sim:held_edit(1, { body = "y", lua_stops = { n = 9 } })
     where = select(3, sim:run "1s")

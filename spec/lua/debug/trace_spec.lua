@@ -30,9 +30,10 @@ describe("a trace", function()
       .. "nakack msg #3..7 x5 from ann, 5 B", text)
     local e = events[1]
     assert.equal("bob nakack up ann 3 7 5 5",
-      table.concat({ e.member, e.layer, e.move, e.from, e.seqno, e.last, e.count, e.bytes }, " "))
+      table.concat({ e.member, e.layer, e.kind, e.from, e.seqno, e.last, e.count, e.bytes }, " "))
     assert.equal("ann 2", events[1].coordinator .. " " .. events[1].view)
     assert.equal(6001e6, events[1].time)
+    assert.same({ "up", "nakack msg" }, { e.move, e.what }) -- Deprecated names.
   end)
 
   it("filters by type, sender, seqno range and body", function()
@@ -53,11 +54,11 @@ describe("a trace", function()
       g.sim:kill "cho"
       g.sim:run "2min"
     end)
-    assert_all(events, "what", "view")
+    assert_all(events, "label", "view")
     _, events = traced { timer = true, member = "ann" }
-    assert_all(events, "move", "timer")
+    assert_all(events, "kind", "timer")
     _, events = traced({ packet = "lost" }, function(g) g.sim:set { loss = 1 } end)
-    assert_all(events, "what", "lost by chance")
+    assert_all(events, "label", "lost by chance")
   end)
 
   it("prints and counts only the events that a predicate accepts", function()
