@@ -59,15 +59,17 @@ struct barrier {
 static const struct neap_attr barrier_attrs[] = {
   {NEAP_PARAM, "max_close_time", AT(max_close_time), "ns", NEAP_S(60), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time the barrier stays closed. It is then reopened, and the operation that "
-           "closed it is aborted. 0 means no limit. A change applies the next time it closes."},
+    .doc = "Maximum time the barrier stays closed, pausing delivery. It is then reopened, and "
+           "the operation that closed it is aborted. 0 means no limit. A change applies the next "
+           "time it closes."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Default time to wait for running message callbacks to return when the barrier "
            "closes; after that the close fails. 0 means no limit."},
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
-    .doc = "Bytes that the closed barrier buffers before it applies backpressure to the senders."},
+    .doc = "Number of bytes of incoming messages that the closed barrier buffers before it "
+           "applies backpressure to the senders."},
   {NEAP_GAUGE, "closed", AT(closed), "", .type = NEAP_BOOL,
     .doc = "True while the barrier is closed."},
   {NEAP_GAUGE, "drained", AT(drained), "", .type = NEAP_BOOL,
@@ -76,21 +78,25 @@ static const struct neap_attr barrier_attrs[] = {
   {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
     .doc = "Size of the messages buffered until the barrier opens."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
-    .doc = "Messages buffered until the barrier opens."},
-  {NEAP_COUNTER, "closes", AT(closes), "times", .doc = "Times the barrier was closed."},
+    .doc = "Number of messages buffered until the barrier opens."},
+  {NEAP_COUNTER, "closes", AT(closes), "times", .doc = "Number of times the barrier was closed."},
   {NEAP_COUNTER, "drain_timeouts", AT(drain_timeouts), "times",
-    .doc = "Times message callbacks were still running when the drain timeout expired."},
+    .doc = "Number of times closing the barrier failed because the application's message "
+           "callbacks were still running when the timeout (by default `drain_timeout`) expired."},
   {NEAP_COUNTER, "forced_opens", AT(forced_opens), "times",
-    .doc = "Times the barrier stayed closed for longer than max_close_time."},
+    .doc = "Number of times the barrier was reopened because it had been closed for longer than "
+           "`max_close_time`."},
   {NEAP_COUNTER, "delayed", AT(delayed), "messages",
-    .doc = "Messages that had to wait for the barrier to open."},
+    .doc = "Number of messages that had to wait for the barrier to open."},
   {NEAP_COUNTER, "passed", AT(passed), "messages",
-    .doc = "Messages that were allowed through the closed barrier."},
+    .doc = "Number of messages allowed through the closed barrier because they are exempt, such "
+           "as unreliable messages and OOB unicasts."},
   {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
-    .doc = "Messages replayed for a state transfer and dropped because they were already "
-           "buffered."},
+    .doc = "Number of messages that were received again for a state transfer and dropped because "
+           "the barrier had already buffered them."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
-    .doc = "Times the buffer exceeded max_buffered_bytes."},
+    .doc = "Number of times the buffered messages exceeded `max_buffered_bytes`, so that "
+           "backpressure was applied to the senders."},
   {NEAP_END},
 };
 

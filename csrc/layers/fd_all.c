@@ -77,25 +77,28 @@ static const struct neap_attr fd_all_attrs[] = {
            "one."},
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of "
-           "`timeout`. A change restarts the timer."},
+    .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of the "
+           "`timeout` parameter. A change restarts the timer."},
   {NEAP_GAUGE, "suspects", AT(suspects), "members",
-    .doc = "Members currently suspected of having failed."},
+    .doc = "Number of members currently suspected of having failed."},
   {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
-    .doc = "Heartbeats multicast by this member."},
+    .doc = "Number of heartbeats multicast by this member."},
   {NEAP_COUNTER, "heartbeats_received", AT(heartbeats_received), "messages",
-    .doc = "Heartbeats received."},
+    .doc = "Number of heartbeats received."},
   {NEAP_COUNTER, "heartbeats_suppressed", AT(heartbeats_suppressed), "messages",
-    .doc = "Heartbeats omitted because this member had recently sent another multicast."},
+    .doc = "Number of heartbeats omitted because this member had recently sent another "
+           "multicast."},
   {NEAP_COUNTER, "suspected", AT(suspected), "members",
-    .doc = "Times a member was suspected of having failed."},
+    .doc = "Number of times a member was suspected of having failed."},
   {NEAP_COUNTER, "unsuspected", AT(unsuspected), "members",
-    .doc = "Suspicions that were withdrawn."},
+    .doc = "Number of suspicions that were withdrawn."},
   {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
-    .doc = "Times this process was paused for at least one interval, which restarts every "
-           "member's timeout."},
+    .doc = "Number of times this process was found to have been paused for at least one "
+           "heartbeat interval. Each time, the timeouts of all members restart, to avoid false "
+           "suspicions."},
   {NEAP_COUNTER, "non_members_seen", AT(non_members_seen), "times",
-    .doc = "Times a non-member was seen multicasting, counted once per sender and interval."},
+    .doc = "Number of times a non-member was seen multicasting, counted once per sender and "
+           "heartbeat interval."},
   {NEAP_END},
 };
 

@@ -48,17 +48,18 @@ struct fifo {
 #define AT(member) offsetof(struct fifo, member)
 static const struct neap_attr fifo_attrs[] = {
   {NEAP_PARAM, "window", AT(window), "messages", 64, 1, MAX_WINDOW, .live = NEAP_NOW,
-    .doc = "Maximum distance between a missing message and newer ones from the same sender "
-           "before the gap is skipped. Lowering it does not discard buffered messages."},
+    .doc = "Maximum number of seqnos by which a sender's messages may run ahead of a missing one "
+           "before that one is skipped. Lowering it does not discard buffered messages."},
   {NEAP_PARAM, "gap_timeout", AT(gap_timeout), "ns", NEAP_MS(50), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Time to wait for a missing message before skipping it. A change applies the next "
            "time the timer starts."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
-    .doc = "Out-of-order messages buffered behind a gap."},
-  {NEAP_COUNTER, "skipped", AT(skipped), "messages", .doc = "Missing messages that were skipped."},
+    .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
+  {NEAP_COUNTER, "skipped", AT(skipped), "messages",
+    .doc = "Number of missing messages that were skipped."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Messages dropped because they were duplicates or had already been skipped."},
+    .doc = "Number of messages dropped because they were duplicates or had already been skipped."},
   {NEAP_END},
 };
 

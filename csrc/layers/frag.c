@@ -89,7 +89,7 @@ static const struct neap_header frag_headers[] = {
 static const struct neap_attr frag_attrs[] = {
   {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_SIZE_MIN, 1 << 20, .live = NEAP_NOW,
     .doc = "Payloads larger than this are fragmented. Lower layers may impose a smaller size; "
-           "see effective_frag_size. A change applies to subsequent sends."},
+           "see `effective_frag_size`. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, 1u << 30, .live = NEAP_NOW,
     .doc = "Maximum payload size. A larger send fails with a 'too big' error."},
   {NEAP_PARAM, "max_partials", AT(max_partials), "messages", 1024, 1, 65536,
@@ -97,34 +97,37 @@ static const struct neap_attr frag_attrs[] = {
            "discarded."},
   {NEAP_PARAM, "max_partial_bytes", AT(max_partial_bytes), "bytes", 256u << 20, 1, UINT32_MAX,
     .live = NEAP_NOW,
-    .doc = "Maximum total size of partially reassembled messages. Beyond it, the oldest is "
-           "discarded."},
+    .doc = "Maximum total size of partially reassembled messages. Beyond it, the oldest message "
+           "is discarded."},
   {NEAP_PARAM, "partial_timeout", AT(partial_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
            "case the rest still arrives. 0 discards it at the view change."},
   {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
-    .doc = "Fragment size in use: frag_size, adjusted to the lower layers and to max_message."},
+    .doc = "Fragment size in use: the `frag_size` parameter, adjusted to the size limit of the "
+           "lower layers and to the `max_message` parameter."},
   {NEAP_GAUGE, "partials", AT(partials), "messages",
-    .doc = "Messages currently being reassembled."},
+    .doc = "Number of messages currently being reassembled."},
   {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes",
     .doc = "Size of the fragments waiting for reassembly."},
   {NEAP_COUNTER, "fragmented", AT(fragmented), "messages",
-    .doc = "Outgoing messages that were fragmented."},
-  {NEAP_COUNTER, "frags_sent", AT(frags_sent), "fragments", .doc = "Fragments sent."},
-  {NEAP_COUNTER, "frags_received", AT(frags_received), "fragments", .doc = "Fragments received."},
+    .doc = "Number of outgoing messages that were fragmented."},
+  {NEAP_COUNTER, "frags_sent", AT(frags_sent), "fragments", .doc = "Number of fragments sent."},
+  {NEAP_COUNTER, "frags_received", AT(frags_received), "fragments",
+    .doc = "Number of fragments received."},
   {NEAP_COUNTER, "reassembled", AT(reassembled), "messages",
-    .doc = "Messages reassembled from fragments."},
+    .doc = "Number of messages reassembled from fragments."},
   {NEAP_COUNTER, "serialized", AT(serialized), "messages",
-    .doc = "Messages serialized whole before fragmentation because they were not a plain byte "
-           "payload."},
-  {NEAP_COUNTER, "duplicates", AT(duplicates), "fragments", .doc = "Duplicate fragments dropped."},
+    .doc = "Number of messages serialized whole before fragmentation because they were not a "
+           "plain byte payload."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "fragments",
+    .doc = "Number of duplicate fragments dropped."},
   {NEAP_COUNTER, "abandoned", AT(abandoned), "messages",
-    .doc = "Partially reassembled messages discarded because the sender left or started a newer "
-           "message, a limit was reached, or the first fragments were sent before this member "
-           "joined."},
+    .doc = "Number of partially reassembled messages discarded because the sender left or "
+           "started a newer message, a limit was reached, or the first fragments were sent "
+           "before this member joined."},
   {NEAP_COUNTER, "malformed", AT(malformed), "fragments",
-    .doc = "Invalid or inconsistent fragments dropped."},
+    .doc = "Number of invalid or inconsistent fragments dropped."},
   {NEAP_END},
 };
 

@@ -86,36 +86,39 @@ struct ping {
 #define AT(member) offsetof(struct ping, member)
 static const struct neap_attr ping_attrs[] = {
   {NEAP_PARAM, "num_discovery_runs", AT(num_runs), "requests", 8, 1, 100, .live = NEAP_NOW,
-    .doc = "Number of requests per discovery round, evenly spaced (JGroups sends one by "
-           "default). A change applies to the next round."},
+    .doc = "Number of discovery requests sent, at even intervals, during one search for members "
+           "(JGroups sends one by default). A change applies to the next search."},
   {NEAP_PARAM, "break_on_coord_rsp", AT(break_on_coord), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "End a discovery round early once a coordinator has responded."},
   {NEAP_PARAM, "linger", AT(linger), "ns", NEAP_MS(20), 0, NEAP_S(10), .live = NEAP_NOW,
     .doc = "Maximum time to wait for further discovery responses after a coordinator has "
-           "responded; shorter if it responded quickly. 0 ends the round immediately."},
+           "responded. The wait is shorter if the coordinator responded quickly. 0 ends "
+           "discovery immediately."},
   {NEAP_PARAM, "max_members_in_discovery_request", AT(max_lookup_members), "members", 500, 1,
     MAX_LOOKUP_MEMBERS, .live = NEAP_NOW,
     .doc = "Maximum number of members whose address is looked up in one request. The rest go "
            "into the next request."},
-  {NEAP_COUNTER, "discoveries", AT(discoveries), "rounds", .doc = "Discovery rounds started."},
+  {NEAP_COUNTER, "discoveries", AT(discoveries), "rounds",
+    .doc = "Number of discovery rounds started."},
   {NEAP_COUNTER, "ended_early", AT(ended_early), "rounds",
-    .doc = "Discovery rounds cut short because a coordinator responded."},
+    .doc = "Number of discovery rounds cut short because a coordinator responded."},
   {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
-    .doc = "Times a discovery round was extended because this process had been paused."},
-  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages", .doc = "Discovery requests sent."},
+    .doc = "Number of times a discovery round was extended because this process had been paused."},
+  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages",
+    .doc = "Number of discovery requests sent."},
   {NEAP_COUNTER, "requests_received", AT(requests_received), "messages",
-    .doc = "Discovery requests received."},
+    .doc = "Number of discovery requests received."},
   {NEAP_COUNTER, "responses_sent", AT(responses_sent), "messages",
-    .doc = "Discovery responses sent."},
+    .doc = "Number of discovery responses sent."},
   {NEAP_COUNTER, "responses_received", AT(responses_received), "messages",
-    .doc = "Discovery responses received."},
+    .doc = "Number of discovery responses received."},
   {NEAP_COUNTER, "late_responses", AT(late_responses), "messages",
-    .doc = "Responses received outside a discovery round, including answers to address lookups. "
-           "Their names and addresses are still cached."},
+    .doc = "Number of responses received outside a discovery round, including answers to address "
+           "lookups. Their names and addresses are still cached."},
   {NEAP_COUNTER, "dropped_wrong_cluster", AT(dropped_wrong_cluster), "messages",
-    .doc = "Discovery requests dropped because they named another cluster."},
+    .doc = "Number of discovery requests dropped because they named another cluster."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Invalid or oversized discovery messages dropped."},
+    .doc = "Number of invalid or oversized discovery messages dropped."},
   {NEAP_END},
 };
 

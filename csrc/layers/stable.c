@@ -143,57 +143,66 @@ struct stable {
 static const struct neap_attr stable_attrs[] = {
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(20), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
-    .doc = "Average interval between this member's stability votes (desired_avg_gossip in "
-           "JGroups). 0 disables periodic votes. A change restarts the timer."},
+    .doc = "Average interval between this member's stability votes, which tell the coordinator "
+           "what multicasts it has processed (desired_avg_gossip in JGroups). 0 disables "
+           "periodic votes. A change restarts the timer."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 2000000, 0, 0, .live = NEAP_NOW,
-    .doc = "Multicast bytes after which this member sends a stability vote without waiting for "
-           "`interval`. 0 disables this. A change does not reset the byte count."},
+    .doc = "Number of multicast bytes received or sent after which this member sends a stability "
+           "vote (STABLE gossip) ahead of the periodic one. 0 disables this. A change does not "
+           "reset the byte count."},
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
-    .doc = "Minimum interval between stability votes, capped at 250 us per member. Also the "
-           "initial delay before a vote is repeated. A change applies to the next vote."},
+    .doc = "Minimum time between this member's stability votes (STABLE gossip); if 250 us times "
+           "the group size is shorter, that is used instead. Also the initial delay before a "
+           "vote is repeated. A change applies to the next vote."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
-    .doc = "Maximum time that a join or state transfer may hold back stability. The hold is then "
-           "released with a warning. A change applies to new holds."},
+    .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
+           "and being purged. Purging then resumes with a warning. A change applies to later "
+           "joins and transfers."},
   {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
     NEAP_S(86400), .live = NEAP_NOW,
-    .doc = "Time after which a suspension of stability rounds with no duration of its own ends "
-           "with a warning. A change applies to new suspensions."},
+    .doc = "Maximum time that stability rounds stay suspended if the suspend request gave no "
+           "duration. They then resume with a warning. A change applies to later requests."},
   {NEAP_GAUGE, "bytes_since_vote", AT(bytes_since_vote), "bytes",
-    .doc = "Multicast bytes counted towards max_bytes since the last vote."},
+    .doc = "Number of multicast bytes received or sent since this member's last stability vote. "
+           "It votes again when this reaches the `max_bytes` parameter."},
   {NEAP_GAUGE, "missing_votes", AT(missing_votes), "members",
-    .doc = "Other members whose vote this coordinator still needs for the current round."},
+    .doc = "Number of other members whose stability vote (STABLE gossip) this coordinator still "
+           "needs before it can send the next STABILITY message."},
   {NEAP_GAUGE, "holds", AT(holds), "digests",
-    .doc = "Digests handed out for a join or state transfer that currently cap this member's "
-           "votes."},
+    .doc = "Number of digests provided for a join or state transfer that is still in progress. "
+           "This member keeps the multicasts after such a digest from becoming stable."},
   {NEAP_GAUGE, "suspensions", AT(suspensions), "suspensions",
-    .doc = "Active requests to suspend stability. While there is one, this member takes no part "
-           "in stability rounds."},
+    .doc = "Number of active requests to suspend stability. While there is one, this member "
+           "takes no part in stability rounds."},
   {NEAP_COUNTER, "votes_sent", AT(votes_sent), "messages",
-    .doc = "Stability votes cast by this member, including those it counted itself as "
-           "coordinator."},
+    .doc = "Number of stability votes (STABLE gossip) cast by this member, including those that "
+           "it recorded locally because it was the coordinator."},
   {NEAP_COUNTER, "votes_received", AT(votes_received), "messages",
-    .doc = "Stability votes accepted as coordinator."},
+    .doc = "Number of stability votes (STABLE gossip) that this member accepted as coordinator."},
   {NEAP_COUNTER, "dropped", AT(dropped), "messages",
-    .doc = "Stability messages dropped because they were malformed, for another view or from a "
-           "non-member."},
+    .doc = "Number of stability messages dropped because they were malformed, for another view "
+           "or from a non-member."},
   {NEAP_COUNTER, "dropped_suspended", AT(dropped_suspended), "messages",
-    .doc = "Votes and STABILITY messages dropped while stability was suspended."},
+    .doc = "Number of stability votes and STABILITY messages dropped while stability was "
+           "suspended."},
   {NEAP_COUNTER, "duplicate_votes", AT(duplicate_votes), "messages",
-    .doc = "Repeated votes from a member within one round, answered with the last STABILITY "
-           "message."},
+    .doc = "Number of stability votes received from a member that had already voted in the "
+           "current round. The coordinator answers them with its last STABILITY message."},
   {NEAP_COUNTER, "rounds", AT(rounds), "rounds",
-    .doc = "Stability rounds completed as coordinator."},
+    .doc = "Number of stability rounds completed as coordinator."},
   {NEAP_COUNTER, "stability_received", AT(stability_received), "messages",
-    .doc = "STABILITY messages accepted."},
+    .doc = "Number of STABILITY messages accepted."},
   {NEAP_COUNTER, "stability_requests", AT(stability_requests), "rounds",
-    .doc = "Stability rounds requested manually or because a send window was filling up."},
+    .doc = "Number of stability rounds requested manually or because a send window was filling "
+           "up."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
-    .doc = "Holds and suspensions ended by hold_timeout or max_suspend_time."},
+    .doc = "Number of times purging resumed because a join or state transfer exceeded "
+           "`hold_timeout`, or a suspension of stability rounds exceeded `max_suspend_time`."},
   {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
-    .doc = "Votes skipped because the local digest still lacked a member of the view after a "
-           "retry."},
+    .doc = "Number of stability votes not sent because the digest from the reliable multicast "
+           "layer did not cover every member of the view, even after a retry."},
   {NEAP_END},
 };
 

@@ -20,18 +20,19 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "duplicate", AT(duplicate), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
     .doc = "Probability, from 0 to 1, that a second copy of a packet arrives later."},
   {NEAP_PARAM, "reorder", AT(reorder), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability, from 0 to 1, that a packet gets an extra delay of up to twice the "
-           "latency and jitter plus 1ms, so that later packets can overtake it."},
+    .doc = "Probability, from 0 to 1, that a packet gets an extra delay of up to 2 * (`latency` "
+           "+ `jitter`) + 1ms, so that later packets can overtake it."},
   {NEAP_PARAM, "capacity", AT(capacity), "bytes", 0, 0, (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Bandwidth of each link in bytes per second. 0 means unlimited."},
   {NEAP_PARAM, "queue", AT(queue), "bytes", 262144, 1, 1000000000, .live = NEAP_NOW,
-    .doc = "Queue size of a link with limited `capacity`. Packets that do not fit are dropped."},
+    .doc = "Size of the queue in which packets wait when the `capacity` parameter limits a "
+           "link's bandwidth. Packets that do not fit are dropped."},
   {NEAP_PARAM, "mtu", AT(mtu), "bytes", DATAGRAM_MAX, 64, DATAGRAM_MAX, .live = NEAP_TICK,
     .doc = "Maximum unfragmented datagram size reported to the transport. A change applies to "
            "sockets opened later."},
   {NEAP_PARAM, "buffer", AT(buffer), "bytes", 4194304, 4096, 1000000000, .live = NEAP_TICK,
-    .doc = "Default socket receive buffer size; the buffer fills while a member is paused. A "
-           "change applies to sockets opened later."},
+    .doc = "Default receive buffer size of a simulated socket. Packets accumulate there while "
+           "the member's process is paused. A change applies to sockets opened later."},
   {NEAP_END},
 };
 

@@ -37,9 +37,10 @@ struct template_layer {
 static const struct neap_attr template_attrs[] = {
   {NEAP_PARAM, "period", AT(period), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .or_zero = true,
     .live = NEAP_TIMER,
-    .doc = "Interval between rounds; 0 disables them. A change restarts the timer."},
-  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Multicasts received."},
-  {NEAP_COUNTER, "rounds", AT(rounds), "rounds", .doc = "Times that the periodic timer expired."},
+    .doc = "Interval of the layer's periodic timer; 0 disables it. A change restarts the timer."},
+  {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Number of multicasts received."},
+  {NEAP_COUNTER, "rounds", AT(rounds), "rounds",
+    .doc = "Number of times that the periodic timer expired."},
   {NEAP_END},
 };
 

@@ -23,7 +23,7 @@ struct transit {
 #define AT(member) offsetof(struct transit, member)
 static const struct neap_attr transit_attrs[] = {
   {NEAP_COUNTER, "messages", AT(messages), "messages",
-    .doc = "Timestamped messages received from other members."},
+    .doc = "Number of timestamped messages received from other members."},
   {NEAP_GAUGE, "last", AT(last), "ns", .doc = "Latency of the most recent message."},
   {NEAP_GAUGE, "max", AT(max), "ns", .doc = "Highest latency measured."},
   {NEAP_END},

@@ -51,9 +51,9 @@ struct check_fifo {
 #define AT(member) offsetof(struct check_fifo, member)
 static const struct neap_attr check_fifo_attrs[] = {
   {NEAP_COUNTER, "marked", AT(marked), "messages",
-    .doc = "Outgoing messages tagged with a sequence number for the order check."},
+    .doc = "Number of outgoing messages tagged with a sequence number for the order check."},
   {NEAP_COUNTER, "checked", AT(checked), "messages",
-    .doc = "Incoming messages whose order was checked."},
+    .doc = "Number of incoming messages whose order was checked."},
   {NEAP_END},
 };
 

@@ -22,9 +22,9 @@ struct check_frag {
 #define AT(member) offsetof(struct check_frag, member)
 static const struct neap_attr check_frag_attrs[] = {
   {NEAP_COUNTER, "marked", AT(marked), "messages",
-    .doc = "Outgoing messages tagged with their length and checksum."},
+    .doc = "Number of outgoing messages tagged with their length and checksum."},
   {NEAP_COUNTER, "checked", AT(checked), "messages",
-    .doc = "Incoming messages whose length and checksum were verified."},
+    .doc = "Number of incoming messages whose length and checksum were verified."},
   {NEAP_END},
 };
 

@@ -61,9 +61,11 @@ struct check_rsvp {
 #define AT(member) offsetof(struct check_rsvp, member)
 static const struct neap_attr check_rsvp_attrs[] = {
   {NEAP_COUNTER, "requests_checked", AT(requests_checked), "requests",
-    .doc = "Successful synchronous sends that were checked."},
+    .doc = "Number of successful synchronous sends for which this checker verified that the "
+           "destinations have the message."},
   {NEAP_COUNTER, "targets_checked", AT(targets_checked), "members",
-    .doc = "Targets of successful synchronous sends that were checked for having the message."},
+    .doc = "Number of destination members checked for having the message, summed over all "
+           "successful synchronous sends."},
   {NEAP_END},
 };
 

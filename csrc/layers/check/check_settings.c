@@ -34,9 +34,11 @@ struct check_settings {
 #define AT(member) offsetof(struct check_settings, member)
 static const struct neap_attr check_settings_attrs[] = {
   {NEAP_COUNTER, "tables_checked", AT(tables_checked), "tables",
-    .doc = "Versions of the group settings that were checked for consistency."},
+    .doc = "Number of versions of the group-wide settings that were checked for consistency "
+           "between members."},
   {NEAP_COUNTER, "changes_checked", AT(changes_checked), "changes",
-    .doc = "Group changes that were checked after being reported as committed."},
+    .doc = "Number of changes of group-wide settings that were checked after being reported as "
+           "committed."},
   {NEAP_END},
 };
 

@@ -49,15 +49,18 @@ struct check_stable {
 #define AT(member) offsetof(struct check_stable, member)
 static const struct neap_attr check_stable_attrs[] = {
   {NEAP_GAUGE, "unapplied", AT(unapplied), "messages",
-    .doc = "Delivered multicasts that the application has not finished processing."},
+    .doc = "Number of delivered multicasts that the application has not finished processing."},
   {NEAP_GAUGE, "holds", AT(holds), "digests",
-    .doc = "Digests handed out by this member whose later messages must not be purged yet."},
+    .doc = "Number of digests that this member has provided for a join or state transfer still "
+           "in progress. The checker verifies that no message after such a digest is purged."},
   {NEAP_COUNTER, "delivered", AT(delivered), "messages",
-    .doc = "Multicasts delivered through this checker."},
+    .doc = "Number of multicasts delivered through this checker."},
   {NEAP_COUNTER, "entries_checked", AT(entries_checked), "entries",
-    .doc = "Stability digest entries compared with what a member has actually applied."},
+    .doc = "Number of times a seqno announced as stable was compared with what a member has "
+           "actually processed."},
   {NEAP_COUNTER, "purges_checked", AT(purges_checked), "times",
-    .doc = "Purges of this member's send window that were checked against all held digests."},
+    .doc = "Number of times this member purged its send window and the checker verified that no "
+           "join or state transfer still needed the purged messages."},
   {NEAP_END},
 };
 

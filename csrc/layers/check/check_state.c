@@ -37,13 +37,14 @@ struct check_state {
 #define AT(member) offsetof(struct check_state, member)
 static const struct neap_attr check_state_attrs[] = {
   {NEAP_GAUGE, "unapplied", AT(unapplied), "messages",
-    .doc = "Delivered multicasts that the application has not finished processing."},
+    .doc = "Number of delivered multicasts that the application has not finished processing."},
   {NEAP_COUNTER, "delivered", AT(delivered), "messages",
-    .doc = "Multicasts delivered through this checker."},
+    .doc = "Number of multicasts delivered through this checker."},
   {NEAP_COUNTER, "states_sent", AT(states_sent), "digests",
-    .doc = "Digests of outgoing states that were checked; two for each complete transfer."},
+    .doc = "Number of digests checked while this member provided its state. A complete transfer "
+           "has two: one at its start and one at its end."},
   {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
-    .doc = "States that were installed at this member."},
+    .doc = "Number of state transfers whose state was installed at this member."},
   {NEAP_END},
 };
 

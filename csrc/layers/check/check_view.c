@@ -18,9 +18,10 @@ struct check_view {
 
 #define AT(member) offsetof(struct check_view, member)
 static const struct neap_attr check_view_attrs[] = {
-  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Installed views that were checked."},
+  {NEAP_COUNTER, "views", AT(views), "views",
+    .doc = "Number of installed views that this checker has verified."},
   {NEAP_COUNTER, "messages", AT(messages), "messages",
-    .doc = "Incoming messages that were checked against the current view."},
+    .doc = "Number of incoming messages that were checked against the current view."},
   {NEAP_END},
 };
 

@@ -43,12 +43,14 @@ static const struct neap_attr delay_attrs[] = {
   NEAP_FAULT_ATTR_WHEN(struct delay),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct delay),
   {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
-    .doc = "Incoming messages currently being delayed."},
+    .doc = "Number of incoming messages currently being delayed."},
   {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
-    .doc = "Outgoing messages currently being delayed."},
-  {NEAP_COUNTER, "delayed", AT(delayed), "messages", .doc = "Messages selected for a delay."},
+    .doc = "Number of outgoing messages currently being delayed."},
+  {NEAP_COUNTER, "delayed", AT(delayed), "messages",
+    .doc = "Number of messages that this layer has delayed."},
   {NEAP_COUNTER, "released_early", AT(released_early), "messages",
-    .doc = "Messages released before their delay expired because the queue was full."},
+    .doc = "Number of messages released before their delay expired because the queue had reached "
+           "`max_queued`."},
   {NEAP_END},
 };
 

@@ -24,12 +24,14 @@ static const struct neap_attr discard_attrs[] = {
   {NEAP_PARAM, "from", AT(from), "", .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,
     .doc = "Drop incoming messages only from this member (name or address). Empty means any "
            "sender."},
-  {NEAP_COUNTER, "dropped_up", AT(dropped_up), "messages", .doc = "Incoming messages dropped."},
-  {NEAP_COUNTER, "dropped_down", AT(dropped_down), "messages", .doc = "Outgoing messages dropped."},
+  {NEAP_COUNTER, "dropped_up", AT(dropped_up), "messages",
+    .doc = "Number of incoming messages dropped."},
+  {NEAP_COUNTER, "dropped_down", AT(dropped_down), "messages",
+    .doc = "Number of outgoing messages dropped."},
   {NEAP_COUNTER, "passed_up", AT(passed_up), "messages",
-    .doc = "Incoming messages that were not dropped."},
+    .doc = "Number of incoming messages that were not dropped."},
   {NEAP_COUNTER, "passed_down", AT(passed_down), "messages",
-    .doc = "Outgoing messages that were not dropped."},
+    .doc = "Number of outgoing messages that were not dropped."},
   {NEAP_END},
 };
 

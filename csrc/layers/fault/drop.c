@@ -39,13 +39,14 @@ struct drop {
 #define AT(member) offsetof(struct drop, member)
 static const struct neap_attr drop_attrs[] = {
   {NEAP_PARAM, "when", AT(when), "", .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,
-    .doc = "Rule that selects the messages to drop, for example layer=nakack type=msg seqno=5 "
-           "times=1. Setting it replaces all existing rules. Empty means no rule."},
+    .doc = "Rule that selects the messages to drop, for example `layer=nakack type=msg seqno=5 "
+           "times=1`. Setting it replaces all existing rules. Empty means no rule."},
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct drop),
   {NEAP_GAUGE, "rules", AT(rules), "rules",
-    .doc = "Installed drop rules, including those that have reached their `times` limit."},
+    .doc = "Number of installed drop rules, including those that no longer apply because they "
+           "have matched as often as their `times` term allows."},
   {NEAP_COUNTER, "dropped", AT(dropped), "messages",
-    .doc = "Messages dropped because they matched a rule."},
+    .doc = "Number of messages dropped because they matched a rule."},
   {NEAP_END},
 };
 

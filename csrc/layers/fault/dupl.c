@@ -33,9 +33,9 @@ static const struct neap_attr dupl_attrs[] = {
   NEAP_FAULT_ATTR_WHEN(struct dupl),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct dupl),
   {NEAP_COUNTER, "copies_up", AT(copies_up), "messages",
-    .doc = "Extra copies made of incoming messages."},
+    .doc = "Number of extra copies made of incoming messages."},
   {NEAP_COUNTER, "copies_down", AT(copies_down), "messages",
-    .doc = "Extra copies made of outgoing messages."},
+    .doc = "Number of extra copies made of outgoing messages."},
   {NEAP_END},
 };
 

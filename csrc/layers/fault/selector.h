@@ -53,8 +53,8 @@ int neap_selector_validate(const struct neap_layer *layer, const struct neap_att
   {                                                                                                \
     NEAP_PARAM, "when", offsetof(owner, when), "",                                                 \
       .type = NEAP_TEXT, .text = "", .live = NEAP_NOW,                                             \
-      .doc = "Affect only messages that match this rule, for example layer=nakack type=msg "       \
-             "seqno=5. Empty matches all messages. Setting it resets the rule's match count."      \
+      .doc = "Affect only messages that match this rule, for example `layer=nakack type=msg "      \
+             "seqno=5`. Empty matches all messages. Setting it resets the rule's match count."     \
   }
 #define NEAP_FAULT_ATTR_DECLARE_BREAKS(owner)                                                      \
   {                                                                                                \

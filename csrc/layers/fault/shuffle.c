@@ -33,11 +33,12 @@ static const struct neap_attr shuffle_attrs[] = {
   NEAP_FAULT_ATTR_WHEN(struct shuffle),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct shuffle),
   {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
-    .doc = "Incoming messages collected for the next shuffled batch."},
+    .doc = "Number of incoming messages collected for the next shuffled batch."},
   {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
-    .doc = "Outgoing messages collected for the next shuffled batch."},
-  {NEAP_COUNTER, "shuffled", AT(shuffled), "messages", .doc = "Messages released in random order."},
-  {NEAP_COUNTER, "batches", AT(batches), "batches", .doc = "Shuffled batches released."},
+    .doc = "Number of outgoing messages collected for the next shuffled batch."},
+  {NEAP_COUNTER, "shuffled", AT(shuffled), "messages",
+    .doc = "Number of messages released in random order."},
+  {NEAP_COUNTER, "batches", AT(batches), "batches", .doc = "Number of shuffled batches released."},
   {NEAP_END},
 };
 

@@ -12,35 +12,35 @@ NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
-    .doc = "Maximum bytes sent to a receiver and not yet processed by it. Use the same value at "
-           "all members: a sender with a much lower one stalls once for max_block_time. Lowering "
-           "it does not affect messages in flight."},
+    .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Use the same "
+           "value at all members: a sender with a much lower value than its receivers blocks "
+           "once, for `max_block_time`. Lowering it does not affect messages in flight."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
-           "max_credits. Values below 0.5 act as 0.5."},
+           "`max_credits`. Values below 0.5 act as 0.5."},
   {NEAP_PARAM, "min_credits", AT(min_credits), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "Remaining credits, in bytes, at which a receiver replenishes a sender. Overrides "
-           "min_threshold unless it is auto (0). Values below half of max_credits act as half."},
+    .doc = "Remaining credits, in bytes, at which a receiver replenishes a sender. auto (0): use "
+           "`min_threshold` instead. Values below half of `max_credits` are raised to that half."},
   {NEAP_PARAM, "max_block_time", AT(max_block_time), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .or_zero = true, .live = NEAP_TICK,
     .doc = "Time a send may be blocked before the sender requests credits from the receivers. 0 "
            "disables requests, so lost credits are never recovered."},
   {NEAP_GAUGE, "unapplied_bytes", AT(unapplied_bytes), "bytes",
-    .doc = "Received bytes that the application has not finished processing."},
+    .doc = "Number of received bytes that the application has not finished processing."},
   {NEAP_COUNTER, "blocked", AT(blocked), "sends",
-    .doc = "Sends that were blocked while credits were low."},
+    .doc = "Number of sends that were blocked while credits were low."},
   {NEAP_COUNTER, "credit_responses_sent", AT(credit_responses_sent), "messages",
-    .doc = "Credit replenishments sent."},
+    .doc = "Number of credit replenishments sent."},
   {NEAP_COUNTER, "credit_responses_received", AT(credit_responses_received), "messages",
-    .doc = "Credit replenishments received."},
+    .doc = "Number of credit replenishments received."},
   {NEAP_COUNTER, "credit_requests_sent", AT(credit_requests_sent), "messages",
-    .doc = "Credit requests sent to receivers."},
+    .doc = "Number of credit requests sent to receivers."},
   {NEAP_COUNTER, "credit_requests_received", AT(credit_requests_received), "messages",
-    .doc = "Credit requests received from blocked senders."},
+    .doc = "Number of credit requests received from blocked senders."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Invalid flow control messages dropped."},
+    .doc = "Number of invalid flow control messages dropped."},
   {NEAP_END},
 };
 

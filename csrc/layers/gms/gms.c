@@ -53,44 +53,47 @@ static const struct neap_attr gms_attrs[] = {
            "response. A change does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
-    .doc = "Failed join attempts after which this member forms a group of its own; 0 means no "
-           "limit. Attempts do not count while members respond but their coordinator does not, "
-           "since they will replace it."},
+    .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "
+           "means no limit. An attempt is not counted if members of a group respond but their "
+           "coordinator does not, because that group will get a new coordinator."},
   {NEAP_PARAM, "all_clients_retry_timeout", AT(retry_timeout), "ns", NEAP_MS(100), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
-    .doc = "Delay before repeating discovery when none of the responders can accept a join "
-           "request."},
+    .doc = "Delay before repeating discovery when none of the members that responded can accept "
+           "a join request, for example because they are all still joining."},
   {NEAP_PARAM, "leave_timeout", AT(leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Time to wait for the response to a leave request before leaving anyway. Also limits "
-           "the preceding wait for all members to receive this member's messages."},
+    .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
+           "sends the request, a leaving member also waits up to this long for the others to "
+           "receive its messages."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
-    .doc = "Time the coordinator waits for view acks before it allows the next view change. Also "
-           "the time a member waits for a new view after the coordinator fails or leaves, before "
-           "it requests one from the successor."},
+    .doc = "Time the coordinator waits for view acks before it allows the next view change. "
+           "After a coordinator fails or leaves, members also wait this long for a new view "
+           "before they request one from the next coordinator."},
   {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "message rsvp",
-    .doc = "How the coordinator confirms a view. message: it waits for view acks. rsvp: if the "
-           "members support it, it also follows the view with a synchronous send, which exposes "
-           "a lost view message. A change applies to the next view."},
+    .doc = "How the coordinator confirms that members have received a view. `message`: it waits "
+           "for their view acks. `rsvp`: it also multicasts a synchronous (RSVP) message after "
+           "the view, if the members support it, so that a member that missed the view notices "
+           "the gap. A change applies to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time that messages are retained for a joiner while view acks are missing. "
-           "The joiner is then excluded and rejoins. Set it higher than the failure detection "
-           "time."},
+    .doc = "Maximum time that the multicasts a joiner needs are kept from being purged while "
+           "members have not acked the view that admits it. On timeout, the joiner is excluded "
+           "and rejoins. Set it higher than the failure detection time."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "Time a view change waits for the application's membership policy callback. On "
-           "timeout, the existing member order is kept."},
+    .doc = "Time a view change waits for the application's membership policy, a callback that "
+           "orders the members of a new view. On timeout, the existing member order is kept."},
   {NEAP_PARAM, "name_timeout", AT(name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "Time that delivery of a view waits for the names and physical addresses of its new "
-           "members. 0 delivers it immediately."},
+    .doc = "Maximum time that a new view is withheld from the application while the names and "
+           "physical addresses of its new members are looked up. 0 delivers the view "
+           "immediately."},
   {NEAP_PARAM, "max_rediscovery_interval", AT(max_rediscovery_interval), "ns", NEAP_S(10),
     NEAP_MS(10), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Maximum interval at which a member that is alone in its view repeats discovery. The "
-           "interval starts at join_timeout and doubles."},
+           "interval starts at `join_timeout` and doubles."},
   {NEAP_PARAM, "max_members", AT(max_members), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
     .live = NEAP_NOW,
     .doc = "Maximum group size. The coordinator rejects join requests beyond it."},
@@ -99,8 +102,8 @@ static const struct neap_attr gms_attrs[] = {
            "views that reorder members are always sent in full."},
   {NEAP_PARAM, "num_prev_mbrs", AT(num_prev_mbrs), "members", 50, 0, GMS_MAX_FORMER_MEMBERS,
     .live = NEAP_NOW,
-    .doc = "Number of former members to remember, so that their exclusion notice can be repeated "
-           "if they keep sending. With 0, the notice is sent only once."},
+    .doc = "Number of former members to remember. If one of them keeps sending, it is told again "
+           "that it has been excluded from the group. With 0, it is told only once."},
   {NEAP_PARAM, "num_prev_views", AT(num_prev_views), "views", 10, 0, GMS_MAX_PAST_VIEWS,
     .live = NEAP_NOW,
     .doc = "Number of recent views shown by the `history` operation; 0 shows none."},
@@ -110,78 +113,88 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Name of the coordinator, which is the first member of the view."},
   {NEAP_GAUGE, "is_coordinator", AT(is_coordinator), "", .type = NEAP_BOOL,
     .doc = "True if this member is the coordinator."},
-  {NEAP_GAUGE, "members", AT(members), "members", .doc = "Members in the current view."},
+  {NEAP_GAUGE, "members", AT(members), "members", .doc = "Number of members in the current view."},
   {NEAP_GAUGE, "pending_joins", AT(pending_joins), "members",
-    .doc = "Join requests waiting for a view change."},
+    .doc = "Number of join requests waiting for a view change."},
   {NEAP_GAUGE, "holds", AT(active_holds), "digests",
-    .doc = "Join digests for which messages are retained until all members have installed the "
+    .doc = "Number of digests given to joining members that still prevent purging. The "
+           "multicasts after such a digest are retained until all members have installed the new "
            "view."},
   {NEAP_GAUGE, "installing", AT(awaiting_acks), "", .type = NEAP_BOOL,
     .doc = "True while this coordinator is waiting for the members to ack its latest view."},
   {NEAP_GAUGE, "install_time", AT(install_time), "ns",
     .doc = "Time from sending a view to receiving its last ack, for the latest view that was "
-           "acked in time."},
+           "acked within `view_ack_collection_timeout`."},
   {NEAP_COUNTER, "views_acked", AT(views_acked), "views",
-    .doc = "Views sent by this member that were acked in time by all members except suspects and "
-           "leavers."},
-  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Views installed at this member."},
+    .doc = "Number of views sent by this member that all members acked within "
+           "`view_ack_collection_timeout`, not counting suspected and leaving members."},
+  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Number of views installed at this member."},
   {NEAP_COUNTER, "joins", AT(joins), "members",
-    .doc = "Members admitted while this member was coordinator."},
+    .doc = "Number of members admitted while this member was coordinator."},
   {NEAP_COUNTER, "leaves", AT(leaves), "members",
-    .doc = "Leave requests granted while this member was coordinator."},
+    .doc = "Number of leave requests granted while this member was coordinator."},
   {NEAP_COUNTER, "exclusions", AT(exclusions), "members",
-    .doc = "Members removed from the view by this member without having asked to leave."},
+    .doc = "Number of members removed from the view by this member without having asked to "
+           "leave."},
   {NEAP_COUNTER, "takeovers", AT(takeovers), "times",
-    .doc = "Times this member took over from the previous coordinator."},
+    .doc = "Number of times this member took over from the previous coordinator."},
   {NEAP_COUNTER, "policy_successes", AT(policy_successes), "views",
-    .doc = "Proposed views for which the membership policy returned a valid member order."},
+    .doc = "Number of proposed views for which the application's membership policy callback "
+           "returned a valid member order."},
   {NEAP_COUNTER, "policy_failures", AT(policy_failures), "views",
-    .doc = "Proposed views for which the membership policy failed or timed out."},
+    .doc = "Number of proposed views for which the application's membership policy callback "
+           "failed or timed out."},
   {NEAP_COUNTER, "decisions_logged", AT(decisions_logged), "decisions",
-    .doc = "Membership decisions recorded in the log that the `decisions` operation shows."},
+    .doc = "Number of membership decisions recorded in the log that the `decisions` operation "
+           "shows."},
   {NEAP_COUNTER, "join_requests", AT(join_requests), "messages",
-    .doc = "Join requests received as coordinator."},
+    .doc = "Number of join requests received as coordinator."},
   {NEAP_COUNTER, "join_retries", AT(join_retries), "attempts",
-    .doc = "Join attempts made after the first."},
+    .doc = "Number of join attempts made after the first."},
   {NEAP_COUNTER, "rediscoveries", AT(rediscoveries), "rounds",
-    .doc = "Discovery rounds started because this member was alone in its view."},
+    .doc = "Number of discovery rounds started because this member was alone in its view."},
   {NEAP_COUNTER, "views_sent", AT(views_sent), "messages",
-    .doc = "Views multicast by this member."},
+    .doc = "Number of views multicast by this member."},
   {NEAP_COUNTER, "delta_views_sent", AT(delta_views_sent), "messages",
-    .doc = "Views multicast as a delta against the previous view."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "View acks received."},
+    .doc = "Number of views multicast as a delta against the previous view."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+    .doc = "Number of view acks received."},
   {NEAP_COUNTER, "acks_missing", AT(acks_missing), "members",
-    .doc = "View acks that were still missing when the coordinator stopped waiting."},
+    .doc = "Number of view acks that were still missing when the coordinator stopped waiting."},
   {NEAP_COUNTER, "stale", AT(stale), "views",
-    .doc = "Received views that differed from the current view without having a higher number."},
+    .doc = "Number of outdated views received: views other than the current one whose view "
+           "number was not higher."},
   {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
-    .doc = "Views, responses and exclusion notices ignored because they originated outside the "
-           "current view."},
+    .doc = "Number of membership messages (views, responses and exclusion notices) ignored "
+           "because they originated from a member outside the current view."},
   {NEAP_COUNTER, "delta_view_misses", AT(delta_view_misses), "views",
-    .doc = "Delta views based on a view that this member does not have; the full view was "
-           "requested instead."},
+    .doc = "Number of delta views based on a view that this member does not have; the full view "
+           "was requested instead."},
   {NEAP_COUNTER, "conflicts", AT(conflicts), "views",
-    .doc = "Received views that revealed a competing coordinator, and leave requests that named "
-           "this member."},
+    .doc = "Number of membership conflicts detected: a received view showed that another member "
+           "also acts as coordinator, or another member requested that this member leave."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
-    .doc = "Joiners excluded because messages were no longer retained for them: hold_timeout "
-           "expired, or their join response was lost and the coordinator changed."},
+    .doc = "Number of joiners excluded because the multicasts they needed were no longer "
+           "retained. This happens when `hold_timeout` expires, or when a join response is lost "
+           "and the coordinator then changes."},
   {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
-    .doc = "Notices sent to former members to inform them of their exclusion."},
+    .doc = "Number of notices sent to former members to inform them of their exclusion."},
   {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",
-    .doc = "New members reported by address because their name was not resolved within "
-           "name_timeout."},
+    .doc = "Number of new members reported to the application by address because their name was "
+           "not resolved within `name_timeout`."},
   {NEAP_COUNTER, "dropped_sender_left", AT(dropped_sender_left), "messages",
-    .doc = "Multicasts dropped because their sender was not in the view, usually because it had "
-           "just been removed."},
+    .doc = "Number of multicasts dropped because their sender was not in the view, usually "
+           "because it had just been removed."},
   {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
-    .doc = "Unreliable messages dropped because 1024 messages were already queued, waiting for the "
-           "first view or for the names of new members."},
+    .doc = "Number of unreliable messages dropped because the queue of 1024 messages was full. "
+           "Incoming messages are queued until the first view is installed, and while the names "
+           "of new members are looked up."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
-    .doc = "Membership messages ignored because they were replayed for a state transfer."},
+    .doc = "Number of old membership messages that were delivered again as part of a state "
+           "transfer, and therefore ignored."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Membership messages dropped because they were invalid or of an unsupported type, such "
-           "as merge requests."},
+    .doc = "Number of membership messages dropped because they were invalid or of an unsupported "
+           "type, such as merge requests."},
   {NEAP_END},
 };
 

@@ -57,14 +57,15 @@ static const struct neap_header nakack_headers[] = {
 static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(config.retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack",
-    .doc = "Reliability mode for this member's multicasts. nak: receivers request missing "
-           "messages, and stability rounds purge the send window. ack: receivers also send acks, "
-           "which purge it. A change applies from the next seqno and completes when all members "
-           "have acked it."},
+    .doc = "Reliability mode for this member's multicasts. `nak`: receivers request missing "
+           "messages, and the sender keeps each message until the `stable` layer reports that "
+           "all members have it. `ack`: receivers also send acks, and the sender keeps each "
+           "message until all have acked it. A change applies from the next seqno and completes "
+           "when all members have acked the change."},
   {NEAP_PARAM, "mode_timeout", AT(config.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Time that a change of `retransmission` waits for all members to ack it. The mode "
-           "changes even on timeout. 0 means no limit."},
+    .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "
+           "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "xmit_interval", AT(config.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and interval between announcements "
@@ -72,47 +73,53 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "gap_delay", AT(config.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
     .doc = "Time to wait for a reordered message before sending a NAK, plus random jitter that "
-           "grows with the group size. 0 sends it immediately. tick: every xmit_interval, "
-           "request what was already missing one interval earlier."},
+           "grows with the group size. 0 sends the NAK immediately. With the value `tick`, NAKs "
+           "are sent only every `xmit_interval`, for the messages that were already missing one "
+           "interval earlier."},
   {NEAP_PARAM, "announce_delay", AT(config.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
-    .doc = "Idle time after a send before the highest sent seqno is announced. The actual delay "
-           "is at least twice the mean time between sends and at most xmit_interval."},
+    .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
+           "detect a lost last message. The actual delay is at least twice the mean time between "
+           "sends and at most `xmit_interval`."},
   {NEAP_PARAM, "resend_last_seqno", AT(config.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
-           "message. If off, nak mode relies on `stable` for this. Announcements that solicit "
-           "acks are always sent."},
+           "message. If off, receivers in nak mode detect it only through the `stable` layer. "
+           "Announcements that solicit acks are always sent."},
   {NEAP_PARAM, "resend_last_seqno_max_times", AT(config.resend_last_seqno_max_times),
     "announcements", 2, 0, 1000, .live = NEAP_TICK,
-    .doc = "Number of times the highest sent seqno is announced in nak mode. 0 repeats it until "
-           "all members have acked, as in ack mode."},
+    .doc = "Number of times an idle sender announces its highest sent seqno when the "
+           "`retransmission` parameter is `nak`. 0 repeats the announcement until all members "
+           "have acked."},
   {NEAP_PARAM, "force", AT(config.force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Allow nak mode in a stack without a stability layer, which is otherwise rejected. "
-           "The sender then solicits acks when its window is half full."},
+    .doc = "Allow the `retransmission` parameter to be `nak` in a stack without a stability "
+           "layer, which is otherwise rejected. To purge its send window, the sender then "
+           "requests acks whenever the window is half full."},
   {NEAP_PARAM, "resend_last_seqno_bytes", AT(config.resend_last_seqno_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW,
-    .doc = "Also announce the highest sent seqno each time this many bytes have been sent. 0 "
-           "disables this."},
+    .doc = "Number of bytes sent after which the sender announces its highest seqno, in addition "
+           "to the timed announcements. 0 disables this."},
   {NEAP_PARAM, "ack_delay", AT(config.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
-    .doc = "Maximum time an ack is delayed in ack mode. It is sent earlier once it covers enough "
-           "of the window. 0 sends it in the next turn."},
+    .doc = "Maximum time that a receiver in ack mode delays an ack so that it covers more "
+           "multicasts. The ack is sent earlier if many are unacked. 0 sends it as soon as "
+           "possible."},
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum size of the sent multicasts retained for retransmission; further sends "
-           "block. Lowering it discards nothing. auto (0): 12MB, or with JGroups members in the "
-           "view 60 % of the smallest known socket receive buffer, up to 4MB."},
+           "block. Lowering it discards nothing. auto (0) means 12MB; if the view has JGroups "
+           "members, it means 60 % of the smallest known socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
-    .doc = "Maximum multicast bytes sent but not yet received by every member, in any order. "
-           "auto (0): 60 % of the smallest socket receive buffer in the group, up to 2MB."},
+    .doc = "Maximum number of multicast bytes sent but not yet received by every member. A "
+           "message that arrived out of order counts as received. auto (0): 60 % of the smallest "
+           "socket receive buffer in the group, up to 2MB."},
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
            "Each fragment counts as one message."},
   {NEAP_PARAM, "max_xmit_req_size", AT(config.max_xmit_req_size), "seqnos", 1024, 64,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
-    .doc = "Maximum seqno range covered by one NAK. A larger gap takes several."},
+    .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},
   {NEAP_PARAM, "use_mcast_xmit", AT(config.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Retransmit a message by multicast when three or more members request it, instead of "
@@ -120,111 +127,125 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "use_mcast_xmit_req", AT(config.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,
-    .doc = "Multicast NAKs, so that members missing the same messages can suppress theirs. auto "
-           "enables this in views of 32 or more Neap members."},
+    .doc = "Send NAKs by multicast, so that members missing the same messages can suppress "
+           "theirs. The value `auto` enables this in views of 32 or more Neap members."},
   {NEAP_PARAM, "xmit_from_random_member", AT(config.xmit_from_random_member), "", 0,
     .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Send NAKs to a random member instead of only to the sender. Members then retain up "
-           "to one window of each sender's multicasts until they are stable; turning this off "
-           "frees them. After 5 s without progress, NAKs go to the sender only."},
+    .doc = "Send NAKs to a random member instead of only to the sender. Members then retain "
+           "copies of each sender's multicasts (at most one send window) until they are stable; "
+           "turning this off frees them. After 5 s without progress, NAKs go to the sender only."},
   {NEAP_PARAM, "first_seqno", AT(config.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
            "at all members."},
   {NEAP_PARAM, "become_server_queue_size", AT(config.become_server_queue_size), "messages", 50, 0,
     1024, .live = NEAP_NOW,
-    .doc = "Maximum number of messages queued before the first view is installed. Others are "
-           "dropped and retransmitted later. 0 disables the queue."},
+    .doc = "Maximum number of incoming messages queued before the first view is installed. "
+           "Further messages are dropped and retransmitted later. 0 disables the queue."},
 
   {NEAP_GAUGE, "current_seqno", AT(stats.current_seqno), "seqno",
     .doc = "Highest seqno assigned to a multicast of this member."},
   {NEAP_GAUGE, "highest_purged", AT(stats.highest_purged), "seqno",
     .doc = "Highest seqno purged from the send window."},
   {NEAP_GAUGE, "mode_pending", AT(stats.mode_pending), "members",
-    .doc = "Members that have not yet acked the latest change of `retransmission`."},
+    .doc = "Number of members that have not yet acked the latest change of the `retransmission` "
+           "parameter."},
   {NEAP_GAUGE, "effective_window_bytes", AT(sender.max_bytes), "bytes",
-    .doc = "Send window limit in use: window_bytes with auto resolved."},
+    .doc = "Current size limit of the send window: the `window_bytes` parameter, or the computed "
+           "value if that is `auto`."},
   {NEAP_GAUGE, "in_flight_limit", AT(pacing.limit), "bytes",
-    .doc = "Limit on bytes in flight that is in use: max_in_flight_bytes with auto resolved, "
-           "capped at the send window."},
+    .doc = "Current limit on multicast bytes sent but not yet received by every member: the "
+           "`max_in_flight_bytes` parameter, or the computed value if that is `auto`. It never "
+           "exceeds the size of the send window."},
   {NEAP_GAUGE, "retained_bytes", AT(sender.retained_bytes), "bytes",
     .doc = "Size of this member's multicasts retained for retransmission."},
   {NEAP_GAUGE, "retained", AT(sender.retained), "messages",
-    .doc = "Multicasts of this member retained for retransmission."},
+    .doc = "Number of multicasts of this member retained for retransmission."},
   {NEAP_GAUGE, "buffered", AT(stats.buffered), "messages",
-    .doc = "Out-of-order multicasts buffered behind a gap."},
+    .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
   {NEAP_GAUGE, "third_party_copies", AT(stats.third_party_copies), "messages",
-    .doc = "Other members' multicasts retained for xmit_from_random_member."},
+    .doc = "Number of other members' multicasts retained so that this member can retransmit them "
+           "(see the `xmit_from_random_member` parameter)."},
   {NEAP_GAUGE, "repair_time", AT(stats.repair_time), "ns",
     .doc = "Smoothed time from detecting a missing message to receiving it."},
   {NEAP_GAUGE, "buffered_early", AT(stats.buffered_early), "messages",
-    .doc = "Messages queued until the first view is installed."},
+    .doc = "Number of messages queued until the first view is installed."},
   {NEAP_GAUGE, "holds", AT(stats.holds), "digests",
-    .doc = "Digests handed out for a join or state transfer that currently limit purging."},
+    .doc = "Number of digests provided for a join or state transfer that is still in progress. "
+           "The multicasts after such a digest are not purged."},
 
   {NEAP_COUNTER, "sent", AT(sender.sent), "messages",
-    .doc = "Multicasts sent, excluding retransmissions."},
+    .doc = "Number of multicasts sent, excluding retransmissions."},
   {NEAP_COUNTER, "received", AT(stats.received), "messages",
-    .doc = "Multicasts received from other members, excluding duplicates."},
+    .doc = "Number of multicasts received from other members, excluding duplicates."},
   {NEAP_COUNTER, "purged", AT(stats.purged), "messages",
-    .doc = "Multicasts removed from the send window because all members have them."},
+    .doc = "Number of multicasts removed from the send window because all members have them."},
   {NEAP_COUNTER, "announcements_sent", AT(stats.announcements_sent), "messages",
-    .doc = "Announcements of this member's highest seqno sent."},
+    .doc = "Number of times this member announced its highest sent seqno."},
   {NEAP_COUNTER, "announcements_received", AT(stats.announcements_received), "messages",
-    .doc = "Highest-seqno announcements received from other members."},
+    .doc = "Number of messages received in which another member announced its highest sent "
+           "seqno."},
   {NEAP_COUNTER, "mode_changes", AT(stats.mode_changes), "changes",
-    .doc = "Changes of this member's retransmission mode."},
+    .doc = "Number of times this member switched between nak and ack mode (the `retransmission` "
+           "parameter)."},
   {NEAP_COUNTER, "peer_mode_changes", AT(stats.peer_mode_changes), "changes",
-    .doc = "Retransmission mode changes received from other members."},
+    .doc = "Number of times another member announced a switch between nak and ack mode."},
   {NEAP_COUNTER, "mode_changes_completed", AT(stats.mode_changes_completed), "changes",
-    .doc = "Changes of `retransmission` that were acked by all members or timed out."},
+    .doc = "Number of changes of the `retransmission` parameter that were acked by all members "
+           "or timed out."},
   {NEAP_COUNTER, "xmit_reqs_sent", AT(stats.xmit_reqs_sent), "messages",
-    .doc = "Retransmission requests (NAKs) sent."},
+    .doc = "Number of retransmission requests (NAKs) sent."},
   {NEAP_COUNTER, "xmit_reqs_received", AT(stats.xmit_reqs_received), "messages",
-    .doc = "Retransmission requests (NAKs) received."},
+    .doc = "Number of retransmission requests (NAKs) received."},
   {NEAP_COUNTER, "xmit_seqnos_requested", AT(stats.xmit_seqnos_requested), "seqnos",
-    .doc = "Seqnos listed in the NAKs sent."},
+    .doc = "Number of seqnos listed in the NAKs sent."},
   {NEAP_COUNTER, "xmit_rsps_sent", AT(stats.xmit_rsps_sent), "messages",
-    .doc = "Messages retransmitted in response to a NAK."},
+    .doc = "Number of messages retransmitted in response to a NAK."},
   {NEAP_COUNTER, "xmit_rsps_multicast", AT(stats.xmit_rsps_multicast), "messages",
-    .doc = "Retransmissions sent by multicast."},
+    .doc = "Number of retransmissions sent by multicast."},
   {NEAP_COUNTER, "xmit_rsps_received", AT(stats.xmit_rsps_received), "messages",
-    .doc = "Retransmissions received by unicast."},
+    .doc = "Number of retransmissions received by unicast."},
   {NEAP_COUNTER, "xmit_rsps_third_party", AT(stats.xmit_rsps_third_party), "messages",
-    .doc = "Other members' multicasts retransmitted by this member."},
+    .doc = "Number of other members' multicasts retransmitted by this member."},
   {NEAP_COUNTER, "xmit_suppressed", AT(stats.xmit_suppressed), "messages",
-    .doc = "NAKs and retransmissions omitted because an equivalent one was already in flight."},
+    .doc = "Number of NAKs and retransmissions omitted because an equivalent one was already in "
+           "flight."},
   {NEAP_COUNTER, "xmit_not_found", AT(stats.xmit_not_found), "messages",
-    .doc = "NAKs for seqnos that were never sent, or of which this member has no copy."},
+    .doc = "Number of NAKs received for seqnos that were never sent, or of which this member has "
+           "no copy."},
   {NEAP_COUNTER, "repaired", AT(stats.repaired), "messages",
-    .doc = "Missing messages that arrived as unicast retransmissions."},
+    .doc = "Number of missing messages that arrived as unicast retransmissions."},
   {NEAP_COUNTER, "spurious_xmits", AT(stats.spurious_xmits), "messages",
-    .doc = "Retransmissions that proved unnecessary because the original also arrived."},
+    .doc = "Number of retransmissions that proved unnecessary because the original also arrived."},
   {NEAP_COUNTER, "duplicates", AT(stats.duplicates), "messages",
-    .doc = "Duplicate multicasts dropped."},
+    .doc = "Number of duplicate multicasts dropped."},
   {NEAP_COUNTER, "purge_notices_sent", AT(stats.purge_notices_sent), "messages",
-    .doc = "NAKs answered with a notice that the requested messages were already purged."},
+    .doc = "Number of NAKs answered with a notice that the requested messages were already "
+           "purged."},
   {NEAP_COUNTER, "purge_notices_received", AT(stats.purge_notices_received), "messages",
-    .doc = "Notices received that requested messages were already purged."},
+    .doc = "Number of replies to this member's NAKs saying that the requested messages were "
+           "already purged."},
   {NEAP_COUNTER, "dropped_backpressure", AT(stats.dropped_backpressure), "messages",
-    .doc = "Multicasts dropped because the application was not keeping up. They are requested "
-           "again later."},
+    .doc = "Number of multicasts dropped because the application was not keeping up. They are "
+           "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(stats.dropped_out_of_window), "messages",
-    .doc = "Multicasts dropped for being more than two windows ahead. They are requested again "
-           "later."},
+    .doc = "Number of multicasts dropped because they were ahead of the next expected message by "
+           "more than twice the window size. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(stats.dropped_early), "messages",
-    .doc = "Messages dropped before the first view because become_server_queue_size was reached."},
+    .doc = "Number of messages dropped before the first view because `become_server_queue_size` "
+           "was reached."},
   {NEAP_COUNTER, "dropped_non_member", AT(stats.dropped_non_member), "messages",
-    .doc = "Messages dropped because their sender is not in the view."},
+    .doc = "Number of messages dropped because their sender is not in the view."},
   {NEAP_COUNTER, "malformed", AT(stats.malformed), "messages",
-    .doc = "Messages dropped because of an invalid header or NAK."},
+    .doc = "Number of messages dropped because of an invalid header or NAK."},
   {NEAP_COUNTER, "acks_sent", AT(stats.acks_sent), "messages",
-    .doc = "Acks sent for other members' multicasts."},
+    .doc = "Number of acks sent for other members' multicasts."},
   {NEAP_COUNTER, "acks_received", AT(stats.acks_received), "messages",
-    .doc = "Acks received for this member's multicasts."},
+    .doc = "Number of acks received for this member's multicasts."},
   {NEAP_COUNTER, "acks_non_member", AT(stats.acks_non_member), "messages",
-    .doc = "Acks ignored because their sender is not in the view."},
+    .doc = "Number of acks ignored because their sender is not in the view."},
   {NEAP_COUNTER, "stability_requests", AT(stats.stability_requests), "rounds",
-    .doc = "Stability rounds requested because the send window was half full in nak mode."},
+    .doc = "Number of times this member asked the stability layer for an early round because its "
+           "send window was half full in nak mode."},
   {NEAP_END},
 };
 

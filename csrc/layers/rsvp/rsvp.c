@@ -45,19 +45,21 @@ static const struct neap_attr rsvp_attrs[] = {
            "applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery",
-    .doc = "When a receiver acks a synchronous send that does not specify it. reception: the "
-           "message has arrived. completion: all earlier messages from its sender have arrived "
-           "too. delivery: the application has processed it."},
+    .doc = "Default point at which a receiver acks a synchronous send. `reception`: the message "
+           "has arrived. `completion`: all earlier messages from its sender have arrived too. "
+           "`delivery`: the application has processed it."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
     .doc = "Interval between beacons, the empty messages that follow an unacked synchronous send "
-           "so that receivers detect its loss. 0 disables them. If it is not below a send's "
-           "timeout, a third of the timeout is used. A change also applies to pending sends."},
+           "so that receivers detect its loss. 0 disables them. A send whose timeout is not "
+           "longer than this interval uses a third of its timeout instead. A change also applies "
+           "to pending sends."},
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
-    .doc = "What to send while acks are missing. beacon: an empty message every resend_interval. "
-           "auto: the same, but less often if the reliability layer is in ack mode. payload: the "
-           "message itself (sends pending at the change use beacons). off: nothing."},
+    .doc = "What the sender transmits while a synchronous send is unacked. `beacon`: an empty "
+           "message every `resend_interval`, so that receivers detect a loss. `auto`: the same, "
+           "but less often if `nakack` or `unicast` is in ack mode. `payload`: the original "
+           "message, for sends started after this value was set. `off`: nothing."},
   {NEAP_PARAM, "release_on_suspect", AT(release_on_suspect), "", false, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Stop waiting for a member's ack as soon as it is suspected, instead of when it "
@@ -66,39 +68,52 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Maximum number of outstanding RSVP requests, including non-blocking ones; further "
            "sends block. Lowering it does not cancel any."},
   {NEAP_PARAM, "num_ids", AT(num_ids), "ids", RSVP_IDS, 2, RSVP_IDS,
-    .doc = "Number of distinct request ids, for testing id reuse."},
-  {NEAP_GAUGE, "pending", AT(pending), "requests", .doc = "Synchronous sends waiting for acks."},
+    .doc = "Number of distinct ids available for RSVP requests. Lower it only to test the reuse "
+           "of ids."},
+  {NEAP_GAUGE, "pending", AT(pending), "requests",
+    .doc = "Number of synchronous sends waiting for acks."},
   {NEAP_GAUGE, "lingering", AT(lingering), "requests",
-    .doc = "Finished requests whose id cannot be reused yet because a JGroups member might still "
-           "ack it."},
+    .doc = "Number of finished requests whose id cannot be reused yet because a JGroups member "
+           "might still ack it."},
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
-    .doc = "Received synchronous sends that this member is still tracking in order to ack them."},
-  {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Synchronous sends started."},
+    .doc = "Number of received synchronous sends that this member is still tracking in order to "
+           "ack them."},
+  {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Number of synchronous sends started."},
   {NEAP_COUNTER, "completed", AT(completed), "requests",
-    .doc = "Synchronous sends that finished, successfully or not."},
-  {NEAP_COUNTER, "timeouts", AT(timeouts), "requests", .doc = "Synchronous sends that timed out."},
+    .doc = "Number of synchronous sends that finished, successfully or not."},
+  {NEAP_COUNTER, "timeouts", AT(timeouts), "requests",
+    .doc = "Number of synchronous sends that timed out."},
   {NEAP_COUNTER, "resets", AT(resets), "requests",
-    .doc = "Synchronous sends that failed because the unicast connection was reset."},
+    .doc = "Number of synchronous sends that failed because the unicast connection was reset."},
   {NEAP_COUNTER, "refused", AT(refused), "requests",
-    .doc = "Requests that failed immediately because no id was free, or because a flush included "
-           "a JGroups member."},
+    .doc = "Number of RSVP requests that failed immediately, either because all request ids were "
+           "in use, or because a flush (a request to ack all earlier messages) was addressed to "
+           "a JGroups member, which does not support it."},
   {NEAP_COUNTER, "beacons_sent", AT(beacons_sent), "messages",
-    .doc = "Empty follow-up messages (beacons) sent for unacked synchronous sends."},
+    .doc = "Number of empty follow-up messages (beacons) sent for unacked synchronous sends."},
   {NEAP_COUNTER, "payloads_sent", AT(payloads_sent), "messages",
-    .doc = "Unacked messages sent again in full because `resend` is payload."},
+    .doc = "Number of unacked messages sent again in full because the `resend` parameter is set "
+           "to `payload`."},
   {NEAP_COUNTER, "payloads_skipped", AT(payloads_skipped), "messages",
-    .doc = "Payload resends and beacons skipped for lack of send capacity."},
+    .doc = "Number of times the resend or empty follow-up message for an unacked synchronous "
+           "send was omitted because the lower layers had no capacity for it."},
   {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
-    .doc = "RSVP acks sent, including those for beacons."},
+    .doc = "Number of RSVP acks sent, including those for beacons (empty messages that follow an "
+           "unacked send)."},
   {NEAP_COUNTER, "beacons_acked", AT(beacons_acked), "messages",
-    .doc = "Follow-up messages (beacons) acked because their request had already been processed."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .doc = "RSVP acks received."},
+    .doc = "Number of beacons (empty messages that follow an unacked send) that this member "
+           "acked because it had already processed the original message."},
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+    .doc = "Number of RSVP acks received."},
   {NEAP_COUNTER, "ack_loss_notices", AT(ack_loss_notices), "messages",
-    .doc = "Notices received that a member's acks may have been lost in a connection reset."},
+    .doc = "Number of times another member reported that its RSVP acks may have been lost "
+           "because a unicast connection was reset."},
   {NEAP_COUNTER, "dropped_acks", AT(dropped_acks), "requests",
-    .doc = "Requests left unacked until their beacon because 65536 acks were already pending."},
+    .doc = "Number of received synchronous sends that were not acked because 65536 acks were "
+           "already pending. They are acked when the sender's next follow-up message (beacon) "
+           "arrives."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Acks ignored because they were duplicates or their request had finished."},
+    .doc = "Number of acks ignored because they were duplicates or their request had finished."},
   {NEAP_END},
 };
 

@@ -43,56 +43,67 @@ static const struct neap_header settings_headers[] = {
 #define AT(member) offsetof(struct settings, member)
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "Default time to wait for all members in each phase (prepare and commit) of a "
-           "group-wide change. A member that has not announced this layer within this time after "
-           "a view change is assumed to lack it."},
+    .doc = "Default time to wait for all members in each phase (prepare and commit) of a change "
+           "of group-wide settings. A member that does not report its settings version within "
+           "this time after a view change is assumed to have no `settings` layer."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
     .live = NEAP_NOW,
-    .doc = "Maximum size of all group settings as text; they must also fit in one packet. The "
-           "coordinator's value applies, from the next change on."},
+    .doc = "Maximum total size of the group-wide settings, encoded as text; they must also fit "
+           "in one packet. Only the coordinator's limit matters, and it is checked when settings "
+           "change."},
   {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
     .live = NEAP_NOW,
-    .doc = "Maximum number of group changes at the coordinator, including the one in progress. "
-           "Lowering it does not discard any."},
+    .doc = "Maximum number of changes of group-wide settings queued at the coordinator, "
+           "including the one in progress. Lowering it does not discard any."},
 
   {NEAP_GAUGE, "epoch", AT(epoch), "changes",
-    .doc = "Version of the group settings, incremented by each change. 0 means that nothing has "
-           "been set."},
+    .doc = "Version of the group-wide settings, incremented by each change. 0 means that nothing "
+           "has been set."},
   {NEAP_GAUGE, "entries", AT(entries), "attributes",
-    .doc = "Parameters that have a group-wide value."},
+    .doc = "Number of parameters that have a group-wide value."},
   {NEAP_GAUGE, "pending", AT(pending), "changes",
-    .doc = "Group changes requested by this member that have not finished."},
+    .doc = "Number of changes of group-wide settings requested by this member that have not "
+           "finished."},
   {NEAP_GAUGE, "queued", AT(queued), "changes",
-    .doc = "Group changes in progress or waiting at this coordinator."},
+    .doc = "Number of changes of group-wide settings in progress or waiting at this coordinator."},
   {NEAP_GAUGE, "missing_responses", AT(missing_responses), "members",
-    .doc = "Members whose response to the current phase this coordinator is waiting for."},
+    .doc = "Number of members that have not yet answered this coordinator's prepare or commit "
+           "request for the current settings change."},
 
   {NEAP_COUNTER, "requests_received", AT(requests_received), "changes",
-    .doc = "Group changes requested from this member as coordinator."},
+    .doc = "Number of requests to change group-wide settings that this member received as "
+           "coordinator."},
   {NEAP_COUNTER, "commits", AT(commits), "changes",
-    .doc = "Group changes committed by this member as coordinator."},
+    .doc = "Number of changes of group-wide settings committed by this member as coordinator."},
   {NEAP_COUNTER, "refused", AT(refused), "changes",
-    .doc = "Group changes coordinated by this member that were refused."},
+    .doc = "Number of changes of group-wide settings coordinated by this member that were "
+           "refused."},
   {NEAP_COUNTER, "timeouts", AT(timeouts), "changes",
-    .doc = "Group changes that timed out waiting for a response."},
+    .doc = "Number of changes of group-wide settings that timed out waiting for a member's "
+           "response."},
   {NEAP_COUNTER, "aborted", AT(aborted), "changes",
-    .doc = "Group changes aborted because the view changed before all members had agreed."},
+    .doc = "Number of changes of group-wide settings aborted because the view changed before all "
+           "members had agreed."},
   {NEAP_COUNTER, "xmits", AT(xmits), "messages",
-    .doc = "Requests that this coordinator sent again to members that had not responded."},
+    .doc = "Number of requests that this coordinator sent again to members that had not "
+           "responded."},
   {NEAP_COUNTER, "validated", AT(validated), "changes",
-    .doc = "Proposed group changes validated against this member's stack."},
+    .doc = "Number of proposed changes of group-wide settings validated against this member's "
+           "stack."},
   {NEAP_COUNTER, "adopted", AT(adopted), "versions",
-    .doc = "Newer versions of the group settings adopted by this member."},
+    .doc = "Number of times this member adopted a newer version of the group-wide settings."},
   {NEAP_COUNTER, "statuses_received", AT(statuses_received), "messages",
-    .doc = "Reports of a member's current settings version received as coordinator."},
+    .doc = "Number of messages received as coordinator in which a member reported its version of "
+           "the group-wide settings."},
   {NEAP_COUNTER, "apply_failures", AT(apply_failures), "times",
-    .doc = "Times that group settings could not be applied at this member. Each raises a "
-           "warning."},
+    .doc = "Number of times that group-wide settings could not be applied at this member. Each "
+           "raises a warning."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Messages ignored because they belong to another view, round or epoch, or came from "
-           "this member or a non-member."},
+    .doc = "Number of settings messages ignored because they belong to another view, change "
+           "attempt or settings version, or because their sender was a non-member or this member "
+           "itself."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Invalid settings messages dropped."},
+    .doc = "Number of invalid settings messages dropped."},
   {NEAP_END},
 };
 

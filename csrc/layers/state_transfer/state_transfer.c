@@ -47,19 +47,19 @@ static const struct neap_header state_transfer_headers[] = {
 static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_BARRIER,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier",
-    .doc = "How a state requested by this member is made consistent. applied: the provider keeps "
-           "delivering and reports which messages it has applied. barrier: both sides pause "
-           "delivery briefly, which requires the `barrier` layer. A change applies to the next "
-           "transfer."},
+    .doc = "How the state that this member fetches is kept consistent with concurrent "
+           "multicasts. `applied`: the provider keeps delivering and reports which messages the "
+           "state includes. `barrier`: both sides pause delivery briefly, which requires the "
+           "`barrier` layer. A change applies to the next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time that the provider keeps the messages following a state from being "
-           "purged. If the requester has not received them by then, it must restart the "
-           "transfer."},
+    .doc = "Maximum time that the state provider prevents the purging of multicasts that are "
+           "newer than the state it sent. If the requester has not received them by then, it "
+           "must restart the transfer."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "In barrier mode, time to wait for running message callbacks to return before the "
-           "transfer fails."},
+    .doc = "Time to wait for the application's running message callbacks to return before the "
+           "transfer fails. Used only if the `mode` parameter is `barrier`."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time without progress after which a provider aborts a transfer if other requesters "
@@ -67,8 +67,8 @@ static const struct neap_attr state_transfer_attrs[] = {
            "keeps waiting."},
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
-    .doc = "Multicast bytes that the requester buffers during a transfer before it applies "
-           "backpressure to the senders."},
+    .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
+           "applies backpressure to the senders."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
            "change applies to the next transfer."},
@@ -79,38 +79,43 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_GAUGE, "providing", AT(providing), "", .type = NEAP_BOOL,
     .doc = "True while this member is providing its state to another."},
   {NEAP_GAUGE, "queued", AT(queued), "members",
-    .doc = "Members waiting for their turn to fetch the state from this member."},
+    .doc = "Number of members waiting for their turn to fetch the state from this member."},
   {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
     .doc = "Size of the multicasts buffered until the state is installed."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
-    .doc = "Multicasts buffered until the state is installed."},
+    .doc = "Number of multicasts buffered until the state is installed."},
   {NEAP_COUNTER, "requests_sent", AT(requests_sent), "requests",
-    .doc = "State requests sent by this member."},
+    .doc = "Number of state requests sent by this member."},
   {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
-    .doc = "States received and installed."},
-  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers", .doc = "States sent completely."},
-  {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes", .doc = "Bytes of state received."},
-  {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Bytes of state sent."},
+    .doc = "Number of state transfers in which this member received and installed the state."},
+  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers",
+    .doc = "Number of state transfers that this member completed as the provider."},
+  {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes",
+    .doc = "Number of bytes of state received."},
+  {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Number of bytes of state sent."},
   {NEAP_COUNTER, "restarts", AT(restarts), "transfers",
-    .doc = "Transfers restarted because the provider left or refused, the connection was reset, "
-           "or the digest became unusable."},
+    .doc = "Number of transfers restarted because the provider left or refused, the connection "
+           "was reset, or delivery could not resume from the state's digest."},
   {NEAP_COUNTER, "aborts", AT(aborts), "transfers",
-    .doc = "Incoming transfers aborted after the application had started to receive the state."},
+    .doc = "Number of incoming transfers aborted after the application had started to receive "
+           "the state."},
   {NEAP_COUNTER, "refused", AT(refused), "requests",
-    .doc = "State requests that this member refused or aborted as the provider."},
+    .doc = "Number of state requests that this member refused or aborted as the provider."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
-    .doc = "Outgoing transfers invalidated because hold_timeout expired."},
+    .doc = "Number of outgoing transfers invalidated because the requester did not receive the "
+           "multicasts that follow the state within `hold_timeout`."},
   {NEAP_COUNTER, "skipped", AT(skipped), "messages",
-    .doc = "Multicasts not delivered because the received state already includes them."},
+    .doc = "Number of multicasts not delivered because the received state already includes them."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
-    .doc = "Multicasts delivered with the replayed flag because the received state may already "
-           "include them."},
+    .doc = "Number of multicasts delivered to the application with the `replayed` flag set, "
+           "because the received state may already include them."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
-    .doc = "Times the buffer exceeded max_buffered_bytes."},
+    .doc = "Number of times the multicasts buffered during a transfer exceeded "
+           "`max_buffered_bytes`, so that backpressure was applied to the senders."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Messages dropped because they do not belong to a current transfer."},
+    .doc = "Number of messages dropped because they do not belong to a current transfer."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Invalid state transfer messages dropped."},
+    .doc = "Number of invalid state transfer messages dropped."},
   {NEAP_END},
 };
 

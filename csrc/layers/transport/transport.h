@@ -87,7 +87,7 @@ extern const struct neap_header neap_transport_headers[];
 #define NEAP_TRANSPORT_BAD(name, fault, reason)                                                    \
   {                                                                                                \
     NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
-      .doc = "Packets dropped, entirely or in part, because " reason "."                           \
+      .doc = "Number of packets dropped, entirely or in part, because " reason "."                 \
   }
 #define NEAP_TRANSPORT_ATTRS                                                                       \
   {NEAP_PARAM, "max_packet", NEAP_TRANSPORT_AT(max_packet), "bytes", 0, 0, NEAP_PACKET_MAX,        \
@@ -97,8 +97,9 @@ extern const struct neap_header neap_transport_headers[];
            "that fits the interface MTU, up to 61440. A change applies to the next packet."},      \
     {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(cache_max_size), "members",      \
       2000, 1, 4096, .live = NEAP_TICK,                                                            \
-      .doc = "Maximum number of cached physical addresses of non-members. The least recently "     \
-             "used are evicted once a minute, or immediately beyond 1024."},                       \
+      .doc = "Maximum number of cached physical addresses of non-members. Excess addresses are "   \
+             "evicted once a minute, least recently used first, or immediately if more than "      \
+             "1024 are cached."},                                                                  \
     {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(cache_expiration), "ns",       \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
       .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
@@ -107,32 +108,36 @@ extern const struct neap_header neap_transport_headers[];
       NEAP_MS(1), NEAP_S(60), .live = NEAP_NOW,                                                    \
       .doc = "Minimum interval between lookups of the same unknown physical address."},            \
     {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(effective_max_packet), "bytes",         \
-      .doc = "Packet size limit in use: max_packet with auto resolved."},                          \
+      .doc = "Current packet size limit: the `max_packet` parameter, or the computed value if "    \
+             "that is `auto`."},                                                                   \
     {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(cached_addresses), "addresses",             \
-      .doc = "Physical addresses in the address cache."},                                          \
+      .doc = "Number of physical addresses in the address cache."},                                \
     {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(messages_sent), "messages",                  \
-      .doc = "Messages written into outgoing packets."},                                           \
+      .doc = "Number of messages written into outgoing packets."},                                 \
     {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(messages_received), "messages",          \
-      .doc = "Messages decoded from packets and passed up the stack."},                            \
+      .doc = "Number of messages decoded from packets and passed up the stack."},                  \
     {NEAP_COUNTER, "looped_back", NEAP_TRANSPORT_AT(looped_back), "messages",                      \
-      .doc = "Messages delivered to this member itself without using the network."},               \
+      .doc = "Number of messages delivered to this member itself without using the network."},     \
     {NEAP_COUNTER, "single_message_packets", NEAP_TRANSPORT_AT(single_message_packets), "packets", \
-      .doc = "Packets sent with only one message."},                                               \
+      .doc = "Number of packets sent with only one message."},                                     \
     {NEAP_COUNTER, "oversize", NEAP_TRANSPORT_AT(oversize), "messages",                            \
-      .doc = "Messages larger than max_packet, each sent in a packet of its own."},                \
+      .doc = "Number of messages larger than `max_packet`, each sent in a packet of its own."},    \
     {NEAP_COUNTER, "dropped_too_big", NEAP_TRANSPORT_AT(dropped_too_big), "messages",              \
-      .doc = "Messages dropped because, with their headers, they exceed the maximum datagram "     \
-             "size."},                                                                             \
+      .doc = "Number of messages dropped because, with their headers, they exceed the maximum "    \
+             "datagram size."},                                                                    \
     {NEAP_COUNTER, "dropped_no_address", NEAP_TRANSPORT_AT(dropped_no_address), "messages",        \
-      .doc = "Unicasts dropped because the destination's physical address is unknown."},           \
+      .doc = "Number of unicasts dropped because the destination's physical address is "           \
+             "unknown."},                                                                          \
     {NEAP_COUNTER, "address_lookups", NEAP_TRANSPORT_AT(address_lookups), "lookups",               \
-      .doc = "Lookups started for an unknown physical address."},                                  \
+      .doc = "Number of lookups started for an unknown physical address."},                        \
     {NEAP_COUNTER, "dropped_own", NEAP_TRANSPORT_AT(dropped_own), "packets",                       \
-      .doc = "This member's own packets, received back from the network and dropped."},            \
+      .doc = "Number of this member's own packets, received back from the network and dropped."},  \
     {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(dropped_peer_limit), "packets",         \
-      .doc = "Packets dropped because the limit on tracked non-members was reached."},             \
+      .doc = "Number of packets from unknown senders dropped because this member already "         \
+             "tracks the maximum number of senders outside the view."},                            \
     {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(probes_ignored), "messages",                \
-      .doc = "Round-trip time probes received from other programs. Neap does not answer them."},   \
+      .doc = "Number of round-trip time probes received from other programs. Neap does not "       \
+             "answer them."},                                                                      \
     NEAP_TRANSPORT_BAD("short", NEAP_FAULT_SHORT, "they were truncated"),                          \
     NEAP_TRANSPORT_BAD("length", NEAP_FAULT_LENGTH, "a length or count was invalid"),              \
     NEAP_TRANSPORT_BAD("value", NEAP_FAULT_VALUE, "a field was out of range"),                     \

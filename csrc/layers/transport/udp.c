@@ -82,16 +82,17 @@ static const struct neap_attr udp_attrs[] = {
            "JGroups)."},
   {NEAP_PARAM, "bind_addr", AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",
     .validate_text = validate_bind_addr,
-    .doc = "Local IP address of the unicast socket. auto: the address of `interface`, or "
-           "127.0.0.1 if that is not set."},
+    .doc = "Local IP address of the unicast socket. `auto` selects the address of the network "
+           "interface named by the `interface` parameter, or 127.0.0.1 if that is not set."},
   {NEAP_PARAM, "interface", AT(interface), "", .type = NEAP_TEXT, .text = "",
     .validate_text = validate_interface,
-    .doc = "Network interface for multicast, for example eth0. Empty selects the interface that "
-           "has bind_addr."},
+    .doc = "Network interface for multicast, for example eth0. Empty selects the interface whose "
+           "address is the `bind_addr` parameter."},
   {NEAP_PARAM, "bind_port", AT(bind_port), "port", 0, 0, 65535,
     .doc = "Local port of the unicast socket. 0 selects any free port."},
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 10, 0, 1000,
-    .doc = "Number of following ports to try if bind_port is in use. Ignored if bind_port is 0."},
+    .doc = "Number of following ports to try if `bind_port` is in use. Ignored if `bind_port` is "
+           "0."},
   {NEAP_PARAM, "ip_ttl", AT(ip_ttl), "hops", 8, 0, 255,
     .doc = "Time to live of multicast packets. 0 keeps them on this host."},
   {NEAP_PARAM, "receive_buffer", AT(receive_buffer), "bytes", 8u << 20, 0, 1u << 30,
@@ -109,31 +110,34 @@ static const struct neap_attr udp_attrs[] = {
   {NEAP_GAUGE, "local_port", AT(local_port), "port",
     .doc = "Port to which the unicast socket is bound."},
   {NEAP_GAUGE, "effective_receive_buffer", AT(effective_receive_buffer), "bytes",
-    .doc = "Socket receive buffer size reported by the kernel. Automatic window sizes are "
-           "derived from it."},
+    .doc = "Socket receive buffer size reported by the kernel. Send window limits that are set "
+           "to `auto` are derived from it."},
   {NEAP_GAUGE, "effective_send_buffer", AT(effective_send_buffer), "bytes",
     .doc = "Socket send buffer size reported by the kernel."},
-  {NEAP_COUNTER, "packets_sent", AT(counts.packets_sent), "packets", .doc = "UDP datagrams sent."},
+  {NEAP_COUNTER, "packets_sent", AT(counts.packets_sent), "packets",
+    .doc = "Number of UDP datagrams sent."},
   {NEAP_COUNTER, "packets_received", AT(counts.packets_received), "packets",
-    .doc = "UDP datagrams received."},
+    .doc = "Number of UDP datagrams received."},
   {NEAP_COUNTER, "bytes_sent", AT(counts.bytes_sent), "bytes",
     .doc = "Total size of the datagrams sent."},
   {NEAP_COUNTER, "bytes_received", AT(counts.bytes_received), "bytes",
     .doc = "Total size of the datagrams received."},
   {NEAP_COUNTER, "send_blocked", AT(counts.send_blocked), "times",
-    .doc = "Times the socket send buffer was full, so that packets had to be queued."},
+    .doc = "Number of times the socket send buffer was full, so that packets had to be queued."},
   {NEAP_COUNTER, "send_dropped", AT(counts.send_dropped), "packets",
-    .doc = "Packets dropped because both the socket send buffer and the send queue were full."},
+    .doc = "Number of packets dropped because both the socket send buffer and the send queue "
+           "were full."},
   {NEAP_COUNTER, "send_refused", AT(counts.send_refused), "packets",
-    .doc = "Packets that the kernel refused to send, for example because of a firewall rule."},
-  {NEAP_COUNTER, "send_errors", AT(counts.send_errors), "packets",
-    .doc = "Packets that could not be sent for a reason other than full buffers or a firewall "
+    .doc = "Number of packets that the kernel refused to send, for example because of a firewall "
            "rule."},
+  {NEAP_COUNTER, "send_errors", AT(counts.send_errors), "packets",
+    .doc = "Number of packets that could not be sent for a reason other than full buffers or a "
+           "firewall rule."},
   {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "errors",
     .doc = "Socket read errors, usually caused by an ICMP port-unreachable message."},
   {NEAP_COUNTER, "receive_overflow", AT(counts.receive_overflow), "packets",
-    .doc = "Packets dropped by the kernel because the receive buffer was full. Packets coalesced "
-           "by receive offload count as one."},
+    .doc = "Number of packets dropped by the kernel because the receive buffer was full. Packets "
+           "coalesced by receive offload count as one."},
   {NEAP_END},
 };
 

@@ -62,147 +62,164 @@ static const struct neap_header unicast_headers[] = {
 static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
     NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
-    .doc = "Reliability mode for unicasts sent by this member. ack: receivers ack promptly, so a "
-           "lost last message is soon retransmitted. nak: they ack after stable_interval or a "
-           "quarter of the window. A change completes when all receivers have acked it. "
-           "Connections to JGroups members always use ack."},
+    .doc = "Reliability mode for unicasts sent by this member. `ack`: receivers ack promptly, so "
+           "a lost last message is soon retransmitted. `nak`: they ack only after "
+           "`stable_interval`, or when a quarter of the send window is unacked. A change "
+           "completes when all receivers have acked it. Connections to JGroups members always "
+           "use `ack`."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Time that a change of `retransmission` waits for all receivers to ack it. The mode "
-           "changes even on timeout. 0 means no limit."},
+    .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "
+           "parameter (ack or nak mode). The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "sync", AT(sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
-    .doc = "How a receiver that has lost its connection state resynchronizes. timestamp: it "
-           "requests the first seqno. handshake: it negotiates a new connection id. Senders "
-           "support both; timestamp is always used with JGroups members."},
+    .doc = "How a receiver that has lost its connection state resynchronizes. `timestamp`: it "
+           "asks the sender for its first seqno, as in UNICAST3. `handshake`: it negotiates a "
+           "new connection id. Senders support both; `timestamp` is always used with JGroups "
+           "members."},
   {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, 65536, .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "Maximum unacked payload bytes per peer. Receivers ack immediately after an eighth of "
-           "this (a quarter in nak mode). auto (0): 60 % of the socket receive buffer, up to "
-           "4MB."},
+    .doc = "Maximum unacked payload bytes per peer. A receiver acks without delay once an eighth "
+           "of this amount is unacked (a quarter in nak mode). auto (0): 60 % of the socket "
+           "receive buffer, up to 4MB."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
-           "last unacked message. In nak mode, the latter can reach four times stable_interval."},
+           "last unacked message. If the `retransmission` parameter is `nak`, those "
+           "retransmissions can be up to 4 * `stable_interval` apart."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
   {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
-           "timeout grows with the round-trip time, up to xmit_interval."},
+           "timeout grows with the round-trip time, up to `xmit_interval`."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
            "disables the delay."},
   {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Ack delay in nak mode. The sender waits longer than this before it retransmits its "
-           "last message, so it determines how quickly the loss of that message is repaired."},
+    .doc = "Maximum time that a receiver delays an ack when the sender's `retransmission` "
+           "parameter is `nak`. The sender waits longer than this before it retransmits its last "
+           "message, so it determines how quickly the loss of that message is repaired."},
   {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
-    .doc = "Number of processed messages after which an ack is sent immediately in ack mode. Nak "
-           "mode uses a quarter of window_messages instead."},
+    .doc = "Number of processed messages after which a receiver acks without delay. If the "
+           "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
+           "instead."},
   {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
-    .doc = "Maximum seqno range covered by one NAK. The rest is requested one round trip later."},
+    .doc = "Maximum seqno range covered by one NAK. The rest of a larger gap is requested one "
+           "round trip later."},
   {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Interval between repeated resynchronization requests to the same peer."},
   {NEAP_PARAM, "max_buffered_early", AT(max_buffered_early), "messages", 64, 0, 65536,
     .live = NEAP_NOW,
-    .doc = "Maximum number of messages buffered per peer before its connection is established. "
-           "Others are dropped and retransmitted later. 0 disables this buffer."},
+    .doc = "Maximum number of incoming messages buffered per peer before its connection is "
+           "established. Further messages are dropped and retransmitted later. 0 disables this "
+           "buffer."},
   {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3, .live = NEAP_TICK,
     .doc = "Seqno of the first message of a connection, for testing large seqnos."},
   {NEAP_PARAM, "first_conn_id", AT(first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
     .live = NEAP_TICK, .doc = "Id of the first connection to a peer, for testing id wraparound."},
   {NEAP_PARAM, "first_timestamp", AT(first_timestamp), "timestamp", 1, 0, UINT32_MAX,
     .live = NEAP_NO,
-    .doc = "Initial logical timestamp of acks and sync requests, for testing wraparound."},
+    .doc = "Initial value of the counter that timestamps acks and resynchronization requests. "
+           "Set it only to test wraparound."},
   {NEAP_PARAM, "conn_expiry_timeout", AT(conn_expiry_timeout), "ns", NEAP_S(120), 0, NEAP_S(86400),
     .live = NEAP_TIMER,
     .doc = "Idle time after which a connection without unacked messages expires. It is closed "
-           "conn_close_timeout later. 0 disables expiry."},
+           "`conn_close_timeout` later. 0 disables expiry."},
   {NEAP_PARAM, "conn_close_timeout", AT(conn_close_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Time to keep the state of closed connections and of peers that left the view (the "
-           "latest 512). A peer that returns later may cause a duplicate delivery. 0 means no "
-           "time limit."},
+    .doc = "Time to keep the state of closed connections and of peers that left the view. At "
+           "most the 512 most recently departed peers are kept. If a peer returns after its "
+           "state was discarded, a message may be delivered twice. 0 means no time limit."},
   {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time for which messages to a non-member are retransmitted. 0 sends them only once."},
 
   {NEAP_GAUGE, "unacked", AT(unacked), "messages",
-    .doc = "Messages sent and not yet acked, over all connections."},
+    .doc = "Number of messages sent and not yet acked, over all connections."},
   {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes",
-    .doc = "Payload bytes sent and not yet acked, over all connections."},
+    .doc = "Number of payload bytes sent and not yet acked, over all connections."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
-    .doc = "Out-of-order messages buffered behind a gap."},
+    .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
   {NEAP_GAUGE, "buffered_early", AT(buffered_early), "messages",
-    .doc = "Messages buffered until their connection is established."},
+    .doc = "Number of messages buffered until their connection is established."},
   {NEAP_GAUGE, "send_connections", AT(send_connections), "connections",
-    .doc = "Open outgoing connections."},
+    .doc = "Number of open outgoing connections."},
   {NEAP_GAUGE, "receive_connections", AT(receive_connections), "connections",
-    .doc = "Open incoming connections."},
+    .doc = "Number of open incoming connections."},
   {NEAP_GAUGE, "mode_pending", AT(mode_pending), "connections",
-    .doc = "Connections whose receiver has not yet acked the latest change of `retransmission`."},
-  {NEAP_COUNTER, "sent", AT(sent), "messages", .doc = "Unicasts sent, excluding retransmissions."},
+    .doc = "Number of connections whose receiver has not yet acked the latest change of the "
+           "`retransmission` parameter."},
+  {NEAP_COUNTER, "sent", AT(sent), "messages",
+    .doc = "Number of unicasts sent, excluding retransmissions."},
   {NEAP_COUNTER, "received", AT(received), "messages",
-    .doc = "Unicasts accepted from peers, excluding duplicates and dropped messages."},
+    .doc = "Number of unicasts accepted from peers, excluding duplicates and dropped messages."},
   {NEAP_COUNTER, "looped_back", AT(looped_back), "messages",
-    .doc = "Unicasts that this member sent to itself."},
+    .doc = "Number of unicasts that this member sent to itself."},
   {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
-    .doc = "Acks sent for processed unicasts."},
+    .doc = "Number of acks sent for processed unicasts."},
   {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
-    .doc = "Acks received from peers."},
+    .doc = "Number of acks received from peers."},
   {NEAP_COUNTER, "xmit_rsps_sent", AT(xmit_rsps_sent), "messages",
-    .doc = "Messages retransmitted at a peer's request."},
+    .doc = "Number of messages retransmitted at a peer's request."},
   {NEAP_COUNTER, "tail_xmits", AT(tail_xmits), "messages",
-    .doc = "Messages retransmitted because an ack was overdue or did not cover the last message."},
+    .doc = "Number of messages retransmitted because an ack was overdue or did not cover the "
+           "last message."},
   {NEAP_COUNTER, "xmit_reqs_sent", AT(xmit_reqs_sent), "messages",
-    .doc = "Retransmission requests (NAKs) sent."},
+    .doc = "Number of retransmission requests (NAKs) sent."},
   {NEAP_COUNTER, "xmit_reqs_received", AT(xmit_reqs_received), "messages",
-    .doc = "Retransmission requests (NAKs) received."},
+    .doc = "Number of retransmission requests (NAKs) received."},
   {NEAP_COUNTER, "first_seqno_reqs_sent", AT(first_seqno_reqs_sent), "messages",
-    .doc = "Requests sent for the first seqno of a peer's connection."},
+    .doc = "Number of requests sent for the first seqno of a peer's connection."},
   {NEAP_COUNTER, "first_seqno_reqs_received", AT(first_seqno_reqs_received), "messages",
-    .doc = "Requests received for the first seqno of a connection."},
+    .doc = "Number of requests received for the first seqno of a connection."},
   {NEAP_COUNTER, "first_seqno_rsps_sent", AT(first_seqno_rsps_sent), "messages",
-    .doc = "Responses sent to inform a peer of the first seqno in the send window."},
+    .doc = "Number of responses sent to inform a peer of the first seqno in the send window."},
   {NEAP_COUNTER, "syncs_sent", AT(syncs_sent), "messages",
-    .doc = "Resynchronization handshake requests sent."},
+    .doc = "Number of resynchronization handshake requests sent."},
   {NEAP_COUNTER, "syncs_received", AT(syncs_received), "messages",
-    .doc = "Resynchronization handshake requests received."},
+    .doc = "Number of resynchronization handshake requests received."},
   {NEAP_COUNTER, "mode_changes", AT(mode_changes), "changes",
-    .doc = "Changes of this member's retransmission mode, counted once per peer."},
+    .doc = "Number of times this member switched between ack and nak mode (the `retransmission` "
+           "parameter), counted once per peer."},
   {NEAP_COUNTER, "peer_mode_changes", AT(peer_mode_changes), "changes",
-    .doc = "Retransmission mode changes received from peers."},
+    .doc = "Number of times a peer announced a switch between ack and nak mode."},
   {NEAP_COUNTER, "mode_changes_completed", AT(mode_changes_completed), "changes",
-    .doc = "Changes of `retransmission` that were acked by all receivers or timed out."},
-  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages", .doc = "Duplicate unicasts dropped."},
+    .doc = "Number of changes of the `retransmission` parameter that were acked by all receivers "
+           "or timed out."},
+  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
+    .doc = "Number of duplicate unicasts dropped."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Outdated acks and messages of earlier connections that were ignored."},
+    .doc = "Number of outdated acks and messages of earlier connections that were ignored."},
   {NEAP_COUNTER, "dropped_backpressure", AT(dropped_backpressure), "messages",
-    .doc = "Unicasts dropped because the application was not keeping up. They are requested "
-           "again later."},
+    .doc = "Number of unicasts dropped because the application was not keeping up. They are "
+           "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(dropped_out_of_window), "messages",
-    .doc = "Unicasts dropped for being more than two windows ahead. They are requested again "
-           "later."},
+    .doc = "Number of unicasts dropped because they were ahead of the next expected message by "
+           "more than twice the window size. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
-    .doc = "Messages that arrived before their connection was established and were dropped, "
-           "because the buffer was full or that connection never opened."},
+    .doc = "Number of messages that arrived before their connection was established and were "
+           "dropped, because the buffer was full or that connection never opened."},
   {NEAP_COUNTER, "resets", AT(resets), "connections",
-    .doc = "Connections closed with unacked messages."},
+    .doc = "Number of connections closed with unacked messages."},
   {NEAP_COUNTER, "send_connections_closed", AT(send_connections_closed), "connections",
-    .doc = "Outgoing connections closed by a timeout, an operation or a send window overflow."},
+    .doc = "Number of outgoing connections closed by a timeout, a manual request or a send "
+           "window overflow."},
   {NEAP_COUNTER, "receive_connections_closed", AT(receive_connections_closed), "connections",
-    .doc = "Incoming connections closed. Their last seqno is remembered for conn_close_timeout."},
+    .doc = "Number of incoming connections closed. Their last seqno is remembered for "
+           "`conn_close_timeout`."},
   {NEAP_COUNTER, "window_skips", AT(window_skips), "times",
-    .doc = "Times a receive window skipped ahead over messages that had been acked earlier."},
+    .doc = "Number of times a receive window skipped messages that the sender had already "
+           "purged, because this member acked them before it lost its connection state."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
-    .doc = "Messages with an invalid header or NAK."},
+    .doc = "Number of messages with an invalid header or NAK."},
   {NEAP_END},
 };
 

@@ -93,17 +93,18 @@ return neap.layer "fifo_lua" {
 
   attrs = {
     param { "window", unit = "messages", default = 64, min = 1, max = MAX_WINDOW, live = "now",
-      doc = "Maximum distance between a missing message and newer ones from the same sender "
-        .. "before the gap is skipped. Lowering it does not discard buffered messages." },
+      doc = "Maximum number of seqnos by which a sender's messages may run ahead of a missing "
+        .. "one before that one is skipped. Lowering it does not discard buffered messages." },
     param { "gap_timeout", unit = "ns", default = "50ms", min = "1ms", max = "60s", live = "now",
       doc = "Time to wait for a missing message before skipping it. A change applies the next "
         .. "time the timer starts." },
     gauge { "buffered", unit = "messages",
-      doc = "Out-of-order messages buffered behind a gap." },
+      doc = "Number of out-of-order messages waiting for an earlier, missing message." },
     counter { "skipped", unit = "messages",
-      doc = "Missing messages that were skipped." },
+      doc = "Number of missing messages that were skipped." },
     counter { "stale", unit = "messages",
-      doc = "Messages dropped because they were duplicates or had already been skipped." },
+      doc = "Number of messages dropped because they were duplicates or had already been "
+        .. "skipped." },
   },
 
   open = function(self) self.send_seqno = 0 end,
