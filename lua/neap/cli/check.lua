@@ -46,7 +46,7 @@ local function check_rules(name, description, problems)
   sim:close()
 end
 
---- Runs the command.
+--- Runs `neap check`, which validates each stack and prints its errors or its guarantees.
 ---@param args { stacks: string[] }
 ---@return integer status 1 if any stack is invalid
 function check.main(args)

@@ -8,8 +8,8 @@ local wire_format = require "neap.wire.format"
 
 local decode = {}
 
-local INDENT = (" "):rep(7) -- Clears the column of frame numbers.
-local JSON_DIGITS = 14 -- Keeps the microseconds of timestamps in long captures.
+local INDENT = (" "):rep(7) -- Indents message lines past the column of frame numbers.
+local JSON_DIGITS = 14 -- Significant digits in JSON: enough for timestamps with microseconds.
 
 -- Records the member names that discovery and merge messages announce.
 local function learn_names(names, message)
@@ -33,7 +33,7 @@ local function add_messages(lines, names, messages, indent)
   end
 end
 
---- Formats an item as a summary line followed by one line per message.
+--- Formats a captured packet or TCP frame as a summary line followed by one line per message.
 ---@param item wire.Item
 ---@param names table<string, string> member names by address; updated from the item's messages
 ---@return string[] lines
@@ -119,7 +119,7 @@ local function format_totals(counts)
   return text
 end
 
---- Runs the command.
+--- Runs `neap decode`, which prints the packets of a capture file.
 ---@param args { file: string, json: boolean? }
 ---@return integer status 1 if a packet could not be decoded, 2 if the file could not be read
 ---@return string? error

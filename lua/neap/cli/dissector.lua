@@ -4,7 +4,7 @@ local generate = require "neap.wire.wireshark.generate"
 
 local dissector = {}
 
---- Runs the command.
+--- Runs `neap dissector`, which prints a Wireshark dissector to standard output.
 ---@return integer status
 function dissector.main()
   io.write(generate.dissector())

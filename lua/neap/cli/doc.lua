@@ -5,7 +5,7 @@ local pages = require "neap.doc.pages"
 
 local doc = {}
 
---- Runs the command.
+--- Runs `neap doc`, which writes the reference pages. With `check`, only reports outdated ones.
 ---@param args { check: boolean? }
 ---@return integer status
 ---@return string? error

@@ -1,4 +1,4 @@
--- neap help: describes a subcommand or any topic of neap.doc.help.
+-- neap help: describes a subcommand, layer, attribute, guarantee, stack or Lua function.
 
 local syntax = require "neap.cli.syntax"
 local topics = require "neap.doc.help"
@@ -7,7 +7,7 @@ local help = {}
 
 local WIDTH = 100
 
---- Runs the command.
+--- Runs `neap help`, which prints the help for a topic, or an overview if none is given.
 ---@param args { topic: string? }
 ---@return integer status
 ---@return string? error

@@ -8,8 +8,8 @@ end
 
 local cli = require "neap.cli"
 
--- An error located in Neap's own source is a bug and gets a traceback. Any other error is about
--- the user's input. Its location is "?" if no script of the user is running.
+-- Formats an uncaught error. One located in Neap's own source is a bug and gets a traceback. Any
+-- other is caused by the user's input and is printed as is, minus an unknown-location prefix "?: ".
 local function describe_error(err)
   local text = tostring(err)
   if text:find "^[^%s:]+%.lua:%d+: " and text:find(root, 1, true) then

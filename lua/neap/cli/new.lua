@@ -116,7 +116,7 @@ local TEMPLATES = {
   { suffix = "_stack.lua", text = STACK },
 }
 
--- In a stack file, these names would hide a layer of the same name.
+-- Names that are predefined in stack files. A layer with such a name could not be used there.
 local RESERVED = keys.set { "after", "before", "env", "extend", "neap", "plugin", "remove",
   "replace", "stack" }
 
@@ -137,7 +137,7 @@ local function check_name(name)
   if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
 end
 
---- Runs the command. Never overwrites a file.
+--- Runs `neap new layer`, which writes a layer, a spec and a stack file. Never overwrites a file.
 ---@param args { name: string }
 ---@return integer status
 ---@return string? error

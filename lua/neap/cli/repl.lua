@@ -67,8 +67,8 @@ local function run_live(options)
   end
   local watch = core.line_watch(world.handle)
   local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
-  -- A regular file cannot be polled, so `watch` is not set for it. In that case the event loop
-  -- runs once between lines.
+  -- `watch` polls standard input. It is not set if the input is a regular file, which cannot be
+  -- polled. In that case the event loop runs once between lines.
   local result = reader.read(self, function()
     if watch then
       world:drive(math.huge, false, core.line_input)
@@ -76,7 +76,8 @@ local function run_live(options)
       world:drive(world:now())
     end
   end, function(finished)
-    -- While a command is waiting, unread input would wake the event loop continuously.
+    -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
+    -- wake the event loop continuously.
     if watch then core.line_unwatch(watch) end
     world:drive(math.huge, false, finished)
     watch = watch and core.line_watch(world.handle)
@@ -89,7 +90,7 @@ local function run_live(options)
   return result
 end
 
---- Runs the command.
+--- Runs `neap repl` and returns when the user leaves the REPL.
 ---@param options table the arguments declared in syntax.lua
 ---@return integer status
 ---@return string? error

@@ -22,7 +22,8 @@ local function parse_condition(text)
   return condition
 end
 
--- Returns handlers for any member name. They print delivered messages once the REPL is open.
+-- Returns a table that yields channel handlers for any member name. The handlers print delivered
+-- messages once the REPL is open (state.verbose).
 local function handlers_for(state)
   return setmetatable({}, { __index = function(_, name)
     return { message = function(msg)
@@ -49,7 +50,8 @@ local function describe_outcome(player, result)
     :format(at, player.hash, player.recorded_hash)
 end
 
--- The application is not part of a recording, so its error can be printed but not raised again.
+-- Prints the error that the recorded run raised. A replay cannot raise it again, because the
+-- application's code is not recorded.
 local function print_recorded_error(raised)
   print(("the recorded run raised an error at %s: %s")
     :format(quantity.short(quantity.time(raised.time)), errors.trimmed(raised.text)))
@@ -60,7 +62,7 @@ local function write_report(sim, options)
   print(ok and "wrote " .. options.report or detail)
 end
 
---- Runs the command. Raises an error if the recording or an option's value is invalid.
+--- Runs `neap replay`. Raises an error if the recording or an option's value is invalid.
 ---@param options table the arguments declared in syntax.lua
 ---@return integer status 1 if the replay diverged
 function command.main(options)
@@ -77,7 +79,7 @@ function command.main(options)
   if player.raised then print_recorded_error(player.raised) end
   if options.report then write_report(player.sim, options) end
   if options.repl or ok and result ~= "end" then
-    local sim = player.sim -- The REPL can access its caller's locals.
+    local sim = player.sim -- The REPL sees its caller's locals, so the user can type `sim`.
     state.verbose = true
     require("neap").repl(sim)
   end

@@ -11,7 +11,8 @@ local function add_script_directory(path)
   if entry and package.path:sub(1, #entry) ~= entry then package.path = entry .. package.path end
 end
 
--- Message handler for the script. error(nil) means that the failure has already been reported.
+-- The xpcall handler for the script: adds a traceback to an error. A nil error is left alone; it
+-- means that the failure has already been reported.
 local function add_traceback(value)
   if value == nil then return nil end
   local rethrown = errors.rethrown
@@ -30,7 +31,8 @@ function run.script(path, arguments)
     io.stderr:write("neap: ", load_error, "\n")
     return false
   end
-  -- Load Neap first, so that a neap.lua next to the script (the dissector, say) cannot shadow it.
+  -- Load Neap before extending the module path, so that an unrelated neap.lua in the script's
+  -- directory (such as the Wireshark dissector) cannot shadow it.
   require "neap"
   add_script_directory(path)
   rawset(_G, "arg", { [0] = path, launcher = "neap run", unpack(arguments) })
@@ -42,7 +44,7 @@ function run.script(path, arguments)
   return false
 end
 
---- Runs the command.
+--- Implements `neap run`. With `repl`, a REPL may attach to the process while the script runs.
 ---@param args { file: string, args: string[], repl: boolean? }
 ---@return integer status
 function run.main(args)

@@ -18,7 +18,7 @@ local function print_layer(layer)
   if #rows > 0 then io.write(format.columns(rows), "\n") end
 end
 
---- Runs the command.
+--- Runs `neap show`, which prints the parameters of a stack, or its errors if it is invalid.
 ---@param args { stack: string }
 ---@return integer status
 function show.main(args)

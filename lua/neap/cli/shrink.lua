@@ -18,7 +18,8 @@ local function write(path, text)
   if not ok then errors.raise("shrink: cannot write %s", err) end
 end
 
--- The script for a child process. Its result file holds the summary of a failure, or is empty.
+-- The script that runs one scenario in a child process. It writes the failure summary to a result
+-- file, or an empty file if the scenario passes.
 local CHILD_SCRIPT = [[
 local spec = assert(loadstring(%q, "=scenario"))()
 spec.report = false
@@ -27,8 +28,8 @@ if failure then os.remove(failure.recording) end
 assert(require("neap.base.fs").write_file(%q, failure and failure.summary or ""))
 ]]
 
--- Runs a case in a child process. Returns the failure message, or nil if it passes.
--- If the child ends without a verdict, returns nil and its output.
+-- Runs a test case in a child process. Returns the failure message, or nil if it passes. If the
+-- child exits without reporting either outcome, returns nil and the child's output.
 local function run_in_child(case, title)
   -- Use an empty directory, because `neap run` adds the script's directory to the module path.
   local directory = os.tmpname()
@@ -53,7 +54,8 @@ end
 -- Two failures count as the same if their messages differ only in numbers.
 local function mask_numbers(text) return (text:gsub("%d+", "0")) end
 
--- Returns the minimized case and its failure message, or nil if the original case passes.
+-- Minimizes a failing test case, running each attempt in a child process. Returns the smallest case
+-- and its failure message, or nil if the original case passes.
 local function shrink_in_children(case, title, tries)
   local first, output = run_in_child(case, title)
   if output then
@@ -67,7 +69,8 @@ local function shrink_in_children(case, title, tries)
   return small, first
 end
 
--- Like shrink_in_children, but runs the candidates in this process.
+-- Minimizes a failing test case in this process. Returns the smallest case and its diagnosis, or
+-- nil if the original case passes.
 local function shrink_in_process(case, title, tries)
   local spec = assert(loadstring(from_recording.definition(case, title)))()
   spec.shrink = tries
@@ -79,7 +82,7 @@ local function shrink_in_process(case, title, tries)
   return failure.case, failure.diagnosis
 end
 
--- Explains why the scenario passes although the recorded run may have failed.
+-- Returns the message to print when the scenario generated from a recording does not fail.
 local function explain_no_failure(path, case, player)
   local text = ("%s: no failure occurs when the recorded steps run as a scenario, without the "
     .. "application%s"):format(path,
@@ -96,7 +99,7 @@ local function explain_no_failure(path, case, player)
     player.raised.text:match "^[^\n]*", path, tostring(quantity.time(player.raised.time)))
 end
 
---- Runs the command. Raises an error if a file cannot be read or written.
+--- Runs `neap shrink`. Raises an error if a file cannot be read or written.
 ---@param options { file: string, out: string?, tries: number }
 ---@return integer status 1 if the failure cannot be reproduced
 function command.main(options)

@@ -5,7 +5,7 @@ local run = require "neap.cli.run"
 
 local sim = {}
 
---- Runs the command.
+--- Implements `neap sim`: runs a script once per seed and reports the seeds that fail.
 ---@param args { file: string, args: string[], seeds: { first: integer, last: integer } }
 ---@return integer status
 ---@return string? error

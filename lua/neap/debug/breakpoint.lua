@@ -1,4 +1,5 @@
--- The debugger methods of a simulation: breakpoints, single-stepping and editing held messages.
+-- The debugger methods of a simulation: breakpoints, single-stepping and editing "held" messages,
+-- which are those that a layer was about to process when a breakpoint was hit.
 --
 --     sim:stop_when { member = "bob", layer = "nakack", type = "msg", seqno = 5 }
 --     sim:run "1s"          -- returns nil, "stopped", where; the batch is still in the mailbox
@@ -26,7 +27,7 @@ local trace = require "neap.debug.trace"
 
 local breakpoint = {}
 
--- Options of stop_when that are not terms of the trace filter.
+-- Options of sim:stop_when that are handled here instead of being passed to the C event filter.
 local NON_FILTER_OPTIONS = keys.set { "above", "below", "violation", "counter", "times", "where" }
 
 -- Arbitrary, generous limits that keep sim:step and sim:run_until from running forever.
@@ -40,7 +41,8 @@ local function name_of(member)
   return type(member) == "table" and member.name or member
 end
 
--- Accepts counter = "bob.nakack.missing", or separate member, layer and counter options.
+-- Returns the member, layer and attribute that a counter breakpoint watches. The options give them
+-- either separately or as counter = "bob.nakack.missing".
 local function parse_counter(options)
   local member, layer, counter = tostring(options.counter):match "^([^.]+)%.([^.]+)%.([^.]+)$"
   member, layer = member or name_of(options.member), layer or options.layer
@@ -78,7 +80,8 @@ local function parse_limit(value)
   return value
 end
 
--- Returns the breakpoint definition and the filter terms for core.stop_add.
+-- Converts the options of sim:stop_when to the arguments of core.stop_add: a breakpoint definition
+-- and an event filter of the form { name, value, ... }.
 local function parse_condition(sim, options)
   local stop = { kind = C.NEAP_BREAK_ON_TRACE, times = options.times }
   if options.violation then
@@ -99,7 +102,7 @@ local function parse_condition(sim, options)
   return stop, { "member", member, "layer", layer }
 end
 
--- Formats the options as they were written, for sim:stops.
+-- Formats a breakpoint's options as `name = value, ...`, for the list that sim:stops returns.
 local function format_condition(options)
   local parts = {}
   for _, name in ipairs(keys.sorted(options)) do
@@ -112,7 +115,8 @@ local function format_condition(options)
   return table.concat(parts, ", ")
 end
 
--- Wraps a predicate so that it cannot send or reconfigure, because it runs in the middle of a turn.
+-- Wraps a breakpoint's `where` predicate so that sending or reconfiguring from it raises an error.
+-- The predicate runs while the engine is in the middle of processing a protocol stack.
 local function forbid_inputs(world, where)
   return function(event)
     local tracked = world.tracks_input
@@ -246,7 +250,7 @@ function Sim:stopped()
   return where and setmetatable(where, StopLocation)
 end
 
---- Tests whether the last run ended at a breakpoint or after a step, possibly with work pending.
+--- Tests whether the simulation is stopped at a breakpoint or after a single step.
 ---@package
 ---@return boolean
 function Sim:halted() return self.world.halted end
@@ -262,7 +266,8 @@ end
 
 -- ---- Stepping -----------------------------------------------------------------------------------
 
--- The result of sim:step. The field `empty` is printed if the list has no events.
+-- Metatable of the list of trace events that sim:step returns. A list without events prints as the
+-- text in its field `empty`.
 local EventList = {}
 EventList.__index = EventList
 
@@ -273,7 +278,7 @@ function EventList:__tostring()
   return table.concat(lines, "\n")
 end
 
--- Calls f(events) and returns `events`, the trace events that occurred during the call.
+-- Calls f(events) with tracing on. Returns `events`, the list of trace events during the call.
 local function collect_events(sim, f)
   local events = setmetatable({ empty = "no trace events in this step" }, EventList)
   local t = trace.new(sim.world, { count = MAX_STEP_EVENTS, time = TIME_LIMIT,
@@ -287,7 +292,8 @@ local function collect_events(sim, f)
   return events
 end
 
--- Runs one step. If `again` is given, continues until it returns false or a breakpoint is hit.
+-- Advances the simulation by one step, but not past time `goal`. If the function `again` is given,
+-- keeps stepping until it returns false or a breakpoint is hit.
 local function run_steps(sim, goal, again)
   local stepping = { once = true, again = again and function()
     return not core.halted(sim.handle) and again()
@@ -297,9 +303,9 @@ local function run_steps(sim, goal, again)
   return sim.world:drive(goal or math.huge, false, nil, stepping)
 end
 
---- Lets a paused member process one item: the rest of its turn, a packet or an expired timer.
---- Time and all other members stay frozen. The call is an input: it is recorded and affects the
---- hash. sim:step does the same and also returns the trace events.
+--- Lets a paused member finish its interrupted work, or process one packet or expired timer. Time
+--- and all other members stay frozen. The call is recorded for replay and affects sim:hash.
+--- sim:step does the same and also returns the trace events.
 ---@api sim:step_paused
 ---@param member string|neap.Channel
 ---@return boolean|nil progressed false if nothing was pending; nil on failure
@@ -325,16 +331,17 @@ local function step_member(sim, name, events)
   if done ~= nil then return end
   local before = core.turns(sim.handle, name)
   if not before then errors.raise("step: unknown member '%s' (%s)", name, code) end
-  local remaining = MAX_STEPS_UNTIL_TURN -- The member is not paused, so the others run too.
+  -- The member is not paused, so step the whole simulation until the member's stack has run.
+  local remaining = MAX_STEPS_UNTIL_TURN
   run_steps(sim, nil, function()
     remaining = remaining - 1
     return remaining > 0 and core.turns(sim.handle, name) == before
   end)
 end
 
---- Advances the simulation by one turn, packet, timer or round of application callbacks.
---- With a member, runs until that member has had a turn. If the member is paused, it processes one
---- pending item while the others stay frozen (see sim:step_paused).
+--- Advances the simulation by one step. A step is a packet, a timer, the pending application
+--- callbacks, or a turn (one stack processing its queued messages). With `member`, runs until that
+--- member has had a turn. If the member is paused, it alone takes a step (see sim:step_paused).
 ---@api sim:step
 ---@param member? string|neap.Channel
 ---@return neap.TraceEvent[] events what happened; `tostring` gives one line per event
@@ -370,7 +377,7 @@ function Sim:run_until(f, limit)
   return nil, "timeout"
 end
 
---- Returns the current position in the run, for sim:run_to.
+--- Returns how far the simulation has progressed (its time and step count), for sim:run_to.
 ---@api sim:position
 ---@return table position plain data that is valid in every run with the same seed and inputs
 function Sim:position()
@@ -383,7 +390,8 @@ local function is_at(sim, position)
   return steps == position.steps and items == (position.items or 0)
 end
 
---- Runs to a position taken from another run with the same seed and inputs. Ignores breakpoints.
+--- Advances to a point that sim:position returned in another simulation. Both must have the same
+--- seed and inputs. Ignores breakpoints.
 ---@api sim:run_to
 ---@param position table result of sim:position
 ---@return true|nil ok
@@ -407,7 +415,8 @@ end
 
 -- ---- Held messages ------------------------------------------------------------------------------
 
--- Uses the dissector for headers that C decoded only in part, and indexes all headers by name.
+-- Makes each header's fields available as message[header name]. Headers that C could decode only in
+-- part are decoded again with the Lua packet dissector.
 local function decode_headers(message)
   local packet
   for _, header in ipairs(message.headers) do
@@ -453,7 +462,7 @@ function HeldMessages:__tostring()
   return table.concat(lines, "\n")
 end
 
---- Returns copies of the messages in the mailbox at which a breakpoint stopped the simulation.
+--- Returns copies of the messages that a layer was about to process when a breakpoint was hit.
 --- Each has `from`, `to`, `body`, `oob`, `internal` and the list `headers`. Header fields are also
 --- available by header name, as in `sim:held()[1].nakack.seqno`.
 ---@api sim:held
@@ -489,7 +498,7 @@ function Sim:held_drop(index) return change_held(self, "drop", index) end
 ---@return true ok
 function Sim:held_duplicate(index) return change_held(self, "duplicate", index) end
 
---- Removes a held message from its batch and returns it to the same mailbox after a delay.
+--- Delays a message that is held at a breakpoint: the same layer receives it after `time`.
 --- Raises an error if there is no such message.
 ---@api sim:held_delay
 ---@param index integer position in sim:held()

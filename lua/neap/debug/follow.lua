@@ -20,10 +20,11 @@ local errors = require "neap.base.errors"
 
 local follow = {}
 
-local RING_SIZE = 16384 -- Trace events: about a thousand batches through a typical stack.
+-- Number of trace events to retain: enough for about a thousand batches through a typical stack.
+local RING_SIZE = 16384
 local MAX_BODY_SHOWN = 40
 
--- Sorts entries that have the same time so that causes come before their effects.
+-- Sort order of timeline entries that have the same time, so that causes precede their effects.
 local ORDER = { sent = 1, packet = 2, control = 3, received = 4, delivered = 5, stable = 6 }
 
 --- Starts retaining trace events, so that sim:follow can show arrivals, drops and deliveries.
@@ -66,7 +67,7 @@ local function member_names(sim)
   return names
 end
 
--- Returns the packet log with decoded messages. message.by_name indexes the headers.
+-- Returns the packet log with decoded messages. message.by_name maps header names to headers.
 local function decode_log(sim)
   local list = {}
   for index, packet in ipairs(sim:log()) do
@@ -84,8 +85,9 @@ end
 
 -- ---- Building the timeline ----------------------------------------------------------------------
 
--- A list of entries. `first` and `last` are the seqno range of the message, and `destinations`
--- holds the set of members that each transmission was sent to.
+-- The result of sim:follow: a list of what happened to the message `target`. `first` and `last` are
+-- its seqnos, which differ if it is fragmented. `destinations` maps each transmission of the
+-- message to the set of members that it was sent to.
 local Timeline = {}
 Timeline.__index = Timeline
 
@@ -100,11 +102,12 @@ local function add_once(self, key, ...)
   add(self, ...)
 end
 
--- The header that numbers each kind of message, and the header types that carry its payload.
+-- For multicasts and unicasts: the header that holds the seqno, and its types that carry data.
 local MULTICAST = { header = "nakack", data_types = { msg = true, xmit_rsp = true } }
 local UNICAST = { header = "unicast", data_types = { data = true } }
 
--- Returns the seqno of a data message in the target's stream, or nil for any other message.
+-- Returns the seqno of `message` if it is a data message with the same sender and destination as
+-- the message being followed. Otherwise returns nil.
 local function seqno_in(self, packet, message)
   local header = message.by_name[self.stream.header]
   if not header or not self.stream.data_types[header.type_name] then return end
@@ -115,7 +118,8 @@ local function seqno_in(self, packet, message)
   if from == self.target.from then return header.fields.seqno end
 end
 
--- Sets the target's seqno to that of the last logged message with the target's body.
+-- Finds the message to follow when the user gave a body instead of a seqno. Sets self.target.seqno
+-- from the last message with that body in the packet log.
 local function find_body(self, packets)
   for _, packet in ipairs(packets) do
     for _, message in ipairs(packet.messages) do
@@ -127,7 +131,8 @@ local function find_body(self, packets)
   errors.raise("follow: the packet log has no message from %s with this body", self.target.from)
 end
 
--- Determines the seqno range. If the target is a fragment, the range covers the whole message.
+-- Sets self.first and self.last to the seqno range of the message being followed. If that message
+-- is a fragment, the range covers all fragments of the original message.
 local function find_fragments(self, packets)
   local id, count
   self.first, self.last = self.target.seqno, self.target.seqno
@@ -239,18 +244,18 @@ local function add_stability(self, packet, message)
   end
 end
 
--- The stage that a message has reached when it enters each layer.
+-- The text that the timeline shows when a received message enters each of these layers.
 local STAGES = { nakack = "arrived", unicast = "arrived", frag = "reassembled", app = "delivered" }
--- Other header types, such as acks, mention a seqno without carrying the message.
+-- Header types that carry the message itself. Others, such as acks, only refer to its seqno.
 local DATA_TYPES = { msg = true, xmit_rsp = true, data = true }
 
--- Adds what happened to the message inside the members' stacks.
+-- Adds the message's arrival, reassembly, delivery or drop at each member to the timeline.
 local function add_trace_events(self)
   local to = self.target.to
   local events = core.trace_find(self.sim.handle, self.target.from, self.stream.header, self.first,
     self.last)
-  -- A batch is traced as a seqno range, which may still span a message that was just dropped from
-  -- it. Batches are therefore ignored for the rest of that turn.
+  -- The engine turn in which a layer dropped the message. Later batches in that turn are ignored: a
+  -- trace event has only a batch's first and last seqno, so it may seem to include the message.
   local drop_turn
   for _, event in ipairs(events) do
     local stage, is_data = STAGES[event.layer], DATA_TYPES[event.type]

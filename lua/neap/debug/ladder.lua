@@ -21,18 +21,20 @@ local LANE_WIDTH = 8
 local MAX_LANES = 8
 local MAX_REMARKS = 8
 local DEFAULT_PACKETS = 30
-local MAX_ENTRIES = 64 -- Limits the length of the line for a large bundle.
+local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
 
 local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
 
--- A multicast is logged as consecutive entries, one per link.
+-- Tests whether two entries of the packet log are copies of one multicast. The log has an entry for
+-- each receiver.
 local function is_same_multicast(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
     and a.bytes == b.bytes and not b.duplicate
 end
 
--- Filters the log. Returns one group per packet, with an entry for each of its destinations.
+-- Selects the entries of the packet log that match `options`. Returns one list per sent packet,
+-- holding the log entries for all of its receivers.
 local function group_packets(log, options)
   local groups = {}
   for _, packet in ipairs(log) do
@@ -51,7 +53,8 @@ local function group_packets(log, options)
   return groups
 end
 
--- Returns the set of members with their own lane: `member`, then those in the latest packets.
+-- Returns the set of members that get their own lane (vertical line) in the diagram: `member` if
+-- given, then the senders and receivers of the latest packets, as many as fit.
 local function choose_lane_members(groups, first, member)
   local has_lane, count = {}, 0
   local function add(name)
@@ -68,7 +71,7 @@ local function choose_lane_members(groups, first, member)
   return has_lane
 end
 
--- Returns the lane labels, and the column of each label and member.
+-- Returns the headings of the diagram's lanes, and a map from heading or member to text column.
 local function layout_lanes(members, has_lane)
   local names, lanes = {}, {}
   for _, name in ipairs(members) do
@@ -81,7 +84,7 @@ local function layout_lanes(members, has_lane)
   return names, lanes
 end
 
--- Names the sender and destination if either of them is in the shared lane.
+-- Returns "sender -> destination: " if either has no lane of its own in the diagram, otherwise "".
 local function endpoints(packet, has_lane)
   if not has_lane then return "" end
   if has_lane[packet.from] and (packet.multicast or has_lane[packet.to]) then return "" end
@@ -141,7 +144,8 @@ local function median_delay(log)
   return times[math.ceil(#times / 2)] or 0
 end
 
--- Returns the role of a packet in retransmission, or nil if it has none.
+-- Labels a packet as an "announcement" of the highest seqno, a retransmission "request" or a
+-- "repair" (a retransmission). Returns nil for other packets.
 local function role(packet)
   local has = {}
   for _, message in ipairs(packet.summaries) do
@@ -169,7 +173,8 @@ local function describe_removed(packet, log)
     or "a rule removed some messages"
 end
 
--- Describes anything unusual about the packet on one link. Returns nil or false otherwise.
+-- Returns a remark if the packet was lost, late, duplicated or changed by a fault rule on its way
+-- to one receiver. Otherwise returns nil or false.
 local function remark(packet, median, log)
   if packet.lost then return packet.lost end
   local late = packet.arrives and packet.arrives - packet.sent > median * LATE_FACTOR
@@ -180,7 +185,8 @@ local function remark(packet, median, log)
   return arrival
 end
 
--- Formats the bracketed remarks. Receivers with the same remark are combined: [bob cho: cut].
+-- Formats the remarks at the end of a packet's line in the diagram. Receivers with the same remark
+-- are combined, as in "[bob cho: duplicate]".
 local function remarks(group, median, log)
   local list, names = {}, {}
   for _, packet in ipairs(group) do

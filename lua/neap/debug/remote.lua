@@ -3,9 +3,9 @@
 --     local bob = require("neap.debug.remote").member(ann, "bob", { timeout = "2s" })
 --     bob.nakack.sent, bob:view(), bob.nakack:windows(), bob.stack:layers()
 --
--- The client is a proxy that resembles a channel. It sends a path to the service "neap.look" of the
--- other member. The request overtakes messages that wait behind a callback, so a stuck member can
--- still be inspected. The paths are:
+-- The client is a proxy that resembles a channel. It sends a "path", a string that names the data
+-- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
+-- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
 --     name address cluster view layers params metrics applied journal why
 --     LAYER               the layer's attribute values, operation names and description
@@ -33,7 +33,7 @@ local DEFAULT_TIMEOUT = "2s"
 
 -- ---- Server -------------------------------------------------------------------------------------
 
-local handlers = {} -- by path
+local handlers = {} -- Functions that answer inspection requests, by the name of the requested data.
 
 function handlers.name(channel) return channel.name end
 function handlers.address(channel) return channel.address end
@@ -100,9 +100,9 @@ local function snapshot_layer(channel, name)
     class = ffi.string(class.name) }
 end
 
---- Evaluates a path at a local member. Raises an error if the path is invalid.
+--- Answers an inspection request about a local member. Raises an error if the request is invalid.
 ---@param channel neap.Channel
----@param path string
+---@param path string the requested data, such as "view", "nakack" or "nakack:windows"
 ---@return any value
 function remote.answer(channel, path)
   if type(path) ~= "string" then
@@ -116,10 +116,11 @@ end
 
 -- ---- Client -------------------------------------------------------------------------------------
 
--- Private keys of the proxies: the query function, and the data fetched so far.
+-- Unique table keys under which a proxy stores its RPC query function and its cached replies.
 local QUERY, CACHE = {}, {}
 
--- Returns a function that evaluates a path at member `name`. All its calls share one deadline.
+-- Returns a function that sends an inspection request to member `name` and waits for the reply. All
+-- its calls share one deadline, which is `limit` from now.
 local function new_query(channel, name, limit)
   local world = channel[PRIVATE].world
   local deadline = world:now() + quantity.ns(limit)
@@ -180,7 +181,8 @@ for _, path in ipairs { "layers", "applied", "journal" } do
   stack_methods[path] = function(self) return self[QUERY](path) end
 end
 
--- The reply has no class names, so deprecated metric names do not work for a renamed layer.
+-- Fetches the remote member's metrics and adds their deprecated names as aliases. The reply has no
+-- class names, so a layer whose name differs from that of its class gets no aliases.
 function stack_methods:metrics()
   local all = self[QUERY] "metrics"
   for name, values in pairs(all) do -- any order: the layers are independent

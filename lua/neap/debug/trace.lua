@@ -3,9 +3,9 @@
 --     local t = trace.new(world, { member = "bob", layer = "nakack", seqno = "5..9" })
 --     ... t:stop()
 --
--- The engine applies the filter (csrc/debug/trace_filter.h) and buffers the matching events in a
--- "tap". The world drains each tap after running the engine, so the `where` predicate and the print
--- function never run inside a turn.
+-- The engine applies the filter (csrc/debug/trace_filter.h) and stores the matching events in a
+-- buffer called a "tap". The event loop drains each tap after the engine returns, so the `where`
+-- predicate and the print function never run while a layer is executing.
 --
 -- Remote inspection traffic (remote.lua) is hidden by default, so that using the REPL does not
 -- clutter the trace.
@@ -67,11 +67,12 @@ local suggest = require "neap.base.suggest"
 
 local trace = {}
 
-local DEFAULT_COUNT, DEFAULT_TIME = 100, "10s" -- Small enough not to flood a terminal.
+-- By default, a trace prints this many events and lasts this long, so as not to flood a terminal.
+local DEFAULT_COUNT, DEFAULT_TIME = 100, "10s"
 local MAX_COUNT = 1000000
 local NON_FILTER_OPTIONS = keys.set { "count", "time", "where", "print", "internal" }
 
--- Filter fields that select a kind of trace event. They cannot be negated.
+-- Filter fields that select a kind of trace event. Setting one to false is an error.
 local KIND_SELECTORS = keys.set { "dropped", "timer", "event", "packet", "view" }
 
 -- Body prefixes of remote inspection requests and replies (see channel/rpc.lua).
@@ -86,7 +87,8 @@ local INSPECTION_PREFIXES = { "\0neap call @", "\0neap call ?d-", "\0neap call !
 local Trace = {}
 Trace.__index = Trace
 
--- The world of each trace. It is not a field, so that a trace gives no access to the members.
+-- Maps each trace to its world (event loop). A field in the trace would let any code that has the
+-- trace reach all the channels of that world.
 local worlds = setmetatable({}, { __mode = "k" })
 
 -- ---- Filters ------------------------------------------------------------------------------------
@@ -95,7 +97,8 @@ local function term_value(name, value)
   if name == "view" and value == true then return "any" end
   if name == "event" then value = aliases.resolve(aliases.layer_events, value) end
   if type(value) == "boolean" then return value and 1 or 0 end
-  if type(value) == "table" and value.name then return value.name end -- a channel
+  -- A channel stands for its name.
+  if type(value) == "table" and value.name then return value.name end
   if type(value) == "table" and type(value[1]) == "number" and type(value[2]) == "number" then
     return ("%d..%d"):format(value[1], value[2])
   end
@@ -127,7 +130,8 @@ local function each_member(world, f)
   end
 end
 
--- Raises an error unless some member has the layer. Any name is accepted while no stack is open.
+-- Raises an error unless some member has a layer named `wanted`. Skips the check if there are no
+-- members yet.
 local function check_layer(world, wanted)
   local names, known = { "app" }, wanted == "app"
   each_member(world, function(channel)
@@ -180,7 +184,8 @@ function trace.new(world, options)
   options = check_options(options)
   local warning = trace.check_target(world, options)
   local count, time = options.count or DEFAULT_COUNT, options.time or DEFAULT_TIME
-  -- Only events that pass the predicate count towards the limit, so C cannot apply it.
+  -- With a `where` predicate, `count` is enforced in Lua rather than in C, because only the events
+  -- that pass the predicate are counted.
   local max_events = options.where and MAX_COUNT or count
   local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
     max_events, quantity.ns(time), not options.internal and INSPECTION_PREFIXES or nil)

@@ -15,13 +15,13 @@
 
 local annotations = {}
 
----@class doc.Item a parameter, result or field
+---@class doc.Item a parameter, result or field described in a documentation comment
 ---@field name string
 ---@field type string
 ---@field text string
 ---@field optional boolean
 
----@class doc.Entry
+---@class doc.Entry the parsed documentation of one public function or type
 ---@field kind "function"|"type"
 ---@field name string
 ---@field text string the description
@@ -30,8 +30,8 @@ local annotations = {}
 ---@field returns doc.Item[]
 ---@field fields doc.Item[]
 
--- Splits the leading type expression from the rest. A type ends at the first space that is
--- outside brackets and quotes and does not follow the colon of a function type.
+-- Splits an annotation into its leading type and the remaining text. The type ends at the first
+-- space, except for spaces in brackets or quotes or after ":" or ",", as in `fun(a, b): string`.
 local function split_type(text)
   local at = 1
   while text:find("^%S", at) do
@@ -59,7 +59,8 @@ local ITEM_TAGS = {
   ["return"] = { list = "returns", parse = parse_return },
 }
 
--- Appends the public entries of one block to `entries`. A block may have several @api names.
+-- Parses one documentation comment. Appends a doc.Entry to `entries` for each public function or
+-- type that it names.
 local function parse_block(lines, entries)
   local block, description, names, item = { params = {}, returns = {}, fields = {} }, {}, {}, nil
   for _, line in ipairs(lines) do

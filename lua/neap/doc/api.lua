@@ -11,7 +11,8 @@ local keys = require "neap.base.keys"
 
 local api = {}
 
--- The sections of the reference. Each lists the name prefixes of its functions, in order.
+-- The sections of lua/API.md. Each has a title and the prefixes of the functions that it contains,
+-- such as "sim" for sim:run.
 local SECTIONS = {
   { title = "The neap module", "neap" },
   { title = "Channels", "channel", "handle" },
@@ -24,7 +25,7 @@ local SECTIONS = {
   { title = "Diagnostics", "why", "remote" },
 }
 
-local entries, types -- Cached: all entries, and the types by name.
+local entries, types -- Cache of the parsed documentation: a list of doc.Entry, and types by name.
 
 --- Returns all public functions and types, in source order.
 ---@return doc.Entry[]
@@ -53,7 +54,7 @@ local function signature(entry)
   return ("%s(%s)"):format(entry.name:gsub("^stackfile%.", ""), table.concat(names, ", "))
 end
 
--- Help text.
+-- ---- Help text ----------------------------------------------------------------------------------
 
 -- Joins the lines of each paragraph so that it can be wrapped again. Examples, list items and
 -- table rows keep their own lines.
@@ -84,7 +85,7 @@ local function entry_text(entry, width)
     if items[1] then lines[#lines + 1] = "  " .. heading end
     for _, item in ipairs(items) do
       add_item(item, "    ")
-      -- The fields of an option table are in effect further parameters.
+      -- If a parameter is an options table, list its fields beneath it.
       local options = items == entry.params and types[item.type:match "neap%.%w+Options"]
       for _, field in ipairs(options and options.fields or {}) do add_item(field, "      ") end
     end
@@ -98,7 +99,7 @@ local function entry_text(entry, width)
   return table.concat(lines, "\n")
 end
 
--- Returns the text of all entries for which matches(entry) is true, or nil if there are none.
+-- Returns the help text of every function and type that `matches` accepts, or nil if there is none.
 local function describe_all(matches, width)
   local texts = {}
   for _, entry in ipairs(api.entries()) do
@@ -107,8 +108,8 @@ local function describe_all(matches, width)
   return texts[1] and table.concat(texts, "\n\n")
 end
 
---- Describes the functions and types that have a name. If there is no exact match, the prefix is
---- ignored, so "send" and "ann:send" both find "channel:send".
+--- Returns the help text of the functions and types called `name`. Without an exact match, the part
+--- before "." or ":" is ignored, so "send" and "ann:send" both find "channel:send".
 ---@param name string
 ---@param width integer maximum line length
 ---@return string? text
@@ -126,12 +127,12 @@ function api.search(word, width)
   if not word:find "^[%a_][%w_]*$" then return nil end
   local pattern = "%f[%w_]" .. word:lower() .. "%f[^%w_]"
   return describe_all(function(entry)
-    -- Option tables are shown as part of their function.
+    -- Skip the *Options types: their fields are shown with the function that takes them.
     return not entry.name:find "Options$" and entry_text(entry, math.huge):lower():find(pattern)
   end, width)
 end
 
---- Returns the names of all public functions, without their prefixes.
+--- Returns the unqualified names of all public functions, such as "send" for channel:send.
 ---@return string[] names sorted, without duplicates
 function api.names()
   local names = {}
@@ -141,7 +142,7 @@ function api.names()
   return keys.sorted(names)
 end
 
--- Markdown.
+-- ---- Markdown -----------------------------------------------------------------------------------
 
 -- Returns the anchor that GitHub generates for a heading.
 local function anchor(heading)

@@ -1,7 +1,8 @@
 -- Help texts for `neap help` and the REPL.
 --
 -- A topic can name a layer, a guarantee, a stack, an attribute, an operation or a part of the Lua
--- API. All meanings of a name are shown. If it has none, the API documentation is searched for it.
+-- API. Everything with that name is shown. If nothing has the name, the text of the API
+-- documentation is searched instead.
 
 local aliases = require "neap.base.aliases"
 local api = require "neap.doc.api"
@@ -49,7 +50,7 @@ local function describe_attribute(layer, attr)
     attr.default == "" and "empty" or attr.default, attr.range, live)
 end
 
--- Describes an attribute or operation of a layer. Returns nil if the layer has neither.
+-- Returns the help text of the layer's attribute or operation called `name`, or nil if none exists.
 local function describe_member(layer, name)
   for _, attr in ipairs(layer.attrs) do
     if attr.name == aliases.resolve(aliases.attributes[layer.name], name) then
@@ -78,7 +79,7 @@ local function describe_guarantee(guarantee, layers)
   return table.concat(lines, "\n")
 end
 
--- Returns nil unless `name` is a valid stack.
+-- Returns the help text of the protocol stack `name`, or nil if it is unknown or invalid.
 local function describe_stack(name)
   local problems, description = stack.problems(name)
   if #problems > 0 then return nil end

@@ -77,7 +77,8 @@ local function add_layer(out, layer, path)
 end
 
 local function layer_reference()
-  local sources = {} -- By layer name. Layers that were defined at run time have no entry.
+  -- Maps layer names to source files. Layers defined at run time have no file and are left out.
+  local sources = {}
   for _, name in ipairs(reference.layer_names()) do
     sources[name] = fs.find("csrc/layers", "^" .. name .. "%.c$")[1]
   end
@@ -141,7 +142,7 @@ local function page(path, title, source, body)
       :format(title, source, body) }
 end
 
---- Generates all pages.
+--- Generates the Markdown references for the C API, events, layers and Lua API. Writes no files.
 ---@return { path: string, text: string }[]
 function pages.generate()
   return {

@@ -8,8 +8,8 @@ local ffi = require "ffi"
 
 local reference = {}
 
---- The ways in which a layer can relate to a guarantee: the field in the layer's description, and
---- the labels for listing a layer's guarantees and a guarantee's layers.
+--- The ways in which a layer can relate to a guarantee, such as providing it. `field` is the key in
+--- doc.Layer, `label` is the heading in a layer's help, and `inverse` that in a guarantee's help.
 reference.RELATIONS = {
   { field = "provides", label = "Provides", inverse = "Provided by" },
   { field = "requires", label = "Requires", inverse = "Required by" },
@@ -33,7 +33,8 @@ local function quantity(number, unit)
   return ffi.string(text)
 end
 
--- Returns the keyword that stands for a special value, declared as in "auto=0 tick=1".
+-- Returns the keyword that an attribute declares for the value `number`, or nil. For example, if
+-- decl.words is "auto=0 tick=1", the keyword for 0 is "auto".
 local function keyword_for(decl, number)
   for name, value in (str(decl.words) or ""):gmatch "(%S+)=(%d+)" do
     if number == loadstring("return " .. value .. "ULL")() then return name end
@@ -130,7 +131,7 @@ end
 ---@return string[]
 function reference.layer_names() return classes.names() end
 
---- Returns the value that a stack gives to a parameter. The last setting wins.
+--- Returns the value that a stack definition gives to a layer's parameter. The last setting wins.
 ---@param layer table an element of `layers` in a stack description
 ---@param name string
 ---@return string? value nil if the parameter is not set
@@ -142,7 +143,7 @@ function reference.setting(layer, name)
   end
 end
 
---- Returns all guarantees in the order of their declaration.
+--- Returns all guarantees that a layer can provide or require, in the order of their declaration.
 ---@return { name: string, doc: string }[]
 function reference.guarantees()
   local result, index, doc = {}, 0, ffi.new "const char *[1]"

@@ -1,11 +1,12 @@
 -- Converts a recording to a scenario, so that `neap shrink` can minimize it.
 --
--- A recording cannot be shrunk directly: each entry has an exact position, and removing one entry
--- invalidates all later positions. This module replays the recording and turns each input into a
--- step that has only a time. A callback that yielded becomes a sleep, selected by message body.
+-- A recording cannot be shrunk directly. Each recorded call is tied to an exact count of preceding
+-- deliveries and events, and removing one call invalidates all later counts. This module replays
+-- the recording and turns each call into a schedule step that has only a time. A message callback
+-- that yielded is imitated by sleeping whenever a message with the same body is delivered.
 --
--- The conversion is approximate, so the scenario may not reproduce the failure. Edits of held
--- messages, steps of paused members and layer reloads have no equivalent and are omitted.
+-- The conversion is approximate, so the scenario may not reproduce the failure. It omits changes to
+-- messages at a breakpoint, single steps of paused members and layer reloads.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -26,17 +27,18 @@ local ACK_ON = {
 
 -- ---- Converting entries to steps ----------------------------------------------------------------
 
--- Resolves an address in the view of the channel `label`. Returns nil for a non-member.
+-- Returns the name of the member with `address`, or nil if it is not in the channel's view. `label`
+-- identifies the channel in the recording.
 local function name_of(player, label, address)
   local private = player.channels[label][PRIVATE]
   local peer = address and private.by_address[address]
   return peer and message.name(peer)
 end
 
--- Converts a channel label such as "bob#2" to the member name.
+-- Returns the member name in a channel label: "bob#2" (the second channel named bob) gives "bob".
 local function member(label) return (label:gsub("#%d+$", "")) end
 
--- Converters by entry kind. Each returns a step, or nil to skip the entry.
+-- Functions that convert each kind of recording entry to a schedule step, or return nil to skip it.
 local steps = {}
 
 function steps.send(player, entry)
@@ -116,7 +118,8 @@ local function track_suspension(suspensions, entry, now, msg)
   end
 end
 
--- Network settings made at time 0 become case.net. The other steps are shifted to start at time 0.
+-- Adds the schedule steps in `list` to a test case. Network settings made at time 0 go into
+-- case.net instead. Times are shifted so that the first remaining step runs at time 0.
 local function add_steps(case, list)
   local start
   for _, step in ipairs(list) do
@@ -130,8 +133,8 @@ local function add_steps(case, list)
   end
 end
 
---- Replays a recording and builds the equivalent case. An incomplete recording is played only up to
---- its last entry. Raises an error if the replay diverges.
+--- Replays a recording and builds the equivalent test case for a scenario. An incomplete recording
+--- is played only up to its last entry. Raises an error if the replay diverges.
 ---@param entries table[] result of replay.read
 ---@return table case `seed`, `direct`, `members`, `net`, `steps`, `stacks` (Lua source by member),
 ---  `delays` (a list of `{ member, body, nanoseconds }`), `omitted` (number of debugger inputs) and
@@ -200,7 +203,8 @@ local function on(name)
 end
 ]]
 
--- Returns the source of one function per distinct stack, and of the scenario's `stacks` option.
+-- Returns two pieces of Lua source: the functions that build the test case's protocol stacks, and
+-- the scenario's `stacks` option, which assigns those functions to the members.
 local function stacks_of(case)
   local parts, fields, names = {}, {}, {}
   for _, name in ipairs(keys.sorted(case.stacks)) do
@@ -215,7 +219,8 @@ local function stacks_of(case)
   return table.concat(parts), ("  stacks = { %s },\n"):format(table.concat(fields, ", "))
 end
 
--- `prefix` is the code that precedes the scenario's table.
+-- Returns the Lua source of a scenario. `prefix` is the word placed before its definition table:
+-- "scenario" to run it, or "return" to return it.
 local function generate(prefix, case, title)
   local functions, options = stacks_of(case)
   local delays = {}
@@ -226,7 +231,7 @@ local function generate(prefix, case, title)
     options .. "  on = on,\n", schedule.text(case.steps, "    "))
 end
 
---- Generates a script that runs a case as a scenario.
+--- Generates a Lua script that runs a test case as a scenario.
 ---@param case table result of from_recording.read, possibly shrunk
 ---@param title string
 ---@return string source

@@ -74,8 +74,8 @@ local OPTIONS = { "string", members = "table", stack = "any", stacks = "table", 
 local DEFAULT_MEMBERS, DEFAULT_SEEDS, DEFAULT_SHRINK_RUNS = { "ann", "bob", "cho" }, 20, 300
 local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
-local LOG_PACKETS = 20000 -- Size of the packet log in the diagnostic run.
-local LADDER_PACKETS = 40 -- About one screen.
+local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.
+local LADDER_PACKETS = 40 -- Packets in the ladder diagram of a failure: about one screen.
 local NO_FAULTS = { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
 
 -- ---- Reading the definition ---------------------------------------------------------------------
@@ -99,7 +99,7 @@ local function check_spec(spec)
   Options.check("scenario", spec, OPTIONS)
   for _, key in ipairs { "always", "never", "eventually" } do
     local functions = type(spec[key]) == "table" and spec[key] or {}
-    for _, f in pairs(functions) do -- any order: only validates
+    for _, f in pairs(functions) do -- any order: the loop only checks types
       if type(f) ~= "function" then
         errors.raise("scenario: option '%s' must contain only functions, got %s", key, type(f))
       end
@@ -113,7 +113,8 @@ local function check_spec(spec)
   check_seeds(spec.seeds)
 end
 
--- Converts a function or a table of functions to a list of { name, test }.
+-- Converts an `always`, `never` or `eventually` option to a list of { name, test }. The option is
+-- one function or a table of functions.
 local function conditions(given)
   if type(given) == "function" then given = { given } end
   local list = {}
@@ -138,7 +139,7 @@ local function seeds_of(given)
   return list
 end
 
--- Builds the case for a seed: the parts of a run that shrinking may change.
+-- Builds the test case for one seed: the members, network settings and schedule steps.
 local function new_case(spec, seed)
   local given = spec.schedule or {}
   if type(given) == "function" then given = given(Random.new(seed)) end
@@ -162,7 +163,8 @@ local function new_failure(kind, what, detail)
   return { kind = kind, what = what, detail = detail, summary = SUMMARIES[kind]:format(what) }
 end
 
--- Evaluates the conditions of one kind. Returns a failure for the first that is not met, or nil.
+-- Evaluates the scenario's "always", "never" or "eventually" conditions, according to `kind`.
+-- Returns a failure for the first that is not met, or nil.
 local function check_conditions(run, kind)
   local expected = kind ~= "never"
   for _, condition in ipairs(run[kind]) do
@@ -195,7 +197,8 @@ local function advance(run, goal)
   end
   world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
   world:raise_errors()
-  if not failure then holds() end -- The drive may have ended without a single step.
+  -- Check once more, because world:drive does not call holds() if it had nothing to execute.
+  if not failure then holds() end
   return failure
 end
 
@@ -252,7 +255,8 @@ local function first_violation(run)
   return first and new_failure("checker", first.member .. " " .. first.layer, first.text)
 end
 
--- Runs a case. Returns the failure or nil, and the run. The caller closes run.sim.
+-- Runs one test case in a new simulation. Returns the failure (nil if it passed) and a table with
+-- the simulation and its channels. The caller must close that table's `sim`.
 local function run_case(spec, case, options)
   local latency = case.net.latency or "1ms"
   local run = { spec = spec, case = case, channels = {}, names = {},
@@ -292,12 +296,12 @@ end
 
 local function rerun_command(seed)
   local _, file = errors.where()
-  -- Prefer the launcher in use (`neap run`), because plain busted might not find Neap.
+  -- Suggest `neap run` if it started this script, because plain busted might not find Neap.
   local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
   return ("NEAP_SEED=%d %s %s"):format(seed, launcher, file)
 end
 
--- Draws the last packets, leaving out those sent before the schedule started.
+-- Returns a ladder diagram of the latest packets, omitting those sent before the schedule started.
 local function draw_ladder(run)
   local packets = {}
   for _, packet in ipairs(run.sim:log()) do
@@ -306,7 +310,7 @@ local function draw_ladder(run)
   return ladder.text(packets, run.names, { last = LADDER_PACKETS })
 end
 
--- Returns the explanation from `why` if the group is stuck at the end of the run, or nil.
+-- Returns the diagnosis from neap.why if the group is stuck at the end of the simulation, or nil.
 local function explain_stall(run)
   for _, name in ipairs(run.names) do
     local member = run.channels[name]
@@ -357,7 +361,8 @@ local function with_checkers(spec)
   for _, key in ipairs(keys.sorted(spec)) do copy[key] = spec[key] end
   local function prepare(stack)
     if spec.checkers ~= false then stack = checkers.add_to(stack) end
-    stacks.ready(stack, spec.with) -- Raise configuration errors now, not as a seed's failure.
+    -- Validate the stack now, so that a configuration error is not reported as a failing seed.
+    stacks.ready(stack, spec.with)
     return stack
   end
   copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}

@@ -12,8 +12,11 @@ local schedule = require "neap.sim.schedule"
 
 local shrink = {}
 
-local MAX_STEPS_FOR_PAIRS = 16 -- Trying all pairs takes a quadratic number of runs.
-local SHORT_BODY_BYTES = 4 -- Bodies up to this size are left alone; they identify the message.
+-- Pairs of steps are only removed from schedules up to this length, because trying every pair takes
+-- a quadratic number of simulations.
+local MAX_STEPS_FOR_PAIRS = 16
+-- Message bodies up to this size are not shortened, so that messages can still be told apart.
+local SHORT_BODY_BYTES = 4
 
 local function copy_of(t)
   local copy = {}
@@ -24,7 +27,8 @@ end
 local Shrinker = {}
 Shrinker.__index = Shrinker
 
--- Runs the case with some fields replaced. If it still fails, adopts it and returns true.
+-- Runs the test case with the fields in `changes` replaced. If it still fails, keeps the changes
+-- and returns true.
 function Shrinker:try(changes)
   if self.tries >= self.limit then return false end
   self.tries = self.tries + 1
@@ -45,7 +49,7 @@ local function without(list, first, count)
   return rest
 end
 
--- Tries to remove runs of consecutive steps, halving their length down to a single step.
+-- Tries to remove blocks of consecutive schedule steps, halving the block size down to one step.
 local function remove_steps(self)
   local size = math.ceil(#self.case.steps / 2)
   while size >= 1 do
@@ -110,7 +114,8 @@ local function shifted(list, from, by)
   return new
 end
 
--- Tries to remove the gap before each step, or else to round it down as coarsely as possible.
+-- Tries to remove the delay before each schedule step. If the failure needs the delay, tries to
+-- round it down to whole seconds, then to successively finer units.
 local function shorten_gaps(self)
   for index = 1, #self.case.steps do
     local list = self.case.steps

@@ -31,7 +31,7 @@ local Sim = aliases.install(aliases.methods.sim, {})
 Sim.__index = Sim
 
 local SETTLE_LIMIT_NS = 3600e9
-local MAX_LOG = 10000000 -- packets
+local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
 local REPORT_LOG = 20000 -- Default size of the packet log when `report` is set.
 
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
@@ -44,7 +44,8 @@ end
 
 -- ---- Creation and settings ----------------------------------------------------------------------
 
--- Callers apply Recorder.plain first, so that C receives the same value now and in a replay.
+-- Returns an option's value, or raises an error unless it is a number or string. Callers first
+-- convert the value to its recorded form (Recorder.plain), so that a replay passes the same to C.
 local function check_scalar(name, value)
   if type(value) == "number" or type(value) == "string" then return value end
   errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))
@@ -52,7 +53,7 @@ end
 
 local RANDOM_FAULTS = keys.set { "loss", "duplicate", "reorder" }
 
--- Tracks the nonzero fault probabilities, so that the REPL can list them.
+-- Remembers a nonzero loss, duplicate or reorder probability, so that the REPL can list it.
 local function track_random_fault(sim, name, settings)
   local link = settings.from and ("%s -> %s"):format(settings.from, settings.to)
   local is_nonzero = tostring(settings[name]):find "[1-9]"
@@ -103,7 +104,8 @@ function Sim:set(settings)
   return true
 end
 
--- Options that are not network settings. Recorder.new must save those that affect the run.
+-- Options of neap.sim other than network settings. If one affects the simulation's behaviour,
+-- Recorder.new must write it to the recording.
 local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "record" }
 
 local function check_report(report)
@@ -165,10 +167,10 @@ function Sim.new(options)
   local sim = setmetatable({
     handle = handle, world = world, seed = seed,
     hosts = {},         -- names of all hosts, in order of first appearance
-    has_host = {},      -- the same names as a set
-    cuts = {},          -- active cuts and partitions: { what, text }
-    random_faults = {}, -- by setting and link: { what, value, link }
-    rules = {},         -- fault rules by id: { what, given, cleared }
+    has_host = {}, -- set of the names in `hosts`
+    cuts = {}, -- active link cuts and partitions, for display in the REPL
+    random_faults = {}, -- nonzero loss, duplicate and reorder probabilities, by setting and link
+    rules = {}, -- drop, delay and duplicate rules by id, including cleared ones
   }, Sim)
   world.sim = sim
   if options.record then Recorder.new(world) end
@@ -213,7 +215,8 @@ local function member_name(member, method)
   return member
 end
 
--- Calls the C function `f` for a member. Suggests a correction if the name has never been used.
+-- Calls the C function `f` (pause, resume or kill) for a member. If that fails because the name is
+-- unknown, the returned error detail suggests a similar name.
 local function apply_to_member(sim, f, member, method)
   local name = member_name(member, method)
   local ok, code = to_result(f(sim.handle, name))
@@ -264,7 +267,8 @@ end
 
 -- ---- Network faults -----------------------------------------------------------------------------
 
--- Returns a warning about unknown names, or nil. They are not errors: the members may join later.
+-- Returns a warning if any of `names` has not joined the simulation, or nil. This is not an error,
+-- because the member may join later.
 local function warn_unknown(sim, names)
   local lines = {}
   for _, name in ipairs(names) do
@@ -449,7 +453,8 @@ local function check_not_inside(sim, method)
   end
 end
 
--- During a replay, plays the recording up to time `limit`. Returns the result of player:play.
+-- If the simulation is replaying a recording, plays it up to time `limit` and returns the result of
+-- player:play. Otherwise returns nil.
 local function play(sim, limit)
   local player = sim.world.player
   return player and player:play(limit)
@@ -518,7 +523,7 @@ function Sim:violations()
   return lines
 end
 
---- Like sim:violations, but returns records.
+--- Returns the violations that the checker layers have reported, each with its member and layer.
 ---@package
 ---@return { member: string, layer: string, text: string }[] violations
 function Sim:violation_records() return core.sim_violations(self.handle) end
@@ -549,7 +554,8 @@ function Sim:counts() return core.sim_counts(self.handle) end
 ---@return neap.LoggedPacket[] packets
 function Sim:log()
   local packets = {}
-  local summaries = {} -- By packet content, so that the copies of a multicast are decoded once.
+  -- Caches the decoded messages by packet content, so that a multicast is decoded only once.
+  local summaries = {}
   for index = 1, core.sim_log_count(self.handle) do
     local packet = core.sim_log(self.handle, index)
     packet.summaries = summaries[packet.bytes]
@@ -571,8 +577,9 @@ end
 function Sim:report(path, options) return require("neap.report").write(self, path, options) end
 
 --- Records the run to a file, for `neap replay`.
---- If nothing has happened yet, the whole run is written as it proceeds, so the file survives a
---- failed assertion. Later calls save the run so far and require the option `record` of neap.sim.
+--- If the simulation has not started yet, each input is written as it occurs, so the file survives
+--- a failed assertion. Otherwise this saves the inputs so far, which requires the option `record`
+--- of neap.sim.
 --- Changes made directly through the FFI are not recorded. Raises an error on failure.
 ---@api sim:record
 ---@param path string
@@ -613,7 +620,8 @@ end
 Sim.check_not_inside = check_not_inside
 require("neap.debug.breakpoint").add(Sim)
 
---- The methods that change a run. Their calls are recorded, and marked in reports.
+--- The methods that affect the outcome of a simulation. Calls to them are recorded for replay and
+--- shown in HTML reports.
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay", "duplicate",
   "clear", "partition", "cut", "heal", "inject", "step_paused", "held_drop", "held_duplicate",
   "held_delay", "held_edit" }

@@ -20,7 +20,8 @@ Random.__index = Random
 ---@param seed integer
 ---@return neap.Random
 function Random.new(seed)
-  -- Consecutive seeds would start with correlated values, so spread them and discard the first few.
+  -- Consecutive seeds would give similar first outputs, so multiply the seed by a prime and discard
+  -- the first few outputs.
   local self = setmetatable({ state = seed * 7919 % (MODULUS - 1) + 1 }, Random)
   for _ = 1, 8 do self:below(2) end
   return self

@@ -11,17 +11,20 @@ local recording = {}
 local MAX_NUMBER = 2 ^ 62 -- Times and counts must convert safely to 64-bit integers.
 local MAX_ENTRY_SHOWN = 120
 
-local locations = setmetatable({}, { __mode = "k" }) -- "file:line" by entry
+-- Maps each parsed entry of a recording to the "file:line" that it came from.
+local locations = setmetatable({}, { __mode = "k" })
 
--- Tests that a line is a table constructor with no parentheses. Comments and other kinds of quotes
--- are rejected too, because they could hide a parenthesis from this test.
+-- Tests that a line is a table constructor without parentheses outside strings, so that loading it
+-- cannot call a function. Comments, single quotes and long brackets are rejected too, because they
+-- could hide a parenthesis from this test.
 local function is_plain(line)
   local rest = line:gsub("\\.", ""):gsub('"[^"]*"', "0")
   return rest:match "^{.*}%s*$" and not rest:find "[()'\"]" and not rest:find "%[[%[=]"
     and not rest:find("--", 1, true)
 end
 
--- Checks the position and time fields of an entry. Returns an error message, or nil if valid.
+-- Checks the fields of a recording entry that say when it is to be replayed. Returns an error
+-- message, or nil if they are valid.
 local function validate(entry)
   for _, name in ipairs { "after", "at", "call", "to", "time", "steps", "items" } do
     local value, is_number = entry[name], type(entry[name]) == "number"
@@ -97,7 +100,7 @@ function recording.read(path)
   return recording.parse(text, path)
 end
 
---- Formats an entry on one line for an error message, abbreviating it if it is long.
+--- Formats a recording entry on one line for an error message, abbreviating it if it is long.
 ---@param entry table
 ---@return string text
 function recording.format_entry(entry)
@@ -105,7 +108,7 @@ function recording.format_entry(entry)
   return #text <= MAX_ENTRY_SHOWN and text or text:sub(1, MAX_ENTRY_SHOWN - #"...") .. "..."
 end
 
---- Raises an error caused by an entry, at the entry's file and line if it came from a file.
+--- Raises an error caused by a recording entry, prefixed with the entry's file and line if known.
 ---@param entry table
 ---@param problem any the original error
 function recording.raise_at(entry, problem)
@@ -122,7 +125,7 @@ function recording.raise_at(entry, problem)
   error(("%s: %s\n  %s"):format(location, text, recording.format_entry(entry)), 0)
 end
 
---- Returns the prefix for an error message about an entry.
+--- Returns the file and line of a recording entry, as a prefix for an error message.
 ---@param entry? table
 ---@return string prefix "file:line: ", or "" if the entry did not come from a file
 function recording.location(entry)

@@ -1,8 +1,9 @@
 -- Replays a recording (see runtime/recorder.lua) in a new simulation.
 --
--- The channels and layers run normally, but the application is absent: the player repeats each of
--- its calls at the recorded position. The world and the channels call the player at every point
--- where the application could have acted:
+-- The channels and layers run normally, but the application is absent. Each entry of the recording
+-- is one call that the application made, with a position that says when it was made. The player
+-- repeats the call at that position. The event loop and the channels therefore invoke the player at
+-- every point where the application could have acted:
 --
 --     play_due                       after each item passed to the application, and when idle
 --     on_delivery, after_delivery    during and just after a message callback
@@ -45,15 +46,17 @@ replay.parse, replay.read = recording.parse, recording.read
 
 -- ---- Entry handlers -----------------------------------------------------------------------------
 
--- By entry kind; each is called as f(player, entry).
+-- The functions that replay each kind of recording entry. Each is called as f(player, entry).
 local actions = {}
 
--- Simulator calls are recorded before they are validated, so an error here is not a divergence.
+-- Errors from simulator methods are ignored. Calls are recorded before their arguments are
+-- validated, so an invalid call failed in the original run too.
 for _, name in ipairs(Sim.INPUT_METHODS) do
   actions[name] = function(player, entry) pcall(Sim[name], player.sim, unpack(entry, 2)) end
 end
 
--- Loads the recorded source of a Lua layer. An existing class of that name stays registered.
+-- Loads a Lua layer from the source saved in the recording and returns its class. If a class with
+-- the same name is already registered, the registry keeps the existing one.
 local function load_class(entry)
   local name, before = entry[2], classes.find(entry[2])
   local chunk, problem = loadstring(entry.text, "@" .. tostring(entry.file))
@@ -67,7 +70,8 @@ local function load_class(entry)
   return class
 end
 
--- Makes a layer available. The recorded source takes precedence over a file that has changed.
+-- Loads a layer class that the recording uses. If the layer's source has changed since, the source
+-- saved in the recording is used, unless use_current_layers is set.
 function actions.layer(self, entry)
   local name, class = entry[2], classes.find(entry[2])
   local use_recorded = entry.text and not self.use_current_layers
@@ -113,14 +117,15 @@ function actions.join(self, entry)
   channel[PRIVATE].label = entry[2]
 end
 
--- Returns the channel that an entry refers to, and its private state.
+-- Returns the channel that a recording entry refers to, and the channel's private state.
 local function channel_of(self, entry)
   local channel = self.channels[entry[2]]
   if not channel then self:diverged "the entry refers to an unknown channel" end
   return channel, channel[PRIVATE]
 end
 
--- The application set or removed a delivery handler. Installs a substitute that plays the entries.
+-- Replays the setting or removal of a message or batch callback. The application's callback is not
+-- available, so a substitute repeats the calls that it made.
 function actions.takes(self, entry)
   local channel, private = channel_of(self, entry)
   local function handler(delivered)
@@ -207,7 +212,7 @@ end
 
 function actions.stop(self) self.world:stop() end
 
--- A line of REPL input. It is only an annotation; its effects are separate entries.
+-- A "typed" entry is a line of REPL input. It needs no replay; its effects are recorded separately.
 function actions.typed() end
 
 -- An error raised by the recorded run. Only its text and time are available.
@@ -215,10 +220,12 @@ function actions.raised(self, entry)
   self.raised = { text = entry[2], time = entry.time }
 end
 
--- The preceding drive has already used this entry; see find_halt.
+-- A "halt" entry marks where a breakpoint or single step stopped the recorded run. Nothing is left
+-- to do here, because find_halt reads the entry in advance.
 function actions.halt() end
 
--- A callback that had yielded returns, which frees its messages and lets delivery continue.
+-- Replays the return of a message callback that had yielded, by resuming its substitute. This frees
+-- the callback's messages and lets delivery continue.
 function actions.returns(self, entry)
   local key = entry[2] .. " " .. entry[3]
   local co = self.waiting[key] or self:diverged "no callback is suspended in this delivery"
@@ -226,7 +233,8 @@ function actions.returns(self, entry)
   self.world:resume(co)
 end
 
--- Entries that are not copied when a replay is recorded, because the recorder generates them.
+-- When a replay is itself being recorded, entries of these kinds are not copied to the new
+-- recording, because the recorder generates them again.
 local REGENERATED = { returns = true, halt = true }
 
 local function perform(self, entry)
@@ -260,7 +268,8 @@ local function raise_item_mismatch(self, entry)
     self.world.items_taken, entry.after))
 end
 
--- Tests whether the run is at the entry's position. Raises an error if it has missed the position.
+-- Tests whether the replay has reached the point at which `entry` was recorded. Raises an error if
+-- the replay is already past that point.
 local function is_due(self, entry)
   local world = self.world
   if not entry.after or entry.call or entry[1] == "idle" then return false end
@@ -273,19 +282,20 @@ local function is_due(self, entry)
   return true
 end
 
---- Plays the entries that were recorded at the current position, outside any delivery.
+--- Repeats the recorded calls that are due now, except those made from a message callback.
 function Player:play_due()
   local world = self.world
   repeat
-    world:run_ready() -- The previous entry may have woken coroutines.
+    world:run_ready() -- The call that was just replayed may have woken coroutines.
     local entry = self.entries[self.index]
     local due = entry and is_due(self, entry)
     if due then perform(self, entry) end
   until not due
 end
 
--- Plays the entries recorded during delivery number `call`, or just after it if `late` is true.
--- Where the original callback yielded, yields until the matching "returns" entry.
+-- Repeats the calls that the application made in invocation number `call` of a channel's message
+-- callback, or just after it if `late` is true. If the original callback yielded, this function
+-- also yields, until the recording says that the callback returned.
 local function play_delivery(self, private, call, late, delivered)
   local label = private.label
   while true do
@@ -304,27 +314,28 @@ local function play_delivery(self, private, call, late, delivered)
   end
 end
 
---- Stands in for the application's message callback. May yield.
+--- Replaces the application's message callback and repeats the calls that it made. May yield.
 ---@param private table the channel's private state
 ---@param delivered? any the message or batch
 function Player:on_delivery(private, delivered)
   play_delivery(self, private, private.dispatcher.deliveries, false, delivered)
 end
 
---- Plays the entries that were recorded just after a message callback returned.
+--- Repeats the calls that the application made just after a message callback returned.
 ---@param private table the channel's private state
----@param call integer number of the delivery
+---@param call integer which invocation of the channel's callback returned, counting from 1
 function Player:after_delivery(private, call) play_delivery(self, private, call, true) end
 
---- Returns the time at which the engine must pause for the next entry.
+--- Returns the time at which the engine must pause so that the next recording entry can be played.
 ---@return number time nanoseconds; math.huge if the entry is not tied to a time
 function Player:next_time()
   local entry = self.entries[self.index]
   return entry and entry.at and entry[1] ~= "idle" and entry.at or FOREVER
 end
 
---- Called when only background work remains. If the recorded run continued here in order to wake a
---- sleeping coroutine, the replay must continue for the same time.
+--- Called when only background timers, such as heartbeats, remain. If the recorded run kept going
+--- at this point to wake a sleeping coroutine, returns `limit` and `due` adjusted to that wake-up
+--- time. Otherwise returns them unchanged.
 ---@param limit number time up to which the engine may run
 ---@param due number time of the next wake-up
 ---@return number limit
@@ -372,11 +383,11 @@ function replay.open(entries, options)
   local last = entries[#entries]
   local self = setmetatable({
     sim = sim, world = sim.world, entries = entries, channels = {}, notes = {},
-    index = 2,    -- the next entry; the first one is the header
+    index = 2, -- index of the next entry to play; entries[1] is the recording's header
     stacks = {},  -- stack descriptions by their number in the recording
     classes = {}, -- recorded layer classes that override the loaded ones, by name
-    waiting = {}, -- coroutines of suspended deliveries, by channel label and delivery number
-    acting = 0,   -- nesting depth of perform(); while positive, inputs come from the player
+    waiting = {}, -- coroutines of message callbacks that yielded, by channel and invocation number
+    acting = 0, -- nesting depth of perform(); positive while a recorded call is being repeated
     handlers = options.handlers or {}, watch = options.watch, use_current_layers = options.now,
     end_time = last[1] == "end" and last.time or FOREVER,
     last = options.stop and #entries or FOREVER,
@@ -404,7 +415,8 @@ function replay.play(text)
   return player
 end
 
--- Detaches the player. If there is an "end" entry, compares its hash and time with the replay.
+-- Ends the replay. `entry` is the recording's final "end" entry, if it has one; its hash and time
+-- are compared with those of the replay.
 local function finish(self, entry)
   self:detach()
   if not entry then return end
@@ -412,8 +424,8 @@ local function finish(self, entry)
   self.same = self.hash == entry.hash and self.world:now() == entry.time
 end
 
--- Returns the position at which the current drive halted in the recording, or nil. The "halt" entry
--- follows the entries that were recorded during the drive.
+-- Looks ahead in the recording for a breakpoint or single step that stopped the sim:run or
+-- sim:settle now being replayed. Returns the engine's progress counters at that point, or nil.
 local function find_halt(self)
   local index = self.index
   while self.entries[index] and self.entries[index].after do index = index + 1 end
@@ -421,14 +433,15 @@ local function find_halt(self)
   return entry and entry[1] == "halt" and { steps = entry.steps, items = entry.items } or nil
 end
 
--- Distinguishes a recorded halt from a breakpoint that was set during the replay.
+-- Tests whether the engine stopped at `position`, where the recorded run also stopped (see
+-- find_halt), rather than at a breakpoint that the user set during the replay.
 local function is_at(self, position)
   local steps, items = core.sim_position(self.world.handle)
   return position and position.steps == steps and position.items == items
 end
 
--- Replays a sim:step that ran out of work. `goal` is checked after each step instead of being
--- passed to the engine, which would advance the clock to it.
+-- Replays a sim:step that ended because the simulation had no more work. The time limit `goal` is
+-- checked after each step, because passing it to the engine would advance the clock to that time.
 local function drive_until_idle(world, goal)
   local result = world:drive(FOREVER, false, nil, { once = true, again = function()
     return not core.halted(world.handle) and world:now() <= goal
@@ -436,8 +449,8 @@ local function drive_until_idle(world, goal)
   return world:now() > goal and "time" or result
 end
 
--- Continues the current "run" or "settle" entry. Returns nil when it is complete, or else the
--- result for player:play.
+-- Continues the recorded sim:run or sim:settle call that is being replayed. Returns nil when the
+-- call is complete, "time" if time `limit` comes first, or "stop" at a breakpoint or player:stop.
 local function drive(self, limit)
   local entry = self.driving
   local to = math.min(entry.to or FOREVER, self.end_time)
@@ -487,7 +500,7 @@ function Player:play(limit)
   return "end"
 end
 
---- Single-steps the replay, playing any entries that come before the step.
+--- Advances the replay by one engine step, after repeating the recorded calls that precede it.
 --- The parameters and the result are those of World:drive.
 function Player:step(goal, stepping)
   while not self.detached do

@@ -43,7 +43,7 @@ function schedule.at(time)
   end
 end
 
--- Actions that call a method of a member's channel or stack.
+-- Schedule actions that call a method of a member's channel or protocol stack.
 local channel_actions = {}
 
 function channel_actions.send(channel, body, options) return channel:send(body, options) end
@@ -57,7 +57,7 @@ function channel_actions.op(channel, layer, name, ...)
   return channel.stack[layer][name](channel.stack[layer], ...)
 end
 
--- Actions that call a method of the simulation.
+-- Schedule actions that inject a fault by calling a method of the simulation.
 local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
   "inject" }
@@ -70,7 +70,7 @@ local IS_ACTION = keys.set(ACTIONS)
 local TAKES_MEMBER = keys.set { "join", unpack(MEMBER_FAULTS) }
 for _, name in ipairs(keys.sorted(channel_actions)) do TAKES_MEMBER[name] = true end
 
---- Returns the member that a step acts on.
+--- Returns the name of the member that a schedule step acts on.
 ---@param step table
 ---@return string|nil name nil for network steps and functions
 function schedule.member(step)
@@ -116,7 +116,7 @@ function schedule.read(list)
   return steps
 end
 
---- Executes a step. Must be called from a coroutine of the simulation, and may yield.
+--- Executes a schedule step. Must be called from a coroutine of the simulation, and may yield.
 ---@param step table
 ---@param run table `sim`, `channels` (by name) and the function `join(name)`
 function schedule.perform(step, run)
@@ -132,7 +132,7 @@ end
 
 -- ---- Formatting ---------------------------------------------------------------------------------
 
---- Formats a step as Lua source. A function is shown as its file and line.
+--- Formats a schedule step as Lua source. A step that is a function is shown as its file and line.
 ---@param step table
 ---@return string line
 function schedule.line(step)
