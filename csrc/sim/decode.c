@@ -89,14 +89,14 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
   neap_text_add(text, "%" PRId64, number);
 }
 
-/* Maximum seqno ranges shown for a retransmission request; "asks 5 7..9" has two. */
+/* Maximum seqno ranges shown for a retransmission request; "missing 5 7..9" has two. */
 enum { RUNS_SHOWN = 6 };
 
 static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
 {
   uint64_t seqno = 0, first = 0, last = 0;
   unsigned runs = 0;
-  neap_text_add(text, ", asks");
+  neap_text_add(text, ", missing");
   for (bool more = true; more;) {
     more = neap_seqnos_next(it, &seqno);
     if (more && runs && seqno == last + 1) {

@@ -11,9 +11,9 @@ const char *neap_lost_text(unsigned lost)
   case NEAP_ARRIVES:
     return "arrives";
   case NEAP_LOST_RANDOM:
-    return "lost by chance";
+    return "random loss";
   case NEAP_LOST_CUT:
-    return "lost at a cut";
+    return "link cut";
   case NEAP_LOST_RULE:
     return "dropped by a rule";
   case NEAP_LOST_QUEUE:
@@ -21,7 +21,7 @@ const char *neap_lost_text(unsigned lost)
   case NEAP_LOST_BUFFER:
     return "socket buffer full";
   case NEAP_LOST_NO_PORT:
-    return "nobody there";
+    return "port unreachable";
   case NEAP_LOST_SIZE:
     return "larger than a datagram";
   case NEAP_LOST_COUNT:

@@ -107,7 +107,7 @@ describe("fault rules", function()
         sim:run "2ms"
       end
       sim:run "50ms"
-      return received, id and sim:hits(id), sim:counts().lost["lost by chance"]
+      return received, id and sim:hits(id), sim:counts().lost["random loss"]
     end
     local plain, _, lost = run(nil)
     local with_rule, hits, lost_with_rule = run(0.3)

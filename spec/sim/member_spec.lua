@@ -95,7 +95,8 @@ describe("a killed member", function()
     local ok, code = chans.ann:send "from the grave"
     assert.is_nil(ok)
     assert.equal("closed", code)
-    assert.equal(1, sim:counts().lost["nobody there"])
+    assert.equal(1, sim:counts().lost["port unreachable"])
+    assert.equal(1, sim:counts().lost["nobody there"]) -- The deprecated name.
   end)
 
   it("stays in the view until failure detection times out", function()

@@ -135,7 +135,7 @@ describe("the simulated network", function()
     send(sim, chans.ann, "found")
     sim:run "10ms"
     assert.equal("found", bodies(received.bob))
-    assert.equal(1, sim:counts().lost["lost by chance"])
+    assert.equal(1, sim:counts().lost["random loss"])
   end)
 
   it("limits bandwidth and drops packets that overflow the link queue", function()
@@ -167,7 +167,7 @@ describe("the simulated network", function()
     send(sim, chans.ann, "a2")
     sim:run "10ms"
     assert.equal("b1 d1 a2", bodies(received.bob))
-    assert.equal(3, sim:counts().lost["lost at a cut"]) -- ann to bob, ann to cho, bob to ann.
+    assert.equal(3, sim:counts().lost["link cut"]) -- ann to bob, ann to cho, bob to ann.
   end)
 
   it("cuts a link in one direction only", function()

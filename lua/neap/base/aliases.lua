@@ -1,8 +1,8 @@
 -- Deprecated names and their replacements.
 --
--- Every public name that was renamed after release 0.1 is listed here as `old = "new"`. The old names
--- keep working for one release. They do not appear in help, completion or listings. This module
--- depends on no other, so any module may use it.
+-- Every public name that was renamed after release 0.1 is listed here as `old = "new"`. The old
+-- names keep working for one release. They do not appear in help, completion or listings. This
+-- module depends on no other, so any module may use it.
 --
 -- The exception is match rules, which are parsed in C. Their deprecated names are in
 -- csrc/schema/protocols.c and csrc/layers/fault/selector.c.
@@ -320,6 +320,13 @@ aliases.result_fields = {
   held = { own = "internal" },
   stopped = { move = "kind", place = "index", what = "label" },
   trace = { move = "kind", what = "label" },
+}
+
+-- Causes of packet loss, which are the keys of sim:counts().lost.
+aliases.loss_causes = {
+  ["lost at a cut"] = "link cut",
+  ["lost by chance"] = "random loss",
+  ["nobody there"] = "port unreachable",
 }
 
 -- Keys of option tables, by the function that takes the table.

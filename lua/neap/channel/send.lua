@@ -269,7 +269,7 @@ function Sender:warn_no_handler(symptom)
   if has_handler(self) or private.warned_no_handler or private.pointer.rx_bytes == 0 then return end
   private.warned_no_handler = true
   local text = ("%s, and messages at %s are waiting for a handler: set one with "
-    .. "%s:on(\"message\", f)"):format(symptom, self.channel.name, self.channel.name)
+    .. "channel:on(\"message\", f)"):format(symptom, self.channel.name)
   if handlers.warning then
     self.world:start(function() handlers.warning { text = text } end)
   elseif not self.world.is_sim then

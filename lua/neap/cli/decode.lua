@@ -2,6 +2,7 @@
 
 local Field = require "neap.wire.field"
 local capture_reader = require "neap.wire.capture_reader"
+local count_of = require("neap.why.text").count
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local wire_format = require "neap.wire.format"
@@ -108,14 +109,14 @@ local function item_json(item)
 end
 
 local function format_totals(counts)
-  local text = ("%d packets in %d frames, %d could not be decoded"):format(counts.packets,
-    counts.frames, counts.broken)
-  local function add(count, label)
-    if count > 0 then text = text .. (", %d %s"):format(count, label) end
+  local text = ("%s in %s, %d could not be decoded"):format(count_of(counts.packets, "packet"),
+    count_of(counts.frames, "frame"), counts.broken)
+  local function add(count, noun, outcome)
+    if count > 0 then text = text .. (", %s %s"):format(count_of(count, noun), outcome) end
   end
-  add(counts.foreign, "unrelated TCP streams skipped")
-  add(counts.lost, "TCP bytes missing from the capture")
-  add(counts.cut, "datagrams truncated by the capture")
+  add(counts.foreign, "unrelated TCP stream", "skipped")
+  add(counts.lost, "TCP byte", "missing from the capture")
+  add(counts.cut, "datagram", "truncated by the capture")
   return text
 end
 

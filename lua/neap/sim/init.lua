@@ -531,8 +531,13 @@ function Sim:violation_records() return core.sim_violations(self.handle) end
 --- Returns the packet counters of the network.
 ---@api sim:counts
 ---@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, and `lost`, which
----  maps each cause of loss to a count
-function Sim:counts() return core.sim_counts(self.handle) end
+---  maps each cause of loss to a count: "random loss", "link cut", "dropped by a rule",
+---  "link queue full", "socket buffer full", "port unreachable" and "larger than a datagram"
+function Sim:counts()
+  local counts = core.sim_counts(self.handle)
+  aliases.install(aliases.loss_causes, counts.lost)
+  return counts
+end
 
 --- A packet on one link of the simulated network. A multicast has one entry per destination.
 ---@class neap.LoggedPacket

@@ -112,8 +112,8 @@ local function add_entries(description, list, problems)
       report(problems, entry.at, "%s is allowed only in extend: extend(\"lan\", { %s ... })",
         entry.edit, entry.edit)
     elseif type(entry) ~= "table" or not entry.invalid then
-      report(problems, description.at, "stack entry %d must be a layer, got %s", index,
-        type(entry))
+      report(problems, description.at, "stack entry %d must be a layer such as udp {}, got %s",
+        index, type(entry))
     end
   end
 end
@@ -265,7 +265,7 @@ local function new_stack(name, list, at, file, problems)
   end
   add_entries(description, list, problems)
   if not description.summary then
-    report(problems, at, "a stack must start with a string that summarizes it")
+    report(problems, at, "a stack's first entry must be a one-sentence description")
   end
   return description
 end

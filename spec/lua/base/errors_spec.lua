@@ -33,7 +33,7 @@ describe("diagnostics", function()
     for _ = 1, 2 do ann:send("x", { rsvp = true, timeout = "1s", wait = false }) end
     sim:run "2s"
     assert.equal(1, #warnings)
-    has(warnings[1], 'set one with ann:on("message", f)')
+    has(warnings[1], 'at ann are waiting for a handler: set one with channel:on("message", f)')
   end)
 
   it("reject a layer below the transport", function()

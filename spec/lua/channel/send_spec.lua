@@ -375,7 +375,9 @@ describe("a member without a message handler", function()
       sim:run "1ms"
     end
     assert.equal(1, #warnings)
-    assert(warnings[1]:find('set one with ann:on("message", f)', 1, true), warnings[1])
+    assert(warnings[1]:find(
+      'at ann are waiting for a handler: set one with channel:on("message", f)', 1, true),
+      warnings[1])
     assert(sent < 50)
     ann:on("message", function() end)
     sim:run "1s"

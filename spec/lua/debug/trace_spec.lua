@@ -58,7 +58,7 @@ describe("a trace", function()
     _, events = traced { timer = true, member = "ann" }
     assert_all(events, "kind", "timer")
     _, events = traced({ packet = "lost" }, function(g) g.sim:set { loss = 1 } end)
-    assert_all(events, "label", "lost by chance")
+    assert_all(events, "label", "random loss")
   end)
 
   it("prints and counts only the events that a predicate accepts", function()

@@ -192,7 +192,7 @@ describe("a debugging session #real", function()
       t:ask "for i = 1, 5 do ann:send(i) end"
       has(t:ask "run '50ms'", "cho < ann: 5\n")
       local diagram = t:ask "ladder { layer = 'nakack', last = 12 }"
-      assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, asks %d+ +"
+      assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, missing %d+ +"
         .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), diagram)
       assert(mode == "nak" or diagram:find "%[repair%].-ack seqno", diagram)
       has(t:ask "cho.nakack:windows 'ann'", "missing=0 bytes=0 mode=" .. mode)

@@ -44,7 +44,7 @@ describe("the REPL", function()
         .. "[cho: a rule dropped nakack msg seqno=5]",
       "o------->------->        nakack highest seqno=5, 0 B   [announcement]",
       "<-------|-------o        nakack ack seqno=4",
-      "<-------|-------o        nakack xmit_req, asks 5   [request]",
+      "<-------|-------o        nakack xmit_req, missing 5   [request]",
       "o-------|------->        nakack xmit_rsp seqno=5, 2 B   [repair]",
       "<-------|-------o        nakack ack seqno=5",
       "waiting for bob to acknowledge ann#6", "bob is paused", 'sim:resume "bob"',

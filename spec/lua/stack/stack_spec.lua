@@ -115,7 +115,7 @@ return stack "x" { "S.",
   end)
 
   it("must start with a summary", function()
-    assert.equal("mine.lua:1: a stack must start with a string that summarizes it",
+    assert.equal("mine.lua:1: a stack's first entry must be a one-sentence description",
       only_problem 'return stack "x" { udp {} }')
   end)
 
