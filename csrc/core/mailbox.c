@@ -139,12 +139,22 @@ static struct neap_mailbox *box_below(const struct neap_layer *layer)
 /* Tracing disables bypass by default, so that a trace shows each batch at every layer. */
 #define BYPASS_OFF(world) (NEAP_TRACED(world) && !(world)->direct)
 
+/* A batch is routed by its first message, so one with both kinds must not bypass any layer. */
+static inline bool has_mcast_and_ucast(const struct neap_batch *batch)
+{
+  if (!batch->mixed) return false;
+  for (const struct neap_msg *m = batch->first; m; m = m->next)
+    if (!m->to != !batch->first->to) return true;
+  return false;
+}
+
 /* Returns the nearest mailbox above `layer` that the batch cannot bypass. */
 static struct neap_mailbox *route_up(const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
   uint8_t flag = batch->first->to ? NEAP_BYPASS_UP_UCAST : NEAP_BYPASS_UP_MCAST;
-  if (batch->stray || BYPASS_OFF(stack->world)) return box_above(layer);
+  if (batch->stray || has_mcast_and_ucast(batch) || BYPASS_OFF(stack->world))
+    return box_above(layer);
   for (uint32_t i = layer->position; i--;) {
     const struct neap_layer *next = stack->layers[i];
     bool handles =
@@ -160,7 +170,7 @@ static struct neap_mailbox *route_down(
 {
   struct neap_stack *stack = layer->stack;
   uint8_t flag = batch->first->to ? NEAP_BYPASS_DOWN_UCAST : NEAP_BYPASS_DOWN_MCAST;
-  if (BYPASS_OFF(stack->world)) return box_below(layer);
+  if (has_mcast_and_ucast(batch) || BYPASS_OFF(stack->world)) return box_below(layer);
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_layer *next = stack->layers[i];
     bool handles = next->class->down && !(next->class->bypass & flag);

@@ -293,6 +293,32 @@ describe("a Lua layer", function()
     fails("'bypass' must list up_mcast", layer, { bypass = "sideways" })
   end)
 
+  it("is not skipped by a unicast that follows a bypassing multicast in one batch", function()
+    local seen = {}
+    local sender = layer {
+      down = function(self, batch)
+        for m in batch:each() do
+          local unicast = self:new { to = self:address(), body = "unicast" }
+          self:pass_down(m)
+          self:pass_down(unicast)
+        end
+      end,
+    }
+    local unicasts_only = layer {
+      bypass = "down_mcast",
+      down = function(self, batch)
+        for m in batch:each() do
+          seen[#seen + 1] = m.body
+          self:pass_down(m)
+        end
+      end,
+    }
+    local sim, m = start_members({ sender, unicasts_only }, { seed = 1, direct = true })
+    m.ann:send "multicast"
+    sim:settle()
+    assert.equal("unicast", seen[#seen])
+  end)
+
   it("sets send limits and charges its own messages to them", function()
     local gate = layer {
       open = function(self) self:set_send_limit(1000, 3) end,
