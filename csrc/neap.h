@@ -193,8 +193,8 @@ NEAP_API void neap_leave(struct neap_member *member);
  * @param member The member to close. */
 NEAP_API void neap_close(struct neap_member *member);
 
-/** Runs the event loop until a callback has run (or would have, if it is NULL) or the timeout
- * expires. Must not be called from a callback.
+/** Runs the event loop until the timeout expires or a member has an event, such as a message or a
+ * view. Runs the callback for that event, if one is set. Must not be called from a callback.
  * @param neap       The instance.
  * @param timeout_ms Maximum time to wait, in milliseconds. 0 does the pending work without waiting.
  *   Must not be negative.

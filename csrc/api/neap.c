@@ -38,7 +38,7 @@ const char *neap_last_error(void)
   return last_error;
 }
 
-/* Saves the Lua error on top of the stack for neap_last_error(), without popping it. */
+/* Saves the error on top of the Lua stack for neap_last_error(), without popping it. */
 static int save_error(lua_State *L)
 {
   const char *text = lua_tostring(L, -1);
@@ -48,7 +48,7 @@ static int save_error(lua_State *L)
   return NEAP_E_INVALID;
 }
 
-/* Pushes embed.<name>. */
+/* Pushes the function `name` of the module neap.embed onto the Lua stack. */
 static void push_function(lua_State *L, const char *name)
 {
   lua_getfield(L, LUA_REGISTRYINDEX, "neap.embed");
@@ -144,7 +144,8 @@ static int set_paths(lua_State *L)
   lua_getglobal(L, "package");
   lua_pushfstring(L, "%s/lua/?.lua;%s/lua/?/init.lua", root, root);
   lua_setfield(L, -2, "path");
-  lua_getfield(L, -1, "cpath"); /* The default is needed to find LuaFileSystem. */
+  /* Keep the default package.cpath as a suffix; it is needed to find LuaFileSystem. */
+  lua_getfield(L, -1, "cpath");
   lua_pushfstring(L, "%s/?.so;%s", lib, lua_tostring(L, -1));
   lua_setfield(L, -3, "cpath");
   lua_pop(L, 2);
@@ -192,7 +193,8 @@ void neap_free(struct neap *neap)
   free(neap);
 }
 
-/* Calls the pushed function. Returns 0 with `results` values on the stack, or NEAP_E_INVALID. */
+/* Calls the function from push_function() in protected mode. Returns 0 with `results` values on the
+ * Lua stack, or NEAP_E_INVALID if it raised an error. */
 static int call(lua_State *L, int arguments, int results)
 {
   if (lua_pcall(L, arguments, results, 0) == 0) return 0;
@@ -230,8 +232,9 @@ struct neap_member *neap_join(struct neap *neap, const char *group, const char *
   return NULL;
 }
 
-/* Pops the three results of a request, either a number or `nil, code, detail`, and converts them to
- * a C return value. `code` is the result of call(); if it is negative, there is nothing to pop. */
+/* Converts the results of a Lua call, either a number or `nil, error name, detail`, to a C return
+ * value and pops them. `code` is the result of call(); if it is negative, there is nothing to
+ * pop. */
 static int pop_request_result(lua_State *L, int code)
 {
   if (code < 0) return code;

@@ -44,8 +44,8 @@
     41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FIELD_TYPE_COUNT +              \
     53 * sizeof(struct neap_slab) + 59 * sizeof(struct neap_result))
 
-/* The function table. The first entries are variadic or do not return, so they cannot be generated
- * from plugin.def. */
+/* The table of Neap functions that a plug-in can call. The first ones are variadic or do not
+ * return, so they cannot be generated from plugin.def. */
 struct neap_core {
   void (*neap_assert_failed)(const char *expression, const char *file, int line);
   void (*neap_warn)(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...);
@@ -62,8 +62,8 @@ struct neap_core {
 /* The descriptor that a plug-in exports. The first two fields must stay the same in all versions,
  * because the loader reads them to check compatibility. */
 struct neap_plugin {
-  uint32_t abi;         /* NEAP_ABI */
-  uint32_t layout_hash; /* NEAP_LAYOUT_HASH */
+  uint32_t abi;         /* The value of NEAP_ABI when the plug-in was compiled. */
+  uint32_t layout_hash; /* The value of NEAP_LAYOUT_HASH when the plug-in was compiled. */
   const struct neap_class *class;
   const struct neap_core **core; /* The loader stores the address of the function table here. */
 };

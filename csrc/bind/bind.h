@@ -30,7 +30,8 @@
 
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
-/* Fixed indexes in a world's environment table, filled in by lua/neap/runtime/world.lua. */
+/* Indexes of two error handlers in the Lua environment table of a world's userdata. They are stored
+ * there by lua/neap/runtime/world.lua. */
 enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2 };
 
 /* Buffer size for error messages that are returned to Lua. */
@@ -52,11 +53,12 @@ struct neap_bind_channel {
   struct neap_event *view; /* Owned event that keeps the last delivered view and its peers alive. */
 };
 
-/* The contents of a world's userdata, to which neap_world.host points. */
+/* The Lua userdata that represents a world (an event loop or a simulation). neap_world.host points
+ * back to it. */
 struct neap_bind {
   struct neap_world *world; /* Owned. NULL after the world is closed. */
   lua_State *L;     /* The calling Lua thread between neap_bind_enter() and _leave(), else NULL. */
-  int env;          /* Stack index of the environment table in `L`. */
+  int env;          /* Index on the Lua stack of `L` of this userdata's environment table. */
   uint32_t last_id; /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;
@@ -65,7 +67,9 @@ struct neap_bind {
 /* A Lua handle for a message. It has no padding, so the JIT compiler can allocate it inline. */
 struct neap_box {
   struct neap_msg *m; /* NULL once the handle is invalid. */
-  double index;       /* 1-based index among the messages that the layer holds; otherwise <= 0. */
+  /* If a Lua layer has retained the message beyond its handler, the 1-based index in that layer's
+   * list of retained messages; otherwise <= 0. */
+  double index;
 };
 
 /* An attribute value with the metadata needed to convert it to Lua. */
@@ -106,17 +110,21 @@ enum neap_lua_callback {
 struct neap_bind_layer {
   struct neap_layer layer;
   struct neap_bind *bind;
-  int up, down, call; /* References to Lua functions; `call` dispatches all other handlers. */
+  /* luaL_ref references to the layer's Lua functions. `call` dispatches all handlers other than
+   * `up` and `down`. */
+  int up, down, call;
   bool running, failed;
   char error[256]; /* First line of the error that made the layer fail. */
 
-  uint32_t number;           /* Index of the timer, attribute or operation for the current call. */
-  struct neap_batch in;      /* Input of the current `up` or `down` call. */
-  struct neap_msg *at;       /* The next message of `in` that the layer's iterator returns. */
-  uint32_t up_run, down_run; /* Messages at the head of `in` that are passed but not yet moved. */
+  uint32_t number;      /* Index of the timer, attribute or operation for the current call. */
+  struct neap_batch in; /* Input of the current `up` or `down` call. */
+  struct neap_msg *at;  /* The next message of `in` that the layer's iterator returns. */
+  /* Number of messages at the head of `in` that the layer has passed up or down. They are later
+   * moved to `out_up` or `out_down` in one operation. */
+  uint32_t up_run, down_run;
 
   struct neap_batch out_up, out_down; /* Output, passed on when the handler returns. */
-  struct neap_batch discarded;        /* Input that the layer neither passed on nor held. */
+  struct neap_batch discarded; /* Input messages that the layer neither passed on nor retained. */
 
   /* Borrowed arguments of the current `event`, `peer_gone` or `validate` call. */
   struct neap_event *event;
@@ -289,24 +297,24 @@ NEAP_BINDINGS(X)
 NEAP_BIND_LAYER_FUNCTIONS(X)
 #undef X
 
-/* Allows the world in argument 1 to call Lua layers on `L`. Inserts the world's environment table
- * at stack index 2, which shifts the remaining arguments up by one. Raises an error if the world is
- * closed or already entered.
- *
- * The caller must not raise an error before neap_bind_leave(), or the world stays entered for ever.
- * Check all arguments first. */
+/* Must be called before C code that may run Lua layers: records `L` as the Lua thread on which they
+ * run. Argument 1 must be a world. Inserts its environment table at Lua stack index 2, which shifts
+ * the remaining arguments up by one. Raises an error if the world is closed or the call is nested.
+ * The caller must not raise an error before neap_bind_leave(), or every later call fails as nested;
+ * check all arguments first. */
 struct neap_bind *neap_bind_enter(lua_State *L);
 /* Ends the section started by neap_bind_enter(). */
 void neap_bind_leave(struct neap_bind *bind);
 
-/* Returns the world in argument 1 without entering it. Raises an error if it is closed. */
+/* Returns the world passed as Lua argument 1, or raises an error if it is closed. Use
+ * neap_bind_enter() instead if Lua layers may run. */
 struct neap_world *neap_bind_check_world(lua_State *L);
 
-/* Returns the channel whose id was argument 2 before neap_bind_enter(). If there is none, leaves
- * the world and raises an error. */
+/* Returns the channel whose id the Lua caller passed as its second argument. Call it after
+ * neap_bind_enter(). If the id is unknown, calls neap_bind_leave() and raises an error. */
 struct neap_channel *neap_bind_check_channel(struct neap_bind *bind);
 
-/* Pushes nil and `message`, and returns 2. */
+/* Makes a lua_CFunction return `nil, message`: pushes both values and returns their count. */
 int neap_bind_fail(lua_State *L, const char *message);
 
 /* Number of Lua layer handlers that are currently running on this thread. */
@@ -338,8 +346,9 @@ extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
 extern const luaL_Reg neap_bind_state_functions[];
 
-/* Pushes `code` and then the items of `result`, or its error message if `code` is negative, for
- * decoding by neap.runtime.result. Clears `result` and returns 2. */
+/* Pushes two Lua values for the outcome of a layer operation: `code`, and either the error message
+ * (if `code` is negative) or a list that neap.runtime.result decodes. Clears `result`. Returns
+ * 2. */
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result);
 
 #endif

@@ -1,4 +1,5 @@
-/* Lua functions for running a simulation: breakpoints, single steps and held messages. */
+/* Lua functions for debugging a simulation: breakpoints, single-stepping, and editing the messages
+ * at which a breakpoint has stopped. */
 
 #include "bind/trace.h"
 
@@ -10,7 +11,8 @@
 
 /* ---- Breakpoints ---- */
 
-/* Calls a Lua condition with the trace entry and its messages. An error in it causes a halt. */
+/* Calls the Lua condition function of a breakpoint with the matching trace entry and its messages.
+ * Returns true, to halt the simulation, if the function returns true or raises an error. */
 static bool call_condition(struct neap_world *world, const struct neap_breakpoint *bp,
   const struct neap_trace_entry *entry, const struct neap_item *item, char *error)
 {
@@ -88,7 +90,8 @@ static int stop_clear(lua_State *L)
   return 1;
 }
 
-/* core.stop_hits(world, id) -> count | nothing: returns the hits of an existing breakpoint. */
+/* core.stop_hits(world, id) -> count | nothing
+ * Returns how often a breakpoint has been hit, or nothing if the id is unknown. */
 static int stop_hits(lua_State *L)
 {
   const struct neap_breakpoint *bp =
@@ -119,7 +122,9 @@ static int halted(lua_State *L)
   return 1;
 }
 
-/* core.sim_position(world) -> steps, items: returns the position; see debug/breakpoint.h. */
+/* core.sim_position(world) -> steps, items
+ * Returns how far the simulation has run: the number of completed scheduler steps and, if it is
+ * halted inside a step, the index of the next batch or event. See debug/breakpoint.h. */
 static int sim_position(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);
@@ -134,14 +139,15 @@ static int sim_position(lua_State *L)
 }
 
 /* core.run(world, until?, settle?, once?, steps?, items?) -> "work" | "time" | "idle" | "stop"
- * Like core.step for a simulation, but also returns "stop" at a breakpoint, after one step if
- * `once` is true, or at the position (steps, items). */
+ * Runs a simulation like core.step. Also returns "stop" at a breakpoint, after one step if `once`
+ * is true, or on reaching the point (steps, items) that core.sim_position reported. */
 static int run(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop"};
   lua_Number until = luaL_optnumber(L, 2, -1), steps = luaL_optnumber(L, 5, -1);
   uint32_t items = (uint32_t)luaL_optnumber(L, 6, 0);
-  struct neap_bind *bind = neap_bind_enter(L); /* Shifts the arguments up by one. */
+  /* Inserts a table at Lua stack index 2, so the later arguments move up by one. */
+  struct neap_bind *bind = neap_bind_enter(L);
   struct neap_sim_run options = {.until = until < 0 ? UINT64_MAX : (uint64_t)until,
     .settle = lua_toboolean(L, 4),
     .once = lua_toboolean(L, 5),
@@ -154,7 +160,7 @@ static int run(lua_State *L)
 }
 
 /* core.sim_step(world, name) -> 1 | 0 | code
- * Runs one turn, packet or timer of a paused member. Returns 0 if it has nothing to do. */
+ * Single-steps a paused member; see neap_sim_step(). Returns 0 if it has nothing to do. */
 static int member_step(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 2);
@@ -165,7 +171,8 @@ static int member_step(lua_State *L)
   return 1;
 }
 
-/* core.turns(world, name) -> count | nothing: returns the turns that an open member has run. */
+/* core.turns(world, name) -> count | nothing
+ * Returns how many times the engine has run the stack of member `name`, if that stack is open. */
 static int turns_of(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);
@@ -181,7 +188,9 @@ static int turns_of(lua_State *L)
 
 /* ---- Held messages ---- */
 
-/* core.held(world) -> messages | nothing: returns the held batch; see neap_bind_push_batch(). */
+/* core.held(world) -> messages | nothing
+ * Returns the messages at which a breakpoint has stopped, in the format of
+ * neap_bind_push_batch(). */
 static int held(lua_State *L)
 {
   const struct neap_batch *batch = neap_held(neap_bind_check_world(L));
@@ -191,9 +200,9 @@ static int held(lua_State *L)
 }
 
 /* core.held_modify(world, action, index, ...) -> true | nil, error
- * Modifies a held message and adds the change to the run's hash. The actions and their further
- * arguments are "drop", "duplicate", "delay" (ns), "body" (string) and "edit" (header, field,
- * value). */
+ * Modifies message `index` of the batch at which a breakpoint has stopped, and records the change
+ * in the simulation's hash. The actions and their further arguments are "drop", "duplicate",
+ * "delay" (ns), "body" (string) and "edit" (header, field, value). */
 static int held_modify(lua_State *L)
 {
   enum { DROP, DUPLICATE, DELAY, BODY, EDIT };

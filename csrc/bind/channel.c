@@ -16,7 +16,8 @@
 
 /* ---- Delivery and sending ---- */
 
-/* Dequeues the next delivery of any channel. Returns that channel, or NULL if none is pending. */
+/* Dequeues the next notification for the application (such as messages or a view) from any channel
+ * into `delivery`. Returns that channel, or NULL if nothing is pending. */
 struct neap_channel *neap_bind_next_delivery(
   struct neap_world *world, struct neap_delivery *delivery)
 {
@@ -27,7 +28,8 @@ struct neap_channel *neap_bind_next_delivery(
   return NULL;
 }
 
-/* Creates an empty set of in-flight messages. It is freed with the channel at the latest. */
+/* Creates an empty list for the messages that an application callback is processing. If the caller
+ * does not free the list, it is freed with the channel. */
 struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
   struct neap_in_flight *in_flight = calloc(1, sizeof *in_flight);
@@ -44,9 +46,9 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
   return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
 }
 
-/* Moves the next deliverable message of a sender to `in_flight` and returns it, or returns NULL.
- * Lua identifies an inbox by the sender's peer slot rather than by a pointer, because the inbox is
- * freed if the stack closes while a callback is suspended. */
+/* Moves the next deliverable message from a sender's queue to `in_flight` and returns it, or
+ * returns NULL. `slot` is the sender's index in the peer table. Lua passes an index rather than a
+ * pointer, because the queue is freed if the stack closes while a callback is suspended. */
 struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
@@ -62,8 +64,8 @@ const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int sl
   return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
 }
 
-/* Removes the first message whose payload starts with `bytes` from a sender's inbox, ahead of its
- * turn. The caller frees it. Returns NULL if there is none. */
+/* Removes and returns the first message in a sender's delivery queue whose payload starts with
+ * `bytes`, even if others precede it. The caller frees it. Returns NULL if there is none. */
 struct neap_msg *neap_bind_inbox_take_matching(
   struct neap_channel *channel, int slot, const char *bytes, int len)
 {
@@ -81,7 +83,8 @@ int neap_bind_inbox_last_matches(struct neap_channel *channel, int slot, const c
   return m->len >= (uint32_t)len && !memcmp(m->body, bytes, (size_t)len) ? 2 : 1;
 }
 
-/* Frees the in-flight messages after the callback returns, which completes their receipts. */
+/* Frees the messages that an application callback has finished processing. This tells the layers
+ * that track those messages that the application is done with them. */
 void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
 {
   neap_batch_free(&in_flight->batch);
@@ -107,7 +110,8 @@ void neap_bind_free_event(struct neap_event *event)
   neap_channel_free_event(event);
 }
 
-/* Returns the journal entry that is `back` entries before the newest one, or NULL. */
+/* Returns a record from the channel's history of setting changes, or NULL. `back` is 0 for the
+ * newest change, 1 for the one before, and so on. */
 struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
 {
   struct neap_journal *journal = &channel->journal;
@@ -208,7 +212,8 @@ void neap_bind_suggest(const char *wanted, const char *words, char *text, int si
     if (len && len < sizeof word) {
       memcpy(word, words, len);
       word[len] = 0;
-      suggestion.word = NULL; /* Reset, because the buffer it points to is reused. */
+      /* Clear the previous match, which points into the reused buffer `word`. */
+      suggestion.word = NULL;
       neap_suggestion_consider(&suggestion, word);
       if (suggestion.word) memcpy(best, word, len + 1);
     }
@@ -219,7 +224,8 @@ void neap_bind_suggest(const char *wanted, const char *words, char *text, int si
 
 /* ---- Layers and attributes ---- */
 
-/* Returns the layer at `position` (0 is the top), or NULL if out of range or closed. */
+/* Returns the layer at index `position` of the channel's stack (0 is the top). Returns NULL if the
+ * index is out of range or the channel is closed. */
 struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position)
 {
   struct neap_stack *stack = channel->stack;
@@ -238,7 +244,7 @@ const struct neap_attr *neap_bind_attr_find(const struct neap_class *class, cons
   return neap_attr_find(class, name);
 }
 
-/* Fills in `reading` from a value of `attr`. */
+/* Converts `value`, a value of attribute `attr`, to the struct that Lua reads through FFI. */
 void neap_bind_attr_value(
   const struct neap_attr *attr, const struct neap_value *value, struct neap_reading *reading)
 {
@@ -255,7 +261,7 @@ void neap_bind_attr_value(
   neap_attr_text(attr, value, reading->text, sizeof reading->text);
 }
 
-/* Fills in `reading` from the current value of a layer's attribute. */
+/* Stores the current value of a layer's attribute, with its type and unit, in `reading`. */
 void neap_bind_attr_read(
   const struct neap_layer *layer, const struct neap_attr *attr, struct neap_reading *reading)
 {
@@ -292,13 +298,14 @@ void neap_bind_quantity_text(uint64_t number, const char *unit, char *text, int 
   neap_quantity_text(number, unit, text, (size_t)size);
 }
 
-/* Iterates over the built-in layer classes, from index 0 until it returns NULL. */
+/* Returns the built-in layer class with this 0-based index, or NULL just after the last one. */
 const struct neap_class *neap_bind_class(int index)
 {
   return neap_classes[index];
 }
 
-/* Iterates over the names and descriptions of guarantees, from index 0 until it returns NULL. */
+/* Returns the name of the delivery guarantee (such as "mcast_fifo") with this 0-based index, and
+ * stores its description in `*doc`. Returns NULL just after the last one. */
 const char *neap_bind_guarantee(int index, const char **doc)
 {
   if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
@@ -307,7 +314,8 @@ const char *neap_bind_guarantee(int index, const char **doc)
 
 /* ---- State transfer and view policy ---- */
 
-/* Sends a state transfer event that needs no digest; use core.state_digest for the others. */
+/* Sends a state transfer event from the application down the stack. For events that carry a digest,
+ * use core.state_digest instead: getting the digest runs layers, which an FFI call must not do. */
 int neap_bind_send_state(struct neap_channel *channel, int kind, const struct neap_state_args *args)
 {
   return neap_channel_send_state(channel, (unsigned)kind, args);
@@ -344,7 +352,8 @@ static int state_digest(lua_State *L)
 }
 
 /* core.applied(world, channel_id) -> { address, name, seqno, ... } | nothing
- * Returns the highest applied multicast seqno of each member, if a layer provides a digest. */
+ * Returns, for each sender, the highest multicast seqno that the application has finished
+ * processing. Returns nothing if no layer provides a digest. */
 static int applied(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);

@@ -45,9 +45,12 @@ static struct {
  * a callback is presumably stuck in a loop, and stuck_hook() interrupts it. */
 static int sigint_pipe[2] = {-1, -1};
 static struct sigaction saved_sigint;
-static bool handler_installed;     /* From the first core.line_start until core.line_end. */
-static lua_State *editing;         /* The Lua thread that edits a line, or NULL. */
-enum { STUCK_THRESHOLD = 200000 }; /* Lua instructions after SIGINT; a guess. */
+/* True while our SIGINT handler is installed: from core.line_start until core.line_end. */
+static bool handler_installed;
+static lua_State *editing; /* The Lua thread that edits a line, or NULL. */
+/* A callback counts as stuck if Lua runs this many instructions after SIGINT without handling the
+ * signal. The value is a guess. */
+enum { STUCK_THRESHOLD = 200000 };
 
 static bool sigint_pending(void)
 {
@@ -62,7 +65,7 @@ static void stuck_hook(lua_State *L, lua_Debug *ar)
   } else if (L != editing && neap_bind_is_user_code(L, ar)) {
     luaL_error(L, "interrupted");
   } else {
-    /* Not in user code: retry at the next instruction. */
+    /* Interrupting Neap's own code is unsafe, so check again at the next Lua instruction. */
     lua_sethook(L, stuck_hook, LUA_MASKCOUNT, 1);
   }
 }
@@ -115,7 +118,8 @@ static char *prompt_of(EditLine *el)
   return line.prompt;
 }
 
-/* Returns the next byte of the key. Falls back to stdin for commands that take a second key. */
+/* Gives libedit the next byte of the current keystroke. Once those are used up, reads from stdin,
+ * because some editing commands wait for a second keystroke. */
 static int next_byte(unsigned char *byte)
 {
   if (line.key_at < line.key_len) {
@@ -195,7 +199,7 @@ static int line_start(lua_State *L)
   init_editor();
   set_prompt(luaL_checkstring(L, 1));
   if (line.started) return 0;
-  begin_edit(L); /* Handle SIGINT before the prompt is visible. */
+  begin_edit(L); /* Install the SIGINT handler before the user can see the prompt. */
   set_bracketed_paste(true);
   el_resize(line.el);
   el_set(line.el, EL_UNBUFFERED, 1);
@@ -448,7 +452,8 @@ static int line_watch(lua_State *L)
   return 1;
 }
 
-/* core.line_unwatch(watch): stops and frees a watch. */
+/* core.line_unwatch(watch)
+ * Stops and frees a descriptor watcher that core.line_watch returned. */
 static int line_unwatch(lua_State *L)
 {
   neap_real_unwatch(lua_touserdata(L, 1));

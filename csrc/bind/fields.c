@@ -8,7 +8,7 @@
 
 /* ---- Header fields ---- */
 
-/* Returns true if values of this type are presented as signed, as Java does. */
+/* Returns true if Lua should read a field of this type as a signed number, as JGroups does. */
 static bool is_signed(enum neap_field_type type)
 {
   return type != NEAP_FIELD_u8 && type != NEAP_FIELD_u16 && type != NEAP_FIELD_u32;
@@ -79,7 +79,7 @@ static void export_value(struct neap_wire_value *value, enum neap_field_type typ
   case NEAP_FIELD_ip_opt:
     neap_wire_export_addr(value, at);
     break;
-  default: /* All other types are stored as slices. */
+  default: /* All other field types are stored as a pointer and a length. */
     value->at = ((const struct neap_slice *)at)->at;
     value->len = (int32_t)((const struct neap_slice *)at)->len;
   }
@@ -183,7 +183,8 @@ static const struct neap_header tables[] = {
   {0},
 };
 
-/* Describes header `n` of schema/protocols.h. Returns 1, or 0 if `n` is past the end. */
+/* Fills in `hdr` with the definition of the `n`th header in schema/protocols.h. Returns 1, or 0 if
+ * `n` is past the end. */
 int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *header = neap_known_headers;
@@ -193,7 +194,8 @@ int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
   return 1;
 }
 
-/* Describes header `n` of those that built-in layers declare. Returns 1, or 0 past the end. */
+/* Fills in `hdr` with the definition of the `n`th header, counting across all built-in layer
+ * classes. Returns 1, or 0 if `n` is past the end. */
 int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
 {
   for (const struct neap_class *const *class = neap_classes; *class; class ++)
@@ -211,8 +213,9 @@ const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
   return neap_header_type_name(hdr->header, type);
 }
 
-/* Describes a payload record by name. Returns 1, or 0 if it is unknown. Before using the record,
- * the caller must point hdr->data at hdr->size zeroed bytes. */
+/* Fills in `hdr` with the definition of a structure that is sent in message payloads, such as
+ * "view" or "join_rsp". Returns 1, or 0 if `name` is unknown. Before encoding or decoding, the
+ * caller must point hdr->data at hdr->size zeroed bytes. */
 int neap_wire_table(const char *name, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *table = tables;
@@ -233,7 +236,8 @@ static void update_cursor(struct neap_wire_cursor *cursor, const struct neap_rea
   cursor->fault = (int32_t)r->fault;
 }
 
-/* Decodes a payload record and advances the cursor. Errors are reported in cursor->fault. */
+/* Decodes a payload structure, such as a view, into hdr->data and advances the cursor. Errors are
+ * reported in cursor->fault. */
 void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_hdr *hdr)
 {
   struct neap_reader r = reader_of(cursor);
@@ -241,7 +245,7 @@ void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wir
   update_cursor(cursor, &r);
 }
 
-/* Appends a payload record to the output. */
+/* Encodes the payload structure in hdr->data, such as a view, into the output buffer. */
 void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *hdr)
 {
   neap_header_write(&wire->w, hdr->header, hdr->data);
@@ -285,8 +289,8 @@ int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wi
 
 /* ---- Serialized JGroups objects ---- */
 
-/* Decodes an object (wire/object.h) and advances the cursor. value->kind receives the class id, if
- * the type has one, and value->second is 1 for an ASCII string. */
+/* Decodes a serialized JGroups object (wire/object.h) and advances the cursor. Sets value->kind to
+ * its class id, if it has one, and value->second to 1 if it is an ASCII string. */
 void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,
   struct neap_wire_value *value, double *real)
 {
@@ -303,7 +307,7 @@ void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t
   value->kind = object.class;
 }
 
-/* Appends an object to the output. `value` is interpreted as for neap_wire_object_read(). */
+/* Serializes a JGroups object into the output buffer. The inverse of neap_wire_object_read(). */
 void neap_wire_object_write(
   struct neap_wire *wire, int dialect, int type, const struct neap_wire_value *value)
 {

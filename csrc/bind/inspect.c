@@ -40,7 +40,8 @@ int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
 }
 
 /* core.inspect(world, channel_id, layer, name, argument?) -> code, result
- * Like core.op, but never runs or schedules a turn. The caller must name a read-only operation. */
+ * Calls a layer operation like core.op, but does not schedule the stack to run, so a simulation is
+ * unaffected. The operation must be read-only. */
 static int inspect(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 3), *op_name = luaL_checkstring(L, 4);
@@ -67,8 +68,9 @@ static uint64_t remaining(uint64_t limit, uint64_t position)
   return limit > position ? limit - position : 0;
 }
 
-/* Appends the send limit of one layer to the list on top of the stack. */
-static void push_owner(
+/* Appends to the Lua list on top of the Lua stack how much more one flow-controlling layer allows
+ * to be sent. `class` holds the limits for one destination; `owner` is the layer's index in it. */
+static void push_send_limit(
   lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned owner)
 {
   const struct neap_gate_position *limit = &class->owner_limit[owner];
@@ -82,10 +84,10 @@ static void push_owner(
 }
 
 /* core.gate(world, channel_id, address?) -> limits | nothing
- * Lists the layers that limit unicasts to `address`, or multicasts if it is nil. Each element is
- * { layer, bytes, messages, max_space }: the space that the layer still allows, and the most bytes
- * it has allowed. `limits.wanted` is true if a sender is blocked. Returns nothing if the gate has
- * no state for the destination. */
+ * Lists the layers that limit unicasts to `address`, or multicasts if it is nil. Each element is {
+ * layer, bytes, messages, max_space }. `bytes` and `messages` are how much more the layer allows to
+ * be sent, and `max_space` is the peak of `bytes`. `limits.wanted` is true if a sender is blocked.
+ * Returns nothing if there is no flow control state for the destination. */
 static int gate(lua_State *L)
 {
   const char *address = luaL_optstring(L, 3, NULL);
@@ -102,7 +104,7 @@ static int gate(lua_State *L)
   if (!class) return 0;
   lua_newtable(L);
   for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
-    if (class->owned[owner] && stack->gate_owners[owner]) push_owner(L, stack, class, owner);
+    if (class->owned[owner] && stack->gate_owners[owner]) push_send_limit(L, stack, class, owner);
   lua_pushboolean(L, class->wanted);
   lua_setfield(L, -2, "wanted");
   return 1;

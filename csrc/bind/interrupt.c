@@ -14,14 +14,15 @@
 #include <stdio.h>
 #include <string.h>
 
-/* Maximum growth of the Lua heap in a guarded call; a guess that suffices for interactive use. */
+/* Maximum growth of the Lua heap, in bytes, while one REPL input runs. The value is a guess. */
 #define MAX_HEAP_GROWTH ((ptrdiff_t)256 << 20)
 
-/* Lua instructions between SIGINT and the first error, and between checks of the deadline. */
+/* Both are counts of Lua instructions: how long code keeps running after SIGINT before it is
+ * interrupted, and how often the time limit is checked. */
 enum { INTERRUPT_DELAY = 1000, DEADLINE_CHECK_INTERVAL = 10000 };
 
-/* An error in a layer stops its stack permanently, so layers may run this many more instructions
- * to finish the turn. The value is a guess. */
+/* Number of Lua instructions that layers may still run after Ctrl-C or a timeout. This lets a
+ * handler finish, because an error inside a layer stops its protocol stack for good. A guess. */
 enum { LAYER_GRACE = 500000 };
 
 static struct guard {
@@ -146,21 +147,24 @@ static int guard_call(lua_State *L)
   return lua_gettop(L) - 3;
 }
 
-/* core.guard_interrupted() -> boolean: true if the current guarded call is being aborted. */
+/* core.guard_interrupted() -> boolean
+ * Returns true if Ctrl-C or a timeout is aborting the current core.guard_call. */
 static int guard_interrupted(lua_State *L)
 {
   lua_pushboolean(L, guard.L && guard.stopped);
   return 1;
 }
 
-/* core.guard_active() -> boolean: true during a guarded call. */
+/* core.guard_active() -> boolean: true while core.guard_call is running a function. */
 static int guard_active(lua_State *L)
 {
   lua_pushboolean(L, guard.L != NULL);
   return 1;
 }
 
-/* core.guard_restore_hook(): reinstalls the guard's hook after other code has replaced it. */
+/* core.guard_restore_hook()
+ * Reinstalls the debug hook that core.guard_call uses for Ctrl-C and timeouts, after other code has
+ * replaced it. */
 static int guard_restore_hook(lua_State *L)
 {
   if (guard.L && guard.stopped)

@@ -55,7 +55,8 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   neap_channel_handle_event(neap_channel_of(stack), &event);
 }
 
-/* Calls a function of the instance. On success, pushes its result and returns true. */
+/* Calls a handler of a Lua layer; `function` is its luaL_ref reference. On success, leaves the
+ * result on the Lua stack and returns true. An error marks the layer as failed. */
 static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback callback)
 {
   struct neap_bind *bind = l->bind;
@@ -78,7 +79,7 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback
   return false;
 }
 
-/* Runs a handler that has no result, and passes its output on. */
+/* Runs a Lua handler that returns nothing, then passes the messages it sent to adjacent layers. */
 static void dispatch(struct neap_bind_layer *l, enum neap_lua_callback callback)
 {
   if (call(l, l->call, callback)) lua_pop(l->bind->L, 1);
@@ -94,8 +95,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Handlers of struct neap_class ---- */
 
-/* Calls the factory that is registered for the class. It receives the layer and returns three
- * functions: `up` (or nil), `down` (or nil), and a dispatcher for all other handlers. */
+/* Opens a Lua layer by calling the factory function registered for its class. The factory returns
+ * three functions: `up` (or nil), `down` (or nil), and a dispatcher for all other handlers. */
 int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct neap_bind_layer *l = lua_layer(layer);
@@ -142,8 +143,8 @@ void neap_bind_layer_close(struct neap_layer *layer)
   luaL_unref(l->bind->L, l->bind->env, l->call);
 }
 
-/* Frees messages that the layer did not pass on. Those with the layer's own header were addressed
- * to it; the others are traced as drops. */
+/* Frees the messages that a Lua layer did not pass on. A message that has the layer's own header
+ * counts as consumed; any other is recorded in the trace as dropped. */
 static void discard(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
@@ -165,7 +166,7 @@ static void process_batch(
   if (l->failed) return;
   neap_bind_move_runs(l);
   discard(l, &l->discarded);
-  discard(l, &l->in); /* Messages that the handler did not iterate over. */
+  discard(l, &l->in); /* Drop the input messages that the handler did not iterate over. */
   flush(l);
 }
 
@@ -238,7 +239,7 @@ void neap_bind_layer_check(const struct neap_layer *layer)
 void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  (void)state; /* A placeholder; the real state is in Lua. */
+  (void)state; /* Unused: a Lua layer keeps its per-peer state in Lua. */
   l->peer = peer;
   if (layer->open) dispatch(l, NEAP_CALLBACK_PEER_GONE);
   l->peer = NULL;
@@ -276,7 +277,8 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
   neap_batch_move_first(in, last, count, bytes, to);
 }
 
-/* Moves the counted run at the head of the input batch to the output queue. */
+/* Moves the messages that the Lua layer has passed on from the head of its input batch to its
+ * output batches. Until now they were only counted, in `up_run` or `down_run`. */
 void neap_bind_move_runs(struct neap_bind_layer *l)
 {
   if (l->up_run) move_run(&l->in, l->up_run, &l->out_up);
@@ -291,7 +293,8 @@ void neap_bind_detach_current(struct neap_bind_layer *l)
   neap_batch_pop(&l->in);
 }
 
-/* Passes on the output of an operation, which runs outside a turn, and schedules a turn. */
+/* Forwards the messages that a Lua layer sent from one of its operations, and schedules the stack
+ * to process them. Lua calls operations directly, so no C handler does this on return. */
 void neap_bind_flush(struct neap_bind_layer *l)
 {
   flush(l);
@@ -306,8 +309,9 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
   (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
 
-/* Forwards a copy of the current event ahead of the handler's further output. The handler must then
- * stop the original. */
+/* Forwards a copy of the event that a Lua layer is handling, so that it precedes whatever the
+ * handler sends next. The handler must then consume the original, or it would be forwarded
+ * twice. */
 void neap_bind_event_pass(struct neap_bind_layer *l)
 {
   struct neap_event copy = neap_event_copy(l->event);

@@ -19,7 +19,7 @@ const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int
   struct neap_slab *slab = neap_slab_new(m->stack->world, (uint32_t)len);
   memcpy(slab->at, bytes, (size_t)len);
   slab->used = (uint32_t)len;
-  slab->parent = m->slab; /* The new slab takes over the reference to the old one. */
+  slab->parent = m->slab; /* The new buffer takes over the message's reference to its old one. */
   m->slab = slab;
   return (const char *)slab->at;
 }
@@ -40,14 +40,16 @@ void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
   neap_msg_set_from(m, from);
 }
 
-/* Requests a msg_consumed event with this tag and seqno when the message has been consumed. */
+/* Asks for a msg_consumed event to be sent to `layer` when the application or another layer has
+ * finished with `m`. The event carries `tag` and `seqno`. */
 void neap_bind_done_attach(
   struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
   neap_done_attach(layer, m, tag, seqno);
 }
 
-/* Finds a built-in header by its wire ids and stores its field table. Returns NULL if unknown. */
+/* Returns the built-in header with this protocol id and class id, or NULL. Stores its field
+ * definitions in `*fields` and their number in `*count`. */
 const struct neap_header *neap_bind_known_header(
   int protocol, int class, const struct neap_field **fields, unsigned *count)
 {
@@ -105,7 +107,8 @@ const char *neap_bind_event_ctype(unsigned type)
   return ctypes[type];
 }
 
-/* Registers an event. Returns NULL, or an error message that is valid until the next call. */
+/* Registers an event type that is declared in Lua. Returns NULL on success, or an error message
+ * that is valid until the next call. */
 const char *neap_bind_event_register(
   const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields)
 {
@@ -150,7 +153,8 @@ void neap_bind_receipts_close(struct neap_receipts *receipts)
   neap_receipts_close(receipts);
 }
 
-/* Returns false, without attaching, if the message already has a receipt. */
+/* Tags `m` so that `seqno` is reported to `receipts` when the application has finished with the
+ * message. Returns false, and does nothing, if `m` already has such a tag. */
 bool neap_bind_receipt_attach(struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
   if (m->receipts) return false;
@@ -163,7 +167,8 @@ void neap_bind_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
   neap_receipt_done(receipts, seqno);
 }
 
-/* Returns false, without resetting, if receipts are still outstanding. */
+/* Restarts the tracking of processed messages, with `applied` as the highest processed seqno.
+ * Returns false, and does nothing, if a tracked message is still being processed. */
 bool neap_bind_receipts_reset(struct neap_receipts *receipts, uint64_t applied)
 {
   if (receipts->completion.outstanding) return false;
@@ -176,7 +181,8 @@ struct neap_byte_counter *neap_bind_byte_counter(struct neap_layer *layer, struc
   return neap_byte_counter_new(layer, peer);
 }
 
-/* Returns false, without attaching, if the message already has a byte counter. */
+/* Tags `m` so that its size is added to `counter` when the message has been consumed. Returns
+ * false, and does nothing, if `m` already has a byte counter. */
 bool neap_bind_byte_counter_attach(struct neap_byte_counter *counter, struct neap_msg *m)
 {
   if (m->byte_counter) return false;
@@ -197,7 +203,8 @@ void neap_bind_gate_set_limit(
   neap_gate_set_limit(layer, peer, bytes, messages);
 }
 
-/* Returns how many more bytes the gate admits, and stores the same for messages in `*messages`. */
+/* Returns how many more bytes flow control allows to be sent to `peer` (NULL: multicast). Stores
+ * the number of messages allowed in `*messages`. */
 uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
   struct neap_gate_position space = neap_gate_space(layer->stack, peer);
@@ -205,7 +212,8 @@ uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, 
   return space.bytes;
 }
 
-/* Returns the total bytes admitted so far, and stores the same for messages in `*messages`. */
+/* Returns the total bytes that flow control has admitted for sending to `peer` (NULL: multicast).
+ * Stores the total number of messages in `*messages`. */
 uint64_t neap_bind_gate_admitted(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
@@ -214,7 +222,8 @@ uint64_t neap_bind_gate_admitted(
   return admitted.bytes;
 }
 
-/* Charges a message that a layer originates to the gate. Returns false if there is no space. */
+/* Counts a message created by a layer against the flow control limits, like an application send.
+ * Returns false if the limits do not allow it. */
 bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
 {
   if (!neap_gate_admit(layer->stack, m->to, m->len)) return false;

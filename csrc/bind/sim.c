@@ -76,7 +76,8 @@ static int sim_rule(lua_State *L)
   for (uint32_t i = 0; i < count; i++) {
     entries[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, 3, (int)(2 * i + 1));
-    lua_rawgeti(L, 3, (int)(2 * i + 2)); /* Both stay on the stack to keep the strings alive. */
+    /* The name and the value stay on the Lua stack, which keeps their strings alive. */
+    lua_rawgeti(L, 3, (int)(2 * i + 2));
     entries[i].name = lua_tostring(L, -2);
     if (lua_type(L, -1) == LUA_TNUMBER)
       entries[i].number = lua_tonumber(L, -1);
@@ -90,7 +91,8 @@ static int sim_rule(lua_State *L)
   return 1;
 }
 
-/* core.sim_hits(world, id) -> count: returns the hits of a rule, or -1 if it never existed. */
+/* core.sim_hits(world, id) -> count
+ * Returns how often a fault rule has fired, or -1 if the id is unknown. */
 static int sim_hits(lua_State *L)
 {
   lua_pushnumber(
@@ -98,7 +100,7 @@ static int sim_hits(lua_State *L)
   return 1;
 }
 
-/* core.sim_clear(world, id) -> boolean: removes a rule; false if there is none with this id. */
+/* core.sim_clear(world, id) -> boolean: removes a fault rule; false if the id is unknown. */
 static int sim_clear(lua_State *L)
 {
   lua_pushboolean(
@@ -150,7 +152,7 @@ static int sim_inject(lua_State *L)
   return 1;
 }
 
-/* core.sim_heal(world): removes all partitions and cuts. */
+/* core.sim_heal(world): restores all links blocked by core.sim_partition or core.sim_cut. */
 static int sim_heal(lua_State *L)
 {
   neap_sim_heal(neap_bind_check_world(L));
@@ -176,7 +178,7 @@ static int sim_resume(lua_State *L)
 }
 
 /* core.sim_kill(world, member) -> code
- * Crashes a member. Enters the world, because closing a stack calls its Lua layers. */
+ * Crashes a member. Needs neap_bind_enter(), because closing a stack calls its Lua layers. */
 static int sim_kill(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 2);
@@ -228,7 +230,9 @@ static int sim_view(lua_State *L)
   return 2;
 }
 
-/* core.sim_hash(world) -> string: returns the hash of the run so far, as 16 hex digits. */
+/* core.sim_hash(world) -> string
+ * Returns a hash of all simulation events so far, as 16 hex digits, for checking
+ * reproducibility. */
 static int sim_hash(lua_State *L)
 {
   char text[17];
@@ -245,7 +249,8 @@ static int sim_pending(lua_State *L)
   return 1;
 }
 
-/* core.sim_violations(world) -> { { member, layer, text }, ... }: lists the violations. */
+/* core.sim_violations(world) -> { { member, layer, text }, ... }
+ * Lists the violations of guarantees, such as FIFO order, that checker layers have detected. */
 static int sim_violations(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);

@@ -1,4 +1,5 @@
-/* Lua functions for taps and the trace ring buffer (debug/trace.h), and their conversions. */
+/* Lua functions for trace subscriptions (taps) and the trace ring buffer; see debug/trace.h. Also
+ * converts trace entries and messages to Lua tables. */
 
 #include "bind/trace.h"
 
@@ -110,8 +111,8 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   lua_newtable(L);
   neap_bind_put_text(L, "name", header->name);
   neap_bind_put_number(L, "protocol", header->protocol);
-  lua_newtable(L); /* `fields` maps names to values. */
-  lua_newtable(L); /* `order` lists the names in wire order. */
+  lua_newtable(L); /* Becomes header.fields, which maps field names to values. */
+  lua_newtable(L); /* Becomes header.order, which lists the field names in wire order. */
   for (unsigned f = 0; f < slot->field_count; f++) {
     const struct neap_field *field = &slot->fields[f];
     if (!neap_field_present(field, hdr)) continue;
@@ -133,7 +134,8 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   lua_setfield(L, -2, "complete");
 }
 
-/* Pushes the message encoded as a packet, from which Lua can decode the compound fields. */
+/* Encodes `m` as a packet and pushes it as a string. Lua decodes it to get the header fields that
+ * push_field() cannot convert, such as views. */
 static void push_packet(lua_State *L, const struct neap_msg *m)
 {
   size_t size = neap_packet_size(&m->stack->registry, m) + NEAP_PACKET_SINGLE_OVERHEAD;
@@ -189,7 +191,8 @@ void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch)
 
 /* ---- Filters ---- */
 
-/* Reads { name, value, ... } at `index` into terms that borrow its strings. Returns the count. */
+/* Converts the Lua list { name, value, ... } at Lua stack index `index` to filter terms, and
+ * returns their number. The terms point into the list's strings. */
 static uint32_t read_terms(
   lua_State *L, int index, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX])
 {
@@ -241,8 +244,9 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
 /* ---- Taps ---- */
 
 /* core.tap_open(world, terms, max_entries, duration, hidden_prefixes?) -> id | nil, error
- * Opens a tap. `terms` is a filter as for neap_bind_filter(). A negative duration means no limit.
- * `hidden_prefixes` is a list of strings for neap_tap_hide(). */
+ * Opens a tap: a subscription to the trace entries that match `terms` (see neap_bind_filter()). A
+ * negative duration means no limit. `hidden_prefixes` lists payload prefixes of messages to
+ * omit. */
 static int tap_open(lua_State *L)
 {
   struct neap_filter filter;
@@ -269,8 +273,8 @@ static int tap_open(lua_State *L)
 }
 
 /* core.tap_take(world, id) -> entries, expired, suppressed | nothing
- * Removes and returns the queued entries of a tap. `suppressed` is the total number of matches that
- * exceeded its limits. Returns nothing if the id is unknown. */
+ * Removes and returns the trace entries queued for a subscription from core.tap_open. `suppressed`
+ * counts the entries discarded because of its limits. Returns nothing if the id is unknown. */
 static int tap_take(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
@@ -288,7 +292,7 @@ static int tap_take(lua_State *L)
   return 3;
 }
 
-/* core.tap_close(world, id): closes a tap. Ignores an unknown id. */
+/* core.tap_close(world, id): ends a trace subscription. Ignores an unknown id. */
 static int tap_close(lua_State *L)
 {
   neap_tap_close(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2));
@@ -297,7 +301,9 @@ static int tap_close(lua_State *L)
 
 /* ---- Ring buffer ---- */
 
-/* core.trace_ring(world, capacity): starts an empty ring of detailed entries; 0 stops tracing. */
+/* core.trace_ring(world, capacity)
+ * Starts recording the latest `capacity` trace entries, with headers and addresses, in a new ring
+ * buffer. 0 stops tracing. */
 static int trace_ring(lua_State *L)
 {
   neap_trace_start(neap_bind_check_world(L), (uint32_t)luaL_checknumber(L, 2), true);
@@ -314,8 +320,8 @@ static bool entry_matches(const struct neap_trace_entry *entry, const char *from
 }
 
 /* core.trace_find(world, from, header, first, last) -> entries
- * Searches the ring for messages from member `from` that were passed up or dropped and whose seqno
- * in `header` is in the range first..last. Returns the entries oldest first. */
+ * Searches the trace ring buffer for messages from member `from` that a layer passed up or dropped.
+ * Returns, oldest first, the entries whose seqno in `header` is in the range first..last. */
 static int trace_find(lua_State *L)
 {
   const struct neap_trace *trace = neap_bind_check_world(L)->trace;

@@ -15,7 +15,7 @@ void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *ent
  * type_name, complete }; if `complete` is false, some fields must be decoded from `bytes`. */
 void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch);
 
-/* These set a field of the table on top of the stack, unless the value is "" or 0. */
+/* These set field `name` of the table on top of the Lua stack, unless the value is "" or 0. */
 void neap_bind_put_text(lua_State *L, const char *name, const char *text);
 void neap_bind_put_number(lua_State *L, const char *name, uint64_t number);
 

@@ -106,7 +106,7 @@ static int unix_watch(lua_State *L)
   return 1;
 }
 
-/* core.unix_unwatch(watch): stops and frees a watch. */
+/* core.unix_unwatch(watch): stops and frees a watcher that core.unix_watch returned. */
 static int unix_unwatch(lua_State *L)
 {
   luaL_checktype(L, 1, LUA_TLIGHTUSERDATA);

@@ -104,7 +104,8 @@ int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int versi
   return (int)wire->packet.r.fault;
 }
 
-/* Starts decoding a message of the given enum neap_msg_type that has no packet header. */
+/* Starts decoding a single message that is not preceded by a packet header. `type` is its enum
+ * neap_msg_type. */
 void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   neap_packet_open_bare(
@@ -179,7 +180,8 @@ int neap_wire_fastpath_roundtrip(
   return read;
 }
 
-/* Describes the current message and its packet. The pointers refer to the packet's bytes. */
+/* Fills in `message` from the message that neap_wire_next() last decoded, and from its packet
+ * header. The pointers in it refer to the packet's bytes. */
 void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
 {
   const struct neap_packet *p = &wire->packet;
@@ -208,7 +210,7 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
   neap_wire_export_addr(&message->list_src, &p->src);
 }
 
-/* Describes header `n` of the current message, in wire order. */
+/* Fills in `hdr` with the `n`th header, in wire order, of the message that was last decoded. */
 void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
@@ -275,7 +277,8 @@ void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_
     addr_of(src, &from), cluster, (size_t)cluster_len);
 }
 
-/* Appends the current message to the list. `src` is NULL to use the source of the list. */
+/* Appends the current message to the bundle begun by neap_wire_list(). If `src` is NULL, the
+ * message has the bundle's source address. */
 void neap_wire_message_out(struct neap_wire *wire, const struct neap_wire_value *src)
 {
   struct neap_addr from;
@@ -309,7 +312,8 @@ void neap_wire_bare(
     &wire->w, in_order(wire), wire->msg, addr_of(dest, &to), addr_of(src, &from));
 }
 
-/* Writes the current message as the transport does in a list, with headers in stack order. */
+/* Encodes the current message as the transport does inside a bundle: its headers are ordered by
+ * layer, not in the order in which they were added. */
 void neap_wire_stack_out(struct neap_wire *wire)
 {
   neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);

@@ -23,12 +23,12 @@
   struct neap_world;                                                                               \
   struct neap_wire_value { /* The definition and value of one field. */                            \
     const char *name, *doc, *type;                                                                 \
-    const uint8_t *at; /* Bytes of a slice or of an opaque address, or NULL. */                    \
+    const uint8_t *at; /* Bytes of a variable-length field or opaque address, or NULL. */          \
     int64_t number, second;                                                                        \
     int32_t len, kind, present, is_signed;                                                         \
     int32_t when; /* Index of the field that controls this one's presence, or -1. */               \
-    uint32_t when_mask; /* See schema/header.h. */                                                 \
-    char text[64]; /* An address in text type. */                                                  \
+    uint32_t when_mask; /* The values of field `when` for which this field is present. */          \
+    char text[64]; /* The value of an address field, as text. */                                   \
   };                                                                                               \
   struct neap_wire_hdr { /* A header or payload record: its definition and decoded struct. */      \
     const char *name, *doc;                                                                        \
@@ -110,7 +110,7 @@ enum { NEAP_WIRE_OUT = 1 << 20, NEAP_WIRE_ARENA = 1 << 17 };
 struct neap_wire {
   struct neap_header *headers; /* Owned header definitions of neap_wire_stack(), or NULL. */
   struct neap_registry registry;
-  /* A copy of `registry` in the order of the neap_wire_put() calls. */
+  /* A copy of `registry` that lists headers in the order in which neap_wire_put() added them. */
   struct neap_registry ordered;
   struct neap_packet packet;
   struct neap_decode_info arrival;
@@ -125,7 +125,8 @@ struct neap_wire {
 
 /* ---- Shared by wire.c and fields.c ---- */
 
-/* Stores an address in `value`. The bytes of an opaque address are borrowed. */
+/* Converts an address to the struct that Lua reads. For an address that is neither a UUID nor an IP
+ * address, `value` points to its raw bytes without copying them. */
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
 /* The inverse of neap_wire_export_addr(). Returns false if the address is invalid. */
 bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);

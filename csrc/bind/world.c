@@ -21,7 +21,8 @@
 
 /* ---- Channels ---- */
 
-/* Frees the in-flight messages of a channel, or of all channels if it is NULL. */
+/* Frees the messages that unfinished application callbacks of `channel` still own. NULL selects all
+ * channels. */
 static void free_in_flight(struct neap_bind *bind, struct neap_channel *channel)
 {
   struct neap_in_flight **at = &bind->in_flight;
@@ -90,7 +91,8 @@ static int channel_close(lua_State *L)
   return 0;
 }
 
-/* core.free(world, channel_id): frees a closed channel after its last delivery. */
+/* core.free(world, channel_id)
+ * Frees a closed channel, once the application has received all of its notifications. */
 static int channel_release(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -100,8 +102,9 @@ static int channel_release(lua_State *L)
 }
 
 /* core.set(world, channel_id, set, all) -> code | request_id, error
- * Applies the parameter changes in `set`, a cdata struct neap_set. If `all` is true, starts a
- * group-wide change and returns a positive request id. `error` explains a negative code. */
+ * Applies the parameter changes in `set`, a cdata struct neap_set. If `all` is true, starts
+ * applying them at every member and returns a positive request id. `error` explains a negative
+ * code. */
 static int stack_set(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -120,7 +123,8 @@ static int stack_set(lua_State *L)
 }
 
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
- * Runs an operation of a layer and schedules a turn. See neap_bind_push_result(). */
+ * Calls the operation `name` of a layer, and schedules the stack to process any messages that it
+ * sent. neap_bind_push_result() describes the results. */
 static int stack_op(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 3), *op_name = luaL_checkstring(L, 4);
@@ -240,7 +244,8 @@ static int host(lua_State *L)
 /* core.step(world, until?, settle?) -> "work" | "time" | "idle" | "stop"
  * Runs the world until the application has work ("work"), the clock reaches `until` ("time"),
  * nothing is left to do ("idle") or a simulation halts ("stop"). With `settle`, a simulation is
- * idle when only background activity remains. Raises "interrupted" if a guarded call is aborted. */
+ * idle when only periodic work such as heartbeats remains. Raises "interrupted" if Ctrl-C or a
+ * timeout aborts the enclosing core.guard_call. */
 static int world_step(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop"};

@@ -1,4 +1,4 @@
-/* Breakpoint evaluation and modification of held messages. See breakpoint.h. */
+/* Evaluates breakpoints, and edits the messages at which one has stopped. See breakpoint.h. */
 
 #include "debug/breakpoint.h"
 
@@ -32,7 +32,8 @@ static struct neap_stack *find_stack(const struct neap_world *world, const char 
   return NULL;
 }
 
-/* Returns the watched value, or NAN if the member, layer or attribute does not exist. */
+/* Returns the value of the layer attribute that a counter breakpoint watches, or NAN if the member,
+ * layer or attribute does not exist. */
 static double read_counter(const struct neap_world *world, const struct neap_breakpoint *bp)
 {
   struct neap_stack *stack = find_stack(world, bp->filter.member);
@@ -125,7 +126,8 @@ bool neap_breakpoints_before_item(
   const struct neap_item *item = box->first;
   bool at_position = world->steps == state->steps && stack->sweep.processed + 1 == state->items;
   if (!state->armed || (!state->count && !at_position)) return false;
-  if (!item->is_event && !item->batch.first) return false; /* The user removed all held messages. */
+  /* The batch is empty if the user removed all its messages at a breakpoint. */
+  if (!item->is_event && !item->batch.first) return false;
   struct neap_halt where = {.mid_turn = true, .stack = stack, .layer = layer, .box = box, .up = up};
   neap_trace_entry(stack, layer, item, up, &where.entry);
   struct neap_trace_point point = {.kind = where.entry.kind,
@@ -171,7 +173,8 @@ void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace
   if (bp) halt(state, bp, &where);
 }
 
-/* Threshold tests are edge-triggered: they hit only when the value crosses the limit. */
+/* Returns true if a breakpoint on a counter triggers. One with a threshold triggers only when the
+ * value crosses the limit, not while it stays beyond it. */
 static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, char *reason)
 {
   double now = read_counter(world, bp), before = bp->previous;
@@ -185,7 +188,8 @@ static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, c
   return true;
 }
 
-/* Returns true if there is a new violation, and copies the latest one to `reason`. */
+/* Returns true if a checker layer has reported a violated guarantee since the previous call, and
+ * copies the latest report to `reason`. */
 static bool violation_hits(struct neap_world *world, char *reason)
 {
   struct neap_breakpoints *state = world->stops;
@@ -243,7 +247,8 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
 
 /* ---- Held messages ---- */
 
-/* A delayed message (owned) and the mailbox to which it returns when the timer fires. */
+/* A message (owned) that the user delayed at a breakpoint. When the timer fires, it is appended to
+ * the input queue from which it was taken. */
 struct neap_delayed_msg {
   struct neap_delayed_msg *next;
   struct neap_timer timer;
@@ -382,8 +387,9 @@ static struct neap_msg *unshare(struct neap_msg **link)
   return copy;
 }
 
-/* Returns the total size of the variable-length header fields, and moves them to `to` unless it is
- * NULL. They share a slab with the payload, so they must move when the payload is replaced. */
+/* Returns the total size of the variable-length header fields of `m`, and moves their bytes to `to`
+ * unless `to` is NULL. They share a buffer with the payload, so they must move when it is
+ * replaced. */
 static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
 {
   uint32_t size = 0;
@@ -443,8 +449,8 @@ static int report_unknown_field(
   return NEAP_CONFIG;
 }
 
-/* Returns true if an edit enabled an optional non-numeric field. Such a field has no value and
- * could not be encoded. */
+/* Returns true if editing a header, for example its type, made an optional non-numeric field
+ * present. That field was never given a value, so the header could not be encoded. */
 static bool enables_unset_field(const struct neap_slot *slot, const void *before, const void *after)
 {
   for (unsigned f = 0; f < slot->field_count; f++) {
@@ -475,7 +481,7 @@ static void put_number(const struct neap_field *field, void *at, int64_t number)
   case NEAP_FIELD_cint:
     *(uint32_t *)at = (uint32_t)number;
     return;
-  default: /* i64 and clong, the remaining numeric types. */
+  default: /* The remaining numeric field types are stored in 64 bits. */
     *(uint64_t *)at = (uint64_t)number;
   }
 }

@@ -31,29 +31,32 @@ struct neap_breakpoint {
   uint32_t id;
   uint8_t kind;      /* enum neap_breakpoint_kind */
   uint8_t test;      /* enum neap_breakpoint_test */
-  int condition_ref; /* Identifies a user-defined condition to the Lua binding; 0 if none. */
-  struct neap_filter filter; /* Owned. A counter breakpoint uses only its member and layer. */
-  char *counter;             /* Owned name of the watched attribute. */
-  double limit;              /* Threshold for NEAP_ABOVE and NEAP_BELOW. */
-  double previous;           /* Value of the attribute at the previous check. */
-  uint64_t hits, times;      /* The breakpoint is disabled once `hits` reaches `times`. */
+  int condition_ref; /* Lua reference to the user's condition function; 0 if there is none. */
+  /* Selects where to halt. Owned. A breakpoint on a counter uses only the member and layer. */
+  struct neap_filter filter;
+  char *counter;        /* Owned name of the watched attribute. */
+  double limit;         /* Threshold for NEAP_ABOVE and NEAP_BELOW. */
+  double previous;      /* Value of the attribute at the previous check. */
+  uint64_t hits, times; /* The breakpoint is disabled once `hits` reaches `times`. */
 };
 
 /* Evaluates the user-defined condition of a breakpoint whose filter matched. Returns true to halt.
- * Runs in the middle of a turn and must not change the world. `item` is NULL for timers, packets
- * and drops. May write an explanation of up to NEAP_HALT_REASON_SIZE bytes to `reason`. */
+ * May run while a stack is processing messages, and must not change the simulation. `item` is NULL
+ * for timers, packets and drops. May write up to NEAP_HALT_REASON_SIZE bytes to `reason`. */
 typedef bool neap_breakpoint_condition(struct neap_world *world, const struct neap_breakpoint *bp,
   const struct neap_trace_entry *entry, const struct neap_item *item, char *reason);
 
 /* Describes where and why the simulation is halted. */
 struct neap_halt {
   bool active;
-  bool mid_turn;            /* The turn of `stack` is suspended before the first item in `box`. */
-  bool pending;             /* The halt takes effect when the current step ends. */
-  uint32_t breakpoint_id;   /* 0 if the run reached a requested position. */
+  /* `stack` is suspended just before it processes the first batch or event in `mailbox`. */
+  bool mid_turn;
+  bool pending; /* A breakpoint was hit; the simulation halts when the current step ends. */
+  /* The breakpoint that was hit; 0 if a requested step count was reached. */
+  uint32_t breakpoint_id;
   uint32_t msg_index;       /* 1-based index of the matching message in its batch, or 0. */
   struct neap_stack *stack; /* Borrowed. Reset to NULL when the stack closes. */
-  struct neap_layer *layer; /* Owner of the mailbox or timer; NULL for the application. */
+  struct neap_layer *layer; /* The layer that is about to run; NULL for the application. */
   struct neap_mailbox *box;
   bool up;
   uint64_t timer; /* Id of the timer that is about to fire, or 0. */
@@ -63,11 +66,14 @@ struct neap_halt {
 
 struct neap_breakpoints {
   uint32_t count, last_id;
-  bool armed;             /* Breakpoints hit only while this is set, during a run. */
-  uint64_t resumed_timer; /* Id of the timer that caused the last halt; it must not halt again. */
-  uint64_t steps;         /* With `items`, the position to halt at; UINT64_MAX for none. */
+  bool armed; /* True during neap_sim_run(). Breakpoints are ignored at other times. */
+  /* Id of the timer before which the simulation last halted. Breakpoints ignore this timer, so that
+   * it can fire when the simulation resumes. */
+  uint64_t resumed_timer;
+  uint64_t steps; /* Halt after this many scheduler steps; UINT64_MAX for no limit. */
+  /* If nonzero, halt in the next step, before its batch or event with this index. */
   uint32_t items;
-  uint64_t violations_seen; /* The oracle's violation count at the previous check. */
+  uint64_t violations_seen; /* Number of guarantee violations reported as of the previous check. */
   neap_breakpoint_condition *condition;
   struct neap_halt halt;
   struct neap_breakpoint entries[NEAP_BREAKPOINTS_MAX];
@@ -88,19 +94,24 @@ bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
 
 /* ---- Hooks for the engine and the simulator. The breakpoint state must exist. ---- */
 
-/* Returns true to halt before the first item in `box` enters `layer` (NULL: the application). */
+/* Returns true if the simulation must halt before `layer` (NULL: the application) receives the
+ * first batch or event in `mailbox`. */
 bool neap_breakpoints_before_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
-/* Returns true to halt before `timer` fires. */
+/* Returns true if the simulation must halt before `timer` fires. */
 bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer);
-/* Reports a packet or a dropped message. A match halts the run after the current step. */
+/* Tests a packet or a dropped message against the breakpoints. On a match, the simulation halts
+ * after the current scheduler step. */
 void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *point,
   const struct neap_trace_entry *entry);
-/* Checks pending halts, counters and violations after a step. Returns true to halt. */
+/* Called after each scheduler step. Returns true if the simulation must halt: a breakpoint was hit
+ * during the step, or one on a counter or on guarantee violations triggers now. */
 bool neap_breakpoints_after_step(struct neap_world *world);
-/* Called between steps. Returns true to halt because the requested position is reached. */
+/* Called between scheduler steps. Returns true if the simulation must halt because it has run the
+ * number of steps requested in struct neap_sim_run. */
 bool neap_breakpoints_at_position(struct neap_world *world);
-/* Clears the references that the current halt has to a closing stack. */
+/* Called when a stack closes. If the simulation is halted in that stack, clears the pointers to it
+ * in struct neap_halt. */
 void neap_breakpoints_on_stack_close(struct neap_stack *stack);
 
 /* ---- Held messages ----
@@ -111,9 +122,10 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack);
  *
  * The functions that modify the batch return 0, or a negative code with a message in `reason`. */
 
-/* Returns the held batch (borrowed), or NULL if the simulation is not halted before a batch. */
+/* Returns the message batch (borrowed) at which the simulation is halted, or NULL if none. */
 struct neap_batch *neap_held(const struct neap_world *world);
-/* Returns a held message (borrowed), or NULL if there is none at `index`. */
+/* Returns message `index` (1-based, borrowed) of the batch at which the simulation is halted, or
+ * NULL if there is none. */
 struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t index);
 
 /* A new value for a header field. */
@@ -123,11 +135,13 @@ struct neap_held_field {
   double number;
 };
 
-/* Removes a message from the batch and frees it. */
+/* Removes and frees message `index` of the batch at which the simulation is halted. */
 int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_t size);
-/* Inserts a clone of a message directly after it. */
+/* Duplicates message `index` of the batch at which the simulation is halted. The copy directly
+ * follows the original. */
 int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, size_t size);
-/* Removes a message from the batch and appends it to the same mailbox after `delay` ns. */
+/* Removes message `index` from the batch at which the simulation is halted, and queues it for the
+ * same layer again after `delay` ns. */
 int neap_held_delay(
   struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size);
 /* Replaces the payload of a message with a copy of `bytes`. */
@@ -137,7 +151,7 @@ int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, 
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 
-/* Frees the messages of a closing stack that neap_held_delay() has not yet put back. */
+/* Called when a stack closes. Frees the messages whose neap_held_delay() has not yet expired. */
 void neap_held_free_delayed(struct neap_stack *stack);
 
 #endif

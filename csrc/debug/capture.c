@@ -21,7 +21,8 @@ enum {
   OPTION_FLAGS = 2,
   FLAG_INBOUND = 1,
   FLAG_OUTBOUND = 2,
-  FRAME_OVERHEAD = 12 + 20 + 12, /* Block type and lengths, fixed fields, options. */
+  /* Bytes that pcapng adds to each packet: block type and lengths, fixed fields, and options. */
+  FRAME_OVERHEAD = 12 + 20 + 12,
   UDP_HDR_SIZE = 8,
   IP4_HDR_SIZE = 20,
   IP6_HDR_SIZE = 40,

@@ -15,11 +15,13 @@ struct neap_capture_options {
   const char *path;
   uint64_t bytes;   /* Maximum file size. */
   uint64_t seconds; /* Current Unix time, or 0 to use the world's clock for timestamps. */
-  bool arrivals;    /* Also record received packets. In a simulation they would appear twice. */
+  /* Record received packets as well as sent ones. In a simulation, where all members share the
+   * capture, each packet would then appear twice. */
+  bool arrivals;
 };
 
 struct neap_capture_counts {
-  uint64_t frames, bytes; /* Written to the file. */
+  uint64_t frames, bytes; /* Number of packets and of bytes written to the capture file. */
   uint64_t dropped;       /* Packets omitted because of a size limit or a write error. */
   int error;              /* errno of a failed write, in which case the file is incomplete. */
 };
@@ -32,8 +34,8 @@ bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *cou
 /* Records an outgoing datagram of `len` bytes, if a capture is running. */
 void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
   const struct neap_addr *to, const uint8_t *at, uint32_t len);
-/* Records an incoming datagram, if the capture includes them. The recorded destination is the
- * port's group if the packet has the multicast flag, and otherwise its local address. */
+/* Records an incoming datagram, if a capture of received packets is running. The recorded
+ * destination is the multicast address if the packet has the multicast flag, else the local one. */
 void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len);
 

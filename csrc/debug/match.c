@@ -28,7 +28,8 @@ static bool is_text(unsigned type)
          type == NEAP_FIELD_bytes;
 }
 
-/* The term's value is a member name, or a logical or physical address in text form. */
+/* Returns true if `addr` is the address given in a rule's name=value term. The value may be a
+ * member name, or a logical or physical address in text form. */
 static bool address_matches(const struct neap_rule_context *ctx, const struct neap_addr *addr,
   const struct neap_rule_term *term)
 {
@@ -65,7 +66,8 @@ static const struct neap_field *find_field(const struct neap_header *header, con
   return NULL;
 }
 
-/* Returns the field that a term names, or NULL. The common case, seqno, needs no search. */
+/* Returns the header field that a name=value term refers to, or NULL. The index of the most common
+ * one, seqno, is precomputed. */
 static const struct neap_field *field_of(
   const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *term)
 {
@@ -110,7 +112,7 @@ bool neap_rule_hit(struct neap_rule *rule)
 
 /* ---- Construction and validation ---- */
 
-/* Returns true if the term's value has a type that can be compared with the field. */
+/* Returns true if the value of a name=value term has a type that suits the header field. */
 static bool comparable(const struct neap_field *field, const struct neap_rule_term *term)
 {
   if (neap_field_is_number(field->type))
@@ -118,7 +120,8 @@ static bool comparable(const struct neap_field *field, const struct neap_rule_te
   return term->text && (is_address(field->type) || is_text(field->type));
 }
 
-/* Returns true if a header of `layer` (NULL: any layer) has a field that the term can match. */
+/* Returns true if a header of `layer` (NULL: any layer) has a field whose name and type suit the
+ * name=value term. */
 static bool field_known(
   const struct neap_registry *registry, const char *layer, const struct neap_rule_term *term)
 {
@@ -208,8 +211,9 @@ static char *copy_value(const struct neap_rule_term *term)
   return text;
 }
 
-/* Stores a term that has a reserved name in the rule. Returns 1 if it did, 0 if the name is not
- * reserved, or a negative code if the value is invalid. */
+/* Handles the name=value terms that are not header fields (from, to, layer, body, times,
+ * probability and by) by setting the corresponding member of `rule`. Returns 1 if `term` is one of
+ * them, 0 if it is not, or a negative code if its value is invalid. */
 static int apply_reserved(
   struct neap_rule *rule, const struct neap_rule_term *term, char *error, size_t size)
 {
@@ -265,7 +269,8 @@ void neap_rule_free(struct neap_rule *rule)
   *rule = (struct neap_rule){0};
 }
 
-/* Recognizes a range such as "5..9". The text is kept for comparison with string fields. */
+/* If the term's value is a range such as "5..9", stores its bounds in the term. The text is kept,
+ * because the term may refer to a string field. */
 static void read_range(struct neap_rule_term *term)
 {
   char *end = NULL;

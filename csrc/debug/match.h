@@ -39,15 +39,17 @@ struct neap_rule_term {
 
 struct neap_rule {
   struct neap_random random; /* Seeded by the caller after neap_rule_init(). */
-  uint64_t times, hits;      /* Maximum and current number of hits. */
+  uint64_t times, hits;      /* How often the rule may fire, and how often it has fired. */
   uint64_t by;               /* Delay in ns. */
   double probability;
   char *from, *to, *layer, *body; /* Owned. NULL matches anything. */
   size_t body_len;
-  struct neap_rule_term *fields; /* Terms on header fields. Owned, including their strings. */
+  /* Conditions on header fields, such as seqno=5. Owned, including their strings. */
+  struct neap_rule_term *fields;
   uint32_t field_count;
-  bool seqno;                      /* True if there is a term on the field "seqno". */
-  int64_t seqno_first, seqno_last; /* Range of the seqno term, for rejecting messages quickly. */
+  bool seqno; /* True if the rule has a condition on the header field "seqno". */
+  /* Seqnos that the rule accepts; used to reject messages quickly. */
+  int64_t seqno_first, seqno_last;
 };
 
 /* Provides the header layout and the member names needed to evaluate a rule. */
@@ -78,7 +80,8 @@ void neap_rule_free(struct neap_rule *rule);
 bool neap_rule_matches(
   const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m);
 
-/* Applies `times` and `probability` to a match. Returns true, and counts it, if it is a hit. */
+/* Decides whether a rule fires for a message that matches it, given the rule's `probability` and
+ * its limit of `times` hits. If so, counts the hit and returns true. */
 bool neap_rule_hit(struct neap_rule *rule);
 
 #endif

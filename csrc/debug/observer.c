@@ -1,4 +1,4 @@
-/* Implements struct neap_observer by dispatching to the tools in this directory. */
+/* The engine's debug hooks (struct neap_observer), which call tracing, breakpoints and capture. */
 
 #include "debug/observer.h"
 

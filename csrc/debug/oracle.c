@@ -1,4 +1,5 @@
-/* The checker registry and violation log of a world, created on first use. See oracle.h. */
+/* State shared by the checker layers of all members: the list of checkers and the guarantee
+ * violations that they report. It is created on first use. See oracle.h. */
 
 #include "debug/oracle.h"
 
@@ -8,7 +9,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Later violations are only counted; they usually follow from the first ones. */
+/* Maximum number of guarantee violations whose text is stored. Later ones are only counted, because
+ * they usually follow from the first ones. */
 enum { MAX_STORED = 1024 };
 
 /* A view id and a hash of its members, in order. */
@@ -22,7 +24,7 @@ struct neap_oracle {
   struct neap_link checkers;
   struct view_seen *views;
   uint64_t violations;
-  struct neap_violation *stored; /* Owned array. */
+  struct neap_violation *stored; /* Owned array of the first MAX_STORED violations. */
   uint32_t capacity;
 };
 

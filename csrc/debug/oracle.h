@@ -13,7 +13,8 @@
 
 #include "core/layer.h"
 
-/* The registration of a checker, embedded in the state of its layer. */
+/* Embedded in the state of each checker (a layer that verifies a guarantee in tests), so that the
+ * checkers of other members can find it. */
 struct neap_checker {
   struct neap_link link;
   struct neap_layer *layer;
@@ -49,13 +50,13 @@ struct neap_violation {
   char text[448]; /* The member, layer, message and time, for display. */
 };
 
-/* Returns the violation with this index, oldest first, or NULL if there is none or it was not
- * stored. The result is valid until the next violation. */
+/* Returns the guarantee violation with this index (0 is the oldest). Returns NULL if there is none
+ * or it exceeded the storage limit. The result is valid until the next violation. */
 const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index);
-/* Returns the number of violations, including those that were not stored. */
+/* Returns the number of guarantee violations reported, including those beyond the storage limit. */
 uint64_t neap_oracle_violations(const struct neap_world *world);
 
-/* Frees the oracle of a world, if it has one. All checkers must be closed. */
+/* Frees a world's list of checkers and recorded violations. All checkers must be closed. */
 void neap_oracle_free(struct neap_world *world);
 
 #endif

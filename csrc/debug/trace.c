@@ -1,4 +1,4 @@
-/* The trace ring buffer, taps, and formatting of trace entries. See trace.h. */
+/* The trace ring buffer, trace subscriptions (taps), and formatting of entries. See trace.h. */
 
 #include "debug/trace.h"
 
@@ -12,12 +12,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Buffer size for one formatted entry. Longer lines are truncated. */
+/* Buffer size for one formatted trace entry. Longer lines are truncated. */
 enum { LINE_MAX_LEN = 320 };
 
 struct neap_taps {
   uint32_t count, last_id;
-  bool owns_ring; /* Tracing was enabled for the taps and stops when the last one closes. */
+  /* Tracing was turned on only for these subscriptions, and stops when the last one closes. */
+  bool owns_ring;
   struct neap_tap taps[NEAP_TAPS_MAX];
 };
 
@@ -72,8 +73,8 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
   return 0;
 }
 
-/* Selects the most informative header: that of `layer`, else one with a seqno, else that of the
- * lowest layer. */
+/* Chooses which header of `m` a trace entry shows. In order of preference: the header of `layer`, a
+ * header with a seqno, the header of the lowest layer. */
 static void select_header(const struct neap_registry *registry, const struct neap_layer *layer,
   const struct neap_msg *m, struct neap_trace_entry *entry)
 {
@@ -89,7 +90,7 @@ static void select_header(const struct neap_registry *registry, const struct nea
 
 static const char app[NEAP_LAYER_NAME] = "app", no_layer[NEAP_LAYER_NAME];
 
-/* Sets the time, member, layer and kind of an entry, and clears its description. */
+/* Sets the time, member, layer and kind of a trace entry, and clears its message details. */
 static inline void init_entry(struct neap_world *world, const struct neap_stack *stack,
   const struct neap_layer *layer, enum neap_trace_kind kind, struct neap_trace_entry *entry)
 {
@@ -177,7 +178,8 @@ void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len)
   tap->hides[tap->hide_count++].len = (uint32_t)len;
 }
 
-/* Returns true if the tap should queue an entry. Also handles expiry and the entry limit. */
+/* Returns true if the trace subscription `tap` should record `point`. Also marks the subscription
+ * as ended once it has expired, and counts the matches that exceed its max_entries. */
 static bool accepts(
   struct neap_world *world, struct neap_tap *tap, const struct neap_trace_point *point)
 {
@@ -202,7 +204,8 @@ static void offer_to_taps(struct neap_world *world, const struct neap_trace_poin
     if (accepts(world, &taps->taps[t], point)) enqueue(&taps->taps[t], entry);
 }
 
-/* Like offer_to_taps() for a mailbox item, but builds the entry only if a tap accepts it. */
+/* Queues a trace entry for a batch or event at each subscription (tap) whose filter matches. To
+ * save time, the entry is built only if there is a match. */
 static void offer_item_to_taps(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
@@ -251,7 +254,8 @@ void neap_trace_item(
 {
   struct neap_world *world = stack->world;
   if (world->taps) offer_item_to_taps(stack, layer, item, up);
-  if (world->taps && world->taps->owns_ring) return; /* The ring has no reader in this case. */
+  /* Skip the ring buffer if tracing is on only for subscriptions (taps), which do not read it. */
+  if (world->taps && world->taps->owns_ring) return;
   struct neap_trace_entry *entry = next_entry(world->trace);
   if (world->trace->detailed || item->is_event) {
     neap_trace_entry(stack, layer, item, up, entry);

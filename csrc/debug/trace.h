@@ -18,12 +18,15 @@
 
 enum { NEAP_TAPS_MAX = 16, NEAP_TAP_MAX_PENDING = 65536 };
 
-/* Strings are truncated to fit, and are empty if they do not apply. */
+/* One record of the trace: a batch, event, timer, dropped message or packet. Strings are truncated
+ * to fit, and are empty if they do not apply. */
 struct neap_trace_entry {
   uint64_t time, turn;
-  uint64_t first, last; /* Seqnos of the first and last message, or an event's key; 0 if none. */
-  uint64_t view;        /* Number of the layer's current view. Valid if `creator` is set. */
-  /* The most informative header of the first message, or NULL if it has no headers. */
+  /* Seqnos of the first and last message of a batch. For an event, both are its identifying number
+   * from neap_event_key(). 0 if there is none. */
+  uint64_t first, last;
+  uint64_t view; /* Number of the layer's current view. Valid if `creator` is set. */
+  /* The header shown for the batch's first message (see select_header()); NULL if it has none. */
   const struct neap_header *header;
   uint32_t count; /* Number of messages in the batch. */
   uint32_t bytes; /* Total payload size of a batch, or size of a packet. */
@@ -50,7 +53,8 @@ void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detai
 
 /* ---- Recording ---- */
 
-/* Records a timer or a note, if tracing is on. `layer` may be NULL; `detail` is copied. */
+/* Adds a trace entry for a timer or a free-text note, if tracing is on. `layer` may be NULL;
+ * `detail` is copied. */
 void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
   enum neap_trace_kind kind, const char *detail, uint32_t count, uint64_t seqno);
 
@@ -65,21 +69,22 @@ void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m);
 /* A packet that was sent, received or lost. All pointers are borrowed. */
 struct neap_trace_packet {
   enum neap_trace_kind kind;
-  const char *member;    /* The member at which this occurred. */
+  const char *member;    /* Name of the member at which the packet was sent, received or lost. */
   const char *from, *to; /* `to` is "" for a multicast. */
   const char *reason;    /* Why the packet was lost, or NULL. */
   uint32_t bytes;
   const uint8_t *at;
-  neap_packet_matcher *matcher; /* NULL if the world cannot match rules against packet contents. */
+  /* Tests the packet's messages against a filter. NULL on a real network, which lacks this. */
+  neap_packet_matcher *matcher;
 };
 
-/* Passes a packet to taps and breakpoints. Packets are not recorded in the ring buffer. */
+/* Reports a packet to trace subscriptions and breakpoints. It is not stored in the ring buffer. */
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
 /* Records a trace entry if tracing is on. */
 #define NEAP_TRACE(world, ...) (NEAP_TRACED(world) ? neap_trace_write(world, __VA_ARGS__) : (void)0)
 
-/* Fills in `entry` for an event or a non-empty batch, without recording it. */
+/* Builds the trace entry for an event or a non-empty batch, without adding it to the trace. */
 void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
   const struct neap_item *item, bool up, struct neap_trace_entry *entry);
 
@@ -93,7 +98,7 @@ const char *neap_trace_kind_name(unsigned kind);
 /* Writes a short label, such as "nakack msg" or an event name, to `text` and returns `text`. */
 const char *neap_trace_label(const struct neap_trace_entry *entry, char *text, size_t size);
 
-/* Formats the last `max_entries` of the ring, oldest first. The caller frees the result. */
+/* Formats the latest `max_entries` trace entries, oldest first. The caller frees the result. */
 char *neap_trace_text(const struct neap_world *world, uint32_t max_entries);
 
 /* ---- Taps ---- */
@@ -104,33 +109,35 @@ struct neap_tap {
   uint32_t id;
   struct neap_filter filter;
   uint64_t until;       /* Expiry time on the world's clock, or UINT64_MAX. */
-  uint32_t max_entries; /* Limit for `seen`. */
-  uint32_t seen;        /* Number of entries queued since the tap was opened. */
-  bool ended;           /* The tap has expired. Queued entries can still be collected. */
+  uint32_t max_entries; /* Maximum number of trace entries to queue over the whole subscription. */
+  uint32_t seen;        /* Number of trace entries queued since the subscription was opened. */
+  bool ended; /* The subscription has expired. Its queued trace entries can still be read. */
 
-  struct neap_trace_entry *entries; /* Owned queue of entries that await collection. */
+  /* Owned queue of the trace entries that Lua has not yet read. */
+  struct neap_trace_entry *entries;
   uint32_t count, capacity;
   uint64_t suppressed; /* Matches discarded because of `max_entries` or a full queue. */
   struct {
     uint32_t len;
     char at[NEAP_TAP_PREFIX_SIZE];
-  } hides[NEAP_TAP_MAX_PREFIXES]; /* Payload prefixes added by neap_tap_hide(). */
+  } hides[NEAP_TAP_MAX_PREFIXES]; /* Payload prefixes of messages to omit from the trace. */
   uint32_t hide_count;
 };
 
-/* Opens a tap for `duration` ns, enables tracing if necessary, and returns the tap's id. Takes
- * ownership of `filter`, unless it returns 0 because NEAP_TAPS_MAX taps are open. */
+/* Opens a tap: a subscription, for `duration` ns, to the trace entries that match `filter`. Enables
+ * tracing if necessary. Returns the tap's id and takes ownership of `filter`. If NEAP_TAPS_MAX taps
+ * are already open, returns 0 and the caller keeps `filter`. */
 uint32_t neap_tap_open(
   struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration);
-/* Adds a payload prefix to hide; a batch is skipped if all its messages are hidden. This keeps the
- * traffic of remote inspection out of a trace. A tap holds at most NEAP_TAP_MAX_PREFIXES prefixes
- * of up to NEAP_TAP_PREFIX_SIZE bytes. */
+/* Hides messages whose payload starts with `bytes` from a trace subscription, for example the
+ * traffic of remote inspection. A batch is omitted only if all its messages are hidden. The limit
+ * is NEAP_TAP_MAX_PREFIXES prefixes of up to NEAP_TAP_PREFIX_SIZE bytes. */
 void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
-/* Returns an open tap, or NULL. The pointer is valid until any tap is closed. */
+/* Returns the trace subscription with this id, or NULL. Valid until any subscription is closed. */
 struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id);
-/* Closes a tap and discards its queued entries. Ignores an unknown id. */
+/* Closes a trace subscription and discards its queued entries. Ignores an unknown id. */
 void neap_tap_close(struct neap_world *world, uint32_t id);
-/* Closes all taps of a world. */
+/* Closes all trace subscriptions of a world. */
 void neap_taps_free(struct neap_world *world);
 
 #endif

@@ -54,7 +54,7 @@ bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap
   return neap_rule_matches(rule, &ctx, m);
 }
 
-/* A cheap test of the seqno term alone, which rejects most messages before the full match. */
+/* Tests only the rule's seqno condition. This cheaply rejects most messages before a full match. */
 static inline bool seqno_matches(const struct neap_rule *rule, const struct neap_msg *m)
 {
   const struct neap_registry *registry = &m->stack->registry;
@@ -100,7 +100,7 @@ struct builder {
   struct neap_filter *filter;
   uint32_t kinds, directions; /* Masks of the requested trace kinds; 0 if unrestricted. */
   struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
-  uint32_t count; /* Number of `terms`, which are passed on to the message rule. */
+  uint32_t count; /* Number of `terms`: the conditions on message contents, such as seqno=5. */
 };
 
 static int fail(char *error, size_t size, const char *message)
@@ -150,8 +150,9 @@ static int apply_packet_term(
            : fail(error, size, "filter option 'packet' must be true, 'sent', 'arrived' or 'lost'");
 }
 
-/* Applies a term that selects a location or kind. Returns 1 if it did, 0 if the term belongs to the
- * message rule, or a negative code if the value is invalid. */
+/* Handles a filter term that is not about message contents, such as member=bob or direction=up.
+ * Returns 1 if `term` is such a term, 0 if it is not, or a negative code if its value is
+ * invalid. */
 static int apply_term(
   struct builder *builder, const struct neap_rule_term *term, char *error, size_t size)
 {
@@ -204,7 +205,8 @@ static int add_terms(struct builder *builder, const struct neap_rule_term *terms
     if (code > 0) continue;
     struct neap_rule_term *term = &builder->terms[builder->count++];
     *term = terms[r];
-    if (!strcmp(term->name, "header")) term->name = "layer"; /* Rules use "layer" for this term. */
+    /* What a trace filter calls header=NAME, a message rule (match.h) calls layer=NAME. */
+    if (!strcmp(term->name, "header")) term->name = "layer";
   }
   if (builder->count && !builder->kinds) builder->kinds = MESSAGES;
   return 0;

@@ -1,4 +1,4 @@
-/* Filters that select what a tap records and where a breakpoint halts.
+/* Filters that select what a trace subscription records and where a breakpoint halts.
  *
  * A filter is a list of name=value terms. These terms select a location or a kind of entry:
  *
@@ -27,7 +27,8 @@ enum neap_trace_kind {
   NEAP_TRACE_EVENT_UP,
   NEAP_TRACE_EVENT_DOWN,
   NEAP_TRACE_TIMER,
-  NEAP_TRACE_SENT, /* A packet is sent. ARRIVED and LOST must follow, in this order. */
+  /* A packet is sent. apply_packet_term() needs SENT, ARRIVED and LOST to be consecutive. */
+  NEAP_TRACE_SENT,
   NEAP_TRACE_ARRIVED,
   NEAP_TRACE_LOST,
   NEAP_TRACE_DROPPED, /* A layer discards a message. */
@@ -36,11 +37,11 @@ enum neap_trace_kind {
 };
 
 struct neap_filter {
-  uint32_t kinds;               /* Bit mask, indexed by enum neap_trace_kind. */
+  uint32_t kinds; /* Kinds of trace entry that match: one bit per enum neap_trace_kind. */
   char *member, *layer, *event; /* Owned. NULL matches anything. */
   bool views;                   /* Among events, only view events match. */
-  bool has_rule;                /* `rule` has at least one term. */
-  uint64_t view;                /* Required view number, or UINT64_MAX for any. */
+  bool has_rule; /* The filter has conditions on message contents, which are in `rule`. */
+  uint64_t view; /* Required view number, or UINT64_MAX for any. */
   struct neap_rule rule;
 };
 
@@ -56,7 +57,7 @@ struct neap_trace_packet;
 typedef bool neap_packet_matcher(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet);
 
-/* An occurrence to test against a filter. All pointers are borrowed. */
+/* A batch, event, timer, drop or packet to test against a filter. All pointers are borrowed. */
 struct neap_trace_point {
   enum neap_trace_kind kind;
   const char *member, *layer;
@@ -65,15 +66,16 @@ struct neap_trace_point {
   const char *name;               /* Name of the event. */
   struct neap_world *world;       /* This and the following fields are set for packets. */
   const struct neap_trace_packet *packet;
-  neap_packet_matcher *matcher; /* If NULL, the packet matches no filter that has a rule. */
+  /* Decodes the packet for filters on message contents. If NULL, such filters do not match. */
+  neap_packet_matcher *matcher;
 };
 
-/* Returns true if `point` matches. Sets `*index` to the 1-based index of the first message of the
- * batch that matches the filter's rule, or to 0 if there is no rule or no such message. */
+/* Returns true if `point` matches the filter. If the filter has conditions on message contents,
+ * sets `*index` to the 1-based index of the first matching message in the batch; otherwise to 0. */
 bool neap_filter_matches(
   const struct neap_filter *filter, const struct neap_trace_point *point, uint32_t *index);
 
-/* Returns true if `m` matches the filter's rule, including its `from` and `to` terms. */
+/* Returns true if `m` meets the filter's conditions on sender, destination, headers and payload. */
 bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m);
 
 #endif

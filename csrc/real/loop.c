@@ -1,4 +1,4 @@
-/* The event loop of the real world: polling, timers, watchers and adaptive spinning. */
+/* The event loop for real (not simulated) networks: polling, timers, watchers and spinning. */
 
 #include "real/private.h"
 
@@ -12,17 +12,20 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Adaptive spinning. While packets are arriving, the loop yields and polls a few times before it
- * blocks: a wakeup costs tens of microseconds, and waking for each packet prevents batching.
- * The long spin (about 20 us on an idle core) is used if a packet ended the previous blocking wait
- * within SHORT_WAIT. A long spin that finds nothing disables it for SPIN_BACKOFF waits. */
+/* Adaptive spinning. While packets are arriving, the loop yields the CPU and polls SHORT_SPIN times
+ * before it blocks: a wakeup costs tens of microseconds, and waking for each packet prevents
+ * batching. If the previous blocking wait was ended by a packet within SHORT_WAIT, the loop polls
+ * LONG_SPIN times instead (about 20 us on an idle core). If that finds nothing, it uses SHORT_SPIN
+ * for the next SPIN_BACKOFF waits. */
 #define SHORT_WAIT NEAP_US(50)
 enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
-/* All sockets are polled at least once in this many steps or spin attempts. */
+/* A busy or spinning loop skips the poll of all sockets, except on every POLL_INTERVAL-th call of
+ * real_step() or spin attempt. */
 enum { POLL_INTERVAL = 8 };
 
-/* Maximum stack turns per loop iteration, so that sockets and timers are not starved. */
+/* Maximum number of times that protocol stacks run in one iteration of the event loop, so that
+ * sockets and timers are not starved. */
 enum { ROUND_TURNS = 16 };
 
 uint64_t neap_real_clock(void)
@@ -154,7 +157,8 @@ void neap_real_unwatch(struct neap_watch *watch)
     uv_close(&watch->handle, watch_free);
 }
 
-/* Calls the first watcher of a regular file. Returns false if there is none. */
+/* Runs the callback of the first watcher whose descriptor is a regular file, which is always
+ * readable. Returns false if there is no such watcher. */
 static bool call_file_watcher(struct real *real)
 {
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next) {
@@ -228,7 +232,8 @@ static int real_step(struct neap_world *world, uint64_t until)
 {
   struct real *real = (struct real *)world;
   real->watcher_called = false;
-  /* Run ready stacks before polling, to cut send latency, but do not starve the sockets. */
+  /* Skip the poll if a stack has work, to reduce send latency. Poll every POLL_INTERVAL-th time
+   * regardless, so that the sockets are not starved. */
   if (neap_list_empty(&world->ready) || ++real->steps_since_poll == POLL_INTERVAL) poll_all(real);
   for (;;) {
     world->now = neap_real_clock();

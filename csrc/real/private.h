@@ -14,7 +14,7 @@
 enum {
   RECV_BATCH = 8,        /* Buffers per recvmmsg call; few enough to stay in the CPU cache. */
   SEND_QUEUE_SIZE = 128, /* Packets queued per port before further ones are dropped. */
-  FLUSH_BYTES = 65536,   /* Queued bytes that trigger a flush before the end of the turn. */
+  FLUSH_BYTES = 65536,   /* The send queue is flushed early when it holds this many bytes. */
   MAX_SEGMENTS = 64,     /* The kernel's limit on segments per UDP_SEGMENT send. */
 };
 
@@ -39,11 +39,11 @@ struct real {
   struct neap_slab *copy_slab;           /* Owned. Small packets are copied into this slab. */
   uint32_t closing;                      /* Handles waiting for their libuv close callback. */
   struct udp_socket *last_active;        /* Borrowed. The socket that received last, or NULL. */
-  uint32_t steps_since_poll;             /* Steps begun since all sockets were last polled. */
-  uint32_t spin_limit;                   /* Number of yield-and-poll attempts before blocking. */
-  uint32_t spin_backoff;                 /* Blocking waits left before a long spin is allowed. */
-  bool saw_traffic;                      /* A packet has arrived since the last spin began. */
-  bool watcher_called;                   /* A watcher callback ran during this step. */
+  uint32_t steps_since_poll; /* Calls of real_step() since all sockets were last polled. */
+  uint32_t spin_limit;       /* Number of yield-and-poll attempts before blocking. */
+  uint32_t spin_backoff;     /* Number of blocking waits before spin_limit may be raised again. */
+  bool saw_traffic;          /* A packet has arrived since the last spin began. */
+  bool watcher_called;       /* A watcher callback ran during the current real_step(). */
   struct neap_real_counts counts;
 };
 
@@ -77,11 +77,11 @@ struct real_port {
   socklen_t group_len;
   struct outgoing queue[SEND_QUEUE_SIZE];
   uint32_t queued, queued_bytes;
-  uint32_t filtered;      /* Own multicasts, which the BPF filter drops. */
+  uint32_t filtered;      /* Number of our own multicasts, which the BPF filter drops on receipt. */
   bool use_gso;           /* Segmentation offload (UDP_SEGMENT) is in use. */
   bool use_gro;           /* Receive offload (UDP_GRO) is in use. */
   bool awaiting_writable; /* The kernel's send buffer is full. */
-  uint32_t handles;       /* Open libuv handles; the port is freed with the last. */
+  uint32_t handles; /* Number of open libuv handles. The port is freed when the last one closes. */
 };
 
 /* ---- netif.c ---- */
@@ -120,7 +120,8 @@ void neap_real_await_writable(struct real_port *p);
 
 /* ---- receive.c ---- */
 
-/* Passes pending datagrams to the transport, until the read budget is used up. Never blocks. */
+/* Reads datagrams and passes them to the transport, up to about READ_PACKETS packets or READ_BYTES
+ * bytes. Never blocks. */
 void neap_real_read(struct udp_socket *sock);
 /* Releases the world's receive buffers. */
 void neap_real_free_buffers(struct real *real);

@@ -21,7 +21,8 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
 struct neap_watch;
 
-/* Watcher callback, called during a step. For a signal watcher, `fd` is the signal number. */
+/* Called from the event loop when a watched descriptor is readable or a watched signal arrives. For
+ * a signal, `fd` is the signal number. */
 typedef void neap_real_ready(void *context, int fd);
 
 /* Calls `ready` while `fd` is readable or at end of file. The caller keeps ownership of `fd`.
@@ -39,11 +40,11 @@ void neap_real_unwatch(struct neap_watch *watch);
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
 
-/* Returns a descriptor for embedding the world in another event loop. Step the world with
- * until = 0 when the descriptor becomes readable or the time from neap_real_next is reached. */
+/* Returns a descriptor for embedding Neap in another event loop. Call neap_world_step() with until
+ * = 0 when the descriptor becomes readable or the time from neap_real_next() is reached. */
 int neap_real_fd(struct neap_world *world);
 
-/* Returns the time (ns) at which the world must be stepped even without I/O, or UINT64_MAX. */
+/* Returns the time (ns) at which neap_world_step() is due even without I/O, or UINT64_MAX. */
 uint64_t neap_real_next(struct neap_world *world);
 
 struct neap_real_counts {

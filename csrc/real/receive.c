@@ -45,7 +45,8 @@ static void count_overflow(struct udp_socket *sock, uint32_t dropped)
 {
   struct real_port *p = sock->port;
   if (sock == &p->group) dropped -= p->filtered;
-  /* The difference is negative if the kernel took its count before our latest multicast. */
+  /* The difference can be negative: p->filtered may include multicasts that we sent after the
+   * kernel recorded its drop count. */
   if ((int32_t)(dropped - sock->overflow) <= 0) return;
   p->port.counts.receive_overflow += dropped - sock->overflow;
   sock->overflow = dropped;
@@ -110,7 +111,8 @@ static void deliver(struct udp_socket *sock, struct neap_slab *slab, const uint8
   } while (len);
 }
 
-/* Limits the next batch to the buffers available and to about READ_BYTES of data. */
+/* Returns how many packets to request from recvmmsg: at most RECV_BATCH, and at most READ_BYTES in
+ * total if they are as large as the previous packet. */
 static unsigned next_batch_size(const struct udp_socket *sock)
 {
   uint64_t limit = sock->last_len ? neap_min(READ_BYTES / sock->last_len, RECV_BATCH) : RECV_BATCH;
@@ -148,7 +150,8 @@ void neap_real_read(struct udp_socket *sock)
     }
     packets += (unsigned)received;
     sock->batch_size = received == (int)requested ? 2 * requested : (unsigned)received;
-    /* A full batch of one packet does not indicate a backlog, so wait for the next poll. */
+    /* Read again only if recvmmsg filled all its buffers, which suggests that more packets are
+     * waiting. Filling a single buffer is not evidence of that. */
   } while (
     received == (int)requested && requested > 1 && packets < READ_PACKETS && bytes < READ_BYTES);
 }

@@ -14,7 +14,7 @@
 #include <errno.h>
 #include <netinet/udp.h>
 
-/* Maximum entries per sendmmsg call. Each entry is one packet or one segmented run. */
+/* Maximum number of msghdrs per sendmmsg call. Each has one packet, or several with UDP_SEGMENT. */
 enum { SEND_BATCH = 32 };
 
 struct send_batch {
@@ -30,7 +30,7 @@ static bool same_destination(const struct outgoing *a, const struct outgoing *b)
   return a->group == b->group && (a->group || neap_addr_equal(&a->to, &b->to));
 }
 
-/* Returns how many queued packets, starting at `first`, can share one segmented send. */
+/* Returns how many queued packets, starting at index `first`, can share one UDP_SEGMENT send. */
 static uint32_t run_length(const struct real_port *p, uint32_t first)
 {
   const struct outgoing *a = &p->queue[first];
@@ -90,7 +90,8 @@ static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
-/* Handles a failed send of `run` packets. Returns how many to drop; 0 means retry them. */
+/* Handles a send that failed with errno value `error`. `run` is the number of packets in the failed
+ * msghdr. Returns how many packets to drop; 0 means retry them. */
 static uint32_t on_send_error(struct real_port *p, uint32_t run, int error)
 {
   struct neap_port_counts *counts = &p->port.counts;

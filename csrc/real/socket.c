@@ -22,8 +22,9 @@ static int set_option(int fd, int level, int name, int value)
   return setsockopt(fd, level, name, &value, sizeof value);
 }
 
-/* Requests a socket buffer size (0 keeps the default) and returns the size granted. The `force`
- * option needs CAP_NET_ADMIN; the `plain` fallback is silently capped at the system limit. */
+/* Requests a socket buffer size (0 keeps the default) and returns the size granted. Tries socket
+ * option `force`, such as SO_RCVBUFFORCE, which needs CAP_NET_ADMIN. Falls back to `plain`, such as
+ * SO_RCVBUF, which the kernel silently caps at the system limit. */
 static uint32_t set_buffer_size(int fd, int force, int plain, uint32_t bytes)
 {
   int granted = 0;
@@ -256,7 +257,8 @@ void neap_real_port_close(struct neap_port *port)
   destroy_port(p);
 }
 
-/* Unicast sockets bind exclusively, so a successful bind proves that `at` is unused. */
+/* Tests whether the local address `at` is unused by trying to bind it. Members bind their unicast
+ * sockets exclusively, so the bind fails if one of them has the address. */
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at)
 {
   struct neap_error ignored = {""};

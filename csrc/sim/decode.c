@@ -21,7 +21,8 @@ void neap_sim_register_headers(struct neap_world *world, const struct neap_heade
   while (headers->name &&
          neap_registry_find(&sim->registry, headers->protocol, headers->class, &slot, &variant))
     headers++;
-  /* On a conflict or a full registry, rules and the log just cannot decode these headers. */
+  /* Failure (conflicting ids or a full registry) is ignored. Its only effect is that fault rules
+   * and the packet log cannot decode these headers. */
   if (headers->name) neap_registry_add(&sim->registry, headers, 0, NULL, reason, sizeof reason);
 }
 
@@ -64,7 +65,7 @@ const struct neap_msg *neap_sim_decode_next(struct sim *sim, struct decoder *dec
 struct summary {
   struct neap_result *types; /* Borrowed. Receives the header types; may be NULL. */
   size_t headers_len, prefix_len;
-  uint64_t seqno; /* Valid if prefix_len is not 0. */
+  uint64_t seqno; /* First seqno in the message's headers. Valid if prefix_len is not 0. */
 };
 
 static void add_number(struct neap_text *text, const struct neap_header *header,
@@ -76,7 +77,8 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
     strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
   if (type_name) {
     neap_text_add(text, " %s", type_name);
-    /* An extension header has the same name as the header that it extends. */
+    /* Skip Neap's extension headers. Each has the name of the JGroups header that it extends, and
+     * would overwrite that header's element of `types`. */
     if (summary->types && header->protocol < NEAP_EXT_HEADERS)
       neap_result_string(summary->types, header->name, type_name);
     return;
@@ -89,7 +91,8 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
   neap_text_add(text, "%" PRId64, number);
 }
 
-/* Maximum seqno ranges shown for a retransmission request; "missing 5 7..9" has two. */
+/* Maximum number of seqno ranges in the summary of a retransmission request. For example, "5 7..9"
+ * is two ranges. */
 enum { RUNS_SHOWN = 6 };
 
 static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)

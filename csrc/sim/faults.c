@@ -9,7 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define RULE_SALT 0x3c6ef372fe94f82bu /* Separates rule seeds from link seeds. */
+/* Mixed into the random seed of each fault rule, so that it differs from the seeds of links. */
+#define RULE_SALT 0x3c6ef372fe94f82bu
 
 /* ---- Matching ---- */
 
@@ -34,7 +35,8 @@ static bool link_has_rules(const struct sim *sim, const struct host *from, const
   return false;
 }
 
-/* Returns the first rule that fires, or NULL, and counts the hit. `m` is NULL if undecodable. */
+/* Returns the first fault rule that fires for message `m` and counts its hit, or returns NULL. `m`
+ * is NULL if the packet could not be decoded. */
 static const struct rule *fire_rule(
   struct sim *sim, const struct host *from, const struct host *to, const struct neap_msg *m)
 {
@@ -132,11 +134,13 @@ struct rewrite {
   struct endpoint *to;
   uint64_t at;
   struct decoder decoder;
-  uint32_t examined;      /* Messages examined so far. */
-  struct neap_slab *slab; /* Owned. The rebuilt packet; NULL until a message is removed. */
+  uint32_t examined; /* Messages examined so far. */
+  /* The packet without its dropped and delayed messages. Owned. NULL until a fault rule removes a
+   * message. */
+  struct neap_slab *slab;
   struct neap_writer w;
   uint32_t kept;  /* Messages written to `slab`. */
-  bool split_off; /* A message was scheduled as a separate packet. */
+  bool split_off; /* A delayed or duplicated message was scheduled as a separate packet. */
 };
 
 static size_t bytes_between(const uint8_t *from, const uint8_t *to)
@@ -176,7 +180,8 @@ static void schedule_separately(struct rewrite *s, uint64_t by)
   s->split_off = true;
 }
 
-/* On the first removal, copies the packet header and all preceding messages to a new slab. */
+/* Called when a fault rule removes a message from a packet. The first call starts the replacement
+ * packet by copying the packet header and all earlier messages; later calls do nothing. */
 static void begin_rewrite(struct rewrite *s)
 {
   if (s->slab) return;

@@ -8,7 +8,8 @@
 #include <stdlib.h>
 
 #define AT(member) offsetof(struct net_config, member)
-/* The index of each entry is part of the run hash, so add new settings at the end. */
+/* Add new settings at the end. Their indexes are included in the hash that verifies the replay of a
+ * recorded simulation. */
 const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "latency", AT(latency), "ns", NEAP_MS(1), 0, NEAP_S(3600), .live = NEAP_NOW,
     .doc = "One-way delay of a packet. 0 delivers it instantly."},

@@ -1,5 +1,5 @@
-/* A ring buffer of recent packets, for ladder diagrams and reports. Each entry references the
- * packet's slab instead of copying it, and is decoded only on demand. */
+/* The packet log: a ring buffer of recent simulated packets, for sequence diagrams and reports.
+ * Each entry references the packet's buffer instead of copying it, and is decoded on demand. */
 
 #include "sim/net.h"
 

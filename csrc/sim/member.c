@@ -9,7 +9,8 @@
 
 enum { PENDING_LINES = 16 };
 
-/* Returns the first open stack of member `name` at or after `link`, or NULL. */
+/* Searches the world's list of open stacks, starting at node `link`, for a stack of member `name`.
+ * Returns NULL if there is none. */
 static struct neap_stack *stack_of(
   const struct neap_world *world, const struct neap_link *link, const char *name)
 {
@@ -65,7 +66,9 @@ static struct neap_timer *first_overdue_timer(const struct neap_stack *stack)
   return timer;
 }
 
-/* Gives the stack one packet or timer unless it already has work. Returns false if it is idle. */
+/* Finds work for single-stepping a paused member. Unless its stack already has queued work,
+ * delivers one buffered packet or else fires one overdue timer. Returns false if there is nothing
+ * to do. */
 static bool prepare_step(struct sim *sim, struct host *host, struct neap_stack *stack)
 {
   struct neap_timer *timer = first_overdue_timer(stack);
@@ -91,7 +94,7 @@ int neap_sim_step(struct neap_world *world, const char *name)
   bool done = prepare_step(sim, host, stack);
   bool closed = false;
   if (done) {
-    stack->holders++; /* Keeps the stack allocated if the turn closes it. */
+    stack->holders++; /* Keeps the stack allocated if it is closed during neap_stack_turn(). */
     neap_stack_turn(stack);
     stack->holders--;
     closed = stack->closed;

@@ -14,7 +14,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { FIRST_PORT = 40000, MIN_REORDER_SPREAD = 1000000 /* ns */ };
+/* Ephemeral port numbers start above this value. */
+enum { FIRST_PORT = 40000 };
+/* Added to the maximum extra delay of a reordered or duplicated packet, in ns, so that such
+ * packets are delayed even on a link without latency. */
+enum { MIN_REORDER_SPREAD = 1000000 };
 
 /* ---- Hosts and links ---- */
 
@@ -117,7 +121,7 @@ static bool is_wildcard_or_loopback(const struct neap_addr *bind)
   uint8_t last = bind->bytes[15];
   for (unsigned i = 0; i < 15; i++)
     if (bind->bytes[i]) return false;
-  return last <= 1; /* :: and ::1 */
+  return last <= 1; /* The IPv6 wildcard (::) or loopback (::1) address. */
 }
 
 /* Returns the address to bind. A wildcard or loopback address is replaced by the host's simulated
@@ -308,7 +312,8 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   }
 }
 
-/* Returns the source for injected packets: the host's first port, or else an unbound endpoint. */
+/* Returns the source address for packets injected from `host`: that of its first open socket, or
+ * its IP address with port number INJECT_PORT if it has none. */
 static struct endpoint *source_endpoint(struct sim *sim, struct host *host)
 {
   if (host->ports.next != &host->ports)

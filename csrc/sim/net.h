@@ -5,7 +5,7 @@
  *               is either lost or received by the next port bound to that address.
  *     port      An open socket, bound to an endpoint and optionally in a multicast group.
  *     link      One direction between two hosts, with a queue, settings and a random stream.
- *     flight    One packet in transit to one endpoint.
+ *     datagram  One copy of a packet, in transit to one endpoint.
  *
  * The simulator owns all of these; pointers between them are borrowed unless marked otherwise.
  * For determinism, hosts, groups and ports are always iterated in creation order. */
@@ -26,7 +26,7 @@ enum {
   DATAGRAM_COST = 1300,    /* Approximate socket buffer overhead per datagram, in bytes. */
   LOOPBACK_DELAY = 1000,   /* Delay within a host in ns; nonzero so that time advances. */
   FLIGHTS_PER_BLOCK = 256,
-  RULES_MAX = 256, /* Includes cleared rules, because ids are not reused. */
+  RULES_MAX = 256, /* Maximum number of fault rules, including cleared ones; ids are not reused. */
   INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
 
@@ -38,8 +38,10 @@ struct net_config {
 
 struct link {
   struct neap_random random;
-  uint64_t free_at;          /* Time at which the link's queue becomes empty. */
-  uint64_t last_arrival;     /* Latest in-order arrival time; keeps the link FIFO. */
+  uint64_t free_at; /* Time at which the link's queue becomes empty. */
+  /* Arrival time of the latest packet that was not reordered. Later packets arrive no earlier, so
+   * jitter alone keeps the link FIFO. */
+  uint64_t last_arrival;
   struct net_config *config; /* Owned. NULL if the link uses the default settings. */
   uint32_t overrides;        /* Bit i is set if the link overrides neap_sim_attrs[i]. */
   bool cut;
@@ -50,9 +52,9 @@ struct host {
   uint32_t index;
   uint16_t next_port;
   bool paused;
-  bool killed;             /* Cleared when the host opens a port again. */
+  bool killed;             /* The member was crashed with neap_sim_kill() and has not restarted. */
   struct neap_link ports;  /* Open ports, oldest first. */
-  struct neap_addr member; /* Logical address of the last stack that opened a port. */
+  struct neap_addr member; /* Logical address of the member that last opened a socket here. */
   uint32_t link_count;
   struct link **links; /* Owned. Indexed by destination host; created on first use. */
 };
@@ -65,10 +67,12 @@ struct endpoint {
 };
 
 struct flight {
-  uint64_t at, id;     /* Arrival time, and a serial number that breaks ties. */
-  uint64_t log_id;     /* Id of the packet's log entry; 0 if it was not logged. */
-  uint64_t checksum;   /* Hash of the packet's bytes. */
-  struct flight *next; /* Next in the arrival chain, socket buffer or free list. */
+  uint64_t at, id;   /* Arrival time, and a serial number that breaks ties. */
+  uint64_t log_id;   /* Id of the packet's log entry; 0 if it was not logged. */
+  uint64_t checksum; /* Hash of the packet's bytes. */
+  /* Next datagram in the same list: those with one arrival time, a socket buffer, or the free
+   * list. */
+  struct flight *next;
   struct endpoint *to;
   struct neap_addr from;
   struct host *sender;
@@ -92,16 +96,17 @@ struct port {
   struct neap_link link;       /* Node in host->ports. */
   bool dead;                   /* The member is being killed; its sends are discarded. */
   struct flight *first, *last; /* Owned. Packets buffered while the member is paused. */
-  uint64_t buffered_bytes;     /* Includes DATAGRAM_COST for each buffered packet. */
-  uint64_t buffer;             /* Capacity of the socket buffer in bytes. */
+  uint64_t buffered_bytes; /* Socket buffer usage: packet sizes plus DATAGRAM_COST per packet. */
+  uint64_t buffer;         /* Capacity of the socket buffer in bytes. */
 };
 
 struct chain {
   uint64_t at, id;
-  struct flight *flight; /* Owned. Head of a chain of packets that all arrive at `at`. */
+  struct flight *flight; /* Owned list of the datagrams that arrive at time `at`. */
 };
 
-/* Stored form of struct neap_sim_packet. It owns a reference to `slab`. */
+/* A packet in the packet log; see struct neap_sim_packet for the fields. Owns a `slab`
+ * reference. */
 struct log_entry {
   uint64_t sent, arrives;
   const struct host *from, *to;
@@ -129,22 +134,27 @@ struct sim {
   uint32_t group_count;
   bool closing;
 
-  /* Scheduler state, kept here so that a run can stop and resume at any step (see sim.c). */
+  /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
-  uint32_t turns;                   /* Turns run in the current phase. */
-  uint32_t stalled_rounds;          /* Rounds since virtual time last advanced. */
-  uint64_t last_flight, last_timer; /* Id limits; newer events wait for the next round. */
+  uint32_t turns; /* Number of times that a protocol stack has run in the current PHASE_TURNS. */
+  uint32_t stalled_rounds; /* Scheduler iterations since virtual time last advanced. */
+  /* Highest datagram id and timer id that the current scheduler iteration handles. Datagrams and
+   * timers created during their phase wait for the next iteration. */
+  uint64_t last_flight, last_timer;
 
   /* Packets in flight (see packet_queue.c). */
   struct chain *heap; /* Binary min-heap with its root at index 1. */
   uint32_t heap_count, heap_capacity;
-  struct flight *last_chain, *last; /* Head and tail of the newest chain, while queued. */
-  struct flight *arriving;          /* Remainder of the chain that is being delivered. */
+  /* Head and tail of the list most recently added to the heap; NULL once it has been removed. */
+  struct flight *last_chain, *last;
+  /* Datagrams that were removed from the heap but are not yet delivered. */
+  struct flight *arriving;
   struct flight *pool;
   struct flight **blocks;
   uint32_t block_count;
   uint64_t next_flight;
-  uint64_t foreground; /* Packets in flight that are not background traffic. */
+  /* Number of packets in flight, excluding periodic traffic such as heartbeats. */
+  uint64_t foreground;
 
   struct rule *rules; /* Fault rules, indexed by id - 1. */
   uint32_t rule_count, active_rules;
@@ -166,7 +176,7 @@ static inline struct sim *neap_sim_of(const struct neap_world *world)
   return (struct sim *)(uintptr_t)world;
 }
 
-/* An outgoing packet, before it is turned into one flight per destination. */
+/* An outgoing packet. The network creates one struct datagram from it for each destination. */
 struct packet {
   struct host *from;
   const struct neap_addr *src;
@@ -179,7 +189,8 @@ struct packet {
 
 /* ---- sim.c ---- */
 
-/* The numeric values are part of the run hash: reordering them invalidates recordings. */
+/* Kinds of event that are included in the simulation's hash (neap_sim_hash). Do not reorder them:
+ * the hash would change, and recorded simulations would fail to replay. */
 enum sim_event {
   SIM_SENT,
   SIM_ARRIVED,
@@ -195,16 +206,17 @@ enum sim_event {
   SIM_INJECTED,
   SIM_APP_EVENT,
   SIM_STEPPED,      /* A paused member was single-stepped. */
-  SIM_MAILBOX_EDIT, /* A mailbox was edited at a breakpoint. */
+  SIM_MAILBOX_EDIT, /* The user modified a queued message at a breakpoint. */
 };
 
-/* Mixes an event and the current time into the run hash. `host` may be NULL. */
+/* Mixes an event and the current time into the hash that is used to check that a simulation is
+ * reproducible. `host` may be NULL. */
 void neap_sim_hash_event(
   struct sim *sim, enum sim_event kind, const struct host *host, uint64_t value);
 /* Returns a fast, non-cryptographic hash of `len` bytes. */
 uint64_t neap_sim_checksum(const void *bytes, size_t len);
 
-/* True if a trace tap or a breakpoint needs packet events. */
+/* True if packets must be reported to the debugger, for a live trace or a breakpoint. */
 static inline bool neap_sim_watched(const struct sim *sim)
 {
   return sim->world.taps || (sim->world.stops && sim->world.stops->count);
@@ -238,17 +250,18 @@ void neap_sim_schedule(
   struct sim *sim, const struct packet *packet, struct endpoint *to, uint64_t at);
 /* Returns the earliest arrival time, or UINT64_MAX if no packet is in flight. */
 uint64_t neap_sim_next_arrival(const struct sim *sim);
-/* Delivers one due packet, ignoring chains begun after flight id `last`. False if none is due. */
+/* Delivers the next datagram whose arrival time has been reached. Returns false if there is none. A
+ * list of simultaneous datagrams is left in the queue if its first id is greater than `last`. */
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
 /* Delivers one buffered packet to a host, even if it is paused. Returns false if there is none. */
 bool neap_sim_read_buffer(struct sim *sim, struct host *host);
 /* Reschedules all packets in the host's socket buffers to arrive now. */
 void neap_sim_drain(struct sim *sim, struct host *host);
-/* Releases a flight's slab and returns the flight to the pool. */
+/* Releases the packet buffer of a datagram and returns the struct to the free list. */
 void neap_sim_flight_free(struct sim *sim, struct flight *flight);
 /* Discards all packets in flight. */
 void neap_sim_flights_drop(struct sim *sim);
-/* Frees the heap and the flight pool. All ports must be closed. */
+/* Frees the memory of the packet queue and of all datagram structs. All ports must be closed. */
 void neap_sim_flights_free(struct sim *sim);
 
 /* ---- decode.c ---- */
@@ -258,7 +271,7 @@ struct decoder {
   struct neap_decode_info arrival;
   const uint8_t *head, *first; /* Start of the packet and of its first message. */
   const uint8_t *begin, *end;  /* Byte range of the last decoded message. */
-  bool list;                   /* A bundle; a 4-byte message count precedes `first`. */
+  bool list; /* The packet is a message bundle, with a 4-byte message count before `first`. */
 };
 
 /* Starts decoding a packet, borrowing `bytes`. Returns false if the packet header is malformed. */

@@ -15,7 +15,7 @@
 
 #include <stdlib.h>
 
-/* ---- Flight pool ---- */
+/* ---- Datagram pool ---- */
 
 static struct flight *flight_new(struct sim *sim)
 {
@@ -129,7 +129,8 @@ static void drop_flight(struct sim *sim, struct flight *flight, enum neap_lost l
   neap_sim_flight_free(sim, flight);
 }
 
-/* Buffers a packet for a paused member, or drops it on overflow. Takes ownership of `flight`. */
+/* Appends a datagram to the socket buffer of a paused member, or drops it if the buffer is full.
+ * Takes ownership of the datagram. */
 static void buffer_flight(struct sim *sim, struct port *port, struct flight *flight)
 {
   uint64_t cost = (uint64_t)flight->len + DATAGRAM_COST;

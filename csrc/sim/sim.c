@@ -1,4 +1,5 @@
-/* The simulator's scheduler and run hash. Each round has four phases:
+/* The simulator's scheduler, and the event hash that shows whether two simulations were identical.
+ * Each iteration of the scheduler has four phases:
  *
  *     TURNS    Run the stacks that are ready.
  *     ADVANCE  Return if the application has work; otherwise move the clock to the next event.
@@ -15,9 +16,12 @@
 #include <stdlib.h>
 
 enum {
-  MAX_TURNS = 4096,              /* Turns to run before checking for application work. */
-  MAX_STALLED_ROUNDS = 10000000, /* This many rounds at one instant indicate a livelock. */
-  TRACE_CAPACITY = 1024,         /* Trace history for failed assertions; costs about 1% CPU. */
+  /* Maximum number of times that stacks run before the application gets a chance to run. */
+  MAX_TURNS = 4096,
+  /* This many scheduler iterations without an advance of virtual time indicate a livelock. */
+  MAX_STALLED_ROUNDS = 10000000,
+  /* Number of trace entries kept for printing after a failed assertion. Costs about 1% CPU. */
+  TRACE_CAPACITY = 1024,
 };
 
 /* ---- Run hash ---- */
@@ -78,7 +82,8 @@ const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world)
 
 /* ---- Scheduler ---- */
 
-/* True if a foreground timer is armed, ignoring the timers of paused members. */
+/* True if a timer is armed that keeps the simulation from being idle. Background timers, such as
+ * heartbeats, and the timers of paused members do not count. */
 static bool has_foreground_timers(const struct sim *sim)
 {
   const struct neap_timers *timers = &sim->world.timers;
@@ -95,10 +100,12 @@ static bool has_foreground_timers(const struct sim *sim)
 
 enum { PHASE_TURNS, PHASE_ADVANCE, PHASE_PACKETS, PHASE_TIMERS };
 
-/* The phase functions return this to continue, or a NEAP_STEP_* code to stop the run. */
+/* A scheduler phase returns this to continue, or a NEAP_STEP_* code to stop the simulation. */
 enum { KEEP_RUNNING = -1 };
 
-/* Counts a step and checks for a stop. Ctrl-C also stops here, at a reproducible position. */
+/* Counts a completed scheduler step and decides whether to stop: for a breakpoint, single-stepping
+ * or Ctrl-C. Ctrl-C takes effect here, between steps, so that a replay can stop at the same
+ * point. */
 static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 {
   sim->world.steps++;
@@ -119,7 +126,8 @@ static int run_turn(struct sim *sim, const struct neap_sim_run *options)
   return finish_step(sim, options);
 }
 
-/* Advances the clock to the next packet or timer, unless work is pending or the run is over. */
+/* Advances virtual time to the next packet arrival or timer, but not beyond options->until. Time
+ * stands still while a stack or the application has work. */
 static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
@@ -145,7 +153,8 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
     world->now = next;
     sim->stalled_rounds = 0;
   }
-  sim->last_flight = sim->next_flight; /* Packets sent later wait for the next round. */
+  /* Packets sent from now on wait for the next iteration of the scheduler. */
+  sim->last_flight = sim->next_flight;
   sim->phase = PHASE_PACKETS;
   return KEEP_RUNNING;
 }

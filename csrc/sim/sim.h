@@ -28,7 +28,7 @@ struct neap_world *neap_sim_new(const struct neap_sim_options *options);
 
 /* ---- Network ---- */
 
-/* Declarations of the network settings. `mtu` and `buffer` apply to ports, the others to links. */
+/* Declarations of the network settings. `mtu` and `buffer` apply to sockets, the rest to links. */
 extern const struct neap_attr neap_sim_attrs[];
 
 struct neap_sim_setting {
@@ -38,8 +38,8 @@ struct neap_sim_setting {
   double number;
 };
 
-/* Changes a network setting. A value set for one link overrides later changes for all links.
- * Returns 0, or a negative code with a message in `reason` (`size` bytes). */
+/* Changes a network setting. A value set for one link takes precedence over the value for all
+ * links, even if that is set later. Returns 0, or a negative code with a message in `reason`. */
 int neap_sim_set(
   struct neap_world *world, const struct neap_sim_setting *setting, char *reason, size_t size);
 
@@ -53,9 +53,9 @@ void neap_sim_partition(
   struct neap_world *world, const char *const *names, const uint32_t *groups, uint32_t count);
 /* Drops all further packets from `from` to `to`. The reverse direction is unaffected. */
 void neap_sim_cut(struct neap_world *world, const char *from, const char *to);
-/* True if a cut or a partition blocks packets from `from` to `to`. */
+/* True if neap_sim_cut() or a partition blocks packets from `from` to `to`. */
 bool neap_sim_is_cut(const struct neap_world *world, const char *from, const char *to);
-/* Removes all partitions and cuts. */
+/* Restores all links that neap_sim_partition() or neap_sim_cut() has blocked. */
 void neap_sim_heal(struct neap_world *world);
 
 /* Sends a copy of a raw packet from host `from` to every port of host `to`, or of all other hosts
@@ -68,7 +68,8 @@ const struct neap_addr *neap_sim_inject(
 
 enum neap_rule_act { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
 
-/* An action and its match terms (debug/match.h). The term `by` delays the message or its copy. */
+/* Definition of a fault rule: an action, and name=value terms that select messages (debug/match.h).
+ * A term such as by=50ms gives the delay of a delayed message or of a duplicate. */
 struct neap_sim_rule_spec {
   enum neap_rule_act act;
   const struct neap_rule_term *terms;
@@ -116,37 +117,43 @@ int neap_sim_settle(struct neap_world *world, uint64_t deadline);
 /* Stop conditions for neap_sim_run. Stopping and continuing does not change the outcome. */
 struct neap_sim_run {
   uint64_t until; /* Deadline in virtual time; UINT64_MAX for none. */
-  bool settle;    /* Stop when only background work remains. */
-  bool once;      /* Stop after one turn, packet or timer. */
-  uint64_t steps; /* Stop at this step count; UINT64_MAX for no limit. */
-  uint32_t items; /* Position within that step; see debug/breakpoint.h. */
+  bool settle;    /* Stop when only periodic background work, such as heartbeats, remains. */
+  bool once; /* Stop after one step: running one stack, delivering a packet or firing a timer. */
+  uint64_t steps; /* Stop when world->steps reaches this value; UINT64_MAX for no limit. */
+  /* If nonzero, stop inside the step that follows `steps`, before the stack processes its batch or
+   * event with this 1-based index. See debug/breakpoint.h. */
+  uint32_t items;
 };
 
 /* Runs the simulation and returns a NEAP_STEP_* code. NEAP_STEP_STOP means that `once`, `steps` or
  * a breakpoint stopped it; neap_breakpoints_of(world)->halt, if active, gives the location. */
 int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options);
 
-/* Single-steps a paused member: finishes its turn, or handles one buffered packet or overdue timer.
- * Time and the other members do not advance. Returns 1 if there was work, 0 if not, NEAP_REFUSED
- * if the member is not paused, or NEAP_NOT_A_MEMBER. */
+/* Single-steps a paused member: runs its queued work, or else handles one buffered packet or
+ * overdue timer. Time and the other members do not advance. Returns 1 if there was work, 0 if not,
+ * NEAP_REFUSED if the member is not paused, or NEAP_NOT_A_MEMBER. */
 int neap_sim_step(struct neap_world *world, const char *name);
 
-/* Adds the description of a mailbox edit, made at a breakpoint, to the run hash. */
+/* Records in the simulation's hash that the user modified a queued message at a breakpoint. `edit`
+ * is a description of the change, `len` bytes long. */
 void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *edit, size_t len);
 
-/* Describes the timers and packets that keep the world from settling, one per line of `text`. */
+/* Writes to `text` the timers and packets that keep the simulation from being idle, one per
+ * line. */
 void neap_sim_pending(const struct neap_world *world, char *text, size_t size);
 
 /* ---- Run hash, statistics and packet log ---- */
 
-/* Writes the run hash as 16 hex digits to `text` (17 bytes) and returns `text`. The hash covers
- * the time and contents of all packet events, timer rounds and injected faults so far. */
+/* Writes the simulation's hash as 16 hex digits to `text` (17 bytes) and returns `text`. The hash
+ * covers the time and contents of all packet events, timer expiries and injected faults so far, so
+ * equal hashes show that a simulation was reproduced. */
 const char *neap_sim_hash(const struct neap_world *world, char *text);
-/* Adds an application event at member `name`, such as a delivery, to the run hash. */
+/* Mixes an application event at member `name`, such as a delivery, into neap_sim_hash(). */
 void neap_sim_hash_app_event(
   struct neap_world *world, const char *name, const void *bytes, size_t len);
 
-/* Reasons for packet loss. The numeric values are part of the run hash. */
+/* Reasons for packet loss. Do not reorder them: the values are included in the hash that verifies
+ * the replay of a recorded simulation. */
 enum neap_lost {
   NEAP_ARRIVES,
   NEAP_LOST_RANDOM,  /* Random loss caused by the `loss` setting. */
@@ -170,14 +177,15 @@ struct neap_sim_counts {
 /* Returns the network statistics. The pointer is valid until the world is freed. */
 const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world);
 
-/* A log entry: one packet on one link. The bytes at `at` are valid until the next step. */
+/* An entry of the packet log: one packet on one link. The bytes at `at` are valid until the
+ * simulation continues. */
 struct neap_sim_packet {
   uint64_t sent, arrives; /* Virtual times. `arrives` is undefined for a lost packet. */
   const char *from, *to;  /* Host names. `to` is "" if the destination is unknown. */
   const uint8_t *at;
   uint32_t len;
   uint8_t lost;    /* enum neap_lost */
-  bool background; /* Periodic traffic that does not keep the world from settling. */
+  bool background; /* Periodic traffic, such as a heartbeat; ignored when testing for idleness. */
   bool duplicate;  /* An extra copy caused by the `duplicate` setting. */
   bool modified;   /* A fault rule rebuilt the packet from some of its messages. */
   bool multicast;
