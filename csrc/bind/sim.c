@@ -84,7 +84,7 @@ static int sim_rule(lua_State *L)
     else
       entries[i].text = lua_tolstring(L, -1, &entries[i].len);
   }
-  struct neap_sim_rule_spec rule = {(enum neap_rule_act)action, entries, count};
+  struct neap_sim_rule_spec rule = {(enum neap_rule_action)action, entries, count};
   uint32_t id = neap_sim_rule(world, &rule, error, sizeof error);
   if (!id) return neap_bind_fail(L, error);
   lua_pushinteger(L, (lua_Integer)id);

@@ -119,16 +119,17 @@ static struct neap_breakpoint *find_match(struct neap_world *world,
 }
 
 bool neap_breakpoints_before_item(
-  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
+  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *mailbox, bool up)
 {
   struct neap_world *world = stack->world;
   struct neap_breakpoints *state = world->stops;
-  const struct neap_item *item = box->first;
+  const struct neap_item *item = mailbox->first;
   bool at_position = world->steps == state->steps && stack->sweep.processed + 1 == state->items;
   if (!state->armed || (!state->count && !at_position)) return false;
   /* The batch is empty if the user removed all its messages at a breakpoint. */
   if (!item->is_event && !item->batch.first) return false;
-  struct neap_halt where = {.mid_turn = true, .stack = stack, .layer = layer, .box = box, .up = up};
+  struct neap_halt where = {
+    .mid_turn = true, .stack = stack, .layer = layer, .mailbox = mailbox, .up = up};
   neap_trace_entry(stack, layer, item, up, &where.entry);
   struct neap_trace_point point = {.kind = where.entry.kind,
     .member = stack->self->name,
@@ -241,7 +242,7 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
   if (where->stack != stack) return;
   where->stack = NULL;
   where->layer = NULL;
-  where->box = NULL;
+  where->mailbox = NULL;
   where->mid_turn = false;
 }
 
@@ -252,7 +253,7 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
 struct neap_delayed_msg {
   struct neap_delayed_msg *next;
   struct neap_timer timer;
-  struct neap_mailbox *box;
+  struct neap_mailbox *mailbox;
   struct neap_msg *msg;
 };
 
@@ -260,7 +261,7 @@ struct neap_batch *neap_held(const struct neap_world *world)
 {
   const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
   if (!halt || !halt->active || !halt->mid_turn || !halt->stack) return NULL;
-  struct neap_item *item = halt->box->first;
+  struct neap_item *item = halt->mailbox->first;
   return item && !item->is_event ? &item->batch : NULL;
 }
 
@@ -341,7 +342,7 @@ static void on_delay_expired(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_delayed_msg *delayed = NEAP_CONTAINER_OF(timer, struct neap_delayed_msg, timer);
   struct neap_batch batch = {0};
   neap_batch_push(&batch, delayed->msg);
-  neap_mailbox_push_batch(stack, delayed->box, &batch);
+  neap_mailbox_push_batch(stack, delayed->mailbox, &batch);
   delayed_free(stack, delayed);
 }
 
@@ -357,7 +358,8 @@ int neap_held_delay(
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
-  *delayed = (struct neap_delayed_msg){.next = halt->stack->delayed, .box = halt->box, .msg = m};
+  *delayed =
+    (struct neap_delayed_msg){.next = halt->stack->delayed, .mailbox = halt->mailbox, .msg = m};
   halt->stack->delayed = delayed;
   neap_timer_init(layer, &delayed->timer, on_delay_expired);
   neap_timer_start(layer, &delayed->timer, delay);

@@ -57,7 +57,7 @@ struct neap_halt {
   uint32_t msg_index;       /* 1-based index of the matching message in its batch, or 0. */
   struct neap_stack *stack; /* Borrowed. Reset to NULL when the stack closes. */
   struct neap_layer *layer; /* The layer that is about to run; NULL for the application. */
-  struct neap_mailbox *box;
+  struct neap_mailbox *mailbox;
   bool up;
   uint64_t timer; /* Id of the timer that is about to fire, or 0. */
   struct neap_trace_entry entry;
@@ -97,7 +97,7 @@ bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
 /* Returns true if the simulation must halt before `layer` (NULL: the application) receives the
  * first batch or event in `mailbox`. */
 bool neap_breakpoints_before_item(
-  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
+  struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *mailbox, bool up);
 /* Returns true if the simulation must halt before `timer` fires. */
 bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer);
 /* Tests a packet or a dropped message against the breakpoints. On a match, the simulation halts

@@ -26,7 +26,7 @@ enum { POLL_INTERVAL = 8 };
 
 /* Maximum number of times that protocol stacks run in one iteration of the event loop, so that
  * sockets and timers are not starved. */
-enum { ROUND_TURNS = 16 };
+enum { MAX_TURNS_PER_ITERATION = 16 };
 
 uint64_t neap_real_clock(void)
 {
@@ -239,7 +239,7 @@ static int real_step(struct neap_world *world, uint64_t until)
     world->now = neap_real_clock();
     real->counts.rounds++;
     neap_world_fire(world);
-    neap_world_turns(world, ROUND_TURNS);
+    neap_world_turns(world, MAX_TURNS_PER_ITERATION);
     if (call_file_watcher(real) || real->watcher_called || world->tap_pending ||
         !neap_list_empty(&world->busy))
       return NEAP_STEP_WORK;

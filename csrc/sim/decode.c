@@ -93,23 +93,23 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
 
 /* Maximum number of seqno ranges in the summary of a retransmission request. For example, "5 7..9"
  * is two ranges. */
-enum { RUNS_SHOWN = 6 };
+enum { MAX_RANGES_SHOWN = 6 };
 
 static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
 {
   uint64_t seqno = 0, first = 0, last = 0;
-  unsigned runs = 0;
+  unsigned ranges = 0;
   neap_text_add(text, ", missing");
   for (bool more = true; more;) {
     more = neap_seqnos_next(it, &seqno);
-    if (more && runs && seqno == last + 1) {
+    if (more && ranges && seqno == last + 1) {
       last = seqno;
       continue;
     }
-    if (runs && first == last) neap_text_add(text, " %" PRIu64, first);
-    if (runs && first != last) neap_text_add(text, " %" PRIu64 "..%" PRIu64, first, last);
+    if (ranges && first == last) neap_text_add(text, " %" PRIu64, first);
+    if (ranges && first != last) neap_text_add(text, " %" PRIu64 "..%" PRIu64, first, last);
     first = last = seqno;
-    if (more && ++runs > RUNS_SHOWN) {
+    if (more && ++ranges > MAX_RANGES_SHOWN) {
       neap_text_add(text, " ...");
       return;
     }

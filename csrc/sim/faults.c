@@ -72,7 +72,7 @@ uint32_t neap_sim_rule(
   struct neap_world *world, const struct neap_sim_rule_spec *spec, char *reason, size_t size)
 {
   struct sim *sim = neap_sim_of(world);
-  struct rule rule = {.id = sim->rule_count + 1, .act = (uint8_t)spec->act};
+  struct rule rule = {.id = sim->rule_count + 1, .action = (uint8_t)spec->action};
   if (sim->rule_count == RULES_MAX) {
     snprintf(reason, size, "too many fault rules: a simulation allows %d, including cleared ones",
       RULES_MAX);
@@ -80,7 +80,7 @@ uint32_t neap_sim_rule(
   }
   if (neap_rule_init(&rule.rule, &sim->registry, spec->terms, spec->count, reason, size) < 0)
     return 0;
-  if (rule.act == NEAP_RULE_DELAY && !rule.rule.by) {
+  if (rule.action == NEAP_RULE_DELAY && !rule.rule.by) {
     snprintf(
       reason, size, "a delay rule requires option 'by', a positive duration such as \"50ms\"");
     neap_rule_free(&rule.rule);
@@ -194,10 +194,10 @@ static void begin_rewrite(struct rewrite *s)
 static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
   const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m);
-  if (rule && rule->act == NEAP_RULE_DELAY) s->sim->counts.delayed++;
-  if (rule && rule->act == NEAP_RULE_DUPLICATE) s->sim->counts.duplicated++;
-  if (rule && rule->act != NEAP_RULE_DROP) schedule_separately(s, rule->rule.by);
-  if (rule && rule->act != NEAP_RULE_DUPLICATE) {
+  if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
+  if (rule && rule->action == NEAP_RULE_DUPLICATE) s->sim->counts.duplicated++;
+  if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule->rule.by);
+  if (rule && rule->action != NEAP_RULE_DUPLICATE) {
     begin_rewrite(s);
   } else if (s->slab) {
     neap_write_bytes(&s->w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));

@@ -217,12 +217,13 @@ void neap_sim_pending(const struct neap_world *world, char *out, size_t size)
     printed += !(timer->layer && timer->layer->stack->paused);
   }
   for (uint32_t d = 1; d <= sim->heap_count && printed < PENDING_LINES; d++) {
-    for (const struct flight *f = sim->heap[d].flight; f && printed < PENDING_LINES; f = f->next) {
+    for (const struct datagram *p = sim->heap[d].datagram; p && printed < PENDING_LINES;
+         p = p->next) {
       char summary[160];
-      if (f->background) continue;
-      neap_sim_describe(&sim->world, f->bytes, f->len, summary, sizeof summary);
+      if (p->background) continue;
+      neap_sim_describe(&sim->world, p->bytes, p->len, summary, sizeof summary);
       neap_text_add(
-        &text, "a packet from %s to %s: %s\n", f->sender->name, f->to->host->name, summary);
+        &text, "a packet from %s to %s: %s\n", p->sender->name, p->to->host->name, summary);
       printed++;
     }
   }

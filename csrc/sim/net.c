@@ -189,9 +189,9 @@ void neap_sim_port_close(struct neap_port *port)
 {
   struct sim *sim = neap_sim_of(port->world);
   struct port *p = NEAP_CONTAINER_OF(port, struct port, port);
-  for (struct flight *flight = p->first, *next; flight; flight = next) {
-    next = flight->next;
-    neap_sim_flight_free(sim, flight);
+  for (struct datagram *datagram = p->first, *next; datagram; datagram = next) {
+    next = datagram->next;
+    neap_sim_datagram_free(sim, datagram);
   }
   if (p->group) group_leave(p->group, p);
   p->endpoint->port = NULL;
@@ -206,7 +206,7 @@ static void drop_packet(
 {
   sim->counts.lost[lost]++;
   neap_sim_hash_event(sim, SIM_LOST, to, packet->checksum + lost);
-  if (neap_sim_watched(sim))
+  if (neap_sim_tracing_packets(sim))
     neap_trace_packet(&sim->world, &(struct neap_trace_packet){NEAP_TRACE_LOST, packet->from->name,
                                      packet->from->name, to ? to->name : "", neap_lost_text(lost),
                                      packet->len, packet->bytes, neap_sim_packet_matches});
@@ -285,7 +285,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
     .multicast = !to};
   sim->counts.sent++;
   neap_sim_hash_event(sim, SIM_SENT, p->host, packet.checksum);
-  if (neap_sim_watched(sim)) {
+  if (neap_sim_tracing_packets(sim)) {
     const struct endpoint *destination = to ? endpoint_find(sim, to) : NULL;
     neap_trace_packet(&sim->world,
       &(struct neap_trace_packet){NEAP_TRACE_SENT, p->host->name, p->host->name,

@@ -25,7 +25,7 @@ enum {
   DATAGRAM_MAX = 65507,    /* Maximum UDP payload over IPv4, in bytes. */
   DATAGRAM_COST = 1300,    /* Approximate socket buffer overhead per datagram, in bytes. */
   LOOPBACK_DELAY = 1000,   /* Delay within a host in ns; nonzero so that time advances. */
-  FLIGHTS_PER_BLOCK = 256,
+  DATAGRAMS_PER_BLOCK = 256,
   RULES_MAX = 256, /* Maximum number of fault rules, including cleared ones; ids are not reused. */
   INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
@@ -66,13 +66,13 @@ struct endpoint {
   struct port *port; /* NULL if no port is bound to this address. */
 };
 
-struct flight {
+struct datagram {
   uint64_t at, id;   /* Arrival time, and a serial number that breaks ties. */
   uint64_t log_id;   /* Id of the packet's log entry; 0 if it was not logged. */
   uint64_t checksum; /* Hash of the packet's bytes. */
   /* Next datagram in the same list: those with one arrival time, a socket buffer, or the free
    * list. */
-  struct flight *next;
+  struct datagram *next;
   struct endpoint *to;
   struct neap_addr from;
   struct host *sender;
@@ -93,16 +93,16 @@ struct port {
   struct host *host;
   struct endpoint *endpoint;
   struct group *group;
-  struct neap_link link;       /* Node in host->ports. */
-  bool dead;                   /* The member is being killed; its sends are discarded. */
-  struct flight *first, *last; /* Owned. Packets buffered while the member is paused. */
+  struct neap_link link;         /* Node in host->ports. */
+  bool dead;                     /* The member is being killed; its sends are discarded. */
+  struct datagram *first, *last; /* Owned. Packets buffered while the member is paused. */
   uint64_t buffered_bytes; /* Socket buffer usage: packet sizes plus DATAGRAM_COST per packet. */
   uint64_t buffer;         /* Capacity of the socket buffer in bytes. */
 };
 
 struct chain {
   uint64_t at, id;
-  struct flight *flight; /* Owned list of the datagrams that arrive at time `at`. */
+  struct datagram *datagram; /* Owned list of the datagrams that arrive at time `at`. */
 };
 
 /* A packet in the packet log; see struct neap_sim_packet for the fields. Owns a `slab`
@@ -120,7 +120,7 @@ struct log_entry {
 struct rule {
   struct neap_rule rule;
   uint32_t id;
-  uint8_t act;
+  uint8_t action;
   bool cleared;
 };
 
@@ -137,22 +137,22 @@ struct sim {
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
   uint32_t turns; /* Number of times that a protocol stack has run in the current PHASE_TURNS. */
-  uint32_t stalled_rounds; /* Scheduler iterations since virtual time last advanced. */
+  uint32_t stalled_iterations; /* Scheduler iterations since virtual time last advanced. */
   /* Highest datagram id and timer id that the current scheduler iteration handles. Datagrams and
    * timers created during their phase wait for the next iteration. */
-  uint64_t last_flight, last_timer;
+  uint64_t max_datagram_id, max_timer_id;
 
   /* Packets in flight (see packet_queue.c). */
   struct chain *heap; /* Binary min-heap with its root at index 1. */
   uint32_t heap_count, heap_capacity;
   /* Head and tail of the list most recently added to the heap; NULL once it has been removed. */
-  struct flight *last_chain, *last;
+  struct datagram *last_chain, *last;
   /* Datagrams that were removed from the heap but are not yet delivered. */
-  struct flight *arriving;
-  struct flight *pool;
-  struct flight **blocks;
+  struct datagram *arriving;
+  struct datagram *pool;
+  struct datagram **blocks;
   uint32_t block_count;
-  uint64_t next_flight;
+  uint64_t last_datagram_id;
   /* Number of packets in flight, excluding periodic traffic such as heartbeats. */
   uint64_t foreground;
 
@@ -217,7 +217,7 @@ void neap_sim_hash_event(
 uint64_t neap_sim_checksum(const void *bytes, size_t len);
 
 /* True if packets must be reported to the debugger, for a live trace or a breakpoint. */
-static inline bool neap_sim_watched(const struct sim *sim)
+static inline bool neap_sim_tracing_packets(const struct sim *sim)
 {
   return sim->world.taps || (sim->world.stops && sim->world.stops->count);
 }
@@ -258,11 +258,11 @@ bool neap_sim_read_buffer(struct sim *sim, struct host *host);
 /* Reschedules all packets in the host's socket buffers to arrive now. */
 void neap_sim_drain(struct sim *sim, struct host *host);
 /* Releases the packet buffer of a datagram and returns the struct to the free list. */
-void neap_sim_flight_free(struct sim *sim, struct flight *flight);
+void neap_sim_datagram_free(struct sim *sim, struct datagram *datagram);
 /* Discards all packets in flight. */
-void neap_sim_flights_drop(struct sim *sim);
+void neap_sim_queue_clear(struct sim *sim);
 /* Frees the memory of the packet queue and of all datagram structs. All ports must be closed. */
-void neap_sim_flights_free(struct sim *sim);
+void neap_sim_queue_free(struct sim *sim);
 
 /* ---- decode.c ---- */
 

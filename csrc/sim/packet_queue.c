@@ -17,28 +17,28 @@
 
 /* ---- Datagram pool ---- */
 
-static struct flight *flight_new(struct sim *sim)
+static struct datagram *datagram_new(struct sim *sim)
 {
   if (!sim->pool) {
-    struct flight *block = calloc(FLIGHTS_PER_BLOCK, sizeof *block);
+    struct datagram *block = calloc(DATAGRAMS_PER_BLOCK, sizeof *block);
     sim->blocks = realloc(sim->blocks, (sim->block_count + 1) * sizeof *sim->blocks);
     NEAP_ASSERT(block && sim->blocks);
     sim->blocks[sim->block_count++] = block;
-    for (unsigned i = FLIGHTS_PER_BLOCK; i--;) {
+    for (unsigned i = DATAGRAMS_PER_BLOCK; i--;) {
       block[i].next = sim->pool;
       sim->pool = &block[i];
     }
   }
-  struct flight *flight = sim->pool;
-  sim->pool = flight->next;
-  return flight;
+  struct datagram *datagram = sim->pool;
+  sim->pool = datagram->next;
+  return datagram;
 }
 
-void neap_sim_flight_free(struct sim *sim, struct flight *flight)
+void neap_sim_datagram_free(struct sim *sim, struct datagram *datagram)
 {
-  neap_slab_free(&sim->world, flight->slab);
-  flight->next = sim->pool;
-  sim->pool = flight;
+  neap_slab_free(&sim->world, datagram->slab);
+  datagram->next = sim->pool;
+  sim->pool = datagram;
 }
 
 /* ---- Heap ---- */
@@ -57,9 +57,9 @@ static void heap_push(struct sim *sim, struct chain due)
   sim->heap[index] = due;
 }
 
-static struct flight *heap_pop(struct sim *sim)
+static struct datagram *heap_pop(struct sim *sim)
 {
-  struct flight *first = sim->heap[1].flight;
+  struct datagram *first = sim->heap[1].datagram;
   struct chain last = sim->heap[sim->heap_count--];
   uint32_t index = 1;
   for (uint32_t child = 2; child <= sim->heap_count; child = 2 * index) {
@@ -73,19 +73,19 @@ static struct flight *heap_pop(struct sim *sim)
   return first;
 }
 
-static void enqueue(struct sim *sim, struct flight *flight, uint64_t at)
+static void enqueue(struct sim *sim, struct datagram *datagram, uint64_t at)
 {
-  flight->at = at;
-  flight->id = ++sim->next_flight;
-  flight->next = NULL;
-  if (!flight->background) sim->foreground++;
+  datagram->at = at;
+  datagram->id = ++sim->last_datagram_id;
+  datagram->next = NULL;
+  if (!datagram->background) sim->foreground++;
   if (sim->last && sim->last->at == at) {
-    sim->last->next = flight;
+    sim->last->next = datagram;
   } else {
-    heap_push(sim, (struct chain){at, flight->id, flight});
-    sim->last_chain = flight;
+    heap_push(sim, (struct chain){at, datagram->id, datagram});
+    sim->last_chain = datagram;
   }
-  sim->last = flight;
+  sim->last = datagram;
 }
 
 uint64_t neap_sim_next_arrival(const struct sim *sim)
@@ -98,8 +98,8 @@ uint64_t neap_sim_next_arrival(const struct sim *sim)
 void neap_sim_schedule(
   struct sim *sim, const struct packet *packet, struct endpoint *to, uint64_t at)
 {
-  struct flight *flight = flight_new(sim);
-  *flight = (struct flight){.checksum = packet->checksum,
+  struct datagram *datagram = datagram_new(sim);
+  *datagram = (struct datagram){.checksum = packet->checksum,
     .to = to,
     .from = *packet->src,
     .sender = packet->from,
@@ -107,68 +107,70 @@ void neap_sim_schedule(
     .bytes = packet->bytes,
     .len = packet->len,
     .background = packet->background};
-  if (sim->log) flight->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
-  enqueue(sim, flight, at);
+  if (sim->log) datagram->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
+  enqueue(sim, datagram, at);
 }
 
-static void trace_flight(
-  struct sim *sim, const struct flight *flight, enum neap_trace_kind kind, const char *reason)
+static void trace_datagram(
+  struct sim *sim, const struct datagram *datagram, enum neap_trace_kind kind, const char *reason)
 {
-  if (!neap_sim_watched(sim)) return;
-  const char *to = flight->to->host->name;
-  neap_trace_packet(&sim->world, &(struct neap_trace_packet){kind, to, flight->sender->name, to,
-                                   reason, flight->len, flight->bytes, neap_sim_packet_matches});
+  if (!neap_sim_tracing_packets(sim)) return;
+  const char *to = datagram->to->host->name;
+  neap_trace_packet(
+    &sim->world, &(struct neap_trace_packet){kind, to, datagram->sender->name, to, reason,
+                   datagram->len, datagram->bytes, neap_sim_packet_matches});
 }
 
-static void drop_flight(struct sim *sim, struct flight *flight, enum neap_lost lost)
+static void drop_datagram(struct sim *sim, struct datagram *datagram, enum neap_lost lost)
 {
   sim->counts.lost[lost]++;
-  neap_sim_hash_event(sim, SIM_LOST, flight->to->host, flight->checksum + lost);
-  trace_flight(sim, flight, NEAP_TRACE_LOST, neap_lost_text(lost));
-  if (flight->log_id) neap_sim_log_lost(sim, flight->log_id, lost);
-  neap_sim_flight_free(sim, flight);
+  neap_sim_hash_event(sim, SIM_LOST, datagram->to->host, datagram->checksum + lost);
+  trace_datagram(sim, datagram, NEAP_TRACE_LOST, neap_lost_text(lost));
+  if (datagram->log_id) neap_sim_log_lost(sim, datagram->log_id, lost);
+  neap_sim_datagram_free(sim, datagram);
 }
 
 /* Appends a datagram to the socket buffer of a paused member, or drops it if the buffer is full.
  * Takes ownership of the datagram. */
-static void buffer_flight(struct sim *sim, struct port *port, struct flight *flight)
+static void buffer_datagram(struct sim *sim, struct port *port, struct datagram *datagram)
 {
-  uint64_t cost = (uint64_t)flight->len + DATAGRAM_COST;
+  uint64_t cost = (uint64_t)datagram->len + DATAGRAM_COST;
   if (port->buffered_bytes + cost > port->buffer) {
     port->port.counts.receive_overflow++;
-    drop_flight(sim, flight, NEAP_LOST_BUFFER);
+    drop_datagram(sim, datagram, NEAP_LOST_BUFFER);
     return;
   }
   port->buffered_bytes += cost;
-  flight->next = NULL;
+  datagram->next = NULL;
   if (port->last)
-    port->last->next = flight;
+    port->last->next = datagram;
   else
-    port->first = flight;
-  port->last = flight;
+    port->first = datagram;
+  port->last = datagram;
 }
 
-static void deliver(struct sim *sim, struct flight *flight)
+static void deliver(struct sim *sim, struct datagram *datagram)
 {
-  struct port *port = flight->to->port;
+  struct port *port = datagram->to->port;
   if (!port) {
-    drop_flight(sim, flight, NEAP_LOST_NO_PORT);
+    drop_datagram(sim, datagram, NEAP_LOST_NO_PORT);
     return;
   }
   if (port->host->paused) {
-    buffer_flight(sim, port, flight);
+    buffer_datagram(sim, port, datagram);
     return;
   }
   sim->counts.arrived++;
   port->port.counts.packets_received++;
-  port->port.counts.bytes_received += flight->len;
-  neap_sim_hash_event(sim, SIM_ARRIVED, port->host, flight->checksum);
-  trace_flight(sim, flight, NEAP_TRACE_ARRIVED, NULL);
-  sim->world.background = flight->background;
-  flight->slab->background = flight->background;
-  port->port.packet(port->port.layer, flight->slab, flight->bytes, flight->len, &flight->from);
+  port->port.counts.bytes_received += datagram->len;
+  neap_sim_hash_event(sim, SIM_ARRIVED, port->host, datagram->checksum);
+  trace_datagram(sim, datagram, NEAP_TRACE_ARRIVED, NULL);
+  sim->world.background = datagram->background;
+  datagram->slab->background = datagram->background;
+  port->port.packet(
+    port->port.layer, datagram->slab, datagram->bytes, datagram->len, &datagram->from);
   sim->world.background = false;
-  neap_sim_flight_free(sim, flight);
+  neap_sim_datagram_free(sim, datagram);
 }
 
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
@@ -178,10 +180,10 @@ bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
     if (!due) return false;
     sim->arriving = heap_pop(sim);
   }
-  struct flight *flight = sim->arriving;
-  sim->arriving = flight->next;
-  if (!flight->background) sim->foreground--;
-  deliver(sim, flight);
+  struct datagram *datagram = sim->arriving;
+  sim->arriving = datagram->next;
+  if (!datagram->background) sim->foreground--;
+  deliver(sim, datagram);
   return true;
 }
 
@@ -189,14 +191,14 @@ bool neap_sim_read_buffer(struct sim *sim, struct host *host)
 {
   for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
     struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
-    struct flight *flight = port->first;
-    if (!flight) continue;
-    port->first = flight->next;
+    struct datagram *datagram = port->first;
+    if (!datagram) continue;
+    port->first = datagram->next;
     if (!port->first) port->last = NULL;
-    port->buffered_bytes -= (uint64_t)flight->len + DATAGRAM_COST;
+    port->buffered_bytes -= (uint64_t)datagram->len + DATAGRAM_COST;
     bool paused = host->paused;
     host->paused = false;
-    deliver(sim, flight);
+    deliver(sim, datagram);
     host->paused = paused;
     return true;
   }
@@ -205,12 +207,12 @@ bool neap_sim_read_buffer(struct sim *sim, struct host *host)
 
 static void drain(struct sim *sim, struct port *port)
 {
-  struct flight *flight = port->first;
+  struct datagram *datagram = port->first;
   port->first = port->last = NULL;
   port->buffered_bytes = 0;
-  for (struct flight *next; flight; flight = next) {
-    next = flight->next;
-    enqueue(sim, flight, sim->world.now);
+  for (struct datagram *next; datagram; datagram = next) {
+    next = datagram->next;
+    enqueue(sim, datagram, sim->world.now);
   }
 }
 
@@ -220,19 +222,19 @@ void neap_sim_drain(struct sim *sim, struct host *host)
     drain(sim, NEAP_CONTAINER_OF(link, struct port, link));
 }
 
-void neap_sim_flights_drop(struct sim *sim)
+void neap_sim_queue_clear(struct sim *sim)
 {
   while (sim->heap_count || sim->arriving) {
-    struct flight *flight = sim->arriving ? sim->arriving : heap_pop(sim), *next;
-    for (sim->arriving = NULL; flight; flight = next) {
-      next = flight->next;
-      neap_sim_flight_free(sim, flight);
+    struct datagram *datagram = sim->arriving ? sim->arriving : heap_pop(sim), *next;
+    for (sim->arriving = NULL; datagram; datagram = next) {
+      next = datagram->next;
+      neap_sim_datagram_free(sim, datagram);
     }
   }
   sim->foreground = 0;
 }
 
-void neap_sim_flights_free(struct sim *sim)
+void neap_sim_queue_free(struct sim *sim)
 {
   for (uint32_t i = 0; i < sim->block_count; i++) free(sim->blocks[i]);
   free(sim->blocks);

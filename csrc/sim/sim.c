@@ -19,12 +19,12 @@ enum {
   /* Maximum number of times that stacks run before the application gets a chance to run. */
   MAX_TURNS = 4096,
   /* This many scheduler iterations without an advance of virtual time indicate a livelock. */
-  MAX_STALLED_ROUNDS = 10000000,
+  MAX_STALLED_ITERATIONS = 10000000,
   /* Number of trace entries kept for printing after a failed assertion. Costs about 1% CPU. */
   TRACE_CAPACITY = 1024,
 };
 
-/* ---- Run hash ---- */
+/* ---- Event hash ---- */
 
 static uint64_t fold(uint64_t a, uint64_t b)
 {
@@ -137,8 +137,8 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
     return NEAP_STEP_WORK;
   }
   if (!neap_list_empty(&world->ready)) return KEEP_RUNNING;
-  bool flying = sim->foreground;
-  if (options->settle && !flying && !has_foreground_timers(sim)) return NEAP_STEP_IDLE;
+  bool has_packets = sim->foreground;
+  if (options->settle && !has_packets && !has_foreground_timers(sim)) return NEAP_STEP_IDLE;
 
   struct neap_timer *timer = neap_timers_first(&world->timers);
   uint64_t next = neap_sim_next_arrival(sim);
@@ -148,22 +148,22 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
     if (options->until > world->now) world->now = options->until;
     return NEAP_STEP_TIME;
   }
-  NEAP_ASSERT(sim->stalled_rounds++ < MAX_STALLED_ROUNDS);
+  NEAP_ASSERT(sim->stalled_iterations++ < MAX_STALLED_ITERATIONS);
   if (next > world->now) {
     world->now = next;
-    sim->stalled_rounds = 0;
+    sim->stalled_iterations = 0;
   }
   /* Packets sent from now on wait for the next iteration of the scheduler. */
-  sim->last_flight = sim->next_flight;
+  sim->max_datagram_id = sim->last_datagram_id;
   sim->phase = PHASE_PACKETS;
   return KEEP_RUNNING;
 }
 
 static int deliver_packet(struct sim *sim, const struct neap_sim_run *options)
 {
-  if (neap_sim_deliver_next(sim, sim->last_flight)) return finish_step(sim, options);
+  if (neap_sim_deliver_next(sim, sim->max_datagram_id)) return finish_step(sim, options);
   struct neap_timer *first = neap_world_due(&sim->world, UINT64_MAX);
-  sim->last_timer = sim->world.timers.next_id;
+  sim->max_timer_id = sim->world.timers.next_id;
   sim->phase = first ? PHASE_TIMERS : PHASE_TURNS;
   if (!first) return KEEP_RUNNING;
   struct host *host = first->layer ? first->layer->stack->host : NULL;
@@ -174,7 +174,7 @@ static int deliver_packet(struct sim *sim, const struct neap_sim_run *options)
 static int fire_timer(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
-  struct neap_timer *timer = neap_world_due(world, sim->last_timer);
+  struct neap_timer *timer = neap_world_due(world, sim->max_timer_id);
   if (!timer) {
     sim->phase = PHASE_TURNS;
     return KEEP_RUNNING;
@@ -241,10 +241,10 @@ static void sim_free(struct neap_world *world)
 {
   struct sim *sim = neap_sim_of(world);
   sim->closing = true;
-  neap_sim_flights_drop(sim);
+  neap_sim_queue_clear(sim);
   neap_sim_log_start(world, 0);
   neap_world_deinit(world);
-  neap_sim_flights_free(sim);
+  neap_sim_queue_free(sim);
   neap_sim_rules_free(sim);
   neap_sim_net_free(sim);
   free(sim);

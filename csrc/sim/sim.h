@@ -66,12 +66,12 @@ const struct neap_addr *neap_sim_inject(
 
 /* ---- Fault rules, which act on individual messages within a packet ---- */
 
-enum neap_rule_act { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
+enum neap_rule_action { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };
 
 /* Definition of a fault rule: an action, and name=value terms that select messages (debug/match.h).
  * A term such as by=50ms gives the delay of a delayed message or of a duplicate. */
 struct neap_sim_rule_spec {
-  enum neap_rule_act act;
+  enum neap_rule_action action;
   const struct neap_rule_term *terms;
   uint32_t count;
 };
@@ -142,7 +142,7 @@ void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *edit, size
  * line. */
 void neap_sim_pending(const struct neap_world *world, char *text, size_t size);
 
-/* ---- Run hash, statistics and packet log ---- */
+/* ---- Event hash, statistics and packet log ---- */
 
 /* Writes the simulation's hash as 16 hex digits to `text` (17 bytes) and returns `text`. The hash
  * covers the time and contents of all packet events, timer expiries and injected faults so far, so

@@ -1123,13 +1123,13 @@ return {
   ["csrc/sim/packet_queue.c"] = {
     { id = 203, specs = { "sim/member_spec" },
       doc = "The socket buffer of a paused member is unbounded.",
-      from = "uint64_t cost = (uint64_t)flight->len + DATAGRAM_COST;",
-      to = "uint64_t cost = true ? 0 : (uint64_t)flight->len + DATAGRAM_COST;" },
+      from = "uint64_t cost = (uint64_t)datagram->len + DATAGRAM_COST;",
+      to = "uint64_t cost = true ? 0 : (uint64_t)datagram->len + DATAGRAM_COST;" },
   },
   ["csrc/sim/sim.c"] = {
     { id = 205, specs = { "sim/sim_spec" },
       doc = "The simulation reports idle while packets are in flight.",
-      from = "bool flying = sim->foreground;",
-      to = "bool flying = sim->foreground && false;" },
+      from = "bool has_packets = sim->foreground;",
+      to = "bool has_packets = sim->foreground && false;" },
   },
 }
