@@ -102,9 +102,9 @@ static int stop_hits(lua_State *L)
 }
 
 /* core.halted(world) -> table | nothing
- * Describes the current halt. The result is a trace entry with these additional fields: `stop`
- * (breakpoint id, or 0), `index` (of the matching message), `why` (explanation), `held` (true if a
- * batch is held) and `inside` (true in the middle of a turn). */
+ * Describes where a simulation is halted, as a trace entry with these additional fields: `stop`
+ * (breakpoint id, or 0), `index` (of the matching message), `why` (explanation), `held` (true if
+ * halted at a message batch) and `inside` (true if halted while a stack is running). */
 static int halted(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
