@@ -118,8 +118,13 @@ static bool is_valid_name(const char *name)
 }
 
 /* True for the keys that Lua adds to an event's table alongside its fields. */
-static bool is_reserved_name(const char *name)
+static bool is_reserved_name(const struct neap_event_def *def, const char *name)
 {
+  for (const struct neap_event_field *f = def->fields; f->name; f++) {
+    size_t len = strlen(f->name);
+    if (f->type == NEAP_EVT_PEER && !strncmp(name, f->name, len) && !strcmp(name + len, "_address"))
+      return true;
+  }
   static const char *const reserved[] = {
     "kind", "query", "answered", "unhandled", "origin", "own", "address"};
   for (size_t i = 0; i < sizeof reserved / sizeof *reserved; i++)
@@ -131,7 +136,7 @@ static bool is_reserved_name(const char *name)
 static const char *field_problem(const struct neap_event_def *def, const struct neap_event_field *f)
 {
   if (!is_valid_name(f->name)) return "must be named with a short lower-case identifier";
-  if (is_reserved_name(f->name)) return "has a reserved name";
+  if (is_reserved_name(def, f->name)) return "has a reserved name";
   if (!f->doc || !*f->doc) return "needs a description";
   if (f->type >= NEAP_EVT_COUNT) return "has an unknown type";
   if (f->offset % types[f->type].alignment) return "is not aligned for its type";

@@ -136,7 +136,8 @@ function event.read(instance, c)
       if field.type == "message" then handles[#handles + 1] = e[field.name] end
     end
   end
-  return setmetatable(e, DEPRECATED_FIELDS), handles
+  if definition.builtin then setmetatable(e, DEPRECATED_FIELDS) end
+  return e, handles
 end
 
 -- ---- From Lua to C ------------------------------------------------------------------------------
@@ -149,6 +150,8 @@ local function integer_parser(min, limit, expected)
   return function(value)
     local is_64_bit = ffi.istype("uint64_t", value) or ffi.istype("int64_t", value)
     local number = (is_64_bit or type(value) == "number") and tonumber(value)
+    -- The largest 64-bit integers round to 2^64, but that Lua number itself does not fit.
+    if not is_64_bit and number == 2 ^ 64 then return nil, expected end
     if number and number % 1 == 0 and number >= min and number <= limit then return value end
     return nil, expected
   end
@@ -202,22 +205,29 @@ function parsers.digest(list, find_peer)
   return parse_entries(list, find_peer, function(item, peer)
     local delivered = parsers.u64(item.delivered)
     local received = parsers.u64(item.received or delivered)
-    return delivered and received and delivered <= received and { peer, delivered, received }
-  end), "a list of { address, delivered, received } with delivered <= received"
+    if not (delivered and received and delivered <= received) then return nil end
+    local distance = ffi.cast("uint64_t", received) - delivered
+    return distance < 2 ^ 63 and { peer, delivered, received }
+  end), "a list of { address, delivered, received } with delivered <= received < delivered + 2^63"
 end
 
 function parsers.members(list, find_peer)
   return parse_entries(list, find_peer, function(item, peer)
     local entry = ffi.new("struct neap_member_info", { peer = peer })
     for _, key in ipairs(MEMBER_FLAGS) do entry[key] = item[key] == true end
-    for _, key in ipairs(MEMBER_NUMBERS) do entry[key] = item[key] or 0 end
+    item = aliases.translate(aliases.event_member_fields, item)
+    for _, key in ipairs(MEMBER_NUMBERS) do
+      local number = parsers.u64(item[key] or 0)
+      if not number then return nil end
+      entry[key] = number
+    end
     if item.physical_addr then
       local addr = parsers.address(item.physical_addr)
       if not addr then return nil end
       entry.physical_addr = addr
     end
     return entry
-  end), "a list of members, each a table with a name or an address"
+  end), "a list of members, each with a name or an address and only unsigned numbers"
 end
 
 -- For the types that an event owns: turns a parsed value into a new reference. These cannot fail.

@@ -72,6 +72,26 @@ describe("built-in events", function()
     end)
   end)
 
+  it("reject seqnos that C cannot represent", function()
+    run({}, {}, function(self)
+      local function rejects(text, ...) expect.fails(text, self.event_down, self, ...) end
+      local address = self:address()
+      rejects("field 'hold_id' must be an unsigned integer", "release", { hold_id = 2 ^ 64 })
+      rejects("field 'members' must be a list", "synced",
+        { members = { { address = address, seqno = -1 } } })
+      rejects("field 'digest' must be a list", "stable",
+        { digest = { { address = address, delivered = 0, received = 2 ^ 63 } } })
+    end)
+  end)
+
+  it("accept deprecated field names in a member list", function()
+    local member
+    run({}, { event = function(_, e) member = e.members[1] end }, function(self)
+      self:event_down("synced", { found = { { address = self:address(), number = 4, time = 5 } } })
+    end)
+    assert.same({ 4, 5 }, { member.seqno, member.stalled_for })
+  end)
+
   it("show their key and non-zero fields in a trace", function()
     local trace = run({}, {}, function(self)
       self:event_down("suspend_stable", { suspension_id = 7, timeout = "2s" })
@@ -138,6 +158,17 @@ describe("an event declared by a Lua layer", function()
     assert.same({ true, -3, 2 ^ 40, 2e6, "10.0.0.1:7800", "ann", 2, 9, "payload" }, received)
   end)
 
+  it("may use field names that are deprecated in built-in events", function()
+    local upper, answer = declare("get_owner", field("by", "text", { result = true })), nil
+    upper.events.get_owner.query = true
+    function upper.event(_, e) answer = e.by end
+    run(upper, { event = function(_, e)
+      e.by = "bob"
+      return "answer"
+    end }, function(self) self:event_down("get_owner", { query = true }) end)
+    assert.equal("bob", answer)
+  end)
+
   it("is discarded at either end of the stack", function()
     local trace = run(declare("unclaimed", field("id", "u32", { key = true })), {}, function(self)
       self:event_up("unclaimed", { id = 1 })
@@ -163,6 +194,8 @@ describe("an event declared by a Lua layer", function()
     rejects("field 'a' has unknown type 'pear' (did you mean 'peer'?)", "bad", field("a", "pear"))
     rejects("field 'kind' has a reserved name", "bad", field("kind", "int"))
     rejects("field 'a' is declared twice", "bad", field("a", "int"), field("a", "int"))
+    rejects("field 'a_address' has a reserved name", "bad", field("a", "peer"),
+      field("a_address", "address"))
     rejects("field 'b' does not fit", "bad", field("a", "text"), field("b", "text"))
     rejects("field 'a' needs a description", "bad", { "a", "int" })
     rejects("the event is not a query", "bad", field("a", "int", { result = true }))
