@@ -89,7 +89,9 @@ function LayerProxy.__index(self, name)
   local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
   local instance = lua_layer.instance(layer)
-  name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
+  if not find_operation(layer.class, name) then
+    name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
+  end
   local op = find_operation(layer.class, name)
   if op and instance then
     return function(layer_self, ...)

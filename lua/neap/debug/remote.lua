@@ -146,10 +146,10 @@ local Layer = { __newindex = reject_write }
 
 function Layer.__index(self, key)
   local cache = self[CACHE]
-  key = aliases.resolve(aliases.attributes[cache.class], key)
+  if cache.values[key] == nil then key = aliases.resolve(aliases.attributes[cache.class], key) end
   if cache.values[key] ~= nil then return cache.values[key] end
   for _, op in ipairs(cache.ops) do
-    if op == aliases.resolve(aliases.operations[cache.class], key) then
+    if op == key or op == aliases.resolve(aliases.operations[cache.class], key) then
       return function(_, argument)
         local reply = cache.query(("%s:%s %s"):format(cache.name, op, tostring(argument or "")))
         if reply.code then return reply.value, reply.code, reply.detail end

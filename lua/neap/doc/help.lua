@@ -53,12 +53,12 @@ end
 -- Returns the help text of the layer's attribute or operation called `name`, or nil if none exists.
 local function describe_member(layer, name)
   for _, attr in ipairs(layer.attrs) do
-    if attr.name == aliases.resolve(aliases.attributes[layer.name], name) then
+    if attr.name == name or attr.name == aliases.resolve(aliases.attributes[layer.name], name) then
       return describe_attribute(layer, attr)
     end
   end
   for _, op in ipairs(layer.ops) do
-    if op.name == aliases.resolve(aliases.operations[layer.name], name) then
+    if op.name == name or op.name == aliases.resolve(aliases.operations[layer.name], name) then
       return ("%s.%s() - %s"):format(layer.name, op.name, op.doc)
     end
   end

@@ -145,7 +145,7 @@ end
 -- Copies an attribute's kind, unit and description to a custom metric, or sets metric.problem.
 local function resolve_metric(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
-  name = aliases.resolve(aliases.attributes[ffi.string(class.name)], name)
+  name = aliases.resolve(attribute.renames(class), name)
   local known, found = {}, nil
   for _, attr in ipairs(stack_proxy.describe(class)) do
     known[#known + 1] = attr.name

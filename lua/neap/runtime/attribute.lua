@@ -48,14 +48,28 @@ local function convert_reading()
   return quantity.exact(reading.number), text
 end
 
+--- Returns the deprecated attribute names of a layer class. A user's class may be named like a
+--- built-in one, so the names that it declares itself are left out.
+---@param class ffi.cdata* a struct neap_class
+---@return table<string, string> renames the current name for each deprecated name
+function attribute.renames(class)
+  local renames = {}
+  for old, new in pairs(aliases.attributes[ffi.string(class.name)] or {}) do -- any order: a filter
+    if C.neap_bind_attr_find(class, old) == nil then renames[old] = new end
+  end
+  return renames
+end
+
 --- Looks up an attribute of a layer by its current or deprecated name.
 ---@param layer ffi.cdata* a struct neap_layer
 ---@param name any
 ---@return ffi.cdata*|nil attr its struct neap_attr, or nil if there is no such attribute
 function attribute.find(layer, name)
   if type(name) ~= "string" then return nil end
-  name = aliases.resolve(aliases.attributes[ffi.string(layer.class.name)], name)
   local attr = C.neap_bind_attr_find(layer.class, name)
+  if attr ~= nil then return attr end
+  name = aliases.resolve(aliases.attributes[ffi.string(layer.class.name)], name)
+  attr = C.neap_bind_attr_find(layer.class, name)
   return attr ~= nil and attr or nil
 end
 

@@ -10,6 +10,7 @@
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
+local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
@@ -53,7 +54,7 @@ end
 
 -- Converts a constructor's argument to a list of settings, sorted by name. Also returns `as`.
 local function parse_settings(class, params, at, problems)
-  params = aliases.translate(aliases.attributes[class.name], params)
+  params = aliases.translate(attribute.renames(class.class), params)
   local settings, as = {}, nil
   for _, name in ipairs(keys.sorted(params)) do
     local value = params[name]

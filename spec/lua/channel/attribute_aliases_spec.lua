@@ -39,6 +39,22 @@ describe("a deprecated attribute name #once", function()
     assert.equal("7ms", tostring(ann.order.gap_timeout))
   end)
 
+  it("keeps its meaning in a user's layer that is named like a built-in one", function()
+    local output = build.script("own_rsvp.lua", [[
+      local neap = require "neap"
+      local layer = neap.layer "rsvp" {
+        doc = "Declares names that are deprecated in the built-in layer.",
+        attrs = { neap.param { "ids", default = 1, min = 1, max = 9, unit = "ids", doc = "Ids." } },
+        ops = { waiting = { doc = "Returns 7.", run = function() return 7 end } },
+      }
+      local ann = neap.sim {}:join("group", { name = "ann", stack = neap.stack(function(s)
+        return s.stack "own" { "A custom layer.", layer { ids = 3 }, s.udp {} }
+      end) })
+      io.write(ann.rsvp.ids, " ", ann.rsvp:waiting())
+    ]])
+    assert.equal("3 7", output)
+  end)
+
   it("can be read, but is not listed", function()
     local ann = join "ann"
     assert.equal(0, ann.udp.homeless)
