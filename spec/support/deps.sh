@@ -73,7 +73,7 @@ sudo=""
 if [ "$(id -u)" != 0 ]; then
   command -v sudo >/dev/null || fail "dependencies are missing and installing them needs root"
   # Without a terminal, a password prompt would block forever.
-  if [ -t 2 ]; then sudo="sudo"; else sudo="sudo -n"; fi
+  if [ -t 0 ] || [ -t 2 ]; then sudo="sudo"; else sudo="sudo -n"; fi
 fi
 
 apt() {

@@ -6,6 +6,16 @@ if not package.path:find(root .. "/lua/?.lua", 1, true) then
   package.cpath = ("%s/?.so;%s"):format(lib, package.cpath)
 end
 
+local function check_dependency(module, package_name)
+  if pcall(require, module) then return end
+  io.stderr:write(("neap: cannot load the Lua module %s; install %s\n")
+    :format(module, package_name))
+  os.exit(1)
+end
+
+check_dependency("argparse", "lua-argparse")
+check_dependency("lfs", "lua-filesystem")
+
 local cli = require "neap.cli"
 
 -- Formats an uncaught error. One located in Neap's own source is a bug and gets a traceback. Any

@@ -9,6 +9,14 @@ local function neap(arguments, input)
   return build.run(command)
 end
 
+describe("neap without its Lua dependencies", function()
+  it("names the package to install", function()
+    local text, code = build.run("LUA_PATH=none " .. build.neap .. " help")
+    assert.equal(1, code)
+    assert.equal("neap: cannot load the Lua module argparse; install lua-argparse\n", text)
+  end)
+end)
+
 describe("neap help", function()
   it("describes a layer's guarantees and attributes", function()
     local text, code = neap "help nakack"
@@ -177,7 +185,7 @@ describe("neap new layer", function()
     local new = build.scratch .. "/new"
     -- The source root, relative to `new`.
     local up = (new:gsub("^[^/]+", "..")):gsub("/[^/]+", "/..")
-    if new:match "^/" then up = build.run("pwd"):match "%S+" end
+    if new:match "^/" then up = require("lfs").currentdir() end
     local lib = (build.lib:match "^/" and "" or up .. "/") .. build.lib
     local function run_in_new(command)
       return build.run(("cd %s && export NEAP_LIB=%s && %s"):format(new, lib, command))
@@ -188,7 +196,8 @@ describe("neap new layer", function()
     has(text, "next: neap run counting_spec.lua, neap repl counting_stack.lua")
     assert.equal(0, code)
     text = run_in_new(("LUA_PATH='%s/lua/?.lua;%s/lua/?/init.lua;;' LUA_CPATH='%s/?.so;;' "
-      .. "timeout 60 luajit /usr/bin/busted --ignore-lua counting_spec.lua"):format(up, up, lib))
+      .. "timeout 60 luajit $(command -v busted) --ignore-lua counting_spec.lua")
+      :format(up, up, lib))
     has(text, "1 success / 0 failures")
     text, code = run_in_new "../../neap new layer counting"
     has(text, "already exists")
@@ -251,7 +260,7 @@ describe("neap repl", function()
     has(text, "ann < ann: x")
     has(text, "ladder requires a simulation")
     has(text, "ann|0")
-    assert(not text:find("leave waits", 1, true), text)
+    assert(not text:find("leave may yield", 1, true), text)
     text, code = neap("repl --live --name ann --group " .. group, "ann.name\n")
     assert.equal(0, code)
     has(text, "ann\n")
