@@ -56,7 +56,7 @@ describe("examples", function()
     if os.getenv "NEAP_SAN" then pending "the example is not linked with the sanitizers" end
     local lib, program = build.lib, build.dir .. "/06-embed"
     local text, code = build.run(("cc -Wall -Werror -Icsrc examples/06-embed.c -L%s -lneap "
-      .. "-Wl,-rpath,$(realpath %s) -o %s && timeout 20 %s ann"):format(lib, lib, program, program))
+      .. "-Wl,-rpath,%s -o %s && timeout 20 %s ann"):format(lib, lib, program, program))
     assert(code == 0, text)
     assert_matches(text, "view ann|0: ann")
     assert_matches(text, "ann: hello from C")

@@ -8,17 +8,19 @@ local function assert_matches(text, pattern)
 end
 
 describe("make install", function()
-  local pwd = build.run("pwd"):match "%S+"
-  local root = (build.scratch:match "^/" and "" or pwd .. "/") .. build.scratch .. "/install"
-  local prefix = root .. "/usr"
+  local pwd = require("lfs").currentdir()
+  local root, prefix
 
   -- Stage the files under DESTDIR and then move them to the prefix, as a package manager would.
   setup(function()
-    local text, code = build.run(("rm -rf %s && LD_PRELOAD= make -s -o all install BUILD=%s "
-      .. "%s DESTDIR=%s/dest PREFIX=%s && mv %s/dest%s %s"):format(root, build.dir,
+    root = build.temp_dir()
+    prefix = root .. "/usr"
+    local text, code = build.run(("LD_PRELOAD= make -s -o all install BUILD=%s "
+      .. "%s DESTDIR=%s/dest PREFIX=%s && mv %s/dest%s %s"):format(build.dir,
       os.getenv "NEAP_SAN" and "SAN=1" or "", root, prefix, root, prefix, prefix))
     assert(code == 0, text)
   end)
+  teardown(function() build.run("rm -rf " .. root) end)
 
   -- Runs a command without the environment variables that point into the source tree.
   local function run(dir, command)
@@ -27,7 +29,7 @@ describe("make install", function()
   end
 
   it("builds and loads the example plug-ins", function()
-    local text, code = run(root, ("cp -r %s/examples/11-plugin . && cd 11-plugin && "
+    local text, code = run(root, ("cp -r '%s'/examples/11-plugin . && cd 11-plugin && "
       .. "LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig make -s CFLAGS='-std=c11 -Wall -Wextra "
       .. "-Wshadow -Wconversion -Werror -O1'"):format(pwd, prefix))
     assert(code == 0, text)
@@ -48,6 +50,7 @@ describe("make install", function()
     local block = page:match "```c\n(.-)\n```"
     build.write("install/last/last.c", block .. "\n")
     build.write("install/last/s.lua", "return stack 's' { 'S.', last {}, udp {} }\n")
+    build.run(("cp -r %s/install/last %s"):format(build.scratch, root))
     local command = page:match "\n[ `]*(cc %-O2[^`\n]*)"
     local text, code = run(root .. "/last",
       ("export LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig; %s"):format(prefix, command))

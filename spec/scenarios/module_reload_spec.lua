@@ -99,7 +99,7 @@ describe("reloading the modules (H40)", function()
   end)
 
   it("works under busted --repeat and --shuffle", function()
-    local text, code = build.run(("luajit /usr/bin/busted --ignore-lua --repeat=20 --shuffle "
+    local text, code = build.run(("luajit $(command -v busted) --ignore-lua --repeat=20 --shuffle "
       .. "--cpath='%s' spec/lua/base/quantity_spec.lua"):format(package.cpath))
     assert(code == 0, text)
   end)

@@ -91,7 +91,7 @@ describe("a jumping wall clock (H25)", function()
     local source, shim = build.write("h25.c", SHIM), build.scratch .. "/h25.so"
     local output, code = build.run(("gcc -shared -fPIC -o %s %s"):format(shim, source))
     assert(code == 0, output)
-    local text = build.run(("LD_PRELOAD=$(realpath %s) timeout 60 %s run %s"):format(shim,
+    local text = build.run(("LD_PRELOAD=%s timeout 60 %s run %s"):format(shim,
       build.neap, build.write("h25.lua", SCRIPT)))
     assert(text:find("stepped=true failed=0 early=0 enough=true suspected=0 members=2",
       1, true), text)

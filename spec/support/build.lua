@@ -33,6 +33,16 @@ function build.run(command)
   return text, tonumber(code)
 end
 
+--- Creates an empty directory outside the source tree, whose own path may contain spaces or be too
+--- long for a Unix socket. The caller removes the directory.
+---@return string path an absolute path that needs no quoting in a shell command
+function build.temp_dir()
+  local path = os.tmpname()
+  assert(os.remove(path))
+  assert(require("lfs").mkdir(path))
+  return path
+end
+
 --- Writes Lua source to a scratch file and runs it in a new process with this process's module
 --- paths and JIT mode. Returns the same values as build.run.
 function build.script(name, text)

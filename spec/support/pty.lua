@@ -37,7 +37,7 @@ function pty.start(command, environment)
   local master, size = ffi.new "int[1]", ffi.new("pty_size", 24, 80, 0, 0)
   local variables = { "TERM=xterm", "LC_ALL=C.UTF-8" }
   for name, value in pairs(environment or {}) do
-    variables[#variables + 1] = name .. "=" .. value
+    variables[#variables + 1] = ("%s='%s'"):format(name, value)
   end
   local line = ("exec env %s %s"):format(table.concat(variables, " "), command)
   local pid = util.forkpty(master, nil, nil, size)

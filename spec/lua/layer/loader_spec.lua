@@ -178,7 +178,7 @@ describe("a plug-in", function()
     local text, code = check("named", "local it = plugin 'counting.so'\nassert(it and plugin(env("
       .. "'NONE', 'counting.so')))\nreturn stack 'x' {\n 'S.', it { as = 'it' }, udp {} }")
     assert(code == 0, text)
-    local pwd = build.run("pwd"):match "%S+"
+    local pwd = require("lfs").currentdir()
     local absolute = dir:match "^/" and dir or pwd .. "/" .. dir
     text, code = check("absolute", ("local it = plugin '%scounting.so'\n"):format(absolute)
       .. "return stack 'x' { 'S.', it {}, udp {} }")

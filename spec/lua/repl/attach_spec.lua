@@ -39,7 +39,6 @@ print "over"
 
 describe("an attached REPL #real", function()
   local home, member
-  local here = build.scratch:match "^/" and "" or lfs.currentdir() .. "/"
 
   -- Pipes `lines` to an attached REPL, then `more` after a delay. Returns output and exit status.
   local function attach(arguments, lines, more)
@@ -50,14 +49,16 @@ describe("an attached REPL #real", function()
   end
 
   setup(function()
-    home = here .. build.scratch .. "/attach"
-    build.run(("rm -rf %s; mkdir -p %s"):format(home, home))
+    home = build.temp_dir()
     local path = build.write("attach/member.lua", MEMBER)
     member = pty.start(("%s run %s %d"):format(build.neap, path, os.time()),
       { HOME = home, XDG_RUNTIME_DIR = home })
     member:expect "ready"
   end)
-  teardown(function() member:close() end)
+  teardown(function()
+    member:close()
+    build.run("rm -rf " .. home)
+  end)
 
   it("uses a socket that only its owner can access", function()
     assert.equal("rwx------", lfs.attributes(home .. "/neap").permissions)

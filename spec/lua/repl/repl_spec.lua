@@ -12,7 +12,7 @@ end
 local function home_of(name)
   local home = ("%s/%s"):format(build.scratch, name)
   build.run(("rm -rf %s; mkdir -p %s"):format(home, home))
-  return home:match "^/" and home or build.run("pwd"):match "%S+" .. "/" .. home
+  return home:match "^/" and home or require("lfs").currentdir() .. "/" .. home
 end
 
 local function start_repl(arguments, home, environment)
@@ -24,7 +24,7 @@ local function start_repl(arguments, home, environment)
 end
 
 local function history_of(home)
-  return build.run(("cat %s/.local/state/neap/history/*"):format(home))
+  return build.run(("cat '%s'/.local/state/neap/history/*"):format(home))
 end
 
 describe("the REPL at a terminal #real", function()
