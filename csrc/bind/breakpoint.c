@@ -108,7 +108,7 @@ static int stop_hits(lua_State *L)
 static int halted(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
-  const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
+  const struct neap_halt *halt = world->breakpoints ? &world->breakpoints->halt : NULL;
   if (!halt || !halt->active) return 0;
   neap_bind_push_trace_entry(L, &halt->entry);
   lua_pushinteger(L, (lua_Integer)halt->breakpoint_id);
@@ -128,7 +128,7 @@ static int halted(lua_State *L)
 static int sim_position(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);
-  const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
+  const struct neap_halt *halt = world->breakpoints ? &world->breakpoints->halt : NULL;
   bool mid_turn = halt && halt->active && halt->mid_turn;
   lua_pushnumber(L, (lua_Number)world->steps);
   lua_Number items = 0;

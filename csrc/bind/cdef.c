@@ -152,7 +152,7 @@ static const struct layout layouts[] = {
   FIELD(neap_stack, count, "uint32_t count")
   FIELD(neap_stack, self, "struct neap_peer *self")
   FIELD(neap_stack, view, "struct neap_view *view")
-  FIELD(neap_stack, msgs_out, "uint32_t msgs_out")
+  FIELD(neap_stack, msgs_in_use, "uint32_t msgs_in_use")
   FIELD(neap_stack, paused, "bool paused")
   FIELD(neap_stack, max_body, "uint64_t max_body")
 
@@ -172,7 +172,7 @@ static const struct layout layouts[] = {
   FIELD(neap_world, checking, "bool checking")
   FIELD(neap_world, direct, "bool direct")
   FIELD(neap_world, slab_count, "uint32_t slab_count")
-  FIELD(neap_world, slab_out, "uint32_t slab_out")
+  FIELD(neap_world, slabs_in_use, "uint32_t slabs_in_use")
 
   BEGIN(neap_value)
   FIELD(neap_value, type, "uint8_t type")

@@ -105,7 +105,7 @@ static int gate(lua_State *L)
   lua_newtable(L);
   for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
     if (class->owned[owner] && stack->gate_owners[owner]) push_send_limit(L, stack, class, owner);
-  lua_pushboolean(L, class->wanted);
+  lua_pushboolean(L, class->has_waiter);
   lua_setfield(L, -2, "wanted");
   return 1;
 }

@@ -45,7 +45,7 @@ void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 void neap_bind_done_attach(
   struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
-  neap_done_attach(layer, m, tag, seqno);
+  neap_msg_watch(layer, m, tag, seqno);
 }
 
 /* Returns the built-in header with this protocol id and class id, or NULL. Stores its field
@@ -164,7 +164,7 @@ bool neap_bind_receipt_attach(struct neap_receipts *receipts, struct neap_msg *m
 
 void neap_bind_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
 {
-  neap_receipt_done(receipts, seqno);
+  neap_receipt_release(receipts, seqno);
 }
 
 /* Restarts the tracking of processed messages, with `applied` as the highest processed seqno.
@@ -228,7 +228,7 @@ bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
 {
   if (!neap_gate_admit(layer->stack, m->to, m->len)) return false;
   m->charge = m->len;
-  m->charges = 1;
+  m->charge_count = 1;
   return true;
 }
 

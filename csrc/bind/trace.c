@@ -143,7 +143,7 @@ static void push_packet(lua_State *L, const struct neap_msg *m)
   NEAP_ASSERT(buffer);
   struct neap_writer w = {.at = buffer, .end = buffer + size};
   neap_packet_write_single(
-    &w, NEAP_VERSION, &m->stack->registry, m, m->to ? &m->to->addr : NULL, &m->from->addr);
+    &w, NEAP_WIRE_VERSION, &m->stack->registry, m, m->to ? &m->to->addr : NULL, &m->from->addr);
   lua_pushlstring(L, (const char *)buffer, (size_t)(w.at - buffer));
   free(buffer);
 }
@@ -265,7 +265,7 @@ static int tap_open(lua_State *L)
     lua_rawgeti(L, 5, h);
     const char *bytes = lua_tolstring(L, -1, &len);
     if (bytes && h <= NEAP_TAP_MAX_PREFIXES && len <= NEAP_TAP_PREFIX_SIZE)
-      neap_tap_hide(neap_tap_of(world, id), bytes, len);
+      neap_tap_hide(neap_tap_find(world, id), bytes, len);
     lua_pop(L, 1);
   }
   lua_pushinteger(L, (lua_Integer)id);
@@ -278,7 +278,7 @@ static int tap_open(lua_State *L)
 static int tap_take(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
-  struct neap_tap *tap = neap_tap_of(world, (uint32_t)luaL_checkinteger(L, 2));
+  struct neap_tap *tap = neap_tap_find(world, (uint32_t)luaL_checkinteger(L, 2));
   world->tap_pending = false;
   if (!tap) return 0;
   lua_createtable(L, (int)tap->count, 0);

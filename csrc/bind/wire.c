@@ -130,7 +130,7 @@ int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, i
   if (type >= 0)
     neap_wire_open_bare(wire, exact, len, type);
   else
-    neap_wire_open(wire, exact, len, NEAP_VERSION);
+    neap_wire_open(wire, exact, len, NEAP_WIRE_VERSION);
   while (neap_wire_next(wire) > 0) {
     uint32_t size = neap_packet_size(&wire->registry, wire->msg);
     uint8_t *out = malloc(size);
@@ -155,7 +155,7 @@ int neap_wire_fastpath_roundtrip(
   int read = 0;
   in = out = (struct neap_fastpath){0};
   neap_wire_begin(wire);
-  neap_wire_open(wire, bytes, len, NEAP_VERSION);
+  neap_wire_open(wire, bytes, len, NEAP_WIRE_VERSION);
   for (*written = 0; p->left > 0 && !p->r.fault;) {
     const uint8_t *start = p->r.at;
     uint8_t order[NEAP_PATTERN_SLOTS], count;

@@ -185,8 +185,8 @@ struct neap_state_args {
   struct neap_peer *provider; /* For get_state; NULL lets the layer choose. */
   const void *data;           /* `len` bytes: the chunk of state_write, the text of state_refuse. */
   uint32_t len;
-  uint64_t
-    total_bytes; /* The state's size (state_write) or the bytes processed (state_consumed). */
+  /* The size of the state (state_write), or the bytes processed (state_consumed). */
+  uint64_t total_bytes;
 };
 
 /* Builds and sends one of the downward state transfer events of events.def. For state_read_begin

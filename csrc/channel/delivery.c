@@ -77,7 +77,7 @@ void neap_channel_free_event(struct neap_event *event)
   free(queued);
   if (!stack) return;
   stack->holders--;
-  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
+  if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 /* ---- Inboxes ---- */
@@ -112,8 +112,8 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       continue;
     }
     /* Reliable layers enforce rx_limit themselves, so only unreliable messages are dropped here.
-     * A reassembled message is kept because its receipts are on its fragments (`origin`). */
-    if (!m->receipts && !m->origin && channel->rx_bytes > channel->rx_limit) {
+     * A reassembled message is kept because its receipts are on its fragments. */
+    if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
@@ -151,7 +151,7 @@ static inline struct neap_msg *unlink_message(
   inbox->deliverable--;
   inbox->bytes -= m->len + MSG_OVERHEAD;
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
-  if (!m->to && (m->receipts || m->origin) && m->seqno > inbox->highest_taken)
+  if (!m->to && (m->receipts || m->fragments) && m->seqno > inbox->highest_taken)
     inbox->highest_taken = m->seqno;
   neap_delivery_update_space(channel);
   return m;

@@ -57,7 +57,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->to) neap_msg_set_to(m, send->to);
   m->type = NEAP_TYPE_BYTES;
   m->charge = len;
-  m->charges = 1;
+  m->charge_count = 1;
   m->flags = (uint16_t)(send->flags | (send->rsvp ? NEAP_RSVP : 0u));
   if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
   if (send->rsvp) {

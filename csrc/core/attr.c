@@ -338,7 +338,7 @@ void neap_attr_put(
 const char *neap_live_text(unsigned live)
 {
   static const char *const text[] = {
-    [NEAP_NO] = "no", [NEAP_NOW] = "now", [NEAP_TICK] = "tick", [NEAP_TIMER] = "timer"};
+    [NEAP_NEVER] = "no", [NEAP_NOW] = "now", [NEAP_TICK] = "tick", [NEAP_TIMER] = "timer"};
   NEAP_ASSERT(live < sizeof text / sizeof *text);
   return text[live];
 }

@@ -28,7 +28,7 @@ enum neap_attr_type { NEAP_NUMBER, NEAP_BOOL, NEAP_CHOICE, NEAP_TEXT, NEAP_REAL 
 
 /* When a run-time change to a parameter takes effect. */
 enum neap_live {
-  NEAP_NO,    /* Never: the parameter can be set only in the stack file. */
+  NEAP_NEVER, /* The parameter can be set only in the stack file. */
   NEAP_NOW,   /* The next time the layer uses the value. */
   NEAP_TICK,  /* In the layer's next periodic round. */
   NEAP_TIMER, /* Immediately: the layer reschedules its timer. */

@@ -96,7 +96,8 @@ static bool observe_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
   const struct neap_observer *observer = stack->world->observer;
-  if (stack->world->stops && !stack->resuming && observer->should_break(stack, layer, box, up))
+  if (stack->world->breakpoints && !stack->resuming &&
+      observer->should_break(stack, layer, box, up))
     return false;
   stack->resuming = false;
   const struct neap_item *item = box->first;
@@ -191,7 +192,7 @@ static void begin_turn(struct neap_stack *stack)
 {
   struct neap_world *world = stack->world;
   struct neap_sweep *s = &stack->sweep;
-  stack->turning = true;
+  stack->in_turn = true;
   stack->resuming = stack->suspended;
   if (stack->suspended) { /* Foreground work may have been added during the suspension. */
     world->background = s->background && !stack->foreground;
@@ -212,7 +213,7 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
   /* If the budget ran out, layers have not flushed their output and invariants may not hold. */
   if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
-  stack->turning = false;
+  stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
   world->background = false;
   if (!stack->closing) return work_left;
@@ -224,7 +225,7 @@ bool neap_stack_turn(struct neap_stack *stack)
 {
   struct neap_sweep *s = &stack->sweep;
   if (stack->paused || stack->closed) return false;
-  NEAP_ASSERT(!stack->turning);
+  NEAP_ASSERT(!stack->in_turn);
   bool mid_sweep = stack->suspended, work_left = true;
   begin_turn(stack);
   stack->suspended = false;
@@ -242,7 +243,7 @@ bool neap_stack_turn(struct neap_stack *stack)
     if (!work_left || sweep(stack, s)) continue;
     s->background = stack->world->background;
     s->foreground = stack->foreground;
-    stack->world->background = stack->turning = stack->foreground = false;
+    stack->world->background = stack->in_turn = stack->foreground = false;
     return stack->suspended = true;
   }
   return finish_turn(stack, work_left);
@@ -251,7 +252,7 @@ bool neap_stack_turn(struct neap_stack *stack)
 void neap_stack_ready(struct neap_stack *stack)
 {
   if (stack->closed || stack->paused || !neap_list_empty(&stack->ready)) return;
-  if (stack->turning) return; /* The caller of neap_stack_turn() reschedules it if needed. */
+  if (stack->in_turn) return; /* The caller of neap_stack_turn() reschedules it if needed. */
   neap_link_insert_before(&stack->world->ready, &stack->ready);
   if (stack->world->class->wake) stack->world->class->wake(stack->world);
 }
@@ -298,7 +299,7 @@ void neap_stack_check_invariants(const struct neap_stack *stack)
     pending += layer->up_box->count + layer->down_box->count;
     if (layer->class->check) layer->class->check(layer);
   }
-  NEAP_ASSERT(pending == stack->pending && pending <= stack->items_out);
+  NEAP_ASSERT(pending == stack->pending && pending <= stack->items_in_use);
   NEAP_ASSERT(!stack->completions == !stack->completions_last);
   if (stack->owner) stack->owner->ops->check(stack->owner);
 }

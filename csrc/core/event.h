@@ -8,8 +8,8 @@
  *     if (event->kind == NEAP_EVENT_SUSPECT) exclude(event->suspect.peer);
  *
  * A query travels until a handler fills in its result fields and returns NEAP_ANSWER. It then goes
- * back to the layer that sent it, in the same turn. If no layer answers, it comes back with
- * `unhandled` set.
+ * back to the layer that sent it, normally in the same turn. If no layer answers, it comes back
+ * with `unhandled` set.
  *
  * Ownership: an event owns one reference to each peer, view, digest, member list and message in its
  * payload. Sending it transfers these references to the engine. A handler only borrows the event;
@@ -106,7 +106,7 @@ enum neap_event_field_type {
 };
 /* clang-format on */
 
-/* Describes one field of a payload. events.def explains the three roles. */
+/* Describes one field of a payload. events.def explains the roles. */
 struct neap_event_field {
   const char *name;
   uint8_t type;    /* enum neap_event_field_type */

@@ -81,8 +81,8 @@ static void wake_sender(
   bool half_free;
   struct neap_gate_position space = free_space(class, &half_free);
   /* Wait until half the window is free. Otherwise the sender would be woken for every message. */
-  if (!class->wanted || !half_free || !space.messages) return;
-  class->wanted = false;
+  if (!class->has_waiter || !half_free || !space.messages) return;
+  class->has_waiter = false;
   if (stack->owner) stack->owner->ops->writable(stack->owner, peer);
 }
 
@@ -115,17 +115,17 @@ struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct ne
   return class_of(layer->stack, peer)->admitted;
 }
 
-bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer)
+bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer)
 {
-  return class_of(layer->stack, peer)->wanted;
+  return class_of(layer->stack, peer)->has_waiter;
 }
 
 /* Records that a sender is blocked, and informs the layers so that they can solicit acks. */
 static void mark_blocked(
   struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
 {
-  if (class->wanted) return;
-  class->wanted = true;
+  if (class->has_waiter) return;
+  class->has_waiter = true;
   neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
@@ -153,7 +153,7 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
 bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
   bool available = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;
-  stack->rsvp_wanted |= !available;
+  stack->rsvp_has_waiter |= !available;
   return available;
 }
 
@@ -167,8 +167,8 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
   struct neap_stack *stack = layer->stack;
   stack->rsvp_limit = limit;
   stack->rsvp_limited = true;
-  if (!stack->rsvp_wanted || stack->rsvp_count >= limit) return;
-  stack->rsvp_wanted = false;
+  if (!stack->rsvp_has_waiter || stack->rsvp_count >= limit) return;
+  stack->rsvp_has_waiter = false;
   /* The destination of the refused send is not recorded, so no peer is reported. */
   if (stack->owner) stack->owner->ops->writable(stack->owner, NULL);
 }

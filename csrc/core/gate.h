@@ -41,7 +41,7 @@ struct neap_gate_class {
   uint64_t max_space[NEAP_GATE_OWNERS];
   bool owned[NEAP_GATE_OWNERS];    /* Whether each owner currently has a limit. */
   struct neap_gate_position limit; /* Cached minimum of the owners' limits. */
-  bool wanted;                     /* A send was refused; notify the channel when there is space. */
+  bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 
 /* Sets this layer's cumulative limit for a class. Wakes a refused sender once every owner has at
@@ -57,7 +57,7 @@ struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct ne
 
 /* Returns true if a sender is waiting for space. NEAP_EVENT_SEND_BLOCKED is sent down when this
  * becomes true. */
-bool neap_gate_wanted(struct neap_layer *layer, struct neap_peer *peer);
+bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Sets the cumulative limit on RSVP sends, and wakes a refused sender if the limit allows it. */
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
@@ -73,13 +73,13 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
 }
 
 /* Accounts for a message of `len` bytes, or returns false if the send would block. On success the
- * caller must set m->charge and m->charges.
+ * caller must set m->charge and m->charge_count.
  *
  * A message that exceeds the free space is admitted when every owner has at least half of its
  * window free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
-/* Returns true if one more RSVP send is allowed. If not, the owner of the stack gets a `writable`
+/* Returns true if one more RSVP send is allowed. If not, the channel gets a `writable`
  * callback when the limit increases. */
 bool neap_gate_rsvp_available(struct neap_stack *stack);
 

@@ -44,8 +44,8 @@ enum { PROBLEM_TEXT = 768 };
 
 /* One element of a guarantee list: `name` or `name(attr=value,attr!=value)`. */
 struct term {
-  const char *guarantee,
-    *conditions; /* Point into the list; `conditions` is NULL if there are none. */
+  const char *guarantee;  /* Points into the list; `name_len` characters. */
+  const char *conditions; /* Points into the list; NULL if there are none. */
   size_t name_len;
 };
 
@@ -213,7 +213,7 @@ static bool append_cause(struct neap_text *text, const struct neap_layer_config 
   return false;
 }
 
-struct checker {
+struct validator {
   const struct neap_layer_config *layers;
   unsigned count;
   const struct neap_class *const *known_classes;
@@ -222,10 +222,10 @@ struct checker {
   unsigned problems;
 };
 
-static void report_problem(struct checker *checker, const struct neap_text *text)
+static void report_problem(struct validator *validator, const struct neap_text *text)
 {
-  checker->problems++;
-  checker->problem(checker->context, text->at);
+  validator->problems++;
+  validator->problem(validator->context, text->at);
 }
 
 static void begin_problem(struct neap_text *text, const struct neap_layer_config *layer,
@@ -239,10 +239,10 @@ static void begin_problem(struct neap_text *text, const struct neap_layer_config
   neap_text_add(text, ")");
 }
 
-static void check_requires(struct checker *checker, unsigned at)
+static void check_requires(struct validator *validator, unsigned at)
 {
-  const struct neap_layer_config *layer = &checker->layers[at];
-  uint64_t available = guarantees_at(checker->layers, checker->count, at + 1);
+  const struct neap_layer_config *layer = &validator->layers[at];
+  uint64_t available = guarantees_at(validator->layers, validator->count, at + 1);
   const char *list = layer->class->requires;
   struct term t;
   while (next_term(&list, &t)) {
@@ -253,36 +253,37 @@ static void check_requires(struct checker *checker, unsigned at)
     begin_problem(&text, layer, "requires", &t);
     neap_text_add(&text, " (%s) below it; available there:", neap_guarantees[guarantee].doc);
     append_names(&text, available);
-    if (!append_cause(&text, checker->layers, checker->count, at + 1, guarantee))
-      append_providers(&text, checker->known_classes, guarantee);
-    report_problem(checker, &text);
+    if (!append_cause(&text, validator->layers, validator->count, at + 1, guarantee))
+      append_providers(&text, validator->known_classes, guarantee);
+    report_problem(validator, &text);
   }
 }
 
-static void check_requires_above(struct checker *checker, unsigned at)
+static void check_requires_above(struct validator *validator, unsigned at)
 {
-  const struct neap_layer_config *layer = &checker->layers[at];
+  const struct neap_layer_config *layer = &validator->layers[at];
   const char *list = layer->class->requires_above;
   struct term t;
   while (next_term(&list, &t)) {
     int guarantee = find_guarantee(t.guarantee, t.name_len);
     uint64_t above = 0;
     for (unsigned i = 0; i <= at; i++)
-      above |= evaluate_list(&checker->layers[i], checker->layers[i].class->provides);
+      above |= evaluate_list(&validator->layers[i], validator->layers[i].class->provides);
     if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
     begin_problem(&text, layer, "requires a higher layer to provide", &t);
     neap_text_add(&text, " (%s), but none does", neap_guarantees[guarantee].doc);
-    append_providers(&text, checker->known_classes, guarantee);
-    report_problem(checker, &text);
+    append_providers(&text, validator->known_classes, guarantee);
+    report_problem(validator, &text);
   }
 }
 
 /* Reports unknown names and syntax errors in a list of guarantees of the layer's class. */
-static void check_names(struct checker *checker, unsigned at, const char *verb, const char *list)
+static void check_names(
+  struct validator *validator, unsigned at, const char *verb, const char *list)
 {
-  const struct neap_layer_config *layer = &checker->layers[at];
+  const struct neap_layer_config *layer = &validator->layers[at];
   struct term t;
   while (next_term(&list, &t)) {
     if (find_guarantee(t.guarantee, t.name_len) >= 0) continue;
@@ -296,30 +297,30 @@ static void check_names(struct checker *checker, unsigned at, const char *verb, 
     begin_problem(&text, layer, verb, &t);
     neap_text_add(&text, ", which is not a known guarantee");
     neap_suggestion_append(&text, &nearest);
-    report_problem(checker, &text);
+    report_problem(validator, &text);
   }
   if (!list || !*list) return;
   char buffer[PROBLEM_TEXT];
   struct neap_text text = neap_text_of(buffer, sizeof buffer);
   begin_problem(&text, layer, verb, &(struct term){.guarantee = list, .name_len = strlen(list)});
   neap_text_add(&text, ", which is malformed: expected name or name(param=value,param!=value)");
-  report_problem(checker, &text);
+  report_problem(validator, &text);
 }
 
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context)
 {
-  struct checker checker = {layers, count, known_classes, problem, context, 0};
+  struct validator validator = {layers, count, known_classes, problem, context, 0};
   for (unsigned i = 0; i < count; i++) {
     const struct neap_class *class = layers[i].class;
-    check_names(&checker, i, "requires", class->requires);
-    check_names(&checker, i, "requires a higher layer to provide", class->requires_above);
-    check_names(&checker, i, "provides", class->provides);
-    check_names(&checker, i, "breaks", class->breaks);
-    check_requires(&checker, i);
-    check_requires_above(&checker, i);
+    check_names(&validator, i, "requires", class->requires);
+    check_names(&validator, i, "requires a higher layer to provide", class->requires_above);
+    check_names(&validator, i, "provides", class->provides);
+    check_names(&validator, i, "breaks", class->breaks);
+    check_requires(&validator, i);
+    check_requires_above(&validator, i);
   }
-  return checker.problems;
+  return validator.problems;
 }
 
 bool neap_guarantee_holds(

@@ -11,7 +11,7 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
   struct neap_result *result)
 {
   struct neap_stack *stack = layer->stack;
-  bool cannot_turn = stack->turning || stack->suspended || stack->paused;
+  bool cannot_turn = stack->in_turn || stack->suspended || stack->paused;
   if (!layer->class->prepare_op || cannot_turn) return op->run(layer, argument, result);
   uint32_t pending = stack->pending;
   layer->class->prepare_op(layer, op);
@@ -21,7 +21,7 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
   bool work_left = neap_stack_turn(stack);
   stack->holders--;
   if (stack->closed) {
-    if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
+    if (!stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
     return NEAP_CLOSED;
   }
   if (work_left) neap_stack_ready(stack);

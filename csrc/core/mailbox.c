@@ -36,19 +36,19 @@ static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailb
   box->count++;
   if (box != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (box - stack->boxes);
   stack->pending++;
-  stack->items_out++;
-  NEAP_ASSERT(stack->items_out < ITEMS_MAX);
+  stack->items_in_use++;
+  NEAP_ASSERT(stack->items_in_use < ITEMS_MAX);
   return item;
 }
 
 void neap_item_free(struct neap_stack *stack, struct neap_item *item)
 {
-  NEAP_ASSERT(stack->items_out);
-  stack->items_out--;
+  NEAP_ASSERT(stack->items_in_use);
+  stack->items_in_use--;
   if (item->is_event) {
     item->event->next = stack->events;
     stack->events = item->event;
-    stack->events_out--;
+    stack->events_in_use--;
   }
   item->next = stack->items;
   stack->items = item;
@@ -112,7 +112,7 @@ void neap_mailbox_push_event(
   else
     copy = malloc(sizeof *copy);
   NEAP_ASSERT(copy);
-  stack->events_out++;
+  stack->events_in_use++;
   *copy = *event;
   copy->next = NULL;
   item->is_event = true;

@@ -30,7 +30,7 @@ struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size)
   slab->used = 0;
   slab->background = false;
   slab->next = slab->parent = NULL;
-  world->slab_out++;
+  world->slabs_in_use++;
   return slab;
 }
 
@@ -38,8 +38,8 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
 {
   NEAP_ASSERT(slab->refs);
   if (--slab->refs) return;
-  NEAP_ASSERT(world->slab_out);
-  world->slab_out--;
+  NEAP_ASSERT(world->slabs_in_use);
+  world->slabs_in_use--;
   if (slab->parent) neap_slab_free(world, slab->parent);
   if (slab->size != NEAP_SLAB_BYTES || world->slab_count >= SLAB_POOL_MAX) {
     free(slab);
@@ -56,7 +56,7 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
 static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 {
   struct neap_msg *m = stack->msgs;
-  stack->msgs_out++;
+  stack->msgs_in_use++;
   if (m) {
     stack->msgs = m->next;
     stack->msgs_pooled--;
@@ -83,14 +83,14 @@ static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
   m->receipts = NULL;
   m->seqno = 0;
   m->byte_counter = NULL;
-  m->done = NULL;
-  m->origin = NULL;
+  m->watches = NULL;
+  m->fragments = NULL;
   m->refs = 1;
   m->request_id = 0;
   m->flags = 0;
   m->type = NEAP_TYPE_EMPTY;
   m->marks = NEAP_NULL_BODY;
-  m->charges = m->stray_below = 0;
+  m->charge_count = m->stray_below = 0;
   return m;
 }
 
@@ -137,17 +137,17 @@ static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
   if (!--peer->refs) stack->collect_due = true;
 }
 
-/* Releases everything that `m` references, except its origin, and recycles the descriptor. */
+/* Releases everything that `m` references, except its fragments, and recycles the descriptor. */
 static inline void free_descriptor(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  if ((uintptr_t)m->receipts | (uintptr_t)m->byte_counter | (uintptr_t)m->done)
-    neap_receipts_release(m);
+  if ((uintptr_t)m->receipts | (uintptr_t)m->byte_counter | (uintptr_t)m->watches)
+    neap_msg_release_trackers(m);
   if (m->slab) unref_slab(stack->world, m->slab);
   unref_peer(stack, m->from);
   if (m->to) unref_peer(stack, m->to);
-  NEAP_ASSERT(stack->msgs_out);
-  stack->msgs_out--;
+  NEAP_ASSERT(stack->msgs_in_use);
+  stack->msgs_in_use--;
   if (stack->msgs_pooled < MSG_POOL_MAX && !stack->closed) {
     m->next = stack->msgs;
     stack->msgs = m;
@@ -160,22 +160,22 @@ static inline void free_descriptor(struct neap_msg *m)
 void neap_msg_destroy(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  if (!m->origin) {
+  if (!m->fragments) {
     free_descriptor(m);
     m = NULL;
   }
   while (m) { /* A reassembled message also frees its fragments, which are linked by `next`. */
-    struct neap_msg *origin = m->origin;
+    struct neap_msg *origin = m->fragments;
     free_descriptor(m);
     while (origin && origin->next) {
       struct neap_msg *next = origin->next;
-      NEAP_ASSERT(origin->refs == 1 && !origin->origin);
+      NEAP_ASSERT(origin->refs == 1 && !origin->fragments);
       free_descriptor(origin);
       origin = next;
     }
     m = origin;
   }
-  if (stack->closed && !stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
+  if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 struct neap_msg *neap_msg_clone(const struct neap_msg *m)
@@ -190,11 +190,11 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   }
   copy->next = NULL;
   copy->refs = 1;
-  copy->charge = copy->charges = 0;
+  copy->charge = copy->charge_count = 0;
   copy->receipts = NULL;
   copy->byte_counter = NULL;
-  copy->done = NULL;
-  copy->origin = NULL;
+  copy->watches = NULL;
+  copy->fragments = NULL;
   neap_peer_ref(copy->from);
   neap_peer_ref(copy->to);
   if (copy->slab) neap_slab_ref(copy->slab);

@@ -21,7 +21,7 @@
 #include "base/bytes.h"
 
 struct neap_byte_counter;
-struct neap_done;
+struct neap_msg_watch;
 struct neap_layer;
 struct neap_peer;
 struct neap_receipts;
@@ -30,28 +30,28 @@ struct neap_world;
 
 /* Message flags. They are sent on the wire and have the values of JGroups' Message.Flag. */
 enum neap_flag {
-  NEAP_OOB = 1,
-  NEAP_DONT_BUNDLE = 2,
-  NEAP_NO_FC = 4,
-  NEAP_NO_RELIABILITY = 16,
-  NEAP_NO_TOTAL_ORDER = 32,
-  NEAP_NO_RELAY = 64,
-  NEAP_RSVP = 128,
-  NEAP_RSVP_NB = 256,
-  NEAP_SKIP_BARRIER = 1024,
-  NEAP_SERIALIZED = 2048,
+  NEAP_OOB = 1,             /* Out of band: exempt from ordering. */
+  NEAP_DONT_BUNDLE = 2,     /* Send without waiting for more messages. */
+  NEAP_NO_FC = 4,           /* Exempt from flow control. */
+  NEAP_NO_RELIABILITY = 16, /* Has no seqno and is not retransmitted. */
+  NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering in JGroups. */
+  NEAP_NO_RELAY = 64,       /* Not relayed to other sites by JGroups. */
+  NEAP_RSVP = 128,          /* Receivers acknowledge the message. */
+  NEAP_RSVP_NB = 256,       /* Like NEAP_RSVP, but the sender does not wait. */
+  NEAP_SKIP_BARRIER = 1024, /* Passes a closed barrier. */
+  NEAP_SERIALIZED = 2048,   /* The body is a Java value; see wire/object.h. */
 };
 
 /* Local flags, which are not part of the flags field on the wire. */
 enum neap_mark {
-  NEAP_NULL_BODY = 1,   /* The body is null, as opposed to empty. */
-  NEAP_DIRECT_BODY = 2, /* NEAP_TYPE_NIO only: the Java sender requested a direct buffer. */
-  NEAP_NO_LOOPBACK = 4, /* The multicast is not delivered to its sender. */
-  NEAP_BACKGROUND = 8,  /* Sent by background work such as a heartbeat; see core/world.h. */
-  NEAP_STRAY = 16,      /* Carries the header of a protocol that is not in this stack. */
-  NEAP_INTERNAL = 32,   /* Protocol message: bypasses the gate, never reaches the application. */
-  NEAP_SENT = 64,       /* The message was transmitted before; this is a retransmission. */
-  NEAP_REPLAYED = 128,  /* Replayed for a state transfer; the state may already include it. */
+  NEAP_NULL_BODY = 1,      /* The body is null, as opposed to empty. */
+  NEAP_DIRECT_BODY = 2,    /* NEAP_TYPE_NIO only: the Java sender requested a direct buffer. */
+  NEAP_NO_LOOPBACK = 4,    /* The multicast is not delivered to its sender. */
+  NEAP_BACKGROUND = 8,     /* Sent by background work such as a heartbeat; see core/world.h. */
+  NEAP_STRAY = 16,         /* Carries the header of a protocol that is not in this stack. */
+  NEAP_INTERNAL = 32,      /* Protocol message: bypasses the gate, never reaches the application. */
+  NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
+  NEAP_REPLAYED = 128,     /* Replayed for a state transfer; the state may already include it. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -104,19 +104,19 @@ struct neap_msg {
   struct neap_receipts *receipts;
   uint64_t seqno; /* Seqno in the stream that `receipts` tracks. */
   struct neap_byte_counter *byte_counter;
-  struct neap_done *done;
+  struct neap_msg_watch *watches;
 
   /* Owned; the fragments that this message was reassembled from, linked by `next`, or NULL. They
    * are freed with the message, which releases their receipts. */
-  struct neap_msg *origin;
+  struct neap_msg *fragments;
   uint32_t refs;
-  uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
-  uint16_t flags;      /* Bitwise OR of enum neap_flag. */
-  uint8_t type;        /* enum neap_msg_type */
-  uint8_t marks;       /* Bitwise OR of enum neap_mark. */
-  uint8_t charges;     /* 1 if the message counts against the gate's message limit, else 0. */
-  uint8_t stray_below; /* With NEAP_STRAY: position of the highest layer that may receive it. */
-  uint64_t hdrs[];     /* Header slots, laid out by core/registry.h. */
+  uint32_t request_id;  /* Identifies an RSVP send of the local application; otherwise 0. */
+  uint16_t flags;       /* Bitwise OR of enum neap_flag. */
+  uint8_t type;         /* enum neap_msg_type */
+  uint8_t marks;        /* Bitwise OR of enum neap_mark. */
+  uint8_t charge_count; /* 1 if the message counts against the gate's message limit, else 0. */
+  uint8_t stray_below;  /* With NEAP_STRAY: position of the highest layer that may receive it. */
+  uint64_t hdrs[];      /* Header slots, laid out by core/registry.h. */
 };
 
 /* A list of messages. A zeroed struct is an empty batch.
@@ -164,7 +164,7 @@ static inline void neap_msg_free(struct neap_msg *m)
 }
 
 /* Returns a new descriptor that shares the body of `m` and has a copy of its headers. The clone
- * has no gate charge, completion trackers or origin. */
+ * has no gate charge, completion trackers or fragments. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Returns a message that the caller can pass on while it continues to store `m`: a new reference to

@@ -2,7 +2,7 @@
  *
  * The core calls tracing, breakpoints and packet capture only through the optional observer of a
  * world, so it can be linked without them. debug/observer.c is the implementation. On the data
- * path the observer is called only while world->trace or world->stops is set; a world in which
+ * path the observer is called only while world->trace or world->breakpoints is set; a world in which
  * either is set must have an observer. */
 
 #ifndef NEAP_CORE_OBSERVER_H
@@ -21,7 +21,7 @@ struct neap_world;
  * of the stack. */
 struct neap_observer {
   /* Returns true to suspend the turn before `layer` handles the first item of `box`. Called only
-   * while world->stops is set. */
+   * while world->breakpoints is set. */
   bool (*should_break)(
     struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
   /* While tracing: `layer` is about to handle `item`. */
@@ -47,7 +47,7 @@ struct neap_observer {
 #else
 #define NEAP_TRACED(world) __builtin_expect((world)->trace != NULL, false)
 #define NEAP_OBSERVED(world)                                                                       \
-  __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->stops) != 0, false)
+  __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->breakpoints) != 0, false)
 #endif
 
 #endif

@@ -1,4 +1,4 @@
-/* Receipts, byte counters and done markers; see receipt.h.
+/* Receipts, byte counters and watches; see receipt.h.
  *
  * Messages can be freed anywhere, including inside handlers, so releasing a tracker only queues it
  * and never calls its layer. A closed tracker is freed once no message, queue or running handler
@@ -11,7 +11,7 @@
 
 #include <stdlib.h>
 
-/* Initial size of the bitmap of receipts that were returned out of order. */
+/* Initial size of the bitmap of receipts that were released out of order. */
 enum { BITS_MIN = 256 };
 
 static void tracker_init(
@@ -20,13 +20,13 @@ static void tracker_init(
   tracker->layer = layer;
   tracker->peer = peer;
   tracker->event = (uint8_t)event;
-  layer->stack->completions_out++;
+  layer->stack->completions_in_use++;
 }
 
 static void tracker_free(struct neap_stack *stack, struct neap_completion *tracker)
 {
-  NEAP_ASSERT(stack->completions_out && !tracker->queued);
-  stack->completions_out--;
+  NEAP_ASSERT(stack->completions_in_use && !tracker->queued);
+  stack->completions_in_use--;
   if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);
   free(tracker);
 }
@@ -146,13 +146,13 @@ static inline bool mark(struct neap_receipts *receipts, uint64_t seqno)
   return true;
 }
 
-void neap_receipt_mark(struct neap_receipts *receipts, uint64_t seqno)
+void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno)
 {
   if (mark(receipts, seqno))
     tracker_enqueue(receipts->completion.layer->stack, &receipts->completion);
 }
 
-/* ---- Byte counters and done markers ---- */
+/* ---- Byte counters and watches ---- */
 
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer)
 {
@@ -167,21 +167,21 @@ void neap_byte_counter_close(struct neap_byte_counter *counter)
   tracker_close(&counter->completion);
 }
 
-void neap_done_attach(struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno)
+void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
-  struct neap_done *done = calloc(1, sizeof *done);
-  NEAP_ASSERT(done);
-  tracker_init(&done->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
-  done->number = number;
-  done->seqno = seqno;
-  done->completion.outstanding = 1;
-  done->next = m->done;
-  m->done = done;
+  struct neap_msg_watch *watch = calloc(1, sizeof *watch);
+  NEAP_ASSERT(watch);
+  tracker_init(&watch->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
+  watch->tag = tag;
+  watch->seqno = seqno;
+  watch->completion.outstanding = 1;
+  watch->next = m->watches;
+  m->watches = watch;
 }
 
 /* ---- Release and notification ---- */
 
-void neap_receipts_release(struct neap_msg *m)
+void neap_msg_release_trackers(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
   if (m->receipts) {
@@ -193,10 +193,10 @@ void neap_receipts_release(struct neap_msg *m)
     m->byte_counter->bytes += m->len;
     tracker_detach(stack, &m->byte_counter->completion, true);
   }
-  for (struct neap_done *done = m->done, *next; done; done = next) {
-    next = done->next;
+  for (struct neap_msg_watch *watch = m->watches, *next; watch; watch = next) {
+    next = watch->next;
     stack->foreground = true;
-    tracker_detach(stack, &done->completion, true);
+    tracker_detach(stack, &watch->completion, true);
   }
 }
 
@@ -213,9 +213,9 @@ void neap_completions_notify(struct neap_stack *stack)
     event.origin = layer;
     bool one_shot = tracker->event == NEAP_EVENT_MSG_CONSUMED;
     if (one_shot) {
-      const struct neap_done *done = (void *)tracker;
+      const struct neap_msg_watch *watch = (void *)tracker;
       event.msg_consumed =
-        (struct neap_msg_consumed_event){tracker->peer, done->number, done->seqno};
+        (struct neap_msg_consumed_event){tracker->peer, watch->tag, watch->seqno};
     } else if (tracker->event == NEAP_EVENT_APPLIED) {
       event.applied = (struct neap_applied_event){tracker->peer, (void *)tracker};
     } else {

@@ -2,7 +2,7 @@
  *
  * In JGroups a message has been processed when up() returns. In Neap, passing a message up only
  * queues it. A layer therefore attaches a tracker to the message, and gets an event after the
- * message is freed. There are three kinds of tracker: receipts, byte counters and done markers.
+ * message is freed. There are three kinds of tracker: receipts, byte counters and watches.
  *
  * Receipts track one stream of seqnos. Freeing a message releases its seqno, and `applied` is the
  * highest seqno up to which all have been released. OOB messages can be released out of order:
@@ -21,7 +21,7 @@
 struct neap_completion {
   struct neap_completion *next;
   struct neap_layer *layer; /* The layer that owns the tracker. */
-  struct neap_peer *peer;   /* Reported in the event; owned by done markers, otherwise borrowed. */
+  struct neap_peer *peer;   /* Reported in the event; owned by watches, otherwise borrowed. */
   uint32_t outstanding;     /* Number of messages that the tracker is attached to. */
   uint8_t event;            /* Kind of event to send, which also identifies the tracker's type. */
   bool queued;
@@ -72,18 +72,18 @@ static inline void neap_receipt_attach(
   receipts->completion.outstanding++;
 }
 
+/* The slow path of neap_receipt_release(). */
+void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
+
 /* Releases a seqno for which no message is passed up, such as a protocol message that the layer
  * consumed. `seqno` must be after `applied` and satisfy neap_receipts_can_track(). */
-void neap_receipt_mark(struct neap_receipts *receipts, uint64_t seqno);
-
-/* Equivalent to neap_receipt_mark(), with an inline fast path for consecutive seqnos. */
-static inline void neap_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
+static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t seqno)
 {
   bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;
   if (in_order && receipts->completion.queued) /* A notification is already pending. */
     receipts->applied = receipts->highest = seqno;
   else
-    neap_receipt_mark(receipts, seqno);
+    neap_receipt_release_slow(receipts, seqno);
 }
 
 /* ---- Byte counters ---- */
@@ -109,21 +109,20 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, s
   counter->completion.outstanding++;
 }
 
-/* ---- Done markers ---- */
+/* ---- Watches ---- */
 
 /* Tracks a single message, for example to acknowledge an RSVP request after delivery. */
-struct neap_done {
+struct neap_msg_watch {
   struct neap_completion completion;
-  uint64_t number, seqno; /* Chosen by the layer and returned in the event. */
-  struct neap_done *next; /* The next marker on the same message. */
+  uint64_t tag, seqno;         /* Chosen by the layer and returned in the event. */
+  struct neap_msg_watch *next; /* The next watch on the same message. */
 };
 
-/* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `number` and
- * `seqno`, after `m` is freed. A message can have several markers. The core frees them. */
-void neap_done_attach(
-  struct neap_layer *layer, struct neap_msg *m, uint64_t number, uint64_t seqno);
+/* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `tag` and
+ * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
+void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
 
 /* Updates all trackers attached to `m`. Called when the message is destroyed. */
-void neap_receipts_release(struct neap_msg *m);
+void neap_msg_release_trackers(struct neap_msg *m);
 
 #endif

@@ -65,7 +65,7 @@ static int validate_change(const struct neap_change *change, struct neap_text *r
 {
   const struct neap_class *class = change->layer->class;
   char text[TEXT_SIZE] = "", line[2 * TEXT_SIZE];
-  if (change->attr->kind != NEAP_PARAM || change->attr->live == NEAP_NO) {
+  if (change->attr->kind != NEAP_PARAM || change->attr->live == NEAP_NEVER) {
     snprintf(line, sizeof line, "%s.%s cannot be changed while running", change->layer->name,
       change->attr->name);
     add_problem(reason, line);

@@ -20,7 +20,7 @@ enum {
   NEAP_SLOTS_MAX = 64,
   NEAP_VARIANTS_MAX = 8,  /* Maximum number of variants in one slot. */
   NEAP_SLOT_PREFIX = 8,   /* Bytes before each header struct; 8 keeps the struct aligned. */
-  NEAP_HDR_RESERVE = 128, /* Spare bytes in a descriptor, for layers added at run time. */
+  NEAP_HDR_RESERVE = 128, /* Padding after the last slot; wire/fastpath.c may write to it. */
 };
 
 struct neap_slot {

@@ -149,7 +149,7 @@ static const char *spec_value(const void *context, const char *name)
   return neap_attr_text(attr, &value, d->text, sizeof d->text);
 }
 
-/* Fills in `layers` for the guarantee checker, using `values` and `locations` as backing storage.
+/* Fills in `layers` for core/guarantee.h, using `values` and `locations` as backing storage.
  * Each array has one element per layer. */
 static void build_configs(const struct neap_stack_spec *spec, struct spec_values *values,
   char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
@@ -319,7 +319,7 @@ void neap_stack_close(struct neap_stack *stack)
 {
   if (stack->closed) return;
   stack->closing = true;
-  if (stack->turning) return; /* The engine calls this function again when the turn ends. */
+  if (stack->in_turn) return; /* The engine calls this function again when the turn ends. */
   if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];
@@ -350,14 +350,14 @@ void neap_stack_close(struct neap_stack *stack)
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);
   /* If messages or holders remain, releasing the last of them destroys the stack. */
-  if (!stack->msgs_out && !stack->holders) neap_stack_destroy(stack);
+  if (!stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 void neap_stack_destroy(struct neap_stack *stack)
 {
   neap_completions_notify(stack);
-  NEAP_ASSERT(!stack->msgs_out && !stack->items_out && !stack->events_out);
-  NEAP_ASSERT(!stack->completions_out && !stack->pending && !stack->parked);
+  NEAP_ASSERT(!stack->msgs_in_use && !stack->items_in_use && !stack->events_in_use);
+  NEAP_ASSERT(!stack->completions_in_use && !stack->pending && !stack->parked);
   while (stack->items) {
     struct neap_item *item = stack->items;
     stack->items = item->next;

@@ -160,7 +160,7 @@ struct neap_stack {
   uint64_t rsvp_count; /* RSVP sends admitted since the stack opened. */
   uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
   bool rsvp_limited;
-  bool rsvp_wanted; /* An RSVP send was refused; notify the owner when the limit increases. */
+  bool rsvp_has_waiter; /* An RSVP send was refused; notify the owner when the limit increases. */
 
   /* Queue of completion trackers whose layers must be notified; see core/receipt.h. */
   struct neap_completion *completions, *completions_last;
@@ -169,8 +169,8 @@ struct neap_stack {
   struct neap_msg *msgs;       /* Free list of msgs_pooled message descriptors. */
   struct neap_item *items;     /* Free list of mailbox items. */
   struct neap_event *events;   /* Free list of events. */
-  /* Each *_out field counts the objects of one type that are in use, to detect leaks. */
-  uint32_t msgs_out, msgs_pooled, items_out, events_out, completions_out;
+  /* Each *_in_use field counts the objects of one type, to detect leaks. */
+  uint32_t msgs_in_use, msgs_pooled, items_in_use, events_in_use, completions_in_use;
 
   uint32_t end_turn_mask;    /* One bit for each layer that has an end_turn callback. */
   uint64_t nonempty_mask;    /* One bit for each non-empty mailbox in `boxes`. */
@@ -178,7 +178,7 @@ struct neap_stack {
   bool foreground;           /* The next turn includes foreground work; see core/world.h. */
   bool paused;               /* Set by neap_stack_pause(): no turns run and no timers fire. */
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
-  bool turning;              /* A turn is executing. */
+  bool in_turn;              /* A turn is executing. */
   bool closing;              /* neap_stack_close() was called, possibly during the current turn. */
   bool closed;
   bool suspended; /* A breakpoint interrupted the turn at the position stored in `sweep`. */

@@ -145,7 +145,7 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
     __builtin_prefetch(w->ring[(s + 8) & mask]); /* Descriptors are scattered in memory. */
     w->ring[s & mask] = NULL;
     charged_bytes += m->charge;
-    charged_messages += m->charges;
+    charged_messages += m->charge_count;
     body_bytes += m->len;
     neap_msg_free(m);
   }

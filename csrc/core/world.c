@@ -33,7 +33,8 @@ void neap_world_deinit(struct neap_world *world)
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   if (world->observer) world->observer->world_closing(world);
-  NEAP_ASSERT(!world->slab_out); /* A slab still in use means that a message or packet leaked. */
+  NEAP_ASSERT(
+    !world->slabs_in_use); /* A slab still in use means that a message or packet leaked. */
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
     world->slabs = slab->next;

@@ -125,13 +125,13 @@ struct neap_world {
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */
-  uint32_t slab_out;       /* Number of slabs in use. */
+  uint32_t slabs_in_use;   /* Number of slabs in use. */
 
   /* State of the tools in debug/. The pointers are opaque to the core and NULL when unused. */
   struct neap_trace *trace;
   struct neap_taps *taps;
   bool tap_pending; /* A trace subscription has entries for the application to read. */
-  struct neap_breakpoints *stops;
+  struct neap_breakpoints *breakpoints;
   uint64_t steps; /* Simulator only: turns, packets, timers and returns to the application. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;

@@ -16,11 +16,11 @@
 
 struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world)
 {
-  if (world->stops) return world->stops;
-  world->stops = calloc(1, sizeof *world->stops);
-  NEAP_ASSERT(world->stops);
-  world->stops->steps = UINT64_MAX;
-  return world->stops;
+  if (world->breakpoints) return world->breakpoints;
+  world->breakpoints = calloc(1, sizeof *world->breakpoints);
+  NEAP_ASSERT(world->breakpoints);
+  world->breakpoints->steps = UINT64_MAX;
+  return world->breakpoints;
 }
 
 static struct neap_stack *find_stack(const struct neap_world *world, const char *name)
@@ -55,10 +55,10 @@ static void breakpoint_free(struct neap_breakpoint *bp)
 
 void neap_breakpoints_free(struct neap_world *world)
 {
-  for (uint32_t s = 0; world->stops && s < world->stops->count; s++)
-    breakpoint_free(&world->stops->entries[s]);
-  free(world->stops);
-  world->stops = NULL;
+  for (uint32_t s = 0; world->breakpoints && s < world->breakpoints->count; s++)
+    breakpoint_free(&world->breakpoints->entries[s]);
+  free(world->breakpoints);
+  world->breakpoints = NULL;
 }
 
 uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp)
@@ -74,7 +74,7 @@ uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *b
 
 struct neap_breakpoint *neap_breakpoint_find(const struct neap_world *world, uint32_t id)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   for (uint32_t s = 0; state && s < state->count; s++)
     if (state->entries[s].id == id) return &state->entries[s];
   return NULL;
@@ -84,7 +84,7 @@ bool neap_breakpoint_clear(struct neap_world *world, uint32_t id)
 {
   struct neap_breakpoint *bp = neap_breakpoint_find(world, id);
   if (!bp) return false;
-  const struct neap_breakpoint *end = &world->stops->entries[world->stops->count--];
+  const struct neap_breakpoint *end = &world->breakpoints->entries[world->breakpoints->count--];
   breakpoint_free(bp);
   memmove(bp, bp + 1, (size_t)(end - (bp + 1)) * sizeof *bp);
   return true;
@@ -106,7 +106,7 @@ static void halt(
 static struct neap_breakpoint *find_match(struct neap_world *world,
   const struct neap_trace_point *point, const struct neap_item *item, struct neap_halt *where)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   for (uint32_t s = 0; s < state->count; s++) {
     struct neap_breakpoint *bp = &state->entries[s];
     if (bp->kind != NEAP_BREAK_ON_TRACE || bp->hits >= bp->times) continue;
@@ -122,7 +122,7 @@ bool neap_breakpoints_before_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *mailbox, bool up)
 {
   struct neap_world *world = stack->world;
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   const struct neap_item *item = mailbox->first;
   bool at_position = world->steps == state->steps && stack->sweep.processed + 1 == state->items;
   if (!state->armed || (!state->count && !at_position)) return false;
@@ -145,7 +145,7 @@ bool neap_breakpoints_before_item(
 
 bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_timer *timer)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   struct neap_layer *layer = timer->layer;
   bool at_position = world->steps == state->steps && state->items == NEAP_BEFORE_TIMER;
   if (timer->id == state->resumed_timer || !state->armed || (!state->count && !at_position))
@@ -167,7 +167,7 @@ bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_t
 void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *point,
   const struct neap_trace_entry *entry)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   if (!state->armed || state->halt.pending || !state->count) return;
   struct neap_halt where = {.pending = true, .entry = *entry};
   struct neap_breakpoint *bp = find_match(world, point, NULL, &where);
@@ -180,10 +180,11 @@ static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, c
 {
   double now = read_counter(world, bp), before = bp->previous;
   bool changed = !isnan(before) && now != before;
-  bool beyond = bp->test == NEAP_ABOVE ? now > bp->limit : now < bp->limit;
-  bool was_beyond = bp->test == NEAP_ABOVE ? before > bp->limit : before < bp->limit;
+  bool beyond = bp->test == NEAP_BREAK_IF_ABOVE ? now > bp->limit : now < bp->limit;
+  bool was_beyond = bp->test == NEAP_BREAK_IF_ABOVE ? before > bp->limit : before < bp->limit;
   bp->previous = now;
-  if (isnan(now) || !(bp->test == NEAP_CHANGES ? changed : beyond && !was_beyond)) return false;
+  if (isnan(now) || !(bp->test == NEAP_BREAK_IF_CHANGED ? changed : beyond && !was_beyond))
+    return false;
   snprintf(reason, NEAP_HALT_REASON_SIZE, "%s.%s.%s is %.16g, was %.16g", bp->filter.member,
     bp->filter.layer, bp->counter, now, isnan(before) ? 0 : before);
   return true;
@@ -193,7 +194,7 @@ static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, c
  * copies the latest report to `reason`. */
 static bool violation_hits(struct neap_world *world, char *reason)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   if (neap_oracle_violations(world) == state->violations_seen) return false;
   state->violations_seen = neap_oracle_violations(world);
   const struct neap_violation *latest = neap_oracle_violation(world, state->violations_seen - 1);
@@ -204,7 +205,7 @@ static bool violation_hits(struct neap_world *world, char *reason)
 
 bool neap_breakpoints_after_step(struct neap_world *world)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   struct neap_halt where = {.active = false};
   if (state->halt.pending) {
     state->halt.pending = false;
@@ -228,7 +229,7 @@ bool neap_breakpoints_after_step(struct neap_world *world)
 
 bool neap_breakpoints_at_position(struct neap_world *world)
 {
-  struct neap_breakpoints *state = world->stops;
+  struct neap_breakpoints *state = world->breakpoints;
   if (world->steps != state->steps || state->items) return false;
   struct neap_halt where = {.entry = {.time = world->now, .turn = world->turn}};
   where.entry.kind = NEAP_TRACE_NOTE;
@@ -238,7 +239,7 @@ bool neap_breakpoints_at_position(struct neap_world *world)
 
 void neap_breakpoints_on_stack_close(struct neap_stack *stack)
 {
-  struct neap_halt *where = &stack->world->stops->halt;
+  struct neap_halt *where = &stack->world->breakpoints->halt;
   if (where->stack != stack) return;
   where->stack = NULL;
   where->layer = NULL;
@@ -259,7 +260,7 @@ struct neap_delayed_msg {
 
 struct neap_batch *neap_held(const struct neap_world *world)
 {
-  const struct neap_halt *halt = world->stops ? &world->stops->halt : NULL;
+  const struct neap_halt *halt = world->breakpoints ? &world->breakpoints->halt : NULL;
   if (!halt || !halt->active || !halt->mid_turn || !halt->stack) return NULL;
   struct neap_item *item = halt->mailbox->first;
   return item && !item->is_event ? &item->batch : NULL;
@@ -351,7 +352,7 @@ int neap_held_delay(
 {
   struct neap_msg **link = find_held(world, index, reason, size), *m = link ? *link : NULL;
   if (!m) return NEAP_REFUSED;
-  struct neap_halt *halt = &world->stops->halt;
+  struct neap_halt *halt = &world->breakpoints->halt;
   struct neap_layer *layer = halt->layer ? halt->layer : halt->stack->layers[0];
   struct neap_delayed_msg *delayed = calloc(1, sizeof *delayed);
   NEAP_ASSERT(delayed);

@@ -25,7 +25,7 @@ enum { NEAP_BREAKPOINTS_MAX = 64, NEAP_HALT_REASON_SIZE = 320 };
 
 enum neap_breakpoint_kind { NEAP_BREAK_ON_TRACE, NEAP_BREAK_ON_COUNTER, NEAP_BREAK_ON_VIOLATION };
 /* Selects whether a counter breakpoint hits on every change or when the value crosses `limit`. */
-enum neap_breakpoint_test { NEAP_CHANGES, NEAP_ABOVE, NEAP_BELOW };
+enum neap_breakpoint_test { NEAP_BREAK_IF_CHANGED, NEAP_BREAK_IF_ABOVE, NEAP_BREAK_IF_BELOW };
 
 struct neap_breakpoint {
   uint32_t id;
@@ -35,7 +35,7 @@ struct neap_breakpoint {
   /* Selects where to halt. Owned. A breakpoint on a counter uses only the member and layer. */
   struct neap_filter filter;
   char *counter;        /* Owned name of the watched attribute. */
-  double limit;         /* Threshold for NEAP_ABOVE and NEAP_BELOW. */
+  double limit;              /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
   double previous;      /* Value of the attribute at the previous check. */
   uint64_t hits, times; /* The breakpoint is disabled once `hits` reaches `times`. */
 };

@@ -16,7 +16,7 @@ enum { CRASH_TRACE_ENTRIES = 24 };
 static bool should_break(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
-  const struct neap_breakpoints *stops = stack->world->stops;
+  const struct neap_breakpoints *stops = stack->world->breakpoints;
   return (stops->count || stops->items) && neap_breakpoints_before_item(stack, layer, box, up);
 }
 
@@ -27,7 +27,7 @@ static void on_timer(struct neap_world *world, const struct neap_layer *layer)
 
 static void on_stack_closing(struct neap_stack *stack)
 {
-  if (stack->world->stops) neap_breakpoints_on_stack_close(stack);
+  if (stack->world->breakpoints) neap_breakpoints_on_stack_close(stack);
   neap_held_free_delayed(stack);
 }
 

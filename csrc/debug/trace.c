@@ -279,7 +279,7 @@ void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m)
     .layer = layer->name,
     .batch = &item.batch};
   if (world->taps) offer_to_taps(world, &point, &entry);
-  if (world->stops) neap_breakpoints_on_trace(world, &point, &entry);
+  if (world->breakpoints) neap_breakpoints_on_trace(world, &point, &entry);
 }
 
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet)
@@ -300,7 +300,7 @@ void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet 
     .packet = packet,
     .matcher = packet->matcher};
   if (world->taps) offer_to_taps(world, &point, &entry);
-  if (world->stops) neap_breakpoints_on_trace(world, &point, &entry);
+  if (world->breakpoints) neap_breakpoints_on_trace(world, &point, &entry);
 }
 
 static struct neap_taps *taps_of(struct neap_world *world)
@@ -327,7 +327,7 @@ uint32_t neap_tap_open(
   return taps->taps[taps->count++].id;
 }
 
-struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id)
+struct neap_tap *neap_tap_find(const struct neap_world *world, uint32_t id)
 {
   for (uint32_t t = 0; world->taps && t < world->taps->count; t++)
     if (world->taps->taps[t].id == id) return &world->taps->taps[t];
@@ -336,7 +336,7 @@ struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id)
 
 void neap_tap_close(struct neap_world *world, uint32_t id)
 {
-  struct neap_tap *tap = neap_tap_of(world, id);
+  struct neap_tap *tap = neap_tap_find(world, id);
   struct neap_taps *taps = world->taps;
   if (!tap) return;
   neap_filter_free(&tap->filter);

@@ -134,7 +134,7 @@ uint32_t neap_tap_open(
  * is NEAP_TAP_MAX_PREFIXES prefixes of up to NEAP_TAP_PREFIX_SIZE bytes. */
 void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
 /* Returns the trace subscription with this id, or NULL. Valid until any subscription is closed. */
-struct neap_tap *neap_tap_of(const struct neap_world *world, uint32_t id);
+struct neap_tap *neap_tap_find(const struct neap_world *world, uint32_t id);
 /* Closes a trace subscription and discards its queued entries. Ignores an unknown id. */
 void neap_tap_close(struct neap_world *world, uint32_t id);
 /* Closes all trace subscriptions of a world. */

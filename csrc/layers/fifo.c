@@ -186,7 +186,7 @@ static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, voi
   }
 }
 
-/* Asserts the invariants. In tests, the engine calls this after every turn. */
+/* Asserts the invariants. In tests, the engine calls this when a turn leaves the stack idle. */
 static void fifo_check(const struct neap_layer *layer)
 {
   const struct fifo *f = (const struct fifo *)layer;

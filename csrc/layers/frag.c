@@ -329,7 +329,7 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
     neap_msg_set_slice(fragment, slab, at + (size_t)hdr.index * size, frag_len);
     fragment->charge = last || charge < frag_len ? charge : frag_len;
     charge -= fragment->charge;
-    fragment->charges = last ? m->charges : 0;
+    fragment->charge_count = last ? m->charge_count : 0;
     *neap_frag_hdr_put(fragment, &f->layer) = hdr;
     neap_batch_push(out, fragment);
   }
@@ -437,7 +437,7 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   if (whole) {
     whole->seqno = t->first_frag->seqno;
     whole->marks |= t->first_frag->marks & NEAP_REPLAYED;
-    whole->origin = t->frags; /* The fragments and their receipts are freed with the message. */
+    whole->fragments = t->frags; /* The fragments and their receipts are freed with the message. */
     t->frags = t->first_frag = NULL;
     f->reassembled++;
   } else {

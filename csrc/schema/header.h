@@ -13,14 +13,14 @@
  *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")               present if bits & 4
  *
  * A layer lists its headers in a table and defines fifo_hdr_put() and fifo_hdr_get() with
- * NEAP_HEADER_ACCESSORS (core/layer.h). In the index, all variants of a header count as one:
+ * NEAP_HEADER_ACCESSORS (core/layer.h). Its second argument is the number of the header:
  *
  *     static const struct neap_header fifo_headers[] = {
  *       NEAP_HEADER_DEF("fifo", 1101, 1101, fifo_hdr, "seqno of a multicast"), {0}};
  *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0)
  *
  * Strings and compound types decode to slices of the packet, whose structure the decoder has
- * validated. An `_opt` type is a flag, followed by the value if the flag is 1.
+ * validated. An `*_opt` type is a flag, followed by the value if the flag is 1.
  *
  *     Field type   Encoding
  *     i8 ... i64   big-endian integer

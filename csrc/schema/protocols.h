@@ -12,6 +12,7 @@
 
 /* ---- ids ---- */
 
+/* JGroups protocol ids. */
 enum neap_protocol {
   NEAP_P_FD_SOCK_OLD = 2,
   NEAP_P_FRAG = 4,
@@ -339,6 +340,7 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
   WHEN(                                                                                            \
     clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
   WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
+/* The message types that carry a settings table. */
 #define NEAP_SETTINGS_TABLES (NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(8))
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 

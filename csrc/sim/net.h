@@ -219,7 +219,7 @@ uint64_t neap_sim_checksum(const void *bytes, size_t len);
 /* True if packets must be reported to the debugger, for a live trace or a breakpoint. */
 static inline bool neap_sim_tracing_packets(const struct sim *sim)
 {
-  return sim->world.taps || (sim->world.stops && sim->world.stops->count);
+  return sim->world.taps || (sim->world.breakpoints && sim->world.breakpoints->count);
 }
 
 /* ---- net.c ---- */

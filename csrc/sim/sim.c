@@ -109,7 +109,7 @@ enum { KEEP_RUNNING = -1 };
 static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 {
   sim->world.steps++;
-  if (sim->world.stops && neap_breakpoints_after_step(&sim->world)) return NEAP_STEP_STOP;
+  if (sim->world.breakpoints && neap_breakpoints_after_step(&sim->world)) return NEAP_STEP_STOP;
   return options->once || sim->world.halt ? NEAP_STEP_STOP : KEEP_RUNNING;
 }
 
@@ -179,7 +179,7 @@ static int fire_timer(struct sim *sim, const struct neap_sim_run *options)
     sim->phase = PHASE_TURNS;
     return KEEP_RUNNING;
   }
-  if (world->stops && neap_breakpoints_before_timer(world, timer)) return NEAP_STEP_STOP;
+  if (world->breakpoints && neap_breakpoints_before_timer(world, timer)) return NEAP_STEP_STOP;
   neap_world_fire_timer(world, timer);
   return finish_step(sim, options);
 }

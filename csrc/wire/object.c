@@ -16,7 +16,7 @@ static unsigned unboxed_type(uint8_t type)
 
 /* ---- values ---- */
 
-static struct neap_slice read_counted(struct neap_reader *r)
+static struct neap_slice read_length_prefixed(struct neap_reader *r)
 {
   int32_t len = (int32_t)neap_read_u32(r);
   if (len < 0 || (size_t)len > neap_reader_remaining(r)) neap_fault(r, NEAP_FAULT_LENGTH);
@@ -28,13 +28,13 @@ static void read_string(struct neap_reader *r, struct neap_object *object)
   uint8_t ascii = neap_read_u8(r);
   if (ascii > 1) neap_fault(r, NEAP_FAULT_VALUE);
   object->ascii = ascii == 1;
-  object->bytes = ascii ? read_counted(r) : neap_read_slice(r, neap_read_u16(r));
+  object->bytes = ascii ? read_length_prefixed(r) : neap_read_slice(r, neap_read_u16(r));
 }
 
 static void read_value(
   struct neap_reader *r, enum neap_dialect dialect, struct neap_object *object, unsigned depth)
 {
-  bool buffer = dialect == NEAP_BUFFER;
+  bool buffer = dialect == NEAP_DIALECT_BUFFER;
   *object = (struct neap_object){.type = neap_read_u8(r)};
   switch (unboxed_type(object->type)) {
   case NEAP_VALUE_NULL:
@@ -69,7 +69,7 @@ static void read_value(
     read_string(r, object);
     break;
   case NEAP_VALUE_BYTES:
-    object->bytes = buffer ? neap_read_slice(r, neap_reader_remaining(r)) : read_counted(r);
+    object->bytes = buffer ? neap_read_slice(r, neap_reader_remaining(r)) : read_length_prefixed(r);
     break;
   case NEAP_VALUE_OBJECT: {
     uint8_t present = neap_read_u8(r);
@@ -93,7 +93,7 @@ void neap_object_read(struct neap_reader *r, enum neap_dialect dialect, struct n
 void neap_object_write(
   struct neap_writer *w, enum neap_dialect dialect, const struct neap_object *object)
 {
-  bool buffer = dialect == NEAP_BUFFER;
+  bool buffer = dialect == NEAP_DIALECT_BUFFER;
   uint64_t number = (uint64_t)object->number;
   neap_write_u8(w, object->type);
   switch (unboxed_type(object->type)) {
@@ -260,7 +260,7 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
     skip_field(r, NEAP_FIELD_seqnos);
     break;
   case NEAP_CLASS_PRIMITIVE:
-    read_value(r, NEAP_STREAM, &unused, depth);
+    read_value(r, NEAP_DIALECT_STREAM, &unused, depth);
     break;
   default: /* Method calls, auth tokens, Java serialization and classes identified by name. */
     neap_fault(r, NEAP_FAULT_JAVA);

@@ -59,7 +59,7 @@ enum neap_value_code {
   NEAP_VALUE_OBJECT = 50,
 };
 
-enum neap_dialect { NEAP_BUFFER, NEAP_STREAM };
+enum neap_dialect { NEAP_DIALECT_BUFFER, NEAP_DIALECT_STREAM };
 
 struct neap_object {
   uint8_t type;            /* Type byte from the wire; 0 for null. */

@@ -17,7 +17,7 @@
 #include "wire/fastpath.h"
 
 enum {
-  NEAP_VERSION = 5 << 11 | 5 << 6 | 6, /* JGroups 5.5.6 */
+  NEAP_WIRE_VERSION = 5 << 11 | 5 << 6 | 6, /* JGroups 5.5.6 */
   NEAP_PACKET_LIST = 1,
   NEAP_PACKET_MULTICAST = 2,
 };

@@ -114,7 +114,7 @@ void neap_write_view_digest(
   if (digest && !members) neap_write_digest_pairs(w, digest);
 }
 
-void neap_write_join(
+void neap_write_join_accepted(
   struct neap_writer *w, const struct neap_view *view, const struct neap_digest *digest)
 {
   NEAP_ASSERT(same_members(view, digest));

@@ -137,7 +137,7 @@ void neap_view_digest_write(struct neap_writer *w, const struct neap_view_digest
 void neap_join_rsp_write(struct neap_writer *w, const struct neap_join_rsp *payload);
 
 /* Encodes a successful join response. `digest` must list the members of `view`, in order. */
-void neap_write_join(
+void neap_write_join_accepted(
   struct neap_writer *w, const struct neap_view *view, const struct neap_digest *digest);
 
 /* Encodes a join response that refuses the join for `reason`. */

@@ -118,8 +118,8 @@ static void check_fastpath_read(
   struct neap_decode_info slow_info, fast_info;
   memset(&patterns, 0, sizeof patterns);
   memset(&writing, 0, sizeof writing);
-  if (!neap_packet_open(&slow, registry, bytes, len, NEAP_VERSION)) return;
-  NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_VERSION));
+  if (!neap_packet_open(&slow, registry, bytes, len, NEAP_WIRE_VERSION)) return;
+  NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_WIRE_VERSION));
   fast.fastpath = &patterns;
   neap_fastpath_begin_packet(&patterns);
   while (neap_packet_next(&slow, first, &slow_info)) {
@@ -141,7 +141,7 @@ static void packet(
   struct neap_decode_info info;
   if (bare)
     neap_packet_open_bare(&p, registry, bytes, len, NEAP_TYPE_EMPTY);
-  else if (!neap_packet_open(&p, registry, bytes, len, NEAP_VERSION))
+  else if (!neap_packet_open(&p, registry, bytes, len, NEAP_WIRE_VERSION))
     return;
   while (neap_packet_next(&p, first, &info)) check_round_trip(registry, &info);
   NEAP_ASSERT(!p.left || p.r.fault);
@@ -219,8 +219,8 @@ static void payload(const uint8_t *bytes, size_t len)
   if (neap_seqnos_of(&seqnos, first))
     while (neap_seqnos_next(&seqnos, &seqno)) {
     }
-  object(bytes, len, NEAP_BUFFER);
-  object(bytes, len, NEAP_STREAM);
+  object(bytes, len, NEAP_DIALECT_BUFFER);
+  object(bytes, len, NEAP_DIALECT_STREAM);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t len);

@@ -11,11 +11,11 @@ local neap = require "neap"
 local function memory_usage(g)
   local messages = 0
   for _, name in ipairs(g.names) do
-    messages = messages + g[name][PRIVATE].pointer.stack.msgs_out
+    messages = messages + g[name][PRIVATE].pointer.stack.msgs_in_use
   end
   collectgarbage()
   collectgarbage()
-  return { slabs = g.sim.world.pointer.slab_out, messages = messages,
+  return { slabs = g.sim.world.pointer.slabs_in_use, messages = messages,
     lua = collectgarbage "count" * 1024 }
 end
 

@@ -27,7 +27,7 @@ end
 local function memory(g)
   collectgarbage()
   collectgarbage()
-  return collectgarbage "count" * 1024 + tonumber(g.sim.world.pointer.slab_out) * 65536
+  return collectgarbage "count" * 1024 + tonumber(g.sim.world.pointer.slabs_in_use) * 65536
 end
 
 describe("tracing everything during remote inspection (H47) #once", function()

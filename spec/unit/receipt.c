@@ -44,13 +44,13 @@ void test_receipt(void)
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
   struct neap_msg *m = neap_msg_new(p.stack), *whole = neap_msg_new(p.stack);
   neap_receipt_attach(receipts, m, 8);
-  whole->origin = m;
+  whole->fragments = m;
   m->refs++;
   neap_msg_free(m);
   NEAP_ASSERT(receipts->applied == 7);
   neap_msg_free(whole);
   NEAP_ASSERT(receipts->applied == 8);
-  neap_receipt_done(receipts, 9);
+  neap_receipt_release(receipts, 9);
   NEAP_ASSERT(receipts->applied == 9);
 
   /* A tracker can be closed while a receipt is outstanding. */
@@ -62,8 +62,8 @@ void test_receipt(void)
 
   /* A tracker can be closed from the handler of its own event. */
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
-  neap_receipt_done(p.closes, 1);
+  neap_receipt_release(p.closes, 1);
   fixture_run_turns(&p);
-  NEAP_ASSERT(!p.stack->completions_out);
+  NEAP_ASSERT(!p.stack->completions_in_use);
   fixture_close(&p);
 }

@@ -284,7 +284,7 @@ static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
     struct record *rec = get_record(c, m);
     if (!rec) continue;
     rec->passed_up = true;
-    neap_done_attach(layer, m, rec->request_id, 0);
+    neap_msg_watch(layer, m, rec->request_id, 0);
   }
   neap_pass_up(layer, batch);
 }

@@ -88,7 +88,7 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
     p->pending = b;
     c->unapplied++;
     c->delivered++;
-    neap_done_attach(layer, m, m->seqno, 0);
+    neap_msg_watch(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }

@@ -139,7 +139,7 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_state *c = (struct check_state *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->to || !(m->receipts || m->origin)) continue;
+    if (m->to || !(m->receipts || m->fragments)) continue;
     check_delivery(c, m);
     struct peer *p = neap_peer_state(layer, m->from);
     struct pending *b = calloc(1, sizeof *b);
@@ -148,7 +148,7 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
     p->pending = b;
     c->unapplied++;
     c->delivered++;
-    neap_done_attach(layer, m, m->seqno, 0);
+    neap_msg_watch(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }

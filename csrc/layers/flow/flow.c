@@ -180,7 +180,7 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
   /* Credits have arrived, so a send that is still blocked waits for max_block_time again. */
   if (s->request_timer.armed || s->retry_timer.armed) {
     neap_timer_stop(&s->retry_timer);
-    if (neap_gate_wanted(&f->layer, s->peer) && f->max_block_time)
+    if (neap_gate_has_waiter(&f->layer, s->peer) && f->max_block_time)
       neap_timer_start(&f->layer, &s->request_timer, f->max_block_time);
     else
       neap_timer_stop(&s->request_timer);
@@ -216,7 +216,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_stream *s = NEAP_CONTAINER_OF(timer, struct flow_stream, request_timer);
-  if (!neap_gate_wanted(layer, s->peer)) return;
+  if (!neap_gate_has_waiter(layer, s->peer)) return;
   request_credits(f, s);
   warn_if_stalled(f, s);
   if (f->max_block_time) neap_timer_start(layer, &s->retry_timer, f->max_block_time);

@@ -427,7 +427,7 @@ static void send_join_rsp(
 {
   uint8_t bytes[BUFFER_SIZE];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_join(&w, gms_view(g), digest);
+  neap_write_join_accepted(&w, gms_view(g), digest);
   uint32_t len = (uint32_t)(w.at - bytes);
   if (to->generation) write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;

@@ -68,7 +68,7 @@ static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
     bool delivered = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
                                  : nakack_is_placeholder(n, &s->win, seqno);
     if (!delivered) {
-      neap_receipt_done(replay->receipts, seqno);
+      neap_receipt_release(replay->receipts, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);
@@ -120,7 +120,7 @@ bool nakack_replay_accept(
   while ((m = neap_window_pop(&replay->win))) {
     n->stats.buffered--;
     if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A MODE message has already taken effect. */
-      neap_receipt_done(replay->receipts, replay->win.hd);
+      neap_receipt_release(replay->receipts, replay->win.hd);
       neap_msg_free(m);
     } else {
       redeliver(replay, m, replay->win.hd, out);
@@ -220,7 +220,7 @@ static void rewind_own(struct nakack *n, uint64_t at)
   for (uint64_t seqno = at + 1; !neap_seqno_after(seqno, s->win.high); seqno++) {
     struct neap_msg *m = neap_window_get(&s->win, seqno);
     if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
-      neap_receipt_done(s->receipts, seqno);
+      neap_receipt_release(s->receipts, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);

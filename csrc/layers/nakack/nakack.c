@@ -386,7 +386,7 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
     n->stats.peer_mode_changes++;
   }
   s->ack.due_seqno = neap_max(s->ack.due_seqno, seqno);
-  neap_receipt_done(s->receipts, seqno);
+  neap_receipt_release(s->receipts, seqno);
   neap_msg_free(m);
   nakack_on_progress(n, s); /* In ack mode, messages applied earlier now need an ack. */
 }

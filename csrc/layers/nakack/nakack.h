@@ -129,7 +129,7 @@ struct stream {
   uint64_t copy_bytes;            /* Delivered bytes retained for xmit_from_random_member. */
 
   struct stream *replay; /* Messages to redeliver on top of a state; owned, or NULL. */
-  struct neap_receipts *replay_receipts; /* Of a committed replay until it is applied; owned. */
+  struct neap_receipts *replay_receipts; /* Owned; tracks a committed replay until applied. */
   uint64_t replay_last;                  /* Last seqno of the replay. */
 
   struct ack_state ack;

@@ -365,7 +365,7 @@ static inline __attribute__((always_inline)) void loop_back(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, struct neap_batch *loopback)
 {
   if (!loopback || m->marks & NEAP_NO_LOOPBACK) {
-    neap_receipt_done(n->own->receipts, seqno);
+    neap_receipt_release(n->own->receipts, seqno);
     return;
   }
   struct neap_msg *copy = neap_msg_clone(m);
@@ -413,7 +413,7 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m)
 static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
 {
   n->sender.released.bytes += m->charge;
-  n->sender.released.messages += m->charges;
+  n->sender.released.messages += m->charge_count;
   if (!(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))
     neap_batch_push(loopback, neap_msg_clone(m));
 }
@@ -653,7 +653,7 @@ static void xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_peer 
   struct neap_msg *copy = neap_msg_clone(m);
   nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
   neap_msg_set_to(copy, requester);
-  copy->marks |= NEAP_SENT;
+  copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
   neap_pass_down_msg(&n->layer, copy);
 }
@@ -663,7 +663,7 @@ static void xmit_multicast(struct nakack *n, struct neap_msg *m)
   bool own = m->from->self;
   struct neap_msg *copy = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
   if (!own) nakack_set_type(n, copy, NEAP_NAK_MSG); /* `m` may be an OOB placeholder. */
-  copy->marks |= NEAP_SENT;
+  copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
   n->stats.xmit_rsps_multicast++;
   neap_pass_down_msg(&n->layer, copy);

@@ -183,7 +183,7 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
   if (acked) {
     free_record(r, p, acked);
   } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
-    neap_done_attach(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
+    neap_msg_watch(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
     add_record(r, m->from, &info, PROCESSING);
   } else if (info.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
     struct ack_record *stored = find_record(p, info.id, info.number, OOB_STORED);

@@ -454,7 +454,7 @@ static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request 
   if (!space.messages || space.bytes < len || !neap_gate_admit(stack, req->to, len)) return NULL;
   struct neap_msg *m = neap_msg_clone(req->payload);
   m->charge = len;
-  m->charges = 1;
+  m->charge_count = 1;
   m->request_id = 0;
   m->flags = (uint16_t)((m->flags & ~NEAP_OOB) | NEAP_RSVP);
   m->marks |= NEAP_NO_LOOPBACK;
@@ -469,7 +469,7 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   struct neap_stack *stack = r->layer.stack;
   if (!neap_gate_space(stack, req->to).messages || !neap_gate_admit(stack, req->to, 0)) return NULL;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
-  m->charges = 1;
+  m->charge_count = 1;
   return m;
 }
 

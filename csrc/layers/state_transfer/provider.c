@@ -168,8 +168,8 @@ static void serve_next(struct state_transfer *s)
   uint64_t index = state_next_request(s);
   if (s->provide_step || index == s->queued) return;
   s->current = s->queue[index];
-  record_request(
-    s, s->current.peer, s->current.number); /* It may have joined the view since it asked. */
+  /* The requester may have joined the view since its request was queued. */
+  record_request(s, s->current.peer, s->current.number);
   s->queued--;
   for (uint64_t i = index; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
   if (!++s->provide_id) s->provide_id = 1;

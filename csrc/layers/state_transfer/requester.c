@@ -44,7 +44,7 @@ static void send_request(struct state_transfer *s);
 /* True for a reliable multicast, including one reassembled from fragments. */
 static bool is_reliable_mcast(const struct neap_msg *m)
 {
-  return !m->to && (m->receipts || m->origin);
+  return !m->to && (m->receipts || m->fragments);
 }
 
 /* Returns true if the installed state includes m. Flags m as replayed if it only might. */

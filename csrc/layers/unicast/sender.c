@@ -40,12 +40,12 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)
 {
-  if (!m->charges && !m->charge) return;
+  if (!m->charge_count && !m->charge) return;
   struct peer *p = neap_unicast_peer(u, m->to);
   p->out.charged.bytes += m->charge;
   p->out.freed.bytes += m->charge;
-  p->out.charged.messages += m->charges;
-  p->out.freed.messages += m->charges;
+  p->out.charged.messages += m->charge_count;
+  p->out.freed.messages += m->charge_count;
   neap_unicast_update_gate(u, p);
 }
 
@@ -56,7 +56,7 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
     const struct neap_msg *m = neap_window_get(&out->window, s);
     if (!m) continue;
     out->freed.bytes += m->charge;
-    out->freed.messages += m->charges;
+    out->freed.messages += m->charge_count;
     u->unacked--;
     u->unacked_bytes -= m->len;
   }
@@ -81,7 +81,7 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   /* Cannot overflow: the gate limits application messages; neap_unicast_send checks the rest. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
   out->charged.bytes += m->charge;
-  out->charged.messages += m->charges;
+  out->charged.messages += m->charge_count;
   u->unacked++;
   u->unacked_bytes += m->len;
   out->last_used = out->last_progress = neap_now(&u->layer);
@@ -123,7 +123,7 @@ void neap_unicast_loopback(
   if (!p->in.receipts) p->in.receipts = neap_receipts_new(&u->layer, p->peer, seqno - 1);
   u->looped_back++;
   if (m->marks & NEAP_NO_LOOPBACK) {
-    neap_receipt_done(p->in.receipts, seqno);
+    neap_receipt_release(p->in.receipts, seqno);
     return;
   }
   struct neap_msg *copy = neap_msg_clone(m);
@@ -206,7 +206,7 @@ static void resend(
   struct send_conn *out = &p->out;
   struct neap_msg *m = neap_msg_ref_or_clone(neap_window_get(&out->window, seqno));
   struct neap_uni_hdr hdr = *neap_uni_hdr_get(m, &u->layer);
-  m->marks |= NEAP_SENT;
+  m->marks |= NEAP_RETRANSMITTED;
   hdr.conn = (int16_t)out->conn;
   hdr.first |= first; /* Never cleared: the lower seqnos remain acked. */
   *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;

@@ -126,7 +126,7 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "first_conn_id", AT(first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
     .live = NEAP_TICK, .doc = "Id of the first connection to a peer, for testing id wraparound."},
   {NEAP_PARAM, "first_timestamp", AT(first_timestamp), "timestamp", 1, 0, UINT32_MAX,
-    .live = NEAP_NO,
+    .live = NEAP_NEVER,
     .doc = "Initial value of the counter that timestamps acks and resynchronization requests. "
            "Set it only to test wraparound."},
   {NEAP_PARAM, "conn_expiry_timeout", AT(conn_expiry_timeout), "ns", NEAP_S(120), 0, NEAP_S(86400),
@@ -370,7 +370,7 @@ void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m,
 {
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   p->in.ack_at_seqno = seqno;
-  neap_receipt_done(p->in.receipts, seqno); /* The resulting `applied` event triggers the ack. */
+  neap_receipt_release(p->in.receipts, seqno); /* The resulting `applied` event triggers the ack. */
   neap_unicast_adopt_mode(u, p, ext->epoch, ext->mode);
   neap_msg_free(m);
 }
@@ -825,7 +825,7 @@ static void check_send_conn(const struct unicast *u, const struct peer *p)
   if (out->open) neap_window_check(&out->window);
   for (uint64_t s = out->window.low + 1; out->open && !neap_seqno_after(s, out->window.high); s++) {
     held.bytes += neap_window_get(&out->window, s)->charge; /* A send window has no gaps. */
-    held.messages += neap_window_get(&out->window, s)->charges;
+    held.messages += neap_window_get(&out->window, s)->charge_count;
   }
   NEAP_ASSERT(out->charged.bytes - out->freed.bytes == held.bytes);
   NEAP_ASSERT(out->charged.messages - out->freed.messages == held.messages);

@@ -96,9 +96,13 @@ local function parse_condition(sim, options)
   end
   local member, layer, counter = parse_counter(options)
   check_counter(sim, member, layer, counter)
-  stop.kind, stop.counter, stop.test = C.NEAP_BREAK_ON_COUNTER, counter, C.NEAP_CHANGES
-  if options.above ~= nil then stop.test, stop.limit = C.NEAP_ABOVE, parse_limit(options.above) end
-  if options.below ~= nil then stop.test, stop.limit = C.NEAP_BELOW, parse_limit(options.below) end
+  stop.kind, stop.counter, stop.test = C.NEAP_BREAK_ON_COUNTER, counter, C.NEAP_BREAK_IF_CHANGED
+  if options.above ~= nil then
+    stop.test, stop.limit = C.NEAP_BREAK_IF_ABOVE, parse_limit(options.above)
+  end
+  if options.below ~= nil then
+    stop.test, stop.limit = C.NEAP_BREAK_IF_BELOW, parse_limit(options.below)
+  end
   return stop, { "member", member, "layer", layer }
 end
 

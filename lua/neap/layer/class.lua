@@ -126,7 +126,7 @@ local suggest = require "neap.base.suggest"
 ---@param self neap.Layer
 
 local KINDS = { param = C.NEAP_PARAM, gauge = C.NEAP_GAUGE, counter = C.NEAP_COUNTER }
-local LIVE = { no = C.NEAP_NO, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
+local LIVE = { no = C.NEAP_NEVER, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
 local MAX_ATTRS = C.NEAP_BIND_ATTRS
 local VALUE_SIZE = ffi.sizeof "uint64_t" -- Size of an element of neap_bind_layer.values.
 local REAL_SCALE = 1e6 -- struct neap_attr stores real defaults and bounds in millionths.
