@@ -15,8 +15,10 @@ local suggest = require "neap.base.suggest"
 
 local client = {}
 
-local HELLO_TIMEOUT_MS = 3000 -- Longer than another client's chunk may block the server by default.
-local COMPLETE_TIMEOUT_MS = 300 -- Short, because typing is blocked meanwhile.
+-- Time to wait for the server's hello. It exceeds the 2 s for which another client's code may block
+-- the server by default.
+local HELLO_TIMEOUT_MS = 3000
+local COMPLETE_TIMEOUT_MS = 300 -- Wait for Tab completions. Short, because typing is blocked.
 local POLL_INTERVAL_MS = 100
 
 -- ---- Connecting ---------------------------------------------------------------------------------
@@ -86,7 +88,8 @@ local function format_processes(conns)
   return table.concat(lines, "\n")
 end
 
--- Returns a connection to the only process that matches `name`, or nil and an error message.
+-- Connects to the process whose pid or member name is `name`. Returns the connection, or nil and an
+-- error message unless exactly one process matches.
 local function find(name, mode)
   local directory, err = core.unix_socket_dir()
   if not directory then return nil, err end
@@ -175,7 +178,7 @@ local function terminal(conn)
     if bytes ~= nil then
       editor:feed(bytes)
     else
-      await(conn, "nothing", 0) -- No frame has this kind, so this only prints pending output.
+      await(conn, "nothing", 0) -- "nothing" matches no response, so this only prints output.
       if conn.closed then handle_status() end
     end
   end

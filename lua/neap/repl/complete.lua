@@ -32,7 +32,7 @@ local function append_keys(t, into)
   end
 end
 
---- Lists the variables that are visible to a chunk.
+--- Lists the variables that are visible to code typed in the REPL.
 ---@param session ReplSession
 ---@return string[] names sorted; may contain duplicates
 function complete.globals(session)
@@ -74,13 +74,13 @@ end
 local Candidates = {}
 Candidates.__index = Candidates
 
--- Creates an empty set of candidates for the part of `word` that starts at index `from`.
+-- Creates an empty set of Tab completions for the part of `word` that starts at index `from`.
 local function new_candidates(word, from)
   return setmetatable({ word = word, prefix = word:sub(from), base = word:sub(1, from - 1),
     words = {}, labels = {}, details = {}, seen = {} }, Candidates)
 end
 
--- Adds `name` if it starts with the typed prefix.
+-- Adds `name` as a completion if it starts with what the user has typed.
 function Candidates:add(name, detail)
   if name:sub(1, #self.prefix) ~= self.prefix or self.seen[name] then return end
   if #self.words >= WORDS_MAX then return end
@@ -131,7 +131,7 @@ local function is_channel(value)
     and stack_proxy.is_stack(rawget(value, "stack"))
 end
 
--- Returns value[name] without calling user code, or nil if completion cannot descend there.
+-- Returns value[name], or nil if it cannot be looked up without calling user code.
 local function field_of(value, name)
   if is_channel(value) then
     if name == "stack" then return rawget(value, "stack") end
@@ -236,7 +236,8 @@ function complete.at(session, text)
   local inside, before = open_string(text)
   if inside then return in_string(session, inside, before) end
   local word = text:match "[%a_][%w_.:]*$" or ""
-  if text:match "[%w_.:]*$" ~= word then return nil end -- A number, or the end of an expression.
+  -- Do not complete a number, or a field of an expression such as `f().x`.
+  if text:match "[%w_.:]*$" ~= word then return nil end
   local base = word:match "^(.*[.:])[%w_]*$"
   local found = new_candidates(word, #(base or "") + 1)
   if not base then

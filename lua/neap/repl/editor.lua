@@ -80,7 +80,8 @@ local function discard_input(self)
   core.line_print_above "\n"
 end
 
--- Inserts pasted text. Complete lines join the pending chunk; the last line remains editable.
+-- Inserts pasted text. Complete lines are added to the multi-line input that awaits evaluation; the
+-- last line remains editable.
 local function paste(self, text)
   text = text:gsub("\r\n?", "\n")
   local lines, last = text:match "^(.*)\n([^\n]*)$"
@@ -105,7 +106,7 @@ local function common_prefix(words)
   return prefix
 end
 
--- Formats the candidates: one per line if any has details, otherwise in a grid.
+-- Formats Tab completions: in a grid, or one per line if any has extra text such as a unit.
 local function format_candidates(found)
   local rows, has_details, width = {}, false, 0
   for index, word in ipairs(found.labels) do
@@ -157,7 +158,8 @@ local function end_search(self, text)
   restart(self, text)
 end
 
--- Handles a key during a search. Returns false if the key must also be processed normally.
+-- Handles a key during a Ctrl-R history search. Returns false if the key ended the search and must
+-- also be processed as ordinary input.
 local function search_key(self, key)
   local search = self.searching
   if key == CTRL_R then
@@ -213,7 +215,7 @@ local function handle_key(self, key)
   end
 end
 
---- Processes terminal input and runs each chunk that it completes.
+--- Processes bytes from the terminal, and evaluates the input whenever it is complete.
 ---@param bytes string|boolean the input; true for Ctrl-C, false for end of file
 function Editor:feed(bytes)
   if bytes == true then

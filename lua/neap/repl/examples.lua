@@ -53,7 +53,7 @@ local function format_example(example)
   return ("-- %s: %s\n%s"):format(example[1], example[2], table.concat(example[3], "\n"))
 end
 
---- Lists the topics.
+--- Lists the topics of the REPL command `examples`.
 ---@return table[] topics pairs of name and description
 function examples.topics()
   local list = {}
@@ -61,7 +61,7 @@ function examples.topics()
   return list
 end
 
---- Returns the example for a topic, or else all examples whose code contains the identifier.
+--- Returns the example whose topic is `name`, or else all examples whose code mentions `name`.
 ---@param name string a topic or identifier
 ---@return string|nil text nil if no example matches
 function examples.text(name)

@@ -17,7 +17,8 @@ local frames = {}
 
 local MAX_TEXT_BYTES = 4000000
 local MAX_HEADER_BYTES = 30
-local MAX_READS = 100 -- Per call of frames.read, so that a fast peer cannot starve the event loop.
+-- Maximum socket reads per call of frames.read, so that a fast peer cannot starve the event loop.
+local MAX_READS = 100
 
 --- Sends a frame.
 ---@param fd integer a connected Unix socket

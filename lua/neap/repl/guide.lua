@@ -9,7 +9,7 @@ local reference = require "neap.doc.reference"
 local guide = {}
 
 local WIDTH = 80
-local SYNOPSIS_MAX = 26 -- A longer synopsis gets a line of its own.
+local SYNOPSIS_MAX = 26 -- A longer command synopsis is printed above its description.
 
 --- Formats a two-column list.
 ---@param entries table[] pairs of synopsis and description
@@ -40,7 +40,7 @@ function guide.name_of(value)
   return stack_proxy.class_of(value) or type(meta) == "table" and rawget(meta, "help_topic") or nil
 end
 
--- Returns sample input for a topic of the form "layer.attribute", or nil for other topics.
+-- Returns an example of REPL input for a help topic of the form "layer.attribute", or else nil.
 local function example_for(topic)
   local layer, name = topic:match "^([%w_]+)[.:]([%w_]+)$"
   local entry = layer and reference.layer(layer)
@@ -52,7 +52,8 @@ local function example_for(topic)
   return nil
 end
 
---- Returns input that sets an attribute to its default, or reads it if it cannot be changed.
+--- Returns example REPL input for an attribute: an assignment of its default value, or only its
+--- name if it cannot be changed at run time.
 ---@param layer table a result of reference.layer
 ---@param attr table one of `layer.attrs`
 ---@return string

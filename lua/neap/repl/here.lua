@@ -1,7 +1,8 @@
 -- Implements neap.repl(), which opens a REPL in the middle of a script.
 --
--- The session uses the simulation passed as the argument, or else the running world, or else a
--- simulation found among the caller's variables. The user can read and assign the caller's locals.
+-- The session uses the simulation passed as the argument. Without one it uses the running event
+-- loop, or else a simulation found among the caller's variables. The user can read and assign the
+-- caller's locals.
 -- Inside neap.run, only the calling coroutine is suspended and the group keeps running.
 
 local PRIVATE = require "neap.runtime.private"
@@ -16,7 +17,8 @@ local function is_sim(value)
   return type(value) == "table" and debug.getmetatable(value) == require "neap.sim"
 end
 
--- Returns the simulation in the alphabetically first variable that holds one, or nil.
+-- Searches the variables of neap.repl's caller in alphabetical order. Returns the first simulation
+-- found, or nil.
 local function find_sim(scope)
   local names = {}
   scope.append_names(names)
@@ -37,10 +39,11 @@ local function read_live(self, world)
     world:wait(waiter)
   end
   reader.read(self, function()
-    -- A regular file has no watcher and is always readable.
+    -- `watch` is not set if standard input is a regular file, which is always readable.
     if watch then sleep_until(core.line_input) end
   end, function(finished)
-    -- Unread input would wake the event loop continuously.
+    -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
+    -- wake the event loop continuously.
     if watch then core.line_unwatch(watch) end
     sleep_until(finished)
     watch = watch and core.line_watch(world.handle)

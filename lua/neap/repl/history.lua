@@ -10,7 +10,7 @@ local fs = require "neap.base.fs"
 
 local history = {}
 
-local MAX_ENTRIES = 1000 -- Entries to load. The file is trimmed when it exceeds twice this.
+local MAX_ENTRIES = 1000 -- History entries to load. The file is trimmed above twice this number.
 
 local History = {}
 History.__index = History
@@ -60,7 +60,7 @@ function history.open(directory)
   return self
 end
 
---- Appends an entry, unless it starts with whitespace or repeats the previous entry.
+--- Adds an input to the history, unless it starts with whitespace or repeats the previous one.
 ---@param text string
 function History:add(text)
   if text:find "^%s" or text == self.entries[#self.entries] then return end
@@ -73,7 +73,7 @@ function History:add(text)
   write(self.path, { text }, "a")
 end
 
---- Finds the newest entry that contains `text`.
+--- Finds the newest history entry that contains `text`.
 ---@param text string
 ---@param before? integer search only the entries below this index
 ---@return integer|nil index

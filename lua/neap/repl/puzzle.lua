@@ -12,7 +12,8 @@ local function discard_messages(session)
   for _, name in ipairs(session.names()) do session.members[name]:on("message", function() end) end
 end
 
--- The application code is loaded from strings so that `why` attributes it to a user's file.
+-- The puzzles' application code is loaded from strings under invented file names, because why()
+-- reports only source locations outside Neap.
 local CALLBACK = [[
 local neap = ...
 return function(msg)
@@ -43,7 +44,7 @@ local function load_as_file(text, name)
   return assert(loadstring(text, "@" .. name))(neap)
 end
 
--- Each entry has the symptom and a function that sets up the fault.
+-- The debugging exercises. Each is { symptom shown to the user, function that sets up the fault }.
 local puzzles = {}
 
 puzzles[1] = {
@@ -63,7 +64,8 @@ puzzles[2] = {
   "All members receive ann's messages, but her synchronous send `late` does not complete.",
   function(session)
     discard_messages(session)
-    session.drive(function() -- Outside a coroutine, set() does not wait for acks.
+    -- session.drive calls the function outside any coroutine, so stack:set does not wait for acks.
+    session.drive(function()
       session.members.ann.stack:set { nakack = { retransmission = "ack" } }
       session.sim:run "100ms"
     end)
@@ -122,7 +124,8 @@ local function list()
   return table.concat(lines, "\n")
 end
 
---- Sets up a puzzle. Raises an error if the session already has one or lacks ann, bob or cho.
+--- Sets up a debugging exercise. Raises an error if the session has already started one, or if it
+--- lacks any of the members ann, bob and cho.
 ---@param session table a simulated REPL session
 ---@param number? integer nil to list the puzzles instead
 ---@return string text the symptom, or the list

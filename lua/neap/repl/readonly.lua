@@ -10,7 +10,7 @@ local errors = require "neap.base.errors"
 
 local readonly = {}
 
---- Raises the error for a rejected action.
+--- Raises the error for an action that read-only access does not allow.
 ---@param action string for example "ann:send()"
 ---@param reason? string default: that the session is read-only
 function readonly.refuse(action, reason)
@@ -75,7 +75,7 @@ end
 function readonly.deep_copy(value)
   if type(value) ~= "table" then return value end
   local copy = setmetatable({}, getmetatable(value))
-  for key, part in next, value do copy[key] = readonly.deep_copy(part) end -- any order: a copy
+  for key, part in next, value do copy[key] = readonly.deep_copy(part) end -- any order: only copies
   return copy
 end
 

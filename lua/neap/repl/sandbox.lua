@@ -19,7 +19,7 @@ local BASE_FUNCTIONS = { "assert", "error", "ipairs", "next", "pairs", "pcall", 
 
 local function copy_of(library)
   local copy = {}
-  for key, value in next, library do copy[key] = value end -- any order: copied
+  for key, value in next, library do copy[key] = value end -- any order: only copies the table
   return copy
 end
 
@@ -33,8 +33,8 @@ local function without_jit(chunk, ...)
 end
 
 local function add_loaders(lib, env)
-  -- The guard never interrupts code from Neap's source files. Remove the "@" that marks a chunk
-  -- name as a file name, so that user code cannot pose as one of them.
+  -- Ctrl-C and the time limit never interrupt code from Neap's own source files. Remove the "@"
+  -- that marks a chunk name as a file name, so that user code cannot pose as one of those files.
   function lib.load(code, name, _, e)
     name = type(name) == "string" and name:gsub("^@", "=") or name
     return without_jit(load(code, name, "t", e or env()))
@@ -48,7 +48,8 @@ end
 
 local STDIN_ERROR = "cannot read standard input: the REPL is using it"
 
--- Makes getmetatable return a copy, unless the user installed the metatable.
+-- Makes getmetatable return a copy, so that REPL code cannot alter the application's metatables.
+-- Metatables that REPL code has set itself are returned as they are.
 local function protect_metatables(lib)
   local user_owned = setmetatable({}, { __mode = "k" })
   function lib.setmetatable(t, meta)
@@ -80,7 +81,7 @@ local function restrict(lib, session)
   end
   function lib.io.write(...) session.write(...) end
   lib.newproxy = refused "newproxy is disabled in the REPL: finalizers cannot be interrupted"
-  for name in next, debug do -- any order: independent keys
+  for name in next, debug do -- any order: each function is replaced independently
     if not DEBUG_ALLOWED[name] then
       lib.debug[name] = refused(("debug.%s is disabled in the REPL"):format(name))
     end

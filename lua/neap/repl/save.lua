@@ -1,7 +1,8 @@
 -- Saves the input of a simulated REPL session as a Lua script or a busted spec (see script.lua).
 --
--- The script is run in a new session before it is written. If that does not reproduce the hash, for
--- example because a chunk was interrupted, the file embeds the recording of the run instead.
+-- The script is verified in a new session before it is written. If the simulation then ends with a
+-- different hash, for example because an input was interrupted, the file embeds the recording of
+-- the simulation instead.
 
 local Record = require "neap.runtime.recorder"
 local aliases = require "neap.base.aliases"
@@ -14,8 +15,9 @@ local save = {}
 
 -- ---- Running a saved script ---------------------------------------------------------------------
 
--- Runs f in a coroutine until it finishes or is suspended, passing each of its session.drive
--- requests to `serve`. Returns its error (or nil) and whether it finished.
+-- Runs f in a coroutine until it finishes or blocks. Whenever f advances simulated time with
+-- session.drive(g), calls serve(g) outside the coroutine. Returns f's error (or nil) and whether it
+-- finished.
 local function run_coroutine(self, f, serve)
   local failure
   local co = coroutine.create(function()
@@ -79,14 +81,16 @@ local function wrapped(before, text, after)
   return ("%s\n%s\n%s"):format(before, indented(text), after)
 end
 
--- Converts a chunk to statements. Returns "" if it can be omitted, or nil if it was interrupted.
+-- Converts one logged REPL input to statements for the saved script. Returns "" if the input can be
+-- omitted, or nil if it was interrupted and so cannot be reproduced.
 local function to_statements(chunk)
   local text, status = chunk.text:match "^%s*(.-)[%s;]*$", chunk.status
   if text == "" then return "" end
   if LEFT_OUT[aliases.resolve(aliases.repl_commands, text:match "^%a+")] then return "" end
   if status == "stopped" then return nil end
   local statement = loadstring(text)
-  if not statement and text:match "^[%w_.]+$" then return "" end -- Only printed a value.
+  -- A bare name such as `ann.nakack` only printed a value, so the script does not need it.
+  if not statement and text:match "^[%w_.]+$" then return "" end
   if not statement then text = "local _ = " .. text end
   if status == "failed" then return wrapped("try(function()", text, "end)") end
   if status == "suspended" then return wrapped("meanwhile(function()", text, "end)") end
@@ -97,7 +101,7 @@ local function to_statements(chunk)
   return (text:match "^%(" and "; " or "") .. text
 end
 
--- Returns the body of the script, or nil if a chunk cannot be reproduced.
+-- Joins the logged REPL inputs into the body of a script. Returns nil if one was interrupted.
 local function body_of(chunks)
   local parts = {}
   for _, chunk in ipairs(chunks) do

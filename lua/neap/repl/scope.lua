@@ -6,15 +6,16 @@
 
 local core = require "neap.core"
 
--- Returns the number of frames in a coroutine's stack, not counting this function's own frame.
+-- Returns the depth of a coroutine's call stack, not counting this function's own frame.
 local function height(thread)
   local levels = 0
   while debug.getinfo(thread, levels, "l") do levels = levels + 1 end
   return core.current_thread() == thread and levels - 1 or levels
 end
 
--- Finds a variable. For a local, returns the stack level (relative to the caller) and the index of
--- the innermost declaration. For an upvalue, returns nil, its index and the function.
+-- Finds the variable `name` of the function that is `from_bottom` frames from the bottom of the
+-- call stack. For a local, returns the level and index that the caller can pass to debug.getlocal.
+-- For an upvalue, returns nil, its index and the function.
 local function locate(thread, from_bottom, name)
   local level = height(thread) - from_bottom
   local found, index = nil, 1
@@ -33,7 +34,8 @@ local function locate(thread, from_bottom, name)
   end
 end
 
---- Captures the scope of an active function. The result is valid until that function returns.
+--- Returns an object that reads and writes the locals and upvalues of a function on the call stack.
+--- It is valid until that function returns.
 ---@param level integer 1 for the caller, 2 for the caller's caller
 ---@return table scope
 return function(level)

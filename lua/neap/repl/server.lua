@@ -53,7 +53,7 @@ end
 local function disconnect(server, client)
   if client.closed then return end
   client.closed = true
-  -- Deferred, because this may be a failed write inside the callback of one of those traces.
+  -- Stop the client's traces later, because a failed write in a trace callback can lead here.
   if client.session then server.world:defer(client.session.end_traces) end
   core.unix_unwatch(client.watch)
   core.unix_close(client.fd)
@@ -88,7 +88,8 @@ function handlers.hello(server, client, text)
   send(server, client, "hello", names_of(server.world))
 end
 
--- Responds to `run`. If a piped client's chunk is still suspended, Server:serve retries later.
+-- Sends the `done` response to a client's `run` request. For piped input, the response must wait
+-- until the code has finished; Server:serve calls this again until it has.
 local function send_done(server, client, result)
   client.awaiting_done = client.session.sequential and session.is_suspended(client.session)
   if client.awaiting_done then return end
@@ -125,7 +126,8 @@ local function receive(server, client)
     local kind, text, rest = frames.parse(client.bytes)
     if kind == nil then return end
     local handler = kind and handlers[kind]
-    local in_order = (kind == "hello") == (client.session == nil) -- hello comes first, and once.
+    -- A client must send `hello` exactly once, as its first frame.
+    local in_order = (kind == "hello") == (client.session == nil)
     if not handler or not in_order then return disconnect(server, client) end
     client.bytes = rest
     handler(server, client, text)
@@ -167,7 +169,7 @@ local function accept(server)
   core.unix_close(fd)
 end
 
---- Handles pending requests and connections. The world calls this from its event loop.
+--- Handles pending REPL requests and connections. Called from the application's event loop.
 function Server:serve()
   for index = #self.clients, 1, -1 do
     if self.clients[index].awaiting_done then send_done(self, self.clients[index], "done") end

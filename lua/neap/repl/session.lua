@@ -35,25 +35,28 @@ local suggest = require "neap.base.suggest"
 ---@field exiting? boolean quit() was called
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
----@field run_due? function set likewise: runs the work that is due, without advancing time
+---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field before_run? function called with the text of each chunk before it runs
 ---@field after_run? function called with the text and "done", "suspended", "failed" or "stopped"
 local session = {}
 
 local guard_coroutine, guarded, drive -- Forward declarations.
 
-local LINES_MAX = 10000 -- Output limit per chunk, so that a runaway loop cannot flood the terminal.
+-- Lines printed per input, so that a runaway loop cannot flood the terminal.
+local LINES_MAX = 10000
 local UNPRINTABLE = "(error object cannot be converted to a string)"
 
 -- ---- Name lookup and construction ---------------------------------------------------------------
 
--- Returns a hint if an earlier chunk declared `name` as a local, otherwise nil.
+-- If an earlier REPL input declared `name` as a local, returns a hint that locals do not outlive
+-- their input. Otherwise returns nil.
 local function expired_local_hint(self, name)
   return self.locals and self.locals[name]
     and (" (locals last for one input only; write %s = ... without 'local')"):format(name)
 end
 
--- Returns the member that commands use by default: the first open one, or else the first.
+-- Returns the member that commands use by default: the first whose channel is open, or the first of
+-- all if every channel is closed.
 local function default_member(self)
   local names = self.names()
   for _, name in ipairs(names) do
@@ -118,8 +121,8 @@ local function environment(self)
   end, __metatable = "REPL environment" })
 end
 
--- Updates `members` and `order` from the world. If several channels have the same name, the newest
--- open one wins.
+-- Updates the session's member list from the channels of its world (the process or simulation). If
+-- several channels have the same name, the newest open one is used.
 local function refresh_members(self)
   local world, found = self.world, {}
   for id = 1, world and world.last_id or 0 do
@@ -188,7 +191,9 @@ local function compile(text, env)
   if not chunk then chunk, err = load(text, "=prompt", "t", env) end
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
   if chunk then
-    jit.off(chunk, true) -- The chunk may yield and be resumed after the JIT is turned on again.
+    -- Never JIT-compile the input: compiled code cannot be interrupted, and after a yield the input
+    -- may continue with the JIT compiler enabled.
+    jit.off(chunk, true)
     return chunk
   end
   if err:find "near '<eof>'$" then return nil, "more" end
@@ -208,15 +213,16 @@ local function record_locals(self, text)
   end
 end
 
--- Returns a hint for an undefined name, or "" if it is a correctly spelled member, method or layer.
+-- Returns a hint, such as "did you mean ...", for an error about the undefined `name`. Returns ""
+-- if `name` is a correctly spelled member, method or layer.
 local function hint_for(self, name)
   if expired_local_hint(self, name) then return expired_local_hint(self, name) end
   local known = complete.known(self)
   return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
 end
 
--- Formats an error raised by the chunk `text`. Omits the position if the chunk has only one line,
--- and removes C functions and Neap's own frames (except those of layers) from the traceback.
+-- Formats an error raised by the REPL input `text`. Omits the line number for one-line input.
+-- Removes C functions and Neap's internals from the traceback, but keeps the frames of layers.
 local function format_error(self, text, err)
   err = tostring(err):gsub("^%?: ", "")
   if not text:find "\n" then err = err:gsub("^prompt:1: ", "") end
@@ -231,13 +237,13 @@ local function format_error(self, text, err)
       lines[#lines + 1] = line
     end
   end
-  if not lines[2] then return first_part end -- A traceback that shows only the chunk adds nothing.
+  if not lines[2] then return first_part end -- A traceback with a single frame adds nothing.
   return first_part .. "\nstack traceback:\n" .. table.concat(lines, "\n")
 end
 
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
--- Prints `outcome`, the packed results of calling the chunk with xpcall.
+-- Prints the results or the error of one REPL input. `outcome` holds the results of xpcall.
 local function print_outcome(self, text, outcome)
   self.flush()
   -- Report a breakpoint even if the chunk discarded the result of run() or step().
@@ -246,7 +252,7 @@ local function print_outcome(self, text, outcome)
   end
   self.breakpoint_hit = nil
   if not outcome[1] and core.guard_interrupted() then
-    return -- The caller of the guard reports the interruption.
+    return -- Ctrl-C or a timeout, which the caller of core.guard_call reports.
   elseif not outcome[1] then
     self.printed = 0
     self.print(self.paint("error", format_error(self, text, outcome[2])))
@@ -268,11 +274,12 @@ local function print_outcome(self, text, outcome)
   end
 end
 
--- Prints the outcome and sets `failed`. An error in a result's __tostring fails the chunk.
+-- Prints the results or the error of one REPL input and sets self.failed. An error raised by a
+-- result's __tostring also counts as a failure.
 local function report(self, text, outcome)
   local ok, err = xpcall(print_outcome, errors.traceback, self, text, outcome)
   self.failed = not (ok and outcome[1])
-  if ok or core.guard_interrupted() then return end -- The guard's caller reports interruptions.
+  if ok or core.guard_interrupted() then return end -- Ctrl-C and timeouts are reported elsewhere.
   ok, err = pcall(format_error, self, text, err)
   self.print(self.paint("error", ok and err or UNPRINTABLE))
 end
@@ -284,7 +291,8 @@ local function resume(self, co)
   coroutine.resume(co)
 end
 
--- Calls f with the JIT compiler off and its traces flushed, so that the guard's hook always runs.
+-- Calls f with the JIT compiler off and all compiled code discarded. Compiled code would skip the
+-- debug hook that enforces Ctrl-C and the time limit.
 local function without_jit(f, ...)
   local before = jit.status()
   if before then
@@ -303,12 +311,12 @@ local STOPPED = {
 
 local function stopped_text(self, reason) return STOPPED[reason]:format(tostring(self.limit)) end
 
--- Makes the world resume `co` under the guard, so that the time limit also applies after a yield.
+-- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it.
 function guard_coroutine(self, co)
   local world = self.world
   world.guards = world.guards or setmetatable({}, { __mode = "k" })
   world.guards[co] = function(...)
-    if core.guard_active() then return coroutine.resume(...) end -- An enclosing guard applies.
+    if core.guard_active() then return coroutine.resume(...) end -- A time limit is already active.
     local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
       errors.source_prefix, coroutine.resume, ...)
     if not stopped then return ok, err end
@@ -317,8 +325,8 @@ function guard_coroutine(self, co)
   end
 end
 
--- Unpacks the results of pcall. Converts an error to a string while the guard is still active,
--- because its __tostring is user code and may loop.
+-- Returns the results of a successful pcall, or raises its error as a string. The conversion is
+-- done here, under the session's time limit, because __tostring is user code and may loop forever.
 local function stringify_error(ok, ...)
   if ok then return ... end
   local _, text = pcall(tostring, (...))
@@ -345,7 +353,8 @@ function guarded(self, f)
   end
 end
 
--- Calls f outside the chunk's coroutine and rethrows its error. See the file comment.
+-- Calls f, which advances the simulation, and rethrows its error. The simulator cannot run inside
+-- the coroutine of a REPL input, so that coroutine yields and execute() calls f on its behalf.
 function drive(self, f)
   if not coroutine.running() or self.driving then
     f()
@@ -366,14 +375,14 @@ function drive(self, f)
   if failure then error(failure, 0) end
 end
 
--- Error handler for chunks. Shows the contents of a plain table instead of its address.
+-- The xpcall handler for REPL input. If the error is a plain table, shows its contents.
 local function traceback(err)
   local bare = type(err) == "table" and not getmetatable(err) and not err.message
   return errors.traceback(bare and show.value(err) or err)
 end
 
--- Runs a chunk and serves its drive() requests. Returns true if it finished, or false if it is
--- suspended; in that case it prints its own results later.
+-- Runs a compiled REPL input in a coroutine, and calls any function that it passes to drive().
+-- Returns true if the input finished, or false if it is suspended and will print its results later.
 local function execute(self, text, chunk)
   local outcome, finished
   local co = coroutine.create(function()
@@ -391,7 +400,8 @@ local function execute(self, text, chunk)
     self.request_error = not ok and err or nil
     resume(self, co)
   end
-  self.active_chunk = nil -- From here on, drive() fails instead of yielding forever.
+  -- Nothing serves drive() requests after this point, so make drive() raise an error, not yield.
+  self.active_chunk = nil
   if not outcome and self.run_due then self.run_due() end
   return finished or outcome ~= nil
 end
@@ -443,7 +453,7 @@ function session.run(self, text)
     self.limit, errors.source_prefix, execute, self, text, chunk)
   reset(self)
   record_locals(self, text)
-  self.printed = 0 -- Print the final status even if the output was truncated.
+  self.printed = 0 -- Reset the output limit, so that the final status is always printed.
   if stopped then
     self.failed = true
     self.print(self.paint("error", stopped_text(self, stopped)))
@@ -462,7 +472,7 @@ function session.run(self, text)
   return "done"
 end
 
---- Tests whether the most recent chunk has yielded and not yet finished.
+--- Tests whether the most recent REPL input has yielded and not yet finished.
 ---@param self ReplSession
 ---@return boolean
 function session.is_suspended(self)

@@ -17,10 +17,10 @@ local LIMITS = {
   depth = 4, -- levels of nested tables
   width = 80, -- characters per line
   entries = 200, -- entries shown per table
-  keys = 2000, -- keys sorted per table
+  keys = 2000, -- keys read and sorted per table; further keys are not shown
   values = 1000, -- values shown in total
-  bytes = 4000, -- length of a quoted string
-  text = 20000, -- length of a top-level string
+  bytes = 4000, -- bytes shown of a quoted string
+  text = 20000, -- bytes shown of a string that is not inside a table
 }
 local UNLIMITED = { depth = math.huge, width = 80, entries = math.huge, keys = math.huge,
   values = math.huge, bytes = math.huge, text = math.huge }
@@ -95,7 +95,7 @@ local function meta_of(value)
   return type(meta) == "table" and meta or nil
 end
 
--- True if the value is printed as a whole: it is not a table, or it has a __tostring.
+-- True if the value is printed without listing fields: it is not a table, or it has a __tostring.
 local function is_scalar(value)
   local meta = meta_of(value)
   return type(value) ~= "table" or (meta and rawget(meta, "__tostring") ~= nil)
@@ -103,16 +103,17 @@ end
 
 -- ---- Lists of records ---------------------------------------------------------------------------
 
--- True if `list` is a sequence of flat tables whose keys all occur in the first one.
+-- True if `list` can be printed in columns: it is an array of tables without nested tables, and its
+-- first element has every key that the others have.
 local function is_records(list)
   local first = rawget(list, 1)
   if type(first) ~= "table" or is_scalar(first) or next(first) == nil then return false end
-  for key, row in next, list do -- any order: a test of all entries
+  for key, row in next, list do -- any order: every element must pass the test
     if type(key) ~= "number" or type(row) ~= "table" or is_scalar(row) then return false end
     if key < 1 or key > #list or key % 1 ~= 0 or rawget(list, math.max(key - 1, 1)) == nil then
       return false
     end
-    for name, value in next, row do -- any order: a test of all fields
+    for name, value in next, row do -- any order: every field must pass the test
       if not is_scalar(value) or rawget(first, name) == nil then return false end
     end
   end
@@ -192,7 +193,8 @@ local function entries(value, depth, state)
 end
 
 function render(value, depth, state)
-  -- Unlimited output can take very long, and the guard does not interrupt Neap's own code.
+  -- Check explicitly for Ctrl-C and the time limit, which do not interrupt Neap's own code.
+  -- Formatting a value without truncation can take very long.
   if state.limits == UNLIMITED and core.guard_interrupted() then error("interrupted", 0) end
   state.budget = state.budget - 1
   if is_scalar(value) then return scalar(value, state.limits) end
@@ -247,8 +249,8 @@ end
 
 local Full = {}
 
--- Maps each result of show.full to its values. They are kept outside the wrapper because they may
--- be unwrapped channels, which a read-only session must not reach.
+-- Maps each wrapper that show.full returns to the values it stands for. They may be real channels,
+-- so storing them in the wrapper would let a read-only session bypass its proxies.
 local lists = setmetatable({}, { __mode = "k" })
 
 function Full.__tostring(full) return values_text(lists[full], UNLIMITED) end
@@ -262,7 +264,7 @@ function show.full(...)
   return full
 end
 
---- Formats the results of a chunk, separated by tabs.
+--- Formats the values that a REPL input returned, separated by tabs.
 ---@param list table the values, with their count in `n`
 ---@return string
 function show.results(list)

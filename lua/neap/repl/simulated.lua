@@ -8,7 +8,8 @@ local show = require "neap.repl.show"
 local commands = require "neap.repl.commands"
 
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
--- Steps of 100 ms to wait for a full view. A stack without gms never installs one.
+-- Number of 100 ms periods to wait until every view contains all members. A limit is needed because
+-- a stack without gms never installs a view.
 local MAX_JOIN_STEPS = 300
 
 -- Returns the name of a sender. Without gms, messages identify their sender only by address.
@@ -40,7 +41,7 @@ local function all_joined(self)
   return true
 end
 
--- Logs each chunk and its status in `self.script`, for save.lua.
+-- Logs each REPL input and its outcome, such as "failed", in `self.script` for the `save` command.
 local function log_input(self, options)
   self.script = { chunks = {}, options = { stack = options.stack, nodes = options.nodes,
     seed = options.seed, loss = options.loss, group = options.group } }
@@ -92,7 +93,7 @@ local function new_session(options)
   form_group(self, sim)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   log_input(self, options)
-  self.script.new_session = new_session -- Lets save.lua verify the script.
+  self.script.new_session = new_session -- `save` tests its script in a fresh session.
   return self
 end
 

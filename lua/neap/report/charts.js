@@ -5,7 +5,7 @@
 // with a null value where there is no data.
 
 const FRAME = { left: 58, right: 14, top: 14, bottom: 24, height: 190 };
-const BUCKETS = 140; // Buckets per chart.
+const BUCKETS = 140; // Number of time intervals, and thus of points per line, in a chart.
 const MAX_LINES = 8; // With more members than this, charts show only the maximum and the mean.
 const axis = chartScale();
 const charts = [];
@@ -22,7 +22,7 @@ function sampleAt(time) {
   return Math.max(0, lowerBound(run.samples.times, (sampleTime) => sampleTime, time + 1) - 1);
 }
 
-// Returns the boundary times of `count` buckets that are equally wide on the axis.
+// Divides the time axis into `count` buckets of equal width on screen. Returns their boundaries.
 function bucketEdges(count) {
   return Array.from({ length: count + 1 }, (_, i) => axis.toTime(axis.height * i / count));
 }
@@ -49,7 +49,7 @@ function rateOf(values, edges) {
   return points;
 }
 
-// Returns the maximum of a gauge in each bucket.
+// Returns the maximum of a gauge in each time interval. `edges` are the interval boundaries.
 function gaugeOf(values, edges) {
   const points = [];
   for (let i = 1; i < edges.length; i++) {
@@ -67,7 +67,7 @@ function lineOf(name, points, index) {
   return { name, points, colour: MEMBER_COLOURS[index % 8], dash: MEMBER_DASHES[index % 8] };
 }
 
-// Returns one line per member or, for a large group, the maximum and the mean over all members.
+// Returns one chart line per member or, for a large group, lines for the maximum and the mean.
 function memberLines(list, pointsOf) {
   const lines = list.map(({ name, values }, index) => lineOf(name, pointsOf(values), index));
   if (lines.length <= MAX_LINES) return lines;
@@ -78,7 +78,7 @@ function memberLines(list, pointsOf) {
     lineOf("mean", joined((values) => values.reduce((a, b) => a + b, 0) / values.length), 0)];
 }
 
-// Returns lines for three percentiles of the delivery latency.
+// Returns chart lines for the median, p90 and p99 of the delivery latency.
 function latencyLines() {
   const edges = bucketEdges(BUCKETS / 2);
   const spans = edges.slice(1).map(() => []);
@@ -147,7 +147,8 @@ function drawGrid(svg, width, { ticks, y }, unit, x) {
   drawTimeAxis(svg, width, x, FRAME.height);
 }
 
-// Draws the time ticks, a band for each idle period, and a line at each fault or mode change.
+// Draws a chart's time axis: the ticks, a band for each idle period, and a vertical line at each
+// injected fault or change of retransmission mode.
 function drawTimeAxis(svg, width, x, height) {
   const bottom = height - FRAME.bottom;
   const perPx = axis.height / (width - FRAME.left - FRAME.right);
@@ -333,7 +334,7 @@ function viewsHeight() { return FRAME.top + FRAME.bottom + BAR * Math.max(1, run
 
 // ---- Chart definitions --------------------------------------------------------------------------
 
-// Returns lines for the usage of each member's multicast send window, in percent.
+// Returns chart lines for the usage of each member's multicast send window, in percent.
 function windowUsageLines(edges) {
   const limits = seriesOf("window_limit");
   const usage = seriesOf("window").map(({ name, values }, member) => ({

@@ -26,11 +26,13 @@ local Collector = {}
 Collector.__index = Collector
 
 local INITIAL_INTERVAL = 1e6 -- Nanoseconds between samples.
-local MAX_BACKOFF = 128      -- Longest gap between polls of an idle simulation, in intervals.
+local MAX_BACKOFF = 128 -- While the simulation is idle, sampling slows by up to this factor.
 
--- These limits keep the page to a few megabytes.
+-- These limits keep the HTML report to a few megabytes.
 local MAX_SAMPLES = 1024
-local MAX_MARKS = 4096 -- Applies separately to parameter changes, drops and other marks.
+-- Limit on marks (timeline events). Parameter changes, dropped messages and all other events each
+-- have this limit separately.
+local MAX_MARKS = 4096
 local MAX_DELIVERIES = 65536
 local MAX_TEXT_BYTES = 240
 
@@ -38,8 +40,8 @@ if not pcall(ffi.typeof, "struct neap_report_delivery") then
   ffi.cdef [[struct neap_report_delivery { double time, seqno; int32_t member, from, to; };]]
 end
 
--- The metrics that are always sampled. One with `attributes` is the sum of those that the member's
--- stack has; the collector counts the others itself. A metric that is not a counter is a gauge.
+-- The metrics that are always sampled. If a metric lists layer `attributes`, its value is their
+-- sum; otherwise the collector does the counting. A metric without `counter` is a gauge.
 local BUILTIN_METRICS = {
   { name = "sent", counter = true },
   { name = "sent_bytes", counter = true },
@@ -55,12 +57,12 @@ local BUILTIN_METRICS = {
   { name = "buffered", attributes = { "nakack.buffered", "unicast.buffered" } },
 }
 
--- The methods in Sim.INPUT_METHODS whose first argument is a member.
+-- The fault injection methods of a simulation whose first argument is a member.
 local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view" }
 
 -- ---- Marks --------------------------------------------------------------------------------------
 
---- Adds a mark to the timeline at the current time.
+--- Adds an event (a "mark") to the report's timeline at the current time.
 ---@param kind string "view", "warning", "end", or the name of a Sim method
 ---@param member? string nil if the event concerns the whole network
 ---@param text? string full description
@@ -94,7 +96,8 @@ local function format_arguments(args)
   return table.concat(parts, ", ")
 end
 
---- Marks a call of a Sim method, unless it failed. Returns the method's results unchanged.
+--- Adds a successful call of a simulation method, such as sim:kill, to the report's timeline.
+--- Returns the method's results unchanged.
 ---@param method string
 ---@param args table the arguments, with their count in `n`
 ---@param result any the method's first result; the others follow
@@ -103,7 +106,8 @@ function Collector:on_sim_call(method, args, result, code, ...)
     local first = args[1]
     local name = MEMBER_METHODS[method] and (type(first) == "table" and first.name or first) or nil
     local member = method == "kill" and self.by_name[name]
-    if member and member.channel then member.killed = true end -- Suppresses the "end" mark.
+    -- Keep on_close from adding a second timeline event for a killed member.
+    if member and member.channel then member.killed = true end
     self:mark(method, name, name and method ~= "inject_view" and "" or format_arguments(args))
   end
   return result, code, ...
@@ -111,15 +115,15 @@ end
 
 -- ---- Members ------------------------------------------------------------------------------------
 
--- Finds or creates a member's record. A member that restarts under the same name reuses it.
+-- Finds or creates the table of a member's samples. A restart under the same name reuses it.
 local function member_record(collector, name)
   local member = collector.by_name[name]
   if member then return member end
   member = {
     name = name,
-    values = {}, -- By metric name: the totals that the collector counts itself.
-    base = {},   -- By metric index: counter totals of the member's closed channels.
-    series = {}, -- By metric index: one value per sample, or false if there was none.
+    values = {}, -- Messages and bytes sent and delivered, by metric name.
+    base = {}, -- By metric index: counter totals carried over from before a restart.
+    series = {}, -- By metric index: the list of sampled values, with false for a missing one.
   }
   for index, metric in ipairs(collector.metrics) do
     member.values[metric.name], member.base[index], member.series[index] = 0, 0, {}
@@ -142,7 +146,8 @@ local function list_metrics(names)
   return metrics
 end
 
--- Copies an attribute's kind, unit and description to a custom metric, or sets metric.problem.
+-- Completes a user-requested metric with the kind, unit and description of its layer attribute.
+-- Stores an error message in metric.problem if the attribute does not exist.
 local function resolve_metric(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
   name = aliases.resolve(attribute.renames(class), name)
@@ -160,7 +165,8 @@ local function resolve_metric(metric, channel, layer, name)
   metric.problem, metric.known = nil, true
 end
 
--- Returns, for each metric, the { layer, attr } pairs whose layer is in the channel's stack.
+-- Returns, for each metric, the attributes to read from this channel, as { layer, attr }. Skips
+-- layers that the channel's stack does not have.
 local function find_sources(collector, channel)
   local sources = {}
   for index, metric in ipairs(collector.metrics) do
@@ -231,7 +237,7 @@ end
 
 -- ---- Channel events -----------------------------------------------------------------------------
 
---- Marks the installation of a view (neap.View) at a channel.
+--- Adds the installation of a view (neap.View) at a channel to the report's timeline.
 function Collector:on_view(channel, view)
   local member = self.by_name[channel.name]
   self:mark("view", channel.name, ("%s: %s"):format(view.id, table.concat(view.members, " ")),
@@ -239,7 +245,7 @@ function Collector:on_view(channel, view)
   if member then member.view = view.id end
 end
 
---- Marks a warning that a channel has reported.
+--- Adds a channel's warning to the report's timeline.
 function Collector:on_warning(channel, text) self:mark("warning", channel.name, text) end
 
 --- Counts a message with a body of `bytes` bytes that the channel's stack has accepted.
@@ -299,8 +305,8 @@ local function format_journal_entry(channel, entry)
     .. (entry.all and ", group-wide" or "") .. (entry.undo and ", undo" or "")
 end
 
---- Adds a mark for each new entry in a channel's journal of parameter changes. The kind is "toggle"
---- for a change of the retransmission mode, and "setting" otherwise.
+--- Adds a channel's new parameter changes, read from its journal, to the report's timeline. The
+--- event kind is "toggle" for a change of the retransmission mode, and "setting" otherwise.
 function Collector:read_journal(channel)
   local member = self.by_name[channel.name]
   for _, entry in ipairs(reconfig.journal(channel)) do
@@ -323,7 +329,7 @@ end
 
 -- ---- Timeline -----------------------------------------------------------------------------------
 
--- Adds marks for the first MAX_MARKS messages that layers dropped, and updates the total count.
+-- Adds the first MAX_MARKS messages that layers dropped to the timeline, and counts all drops.
 local function read_drops(collector)
   local drops, _, omitted = core.tap_take(collector.world.handle, collector.tap)
   for _, drop in ipairs(drops) do
@@ -335,7 +341,7 @@ local function read_drops(collector)
   collector.dropped = #collector.drops + omitted
 end
 
---- Returns all marks in time order, including parameter changes and dropped messages.
+--- Returns all timeline events in time order, including parameter changes and dropped messages.
 ---@return table[] marks `{ time, kind, member, text, label }`
 function Collector:all_marks()
   for _, member in ipairs(self.members) do
@@ -357,7 +363,8 @@ end
 
 -- ---- Samples ------------------------------------------------------------------------------------
 
--- Halves a series in place. Of each pair, a counter keeps the later value and a gauge the larger.
+-- Halves a list of samples in place by merging adjacent pairs. A counter keeps the later value of
+-- each pair, and a gauge the larger.
 local function downsample(series, counter)
   local kept = 0
   for i = 2, #series, 2 do
@@ -368,7 +375,8 @@ local function downsample(series, counter)
   for i = #series, kept + 1, -1 do series[i] = nil end
 end
 
--- Appends a sample to every series, using value(member, metric_index, previous_value).
+-- Appends a sample at `time` for every member and metric. The function value(member, metric_index,
+-- previous_value) supplies each one.
 local function append(collector, time, value)
   for _, member in ipairs(collector.members) do
     for index in ipairs(collector.metrics) do
@@ -380,12 +388,13 @@ local function append(collector, time, value)
   collector.times[#collector.times + 1] = time
 end
 
---- Cancels the idle backoff, so that the start of new activity is sampled.
+--- Restores the normal sampling rate after an idle period, so that new activity is not missed.
 function Collector:wake()
   if self.backoff > 1 then self.due, self.backoff = math.min(self.due, self.world:now()), 1 end
 end
 
---- Takes a sample unless no turn has run since the last one. The world calls this at `self.due`.
+--- Samples all metrics, unless no stack has done any work since the last sample. The event loop
+--- calls this at time `self.due`.
 ---@param now number virtual time in nanoseconds
 function Collector:sample(now)
   local turn = tonumber(self.world.pointer.turn)
@@ -423,7 +432,7 @@ end
 
 -- ---- Construction -------------------------------------------------------------------------------
 
---- Creates a collector and installs it as sim.world.collector.
+--- Starts collecting events and metrics for a report. Stores the collector in sim.world.collector.
 ---@param sim neap.Sim must not have members yet
 ---@param names true|string[] additional attributes to sample, as "layer.attribute"
 function Collector.new(sim, names)

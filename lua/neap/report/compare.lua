@@ -26,7 +26,7 @@ end
 local function sorted_latencies(sim)
   local deliveries = delays.read(sim.world.collector, packets.read(sim:log(), sim.world, sim.hosts))
   local latencies = {}
-  -- The latency is the last of the four numbers of each delivery.
+  -- `deliveries` is a flat array with four numbers per delivery; the fourth is the latency.
   for i = 4, #deliveries, 4 do latencies[#latencies + 1] = deliveries[i] end
   table.sort(latencies)
   return latencies

@@ -11,7 +11,8 @@ local function message_id(from, to, seqno)
   return ("%s>%s#%s"):format(from or "?", to or "", seqno)
 end
 
---- Matches deliveries with transmissions. Skips a member's own messages and those not in the log.
+--- Computes the latency of each delivery from the message's first transmission. Skips a member's
+--- own messages, and messages that are no longer in the packet log.
 ---@param collector table
 ---@param decoded table the result of packets.read
 ---@return number[] deliveries four numbers per delivery: nanoseconds since the previous delivery,

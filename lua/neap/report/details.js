@@ -1,6 +1,6 @@
 // The panel beside the diagram. It describes the selected packet, or shows help if there is none.
 
-const MAX_HISTORY = 12; // Limit on the related packets, and on the deliveries, listed per message.
+const MAX_HISTORY = 12; // Maximum related packets, and maximum deliveries, listed for a message.
 const details = byId("details");
 
 function addRow(table, name, value, title) {
@@ -92,7 +92,7 @@ function renderHeader([number, ...values]) {
   return box;
 }
 
-// Returns a table of a message's other transmissions, the requests for it, and its deliveries.
+// Returns an HTML table of a message's other transmissions, the NAKs for it, and its deliveries.
 function messageHistory(message) {
   const table = element("table");
   const others = [message.key, ...message.requested]
@@ -138,7 +138,7 @@ const LEGEND = [
   ["cut", "Link cut or network partitioned"],
 ];
 
-// Shows usage instructions and the legend of mark icons.
+// Shows usage instructions and a legend of the event icons in the diagram.
 function showHelp() {
   const box = element("div", "empty");
   box.append("Click an arrow to see its headers and highlight related packets. Press ",

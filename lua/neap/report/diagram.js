@@ -4,8 +4,8 @@
 // times, and strokes all arrows of one kind as a single path.
 
 const HEADER = 34; // Height of the row of member names, in pixels.
-const MARGIN = 48; // Margin beside the outer lanes, in pixels.
-const MIN_LANE_GAP = 84, MAX_LANE_GAP = 460; // Pixels between adjacent lanes.
+const MARGIN = 48; // Pixels beside the leftmost and rightmost member lanes (vertical lines).
+const MIN_LANE_GAP = 84, MAX_LANE_GAP = 460; // Pixels between the lanes of adjacent members.
 const LOST_LENGTH = 0.62; // Fraction of the arrow that is drawn for a lost packet.
 
 // Labels, arrowheads and dashes are omitted when the viewport holds more arrows than this.
@@ -14,14 +14,14 @@ const MAX_LABELS = 1500, MAX_ARROWHEADS = 3000, MAX_DASHED = 5000;
 const canvas = byId("diagram");
 const ctx = canvas.getContext("2d");
 const view = {
-  top: 0, // Vertical scroll position, as a height on the time scale.
+  top: 0, // Vertical scroll position, in nanoseconds with idle periods collapsed (see scale.js).
   left: 0, // Horizontal scroll position, in pixels.
   scale: 1, // Zoom, in pixels per nanosecond.
   width: 0,
   height: 0,
   visible: visiblePackets(),
   columns: laneColumns(),
-  lanes: run.lanes.length, // Number of lanes that pass the filter.
+  lanes: run.lanes.length, // Number of members shown after filtering.
   timeScale: null,
   selected: null, // The selected packet, if any.
   related: new Set(), // Indexes of the packets that are highlighted with the selection.
@@ -43,7 +43,8 @@ function laneX(lane) {
   return gutter + spare / 2 + MARGIN + laneGap() * view.columns[lane] - view.left;
 }
 
-// Returns the x of an arrow's end. A packet to an unknown host ends between two lanes.
+// Returns the x coordinate at which a packet's arrow ends. For an unknown destination, that is
+// between the lanes of two members.
 function targetX(arrow) {
   return arrow.to >= 0 ? laneX(arrow.to) : laneX(arrow.from) + laneGap() * 0.4;
 }
@@ -68,7 +69,7 @@ function isShown({ packet, from, to }) {
 
 const markIsShown = (mark) => mark.lane < 0 || view.columns[mark.lane] >= 0;
 
-// Returns the arrows that pass the filter and overlap the time range of the viewport.
+// Returns the packet arrows that pass the user's filters and overlap the visible time range.
 function arrowsInView() {
   const from = yTime(HEADER - 20), to = yTime(view.height + 20);
   const list = [];
@@ -98,7 +99,7 @@ function drawIdlePeriods() {
   }
 }
 
-// Returns the [from, to] time ranges in the viewport that are not collapsed.
+// Returns the visible [from, to] time ranges, excluding the idle periods that are drawn collapsed.
 function linearSpans() {
   const from = Math.max(0, yTime(HEADER)), to = Math.min(run.now, yTime(view.height));
   const spans = [];
@@ -135,7 +136,8 @@ function drawTimes() {
   }
 }
 
-// Returns each lane's state changes as { from, state }: "in" the group, "out" of it, or "paused".
+// Returns each member's state changes as { from: time, state }. The state is "in" the group, "out"
+// of it, or "paused".
 function laneStates() {
   const lanes = run.lanes.map(() => [{ from: 0, state: run.collected ? "out" : "in" }]);
   const stateAfter = { view: "in", kill: "out", end: "out", pause: "paused", resume: "in" };
@@ -275,7 +277,8 @@ function drawArrows(list, alpha) {
 
 // ---- Arrow labels -------------------------------------------------------------------------------
 
-// Picks the arrow to label for each packet: the one to the nearest lane, preferring the right.
+// A multicast has one arrow per receiver but only one label. Picks the arrow to label for each
+// packet: the one to the receiver drawn nearest to the sender, preferring the right-hand side.
 function arrowsToLabel(list) {
   const best = new Map();
   for (const arrow of list) {
@@ -310,7 +313,7 @@ function drawLabel(arrow, bold) {
   ctx.restore();
 }
 
-// Labels the arrows, skipping labels that would overlap on the same side of a lane.
+// Labels the packet arrows. Skips a label that would overlap the previous one beside its sender.
 function drawLabels(list) {
   if (list.length > MAX_LABELS) return;
   const last = new Map();
@@ -364,7 +367,7 @@ function drawMark(mark, y, withLabel) {
   ctx.fillText(text, left + 4, y + 4);
 }
 
-// Returns the short text that is drawn next to a mark.
+// Returns the short text drawn next to the icon of a timeline event, such as a view change.
 function markLabel(mark) {
   if (mark.kind === "view") {
     const id = mark.label;

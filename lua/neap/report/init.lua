@@ -32,7 +32,7 @@ local DEFAULT_EVENTS = 20000
 local MAX_EVENTS = 200000
 local OPTIONS = { title = "string", events = "number" }
 
--- The scripts are concatenated in this order and share one scope.
+-- The report's JavaScript files. They are concatenated in this order and share one scope.
 local SCRIPTS = { "model.js", "scale.js", "diagram.js", "navigation.js", "details.js", "charts.js",
   "summary.js", "page.js" }
 
@@ -74,7 +74,8 @@ local function open_channels(sim)
   return list
 end
 
--- Describes every member that the collector has seen or, without a collector, the open channels.
+-- Returns the name, stack and last view of each member. Closed members are included only if the
+-- simulation has the option `report`.
 local function describe_members(sim)
   local list, collector = {}, sim.world.collector
   local open = {}
@@ -130,7 +131,8 @@ local function sample_data(collector)
   return { times = collector.times, metrics = metrics, members = members }
 end
 
--- Encodes each mark as { time, kind, lane, text, label }. Lane -1 stands for the whole network.
+-- Encodes each timeline event as { time, kind, lane, text, label }. `lane` is the member's column
+-- in the diagram, or -1 if the event concerns the whole network.
 local function encode_marks(collector, lane_of)
   local list = {}
   for index, mark in ipairs(collector:all_marks()) do
@@ -149,7 +151,7 @@ local function log_tail(sim, events)
   return list, first - 1, count > 0 and count == sim.world.log_size
 end
 
--- Returns the table that the scripts see as `run`.
+-- Returns the data to embed in the report as JSON. The page's JavaScript reads it as `run`.
 local function page_data(sim, options)
   local collector, members = sim.world.collector, describe_members(sim)
   local log, skipped, full = log_tail(sim, options.events or DEFAULT_EVENTS)

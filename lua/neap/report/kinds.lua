@@ -1,16 +1,17 @@
 -- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
 -- Headers are examined from the top of the stack down, and the first whose kind is not "data"
--- decides. If no header has a kind, the message is "data", unless it has no body and carries a
--- header of an unlisted layer, which makes it "other".
+-- decides. Otherwise the message is "data". The exception is a message without a body whose only
+-- classifiable header is from a layer missing from HEADER_KINDS; its kind is "other".
 
 local kinds = {}
 
---- The kind names in legend order. model.js and style.css define a line style for each.
+--- The kinds of message, in the order of the diagram's legend. model.js and style.css define a line
+--- style for each.
 kinds.list = { "data", "retransmission", "request", "ack", "announcement", "control", "heartbeat",
   "other" }
 
---- Tooltips for the legend, by kind.
+--- Tooltips for the diagram's legend, by message kind.
 kinds.doc = {
   data = "First transmission of a message",
   retransmission = "Repeated transmission of a message",
@@ -22,7 +23,7 @@ kinds.doc = {
   other = "Undecodable packet, or control message of a custom layer",
 }
 
--- Kinds by layer name and header type. The key `true` matches all remaining types.
+-- Maps a layer name and header type to a message kind. The key `true` matches all other types.
 local HEADER_KINDS = {
   nakack = { msg = "data", xmit_req = "request", xmit_rsp = "retransmission",
     highest = "announcement", ack = "ack", mode = "control", purged = "ack" },
@@ -42,14 +43,14 @@ local HEADER_KINDS = {
   verify_suspect = { [true] = "heartbeat" },
 }
 
--- Returns the kind that a header implies, or nil if it implies none.
+-- Returns the message kind, such as "ack", that a header implies, or nil if it implies none.
 local function header_kind(header)
   local by_type = HEADER_KINDS[header.name]
   if not by_type then return nil end
   return header.type_name and by_type[header.type_name] or by_type[true]
 end
 
---- Classifies a message.
+--- Classifies a message by purpose, such as "data", "ack" or "heartbeat".
 ---@param message table as decoded by neap.wire.dissect
 ---@return string kind
 ---@return table|nil header the header that determined the kind
@@ -73,7 +74,8 @@ end
 local PRIORITY = { retransmission = 8, control = 7, request = 6, data = 5, other = 4, ack = 3,
   announcement = 2, heartbeat = 1 }
 
---- Returns the kind to draw for a packet that bundles messages of kinds `a` (may be nil) and `b`.
+--- Returns the more significant of two message kinds; `a` may be nil. A packet that bundles several
+--- messages is drawn in the style of the most significant one.
 function kinds.dominant(a, b)
   if not a then return b end
   return PRIORITY[b] > PRIORITY[a] and b or a

@@ -6,7 +6,8 @@
 const run = JSON.parse(document.getElementById("run").textContent);
 const NS = { us: 1e3, ms: 1e6, s: 1e9 };
 
-// Packet flags, copy flags and the width of the layer bit mask. These must match packets.lua.
+// Flags of a packet, flags of one receiver's copy of a packet, and the number of bits in a packet's
+// layer mask. These must match packets.lua.
 const MULTICAST = 1, BACKGROUND = 2, MALFORMED = 4;
 const DUPLICATE = 1, MODIFIED = 2;
 const MAX_LAYERS = 30;
@@ -87,8 +88,8 @@ function median(values) {
   return sorted.length ? sorted[sorted.length >> 1] : 0;
 }
 
-// Builds one arrow per copy, sorted by send time. Also returns the median (`typical`) and longest
-// transit times. A lost copy is drawn with the slope of the median transit time.
+// Builds one diagram arrow per packet and receiver, sorted by send time. Also returns the median
+// (`typical`) and longest transit times. A lost packet is drawn as if it took the median time.
 function buildArrows(packets) {
   const transits = [];
   for (const packet of packets) {
@@ -109,7 +110,8 @@ function buildArrows(packets) {
   return { list, typical, longest };
 }
 
-// Maps each message key to the packets that carry the message or request its retransmission.
+// Maps each message key (an id for sender, destination and seqno) to the packets that carry the
+// message or request its retransmission.
 function indexByKey(packets) {
   const packetsByKey = new Map();
   const add = (key, packet, isRequest) => {
@@ -125,7 +127,7 @@ function indexByKey(packets) {
   return packetsByKey;
 }
 
-// Unpacks the output of delays.lua and indexes it by message key.
+// Unpacks the flat array of deliveries from delays.lua into objects, and groups them by message.
 function unpackDeliveries(raw) {
   const list = [], byKey = new Map();
   let time = 0;
@@ -148,7 +150,8 @@ const marks = run.marks.map(([time, kind, lane, text, label]) =>
 
 // ---- Filters ------------------------------------------------------------------------------------
 
-// An empty `layers` mask or `lanes` set selects everything. Heartbeats are hidden initially.
+// The user's diagram filters. An empty `layers` mask or `lanes` (members) set selects everything.
+// Heartbeats are hidden initially.
 const filters = { kinds: new Set(run.kinds.map((_, index) => index)), layers: 0, lanes: new Set(),
   find: "" };
 filters.kinds.delete(run.kinds.findIndex((kind) => kind.name === "heartbeat"));
@@ -179,7 +182,7 @@ function visiblePackets() {
   return visible;
 }
 
-// Returns the column of each lane, counted from the left, or -1 if the lane is filtered out.
+// Returns each member's column in the diagram, counted from the left, or -1 if it is filtered out.
 function laneColumns() {
   let next = 0;
   return run.lanes.map((_, lane) => !filters.lanes.size || filters.lanes.has(lane) ? next++ : -1);
@@ -207,14 +210,14 @@ const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1
 
 // ---- Marks and icons ----------------------------------------------------------------------------
 
-// Display names of mark kinds. Kinds that are not listed are displayed unchanged.
+// Display names for the kinds of timeline event. Other kinds are displayed unchanged.
 const MARK_NAMES = { toggle: "mode change", setting: "parameter change", set: "network settings",
   drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed" };
 
 const markName = (mark) => MARK_NAMES[mark.kind] || mark.kind;
 const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(" ");
 
-// SVG paths on a 16 x 16 grid, by mark kind. `note` is the fallback.
+// Icons by kind of timeline event, as SVG paths on a 16 x 16 grid. `note` is the fallback.
 const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H5l3-3m-3 3 3 3",
   setting: "M2 4h12M2 8h12M2 12h12M5 2v4M11 6v4M7 10v4", kill: "M3 3 13 13M13 3 3 13",
   dropped: "M8 2a6 6 0 1 0 .01 0M4 12l8-8",
@@ -231,7 +234,7 @@ function glyph(kind) {
   return svg;
 }
 
-// Returns a short line for a legend.
+// Returns an SVG sample of a line style, for a legend.
 function lineSample(colour, dash, width) {
   const svg = svgNode("svg", { width: 26, height: 10, "aria-hidden": "true" });
   svg.append(svgNode("path", { d: "M1 5h24", fill: "none", stroke: `var(--${colour})`,

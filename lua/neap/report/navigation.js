@@ -34,12 +34,13 @@ function zoomToFit() {
   clampView();
 }
 
-// Zooms so that a typical arrow descends 26 pixels, or up to 120 if traffic near `time` is dense.
+// Sets the zoom so that the median packet transit time is 26 pixels high. If traffic near `time` is
+// dense, zooms in further, up to 120 pixels, to make room for the labels.
 function setInitialZoom(time) {
   const radius = 10 * arrows.typical;
   const count = lowerBound(packets, (packet) => packet.sent, time + radius)
     - lowerBound(packets, (packet) => packet.sent, time - radius);
-  const scaleForLabels = 16 * count / (2 * radius); // One line of text per packet.
+  const scaleForLabels = 16 * count / (2 * radius); // Gives each packet's label 16 pixels.
   view.scale = Math.max(26 / arrows.typical, Math.min(120 / arrows.typical, scaleForLabels));
   zoom(1);
 }
@@ -63,7 +64,7 @@ function rebuildScale() {
 
 // ---- Minimap ------------------------------------------------------------------------------------
 
-// Histogram of arrows over the whole run, with one bin per two pixels of the minimap.
+// Histogram of packets over the whole simulation, with one bin per two pixels of the minimap.
 let bins = [];
 
 function updateMinimap() {
@@ -254,7 +255,7 @@ canvas.addEventListener("wheel", (event) => {
     return event.preventDefault();
   }
   const px = event.deltaMode === 1 ? event.deltaY * 18 : event.deltaY;
-  if (scrollBy(px)) event.preventDefault(); // At either end, let the page scroll instead.
+  if (scrollBy(px)) event.preventDefault(); // At the diagram's ends, the page scrolls instead.
 }, { passive: false });
 
 const KEYS = { ArrowDown: () => scrollBy(60), ArrowUp: () => scrollBy(-60),

@@ -21,16 +21,16 @@ local wire_format = require "neap.wire.format"
 
 local packets = {}
 
-local MAX_LOG_BYTES = 16 * 1024 * 1024 -- Only this much of the end of the log is decoded.
+local MAX_LOG_BYTES = 16 * 1024 * 1024 -- Only the newest packets up to this total are decoded.
 
 -- Limits on the messages encoded per packet and in total, to bound the page size. The first message
 -- of a packet is always encoded.
 local MAX_PER_PACKET, MAX_MESSAGES = 16, 80000
 local BODY_PREVIEW_BYTES = 48
-local MAX_RANGES = 6  -- Seqno ranges per label.
-local MAX_LAYERS = 30 -- The layer bit mask must fit in a positive 32-bit integer.
+local MAX_RANGES = 6 -- Maximum number of seqno ranges in the label of a packet's arrow.
+local MAX_LAYERS = 30 -- A packet's mask has one bit per layer and must fit in a positive int32.
 
--- Packet flags and copy flags. model.js has the same values.
+-- Flags of a packet, then flags of one receiver's copy of it. model.js has the same values.
 local MULTICAST, BACKGROUND, MALFORMED = 1, 2, 4
 local DUPLICATE, MODIFIED = 1, 2
 
@@ -81,7 +81,7 @@ local function seqno_of(header)
   return type(seqno) == "number" and seqno or nil
 end
 
--- Labels omit the names of these layers, which send most of the traffic.
+-- Packet labels in the diagram omit the names of these layers, which send most of the traffic.
 local IMPLIED_LAYERS = { nakack = true, unicast = true }
 
 -- Returns a short label such as "msg", "xmit_req 7..9" or "gms view", and the seqno if any.
@@ -165,7 +165,8 @@ local function new_reader(world)
   return reader
 end
 
--- Returns a host's lane, adding one if necessary. An empty name (no such host) gives -1.
+-- Returns the index of a host's lane (its column in the diagram), adding a lane if necessary.
+-- Returns -1 for the empty name, which stands for an unknown host.
 function Reader:lane(name)
   if name == "" then return -1 end
   if not self.lane_of[name] then
@@ -175,7 +176,8 @@ function Reader:lane(name)
   return self.lane_of[name]
 end
 
--- Returns the index of the template for a header's layer, type and fields, adding it if new.
+-- Returns the index of a header's template, adding it if it is new. A template holds the layer,
+-- type and field names that similar headers share, so that each header stores only its values.
 function Reader:template(header)
   local label = header.type_name or ""
   local key = header.name .. " " .. label .. " " .. table.concat(header.order, " ")
@@ -204,12 +206,13 @@ function Reader:encode_header(header)
   return encoded
 end
 
--- Returns the destination of a stream: "" for a multicast, even if it is retransmitted by unicast.
+-- Returns a message's destination address, or "" for a multicast, even one resent by unicast.
 local function stream_destination(message, packet, header)
   return header.name == "nakack" and "" or message.dest or packet.dest or ""
 end
 
--- Returns the id of a message's stream and its seqno, or nil if the header has no seqno.
+-- Returns a string that identifies a message's seqno space (sender, destination, layer and
+-- connection), and the message's seqno. Returns nil if the header has no seqno.
 local function stream_position(message, packet, header)
   local seqno = header and seqno_of(header)
   if not seqno then return nil end
@@ -218,8 +221,9 @@ local function stream_position(message, packet, header)
     header.name, conn and " " .. conn or ""), seqno
 end
 
--- Returns a message's kind, the header that determined it, and its key if it has one. A key that
--- was seen before indicates a retransmission, unless the network duplicated the packet.
+-- Returns a message's kind (see kinds.lua) and the header that determined it. For data with a
+-- seqno, also returns a key that is the same for all transmissions of the message. A repeated key
+-- counts as a retransmission, unless the network duplicated the packet.
 function Reader:classify(entry, message, packet)
   local kind, header = kinds.classify(message)
   local stream, seqno
@@ -238,7 +242,8 @@ function Reader:classify(entry, message, packet)
   return kind, header, key
 end
 
--- Returns the keys of the messages that a retransmission request lists, or nil for other messages.
+-- For a retransmission request, returns the ids of the requested messages (the keys that
+-- Reader:classify assigns). Returns nil for other messages.
 local function requested_keys(self, message, packet, header)
   local requested, list = requested_seqnos(message), {}
   if not requested or not header then return end
@@ -266,14 +271,15 @@ function Reader:encode_message(message, packet, info)
     requested_keys(self, message, packet, info.header) }
 end
 
--- Names an unknown source address, such as a closed channel's, after the first host that uses it.
+-- If a packet's source address has no known member name, for example because its channel has
+-- closed, uses the name of the sending host for that address.
 local function learn_name(self, entry, packet)
   local first = packet.messages[1]
   local address = packet.src or first and first.src
   if address and not self.names[address] then self.names[address] = entry.from end
 end
 
--- Encodes a packet from its log entries, one per receiver.
+-- Encodes a packet as an array for the report. `entries` are its log entries, one per receiver.
 function Reader:encode_packet(entries, previous_time)
   local entry = entries[1]
   local decoded = dissect.packet(entry.bytes, nil, self.wire)
@@ -322,7 +328,7 @@ local function is_same_multicast(a, b)
     and a.bytes == b.bytes and not b.duplicate
 end
 
--- Returns the index of the oldest log entry that is within MAX_LOG_BYTES of the end.
+-- Returns the index from which to decode the packet log, so that at most MAX_LOG_BYTES are decoded.
 local function first_to_decode(entries)
   local bytes = 0
   for index = #entries, 1, -1 do
@@ -358,7 +364,7 @@ function packets.read(entries, world, names)
     index = index + 1
     local packet = reader:encode_packet(group, previous_time)
     local copies = packet[9]
-    if #copies > 0 then -- A packet that only reached its own sender has no arrow.
+    if #copies > 0 then -- A packet that only reached its own sender is not drawn.
       reader.list[#reader.list + 1] = packet
       previous_time = group[1].sent
     end

@@ -30,7 +30,7 @@ function applyFilters() {
   rebuildScale();
 }
 
-// Lays out the lanes again after the member filter has changed.
+// Recomputes the members' columns in the diagram after the member filter has changed.
 function applyLaneFilter() {
   view.columns = laneColumns();
   view.lanes = view.columns.filter((column) => column >= 0).length;
@@ -114,8 +114,8 @@ function noteText() {
 
 // ---- Initialization -----------------------------------------------------------------------------
 
-// Returns the time at which the diagram opens: the first fault or mode change, or else the first
-// loss or retransmission, or else the first message.
+// Returns the time to which the diagram is first scrolled. In order of preference: the first fault
+// or retransmission mode change, the first loss or retransmission, or the first message.
 function initialTime() {
   const wanted = ["toggle", "kill", "pause", "cut", "partition"];
   const mark = marks.find((item) => wanted.includes(item.kind));

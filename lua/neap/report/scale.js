@@ -4,7 +4,8 @@
 //     time     |--a--|.......................|--b--|
 //     height   |--a--|..|--b--|
 
-// Returns the diagram's scale. With `collapseIdle`, long gaps shrink to six median transit times.
+// Returns the time scale of the space-time diagram. With `collapseIdle`, a long idle period takes
+// only as much space as 6 * the median packet transit time.
 function diagramScale(collapseIdle) {
   const idle = [];
   const end = Math.max(run.now, arrows.typical);
@@ -21,8 +22,8 @@ function diagramScale(collapseIdle) {
   return buildScale(end, idle);
 }
 
-// Returns the sorted, distinct times of all marks and of both ends of the arrows that `include`
-// accepts.
+// Returns the sorted, distinct times at which something happened: every timeline event, and the
+// send and arrival of each packet arrow for which include(arrow) is true.
 function busyTimes(include) {
   const times = [];
   for (const arrow of arrows.list) if (include(arrow)) times.push(arrow.sent, arrow.end);
@@ -41,7 +42,7 @@ function changeTimes() {
     counters.some((number) => member.series[number][i] !== member.series[number][i - 1])));
 }
 
-// Returns the charts' scale, on which an idle period wider than 1/25 of the axis shrinks to 1/60.
+// Returns the charts' time scale. An idle period wider than 1/25 of the axis shrinks to 1/60 of it.
 // Collapsing one period makes the others relatively wider, so the calculation is repeated.
 function chartScale() {
   const end = Math.max(run.now, 1);
@@ -62,8 +63,9 @@ function chartScale() {
   return scale;
 }
 
-// Builds a scale from 0 to `end`. `idle` lists the periods to collapse, in order, as
-// { from, to, size }. Each gets the fields `top` and `bottom`, the heights of its ends.
+// Builds a mapping between times from 0 to `end` and axis positions. `idle` lists, in order, the
+// periods { from, to, size } to shorten to length `size`. Each period gets the fields `top` and
+// `bottom`, the axis positions of its ends.
 function buildScale(end, idle) {
   const times = [0], heights = [0];
   const add = (time, height) => {

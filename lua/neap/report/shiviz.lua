@@ -13,7 +13,7 @@
 
 local json = require "neap.base.json"
 
-local DEFAULT_EVENTS = 1000 -- Kept small because ShiViz draws the whole log at once.
+local DEFAULT_EVENTS = 1000 -- Log entries to export. Small, because ShiViz draws all at once.
 local MAX_TEXT_BYTES = 160
 local RECEIVE, SEND = 1, 2  -- Event kinds, in the order in which simultaneous events are listed.
 

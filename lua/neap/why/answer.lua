@@ -16,12 +16,13 @@
 ---@field try string[] suggested commands or actions
 local Answer = {}
 
--- Separate from the methods, so that a sandboxed REPL cannot reach them through `answer.__index`.
+-- The metatable is separate from the method table. Otherwise sandboxed REPL code could obtain the
+-- method table as `answer.__index` and modify it.
 local meta = { __index = Answer }
 
-local MAX_PRINTED_EVIDENCE = 24 -- About one terminal screen.
+local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
 
---- Creates an answer that reports a problem.
+--- Creates a diagnosis (the result of a `why` query) that reports a problem.
 ---@param format? string the summary, formatted with `...`; the caller sets it later if omitted
 ---@return neap.Answer answer
 function Answer.problem(format, ...)
@@ -29,7 +30,7 @@ function Answer.problem(format, ...)
     who = {}, try = {} }, meta)
 end
 
---- Creates an answer that reports no problem.
+--- Creates a diagnosis (the result of a `why` query) that reports no problem.
 ---@param format string the summary, formatted with `...`
 ---@return neap.Answer answer
 function Answer.ok(format, ...)
@@ -45,28 +46,28 @@ local function add_unique(list, text)
   list[#list + 1] = text
 end
 
---- Adds a line of evidence and returns the answer.
+--- Adds a line of supporting evidence to the diagnosis. Returns self.
 ---@param format string formatted with `...`
 function Answer:add(format, ...)
   add_unique(self.evidence, format:format(...))
   return self
 end
 
---- Marks a member as responsible and returns the answer.
+--- Names a member as a cause of the diagnosed problem. Returns self.
 ---@param name string
 function Answer:blame(name)
   add_unique(self.who, name)
   return self
 end
 
---- Adds a suggestion and returns the answer.
+--- Adds a suggested remedy, which is printed after "Try:". Returns self.
 ---@param format string formatted with `...`
 function Answer:suggest(format, ...)
   add_unique(self.try, format:format(...))
   return self
 end
 
---- Adds findings as evidence and suggestions, and returns the answer.
+--- Adds observations about a member to the diagnosis, with their suggested remedies. Returns self.
 ---@param findings Finding[] see member.lua
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
@@ -76,7 +77,8 @@ function Answer:add_findings(findings)
   return self
 end
 
---- Combines answers. The first one provides the summary; the other summaries become evidence.
+--- Merges several diagnoses into one. The first provides the summary line; the summaries of the
+--- others are listed as evidence.
 ---@param answers neap.Answer[]
 ---@return neap.Answer merged has no summary if the list is empty
 function Answer.merge(answers)

@@ -22,7 +22,8 @@ local suspect = require "neap.why.suspect"
 
 local why = {}
 
--- Retaining messages is normal. A general query reports it only from this fraction of the window.
+-- Retaining sent messages for retransmission is normal. why() reports it as a problem only when
+-- they fill at least this fraction of the send window.
 local RETENTION_THRESHOLD = 0.5
 
 local function is_channel(value)
@@ -36,7 +37,8 @@ local function take_snapshot(operation, channel)
   return Snapshot.of(channel[PRIVATE].world)
 end
 
--- Calls explain(snapshot, channel, ...), or reports that the channel is closed.
+-- Runs a `why` query: returns explain(snapshot, channel, ...) for a new snapshot of the members'
+-- state. If the channel is closed, returns a diagnosis that says so instead.
 local function query(operation, explain, channel, ...)
   local snapshot = take_snapshot(operation, channel)
   if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
@@ -108,7 +110,8 @@ local function has_high_retention(snapshot, channel)
     and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
 end
 
--- Appends an answer for each stalled activity of the channel, and returns the list.
+-- Appends a diagnosis to `answers` for each stalled join, send, configuration change, state
+-- transfer or purge of the channel. Returns `answers`.
 local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end
@@ -129,7 +132,8 @@ local function collect_stalls(answers, snapshot, channel)
   return answers
 end
 
--- Adds the faults of a member and its links, even if no activity is waiting for it yet.
+-- Adds a member's problems to the diagnosis, such as being paused or having a cut link, even if
+-- they have not stalled anything yet.
 local function add_faults(answer, snapshot, channel)
   local findings = member.findings(snapshot, channel, channel.name)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
@@ -147,7 +151,8 @@ local function add_faults(answer, snapshot, channel)
   end
 end
 
--- Uses the first line of evidence as the summary if there is none. Returns nil for an empty answer.
+-- If the diagnosis has no summary, promotes its first line of evidence. Returns the diagnosis, or
+-- nil if it has neither.
 local function summarize(answer)
   answer.sentence = answer.sentence or table.remove(answer.evidence, 1)
   return answer.sentence and answer

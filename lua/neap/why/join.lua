@@ -102,8 +102,9 @@ local function missing_members(snapshot, channel)
   return names
 end
 
---- Returns true if the stack has no membership, or if the view contains all local channels of the
---- cluster. A singleton view counts only if the process has no other channel.
+--- Returns true if the channel has finished joining: its view contains every channel of the same
+--- cluster in this process, or its stack has no gms. A member that is alone in its view counts as
+--- joined only if it is the only channel in the process.
 function join.is_complete(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then return true end
   local view = channel:view()
@@ -111,7 +112,7 @@ function join.is_complete(snapshot, channel)
     and (#view.members > 1 or #snapshot.channels == 1)
 end
 
---- Implements why.not_joined.
+--- Explains why a member has no view, or a view that lacks other members (why.not_joined).
 ---@return neap.Answer answer
 function join.explain(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then

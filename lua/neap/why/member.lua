@@ -2,8 +2,9 @@
 -- determined which member they are waiting for.
 --
 -- The checks run from the most basic cause to the most specific: the process, the network, the
--- application, the layers, and finally the member's window and view. For a member in another
--- process, only the observer's failure detector and membership decisions are available.
+-- application, the layers, and finally the member's receive window and view. The "observer" is the
+-- local channel that is waiting for the member. For a member in another process, only the
+-- observer's failure detector and membership decisions are available.
 
 local PRIVATE = require "neap.runtime.private"
 local format_arguments = require("neap.base.format").arguments
@@ -18,12 +19,13 @@ local text = require "neap.why.text"
 
 local member = {}
 
--- These thresholds are guesses.
-local SLOW_CALLBACK_NS = 100e6 -- A callback that has been running for less is not reported.
+-- Thresholds for diagnosing a member. The values are guesses, not measurements.
+local SLOW_CALLBACK_NS = 100e6 -- A message callback is reported as slow after this long.
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
-local EXCLUSION_MARGIN = 1.2 -- Factor on the detection time that allows for the view change.
+local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
 
--- Appends a finding. A finding that has a remedy counts as a fault.
+-- Appends an observation about a member to `findings`. If a suggested remedy is given, the
+-- observation counts as a fault; otherwise it is only informative.
 local function add(findings, try, format, ...)
   findings[#findings + 1] = { text = format:format(...), try = try, is_fault = try ~= nil }
 end
@@ -78,7 +80,7 @@ local function check_process(findings, snapshot, observer, name)
 end
 
 --- Checks whether the simulated link between two named members is cut in either direction.
---- The text does not depend on the order of the names, so an answer lists each cut once.
+--- The text is the same for (a, b) and (b, a), so that a diagnosis lists each cut only once.
 ---@return Finding[] findings
 function member.cuts(snapshot, a, b)
   if a > b then a, b = b, a end
@@ -117,7 +119,7 @@ local function application_frame(co)
   end
 end
 
--- A message has a seqno only if it has passed through a reliable layer.
+-- Names a message as "ann#5", or as "a message from ann" if no reliable layer gave it a seqno.
 local function describe_message(message)
   if (message.seqno or 0) == 0 then return "a message from " .. message.from end
   return ("%s#%d%s"):format(message.from, message.seqno, message.to and " to " .. message.to or "")
@@ -206,7 +208,8 @@ local function check_remote(findings, snapshot, observer, name, address)
   findings[#findings].is_fault = false
 end
 
---- Checks for causes inside a member: a failed layer, a slow or absent callback, held messages.
+--- Checks for causes of a stall inside a member: a failed layer, a slow or missing message
+--- callback, or messages that a layer is holding back.
 ---@param findings? Finding[] a list to append to
 ---@return Finding[] findings
 function member.local_findings(snapshot, channel, findings)
@@ -223,7 +226,7 @@ function member.local_findings(snapshot, channel, findings)
   return findings
 end
 
---- Runs all checks on a member.
+--- Looks for reasons why a member makes no progress, in its process, links, callbacks and layers.
 ---@param observer table the channel that is waiting for the member
 ---@param name string the member; may be the observer itself
 ---@param expected_seqno? integer the observer's multicast that the member should have applied
@@ -262,7 +265,7 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   return findings
 end
 
---- Returns true if any of the findings is a fault.
+--- Returns true if any of the observations about a member is a fault, not just progress data.
 ---@param findings Finding[]
 function member.has_fault(findings)
   for _, finding in ipairs(findings) do

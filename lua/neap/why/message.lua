@@ -8,9 +8,10 @@ local text = require "neap.why.text"
 
 local message = {}
 
-local MAX_PACKETS = 12 -- Half of the evidence that an answer prints.
+local MAX_PACKETS = 12 -- Packets listed per diagnosis: half of the evidence lines that it prints.
 
--- Adds evidence about the named receiver unless it has applied the message.
+-- If the receiver `name` has not finished processing the sender's multicast `seqno`, adds how far
+-- it got, and the likely causes, to the diagnosis.
 local function check_receiver(answer, snapshot, sender, name, address, seqno)
   local receiver = snapshot:member(name, sender.cluster, address)
   local window = receiver and snapshot:window(receiver, sender.address)
@@ -53,7 +54,7 @@ local function add_packets(answer, sim, sender, seqno)
   for index = math.max(1, #lines - MAX_PACKETS + 1), #lines do answer:add("%s", lines[index]) end
 end
 
---- Implements why.message.
+--- Reports which members have received and processed a multicast (why.message).
 ---@param seqno integer one of the channel's multicasts
 ---@return neap.Answer answer
 function message.explain(snapshot, channel, seqno)

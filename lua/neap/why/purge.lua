@@ -10,7 +10,8 @@ local text = require "neap.why.text"
 
 local purge = {}
 
--- Templates for the records of stable:held_back_by(), by reason. $name is a field of the record.
+-- A sentence for each reason that stable:held_back_by() gives for messages not being stable yet.
+-- Each $name is replaced by that field of the returned record.
 local BLOCKERS = {
   lagging = "$member has applied $sender#$applied of #$sent, with no progress for $age",
   no_vote = "$member has not voted in this round; its last vote was $age ago",
@@ -46,8 +47,9 @@ local function explain_stability(answer, snapshot, channel)
   answer:suggest("%s.%s:gossip_now()", channel.name, layer)
 end
 
--- In nak mode a missing ack is normal between rounds, so the receiver is blamed only if it has not
--- applied the messages, has another problem, or cannot be inspected.
+-- Adds a receiver whose ack is outstanding to the diagnosis. In nak mode that is normal between
+-- stability rounds, so the receiver is named as a cause only if it lags behind, has some other
+-- problem, or runs in another process and cannot be checked.
 local function explain_receiver(answer, snapshot, channel, own, window)
   local receiver = snapshot:member(window.member, channel.cluster, window.member_address)
   local actual = receiver and snapshot:window(receiver, channel.address)
@@ -94,7 +96,7 @@ local function explain_multicasts(snapshot, channel)
   return answer
 end
 
---- Implements why.not_purged.
+--- Explains why a member still retains messages that it has sent (why.not_purged).
 ---@return neap.Answer answer
 function purge.explain(snapshot, channel)
   local answer = explain_multicasts(snapshot, channel)

@@ -1,7 +1,8 @@
--- Explains why a synchronous send has not completed and why the send gate blocks new sends.
+-- Explains why a synchronous send has not completed and why new sends block.
 --
 -- For a synchronous send, rsvp lists the members whose acks are missing. For a blocked send, the
--- gate names the layer whose limit was reached, and that layer's state names the slow receiver.
+-- send gate (the limits that layers place on new sends) names the layer whose limit was reached,
+-- and that layer's state names the slow receiver.
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
@@ -11,7 +12,8 @@ local text = require "neap.why.text"
 
 local send = {}
 
--- A send that is this old counts as stuck even if no fault is found. Far above a LAN round trip.
+-- A synchronous send that has waited this long for acks counts as stuck even if no cause is found.
+-- The value is far above a LAN round-trip time.
 local STUCK_AFTER = "1s"
 
 --- Explains a synchronous send that is waiting for acks.
@@ -83,8 +85,8 @@ local function explain_credits(answer, snapshot, channel, to, class)
   local name, max_credits = lowest.member, snapshot:read(channel, class, "max_credits")
   answer:blame(name)
   answer:add("%s: %dB of %s in credits left for %s", class, lowest.remaining, max_credits, name)
-  -- A receiver replenishes after a fraction of its own max_credits, which a sender with a smaller
-  -- value may never reach.
+  -- Check for unequal max_credits. A receiver grants new credits only after consuming a fraction of
+  -- its own max_credits, so a sender with a smaller max_credits may run out before then.
   local receiver = snapshot:member(name, channel.cluster, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
   if not receiver then
@@ -121,12 +123,13 @@ local function explain_unicast_window(answer, snapshot, channel, to)
   answer:blame(name):add_findings(member.findings(snapshot, channel, name, nil, to))
 end
 
--- The built-in layers that limit the send gate, by class name.
+-- For each built-in layer class that can block sends, the function that explains why it does.
 local EXPLAINERS = { nakack = explain_multicast_window, unicast = explain_unicast_window,
   mfc = explain_credits, ufc = explain_credits }
 
--- Returns the names of the layers that have no capacity left. If there are none but a send is
--- waiting, the message is larger than the free space; layers below half their peak are returned.
+-- Returns the names of the layers that block sending because they have no capacity left. A send can
+-- also block because its message exceeds the remaining capacity; in that case, returns the layers
+-- with less than half of their peak capacity free.
 local function blocking_layers(gate)
   local exhausted, low = {}, {}
   for _, limit in ipairs(gate) do
@@ -162,7 +165,8 @@ local function explain_gate(snapshot, channel, to, name)
   return answer
 end
 
---- Explains each destination that the channel cannot send to, and a full rsvp table.
+--- Returns a diagnosis for each destination to which sends block, and one more if the channel has
+--- reached its limit of pending synchronous sends (rsvp.max_pending).
 ---@return neap.Answer[] answers empty if no send would block
 function send.blockages(snapshot, channel)
   local answers = { explain_gate(snapshot, channel) }
@@ -178,7 +182,7 @@ function send.blockages(snapshot, channel)
   return answers
 end
 
---- Implements why.blocked.
+--- Explains which layer and which receiver block the channel's sends (why.blocked).
 ---@return neap.Answer answer
 function send.blocked(snapshot, channel)
   if not channel:view() then

@@ -58,7 +58,7 @@ local function explain_group_change(snapshot, channel)
   return answer
 end
 
---- Explains each kind of change that the channel has in progress.
+--- Returns a diagnosis for each kind of configuration change that the channel has in progress.
 ---@return neap.Answer[] answers empty if no change is pending
 function settings.pending(snapshot, channel)
   local answers = { explain_multicast_mode(snapshot, channel) }
@@ -67,7 +67,7 @@ function settings.pending(snapshot, channel)
   return answers
 end
 
---- Implements why.settings.
+--- Explains which members a configuration change is waiting for (why.settings).
 ---@return neap.Answer answer
 function settings.explain(snapshot, channel)
   return settings.pending(snapshot, channel)[1]

@@ -1,4 +1,4 @@
--- Read-only access to the state of a world for the duration of one query.
+-- Read-only access to the state of the local members for the duration of one `why` query.
 --
 -- A snapshot covers the channels of this process. In a simulation these are all members, and the
 -- injected faults are visible too. Layers are selected by class name, so a renamed layer is found.
@@ -23,7 +23,8 @@ function Snapshot.is_running(channel)
   return not channel[PRIVATE].closed and channel[PRIVATE].pointer.stack ~= nil
 end
 
---- Creates a snapshot. It is valid until the world runs again.
+--- Creates read-only access to the state of a world's channels, for one `why` query. It caches
+--- results, so it is valid only until the event loop runs again.
 ---@param world table
 ---@return table snapshot has `world`, `channels` (in order of creation) and, if simulated, `sim`
 function Snapshot.of(world)
@@ -42,7 +43,7 @@ function Snapshot.of(world)
 end
 
 --- Returns the channel of the named member of a cluster, or nil if it is not in this process.
----@param address? string selects one incarnation; a restarted member keeps only its name
+---@param address? string distinguishes a restarted member from its predecessor of the same name
 function Snapshot:member(name, cluster, address)
   if address then return self.by_address[address] end
   return self.by_name[cluster .. "\0" .. name]
@@ -90,7 +91,8 @@ function Snapshot.read(_, channel, class, name)
   return attribute.read(layer, attr)
 end
 
---- Like read(), but returns a plain number (nanoseconds, bytes or a count), and 0 instead of nil.
+--- Returns a layer attribute as a plain number (nanoseconds, bytes or a count), or 0 if the stack
+--- has no layer of that class.
 function Snapshot:number(channel, class, name)
   local value = self:read(channel, class, name)
   if quantity.is(value) then value = value.number end
@@ -120,8 +122,10 @@ function Snapshot:pending_sends(channel)
   return self:inspect(channel, "rsvp", "list_pending")
 end
 
---- Returns `{ age, suspected }` for a member, or nil if the channel does not monitor it.
----@param member string an address, or a name to select the incarnation that is silent the longest
+--- Returns `{ age, suspected }` from the channel's failure detector, where `age` is the time since
+--- it last heard from the member. Returns nil if it does not monitor the member.
+---@param member string an address or a name; if several members have the name, the one that has
+---  been silent the longest is used
 function Snapshot:last_heard(channel, member)
   local oldest
   for _, record in ipairs(self:inspect(channel, "fd_all", "last_heard")) do
@@ -131,7 +135,8 @@ function Snapshot:last_heard(channel, member)
   return oldest
 end
 
---- Returns the channel's recent membership decisions about the named member, oldest first.
+--- Returns the recent decisions of the channel's gms layer about the named member, such as
+--- admitting or excluding it, oldest first.
 function Snapshot:decisions(channel, name)
   local list = {}
   for _, decision in ipairs(self:inspect(channel, "gms", "decisions")) do
@@ -140,7 +145,7 @@ function Snapshot:decisions(channel, name)
   return list
 end
 
---- Returns the limit that each layer imposes on the send gate, as core.gate does.
+--- Returns how many more bytes and messages each layer lets the channel send before sends block.
 ---@param to? string the address of the destination; nil for multicasts
 ---@return table|nil gate nil if the destination is unknown
 function Snapshot:gate(channel, to)

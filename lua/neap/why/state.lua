@@ -20,7 +20,7 @@ local function check_provider(answer, snapshot, channel, name)
   if queued > 0 then answer:add("%s has %s queued", name, text.count(queued, "state request")) end
 end
 
---- Explains the state transfer that the channel has requested.
+--- Explains what the channel's pending state request is waiting for.
 ---@return neap.Answer|nil answer nil if no transfer is in progress
 function state.pending(snapshot, channel)
   local fetch, view = channel[PRIVATE].state.fetch, channel:view()
@@ -35,7 +35,7 @@ function state.pending(snapshot, channel)
   return answer
 end
 
---- Implements why.no_state.
+--- Explains why a member has not received the application state (why.no_state).
 ---@return neap.Answer answer
 function state.explain(snapshot, channel)
   local answer = state.pending(snapshot, channel)

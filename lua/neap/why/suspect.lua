@@ -7,10 +7,12 @@ local text = require "neap.why.text"
 
 local suspect = {}
 
-local MAX_DECISIONS = 3 -- Per observer; enough for an admission, a suspicion and an exclusion.
+-- Number of recent gms decisions about the suspect to show from each other member. Three cover an
+-- admission, a suspicion and an exclusion.
+local MAX_DECISIONS = 3
 
--- Adds each observer's last contact with the member. Returns the names of the observers that
--- suspect it, and the longest silence among them in nanoseconds.
+-- Adds to the diagnosis when each channel in `observers` last heard from member `name`. Returns the
+-- names of those that suspect it, and the longest silence that they have seen, in nanoseconds.
 local function add_last_heard(answer, snapshot, observers, name)
   local suspecting, silence = {}, 0
   for _, observer in ipairs(observers) do
@@ -29,7 +31,8 @@ local function add_last_heard(answer, snapshot, observers, name)
   return suspecting, silence
 end
 
--- Adds the recent decisions about the member. Returns the most likely reason for its absence.
+-- Adds the other members' recent gms decisions about member `name` to the diagnosis. Returns the
+-- most likely reason why it is missing from their views.
 local function add_decisions(answer, snapshot, observers, name)
   local suspicion, latest
   for _, observer in ipairs(observers) do
@@ -51,7 +54,7 @@ local function is_absent_everywhere(observers, name)
   return #observers > 0
 end
 
---- Implements why.suspected.
+--- Reports which members suspect or have excluded a member, and why (why.suspected).
 ---@param cluster string
 ---@param name string the member in question
 ---@return neap.Answer answer

@@ -1,10 +1,10 @@
--- Formats values for the sentences of an answer.
+-- Formats values for the text of a `why` diagnosis.
 
 local quantity = require "neap.base.quantity"
 
 local text = {}
 
-local MAX_NAMES = 6 -- Keeps a summary on one line in a large group.
+local MAX_NAMES = 6 -- Longer lists of member names are abbreviated to fit on one line.
 
 --- Formats a measured duration, such as "1.0 s" or "12.3 ms".
 ---@param duration number|neap.Duration a number is in nanoseconds
@@ -50,7 +50,7 @@ function text.ack_progress(window)
     window.acked, text.elapsed(window.stalled_for or 0))
 end
 
---- Describes a membership decision.
+--- Describes a decision of gms about a member, such as admitting or excluding it.
 ---@param decider string name of the member that made it
 ---@param decision table a record of gms:decisions()
 ---@return string text

@@ -36,8 +36,8 @@ faults.usage = {
 
 -- ---- Listing and removing rules -----------------------------------------------------------------
 
--- Returns the fault rules by id. They are stored in the simulation or world, so they outlive an
--- attached session. Rules in a live process also have the functions `hits` and `clear`.
+-- Returns the drop, delay and dupl rules by id. They are stored outside the REPL session, so they
+-- persist when a client detaches. In a live process, each rule has `hits` and `clear` functions.
 local function rules_of(session)
   local owner = session.sim or session.world or session
   owner.rules = owner.rules or {}
@@ -118,7 +118,7 @@ local function register_network(sim, define)
   define("heal", function() return sim:heal() end)
 end
 
--- A member's name becomes a variable, so it must be an identifier that is not already in use.
+-- Validates a new member's name. It becomes a REPL variable, so it must be an unused identifier.
 local function check_name(session, name)
   local existing = rawget(session.globals, name)
   if not name:match "^[%a_][%w_]*$" or not load("local " .. name .. " = 1") then
@@ -150,8 +150,8 @@ end
 
 -- ---- Faults in a live process -------------------------------------------------------------------
 
--- LAYERS[name](member, options) installs a rule in the member's fault layer. It returns a function
--- that counts the rule's matches and a function that removes the rule.
+-- LAYERS[name](member, options) installs a fault rule in the member's drop, delay or dupl layer. It
+-- returns a function that counts the rule's matches and a function that removes the rule.
 local LAYERS = {}
 
 function LAYERS.drop(member, options)
@@ -224,7 +224,7 @@ local function live_rule(session, layer)
   end
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the fault injection commands by calling `define(name, f)` for each.
 function faults.register(session, define)
   local make = session.sim and simulated_rule or live_rule
   for _, name in ipairs { "drop", "delay", "dupl" } do define(name, make(session, name)) end

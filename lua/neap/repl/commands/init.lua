@@ -23,7 +23,7 @@ local suggest = require "neap.base.suggest"
 
 local commands = {}
 
--- In the order in which help() lists them.
+-- The groups of REPL commands, in the order in which help() lists them.
 local GROUPS = {
   require "neap.repl.commands.inspect",
   require "neap.repl.commands.why",
@@ -58,7 +58,7 @@ history and Ctrl-C interrupts.]]
 
 commands.groups = { GENERAL, unpack(GROUPS) }
 
--- Returns the usage entries of a group that are available in this session.
+-- Returns the help entries of a command group. Omits simulation-only commands in a live session.
 local function group_usage(session, group)
   local entries = {}
   for _, entry in ipairs(group.usage) do
@@ -117,7 +117,8 @@ local function topic_of(topic)
   return name or errors.raise("help: expected a topic such as \"nakack\", got %s", type(topic))
 end
 
--- Returns the usage of the matching command, if any, followed by the reference documentation.
+-- Returns the text of help(topic): the usage of the REPL command of that name, if there is one,
+-- followed by the reference documentation of the topic.
 local function help_for(session, topic)
   if topic == nil then return overview(session) end
   topic = topic_of(topic)
@@ -168,7 +169,8 @@ local function define_command(session, name, f)
   })
 end
 
--- Makes subcommands such as why.blocked unwrap read-only proxies, as commands do.
+-- In a read-only session, the user has proxies instead of channels. Wraps subcommands such as
+-- why.blocked so that they receive the real channels, as top-level commands do.
 local function unwrap_in_subcommands(session)
   for _, name in ipairs(commands.names(session)) do
     local parts = rawget(session.globals, name)

@@ -13,7 +13,7 @@ inspect.usage = {
   { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
 
--- Returns one record per member, in join order.
+-- Returns the name, view and coordinator of each member, in join order.
 local function members(session)
   local list = {}
   for index, name in ipairs(session.names()) do
@@ -27,7 +27,7 @@ local function members(session)
   return list
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands members, view and stack by calling `define(name, f)` for each.
 function inspect.register(session, define)
   local resolve = session.member
   define("members", function() return members(session) end)

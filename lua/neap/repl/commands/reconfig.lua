@@ -21,7 +21,7 @@ reconfig.usage = {
     example = "reload \"fifo_lua\"" },
 }
 
--- Returns the member that made the most recent change that can be undone, or nil.
+-- Returns the member that made the latest configuration change that can still be undone, or nil.
 local function last_changed(session)
   local found, latest
   for _, name in ipairs(session.names()) do
@@ -41,7 +41,7 @@ local function undo(session, member)
   if not member then return nil, "refused", "there is no configuration change to undo" end
   local ok, code, detail = member.stack:undo()
   if not ok then return nil, code, detail end
-  return code -- On success, the second result is the new journal entry.
+  return code -- On success, `code` holds the journal entry that records the undo.
 end
 
 -- Describes the result of reloading `count` instances of the layer `name`.
@@ -58,7 +58,7 @@ local function describe_reload(session, name, count)
     or ("%d members of another group"):format(count))
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands set, undo, journal and reload by calling `define(name, f)` for each.
 function reconfig.register(session, define)
   define("set", function(changes, options)
     options = Options.check("set", options, { ["*"] = "any" })

@@ -24,7 +24,7 @@ local function check_path(path, command)
   return path
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands record and save by calling `define(name, f)` for each.
 function record.register(session, define)
   define("record", function(path)
     session.sim:record(check_path(path, "record"))

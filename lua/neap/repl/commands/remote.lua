@@ -150,14 +150,15 @@ local function all_names(session)
   return list
 end
 
--- Converts a result to table cells: one per field of a plain table, or else a single cell.
+-- Converts one member's query result to the cells of its row in the output of all(). A plain table
+-- gives one cell per field; any other value gives a single cell.
 local function cells(result)
   if not result.ok then return { error = first_line(result.value) } end
   if type(result.value) ~= "table" or getmetatable(result.value) then
     return { value = result.value }
   end
   local fields = {}
-  for key, value in pairs(result.value) do -- any order: copies keys
+  for key, value in pairs(result.value) do -- any order: only copies the fields
     local plain = type(value) ~= "table" and value or show.value(value)
     if key ~= "name" then fields[tostring(key)] = plain end
   end
@@ -169,7 +170,7 @@ local function all(session, f, options)
   local list, known = {}, {}
   for index, result in ipairs(results) do
     list[index] = cells(result)
-    for key in pairs(list[index]) do known[key] = true end -- any order: a set
+    for key in pairs(list[index]) do known[key] = true end -- any order: builds a set
     list[index].name = result.name
   end
   for _, fields in ipairs(list) do
@@ -182,7 +183,7 @@ end
 
 -- ---- diff ---------------------------------------------------------------------------------------
 
--- Returns the properties that diff compares, as strings keyed by name.
+-- Returns a member's parameters, layer list and view as strings keyed by name, for diff().
 local function properties(session, member)
   local results = {}
   member = session.unwrap(member)
@@ -206,7 +207,8 @@ local function open_names(session)
   return names
 end
 
--- Appends one line per distinct value of `key`, listing the members that have that value.
+-- Appends a row to the output of diff() for each distinct value of the property `key`. The row
+-- lists the members that have that value.
 local function add_by_value(results, key, names, lists)
   local values, holders = {}, {}
   for index, name in ipairs(names) do
@@ -257,7 +259,7 @@ local function diff(session, ...)
   return results[1] and results or "no differences"
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands on, all and diff by calling `define(name, f)` for each.
 function remote.register(session, define)
   define("on", function(who, f, options) return on(session, who, f, options) end)
   define("all", function(f, options) return all(session, f, options) end)

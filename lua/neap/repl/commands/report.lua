@@ -12,7 +12,7 @@ group.usage = {
     example = "report \"/dev/null\"" },
 }
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL command `report` by calling `define(name, f)`.
 function group.register(session, define)
   define("report", function(path, options)
     local ok, code, detail = report.write(session.sim, path, options)

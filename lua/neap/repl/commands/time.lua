@@ -88,7 +88,8 @@ local function register_held(session, define)
   held.dupl, held.delay = then_list(sim.held_duplicate), then_list(sim.held_delay)
 end
 
--- Disables session.run_due while stopped at a breakpoint, because it would resume the simulation.
+-- Makes session.run_due, which runs pending simulation work after an input, do nothing while the
+-- simulation is stopped at a breakpoint. It would otherwise continue past the breakpoint.
 local function respect_breakpoints(session)
   local run_due, sim = session.run_due, session.sim
   if not run_due then return end
@@ -97,7 +98,7 @@ local function respect_breakpoints(session)
   end
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands for time and breakpoints by calling `define(name, f)` for each.
 function time.register(session, define)
   local sim = session.sim
   respect_breakpoints(session)

@@ -27,7 +27,8 @@ group.usage = {
     .. "to = \"bob\" for a unicast; also accepts a message in its callback", simulated = true },
 }
 
-local TRACE_FIELDS = keys.set { "id", "count", "shown", "more", "ended" } -- Readable from the REPL.
+-- The fields of a trace object that REPL code may read.
+local TRACE_FIELDS = keys.set { "id", "count", "shown", "more", "ended" }
 local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any" }
 
 -- Converts the shorthands ladder(50), ladder "bob" and ladder(bob) to an options table.
@@ -62,10 +63,11 @@ local function ladder_options(session, options)
   return options
 end
 
--- Copies trace options and guards their callbacks, which run after the chunk has finished.
+-- Copies trace options and applies the session's time limit to their `where` and `print` callbacks,
+-- which are called after the REPL input that started the trace has finished.
 local function guard_callbacks(session, options)
   local copy = { print = function(text) session.print(text) end }
-  for key, value in next, options do copy[key] = value end -- any order: copied
+  for key, value in next, options do copy[key] = value end -- any order: only copies the table
   local print_line = copy.print
   copy.where = session.guarded(copy.where)
   if type(print_line) == "function" and options.print then
@@ -80,8 +82,8 @@ local function guard_callbacks(session, options)
   return copy
 end
 
--- Returns a restricted handle for a trace. With the trace itself, user code could replace its
--- callbacks with unguarded ones.
+-- Returns a handle through which REPL code can only inspect and stop a trace. With the trace object
+-- itself, that code could install callbacks that escape the session's time limit.
 local function handle_of(t)
   return setmetatable({ stop = function() t:stop() end }, {
     __index = function(_, key) return TRACE_FIELDS[key] and t[key] or nil end,
@@ -115,7 +117,7 @@ local function register_trace(session, define)
   command.stop = function() session.end_traces(not session.readonly) end
 end
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands trace, follow and ladder by calling `define(name, f)` for each.
 function group.register(session, define)
   register_trace(session, define)
   if not session.sim then return end

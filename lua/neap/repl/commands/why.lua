@@ -24,7 +24,7 @@ group.usage = {
 
 local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
 
---- Defines the commands of this group by calling `define(name, f)` for each.
+--- Defines the REPL commands `why` and `puzzle` by calling `define(name, f)` for each.
 function group.register(session, define)
   local default_member = session.member
   local function resolve(value)
@@ -37,7 +37,8 @@ function group.register(session, define)
   end
   local queries = session.globals.why
   for _, query in ipairs(QUERIES) do
-    -- Without an argument, reports on the first member that has this problem.
+    -- Without a member argument, a query such as why.blocked() reports on the first member for
+    -- which it finds a problem.
     queries[query] = function(value)
       if value ~= nil then return why[query](resolve(value)) end
       local first_answer
